@@ -27,6 +27,7 @@ const MANY: Load = Load {
     moves: true,
     area: 256 << 10,
     single_blocks: true,
+    rest: std::time::Duration::ZERO,
 };
 
 #[test]
