@@ -4,9 +4,11 @@ use crate::{
     Error, Kind, Link, Listed,
     attach::needs_root,
     filesystem::unmount,
-    netlink::Nbd,
+    netlink::{Nbd, index_of},
     registry::{self, Lock},
+    source::NoLink,
 };
+use holdfast_frontend::nbd::Mode as Format;
 use holdfast_io::loops;
 use rustix::{
     fs::{Mode, OFlags, open},
@@ -15,7 +17,8 @@ use rustix::{
 };
 use std::{
     io,
-    thread::sleep,
+    os::fd::AsFd as _,
+    thread::{self, sleep},
     time::{Duration, Instant},
 };
 
@@ -38,6 +41,10 @@ pub struct Detached {
 /// Without root; when something uses the device.
 pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
     needs_root()?;
+    if force && let Some(device) = registry::find(volume) {
+        // The command whose turn it is may wait for I/O.
+        tell(&device, Signal::INT);
+    }
     let _turn = Lock::turn(volume)?;
     let Some(device) = registry::find(volume) else {
         registry::forget(volume);
@@ -58,13 +65,24 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
 /// nothing that could be kept.
 pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
     let record = &device.record;
-    let works = match record.kind {
-        Kind::Nbd => true,
-        Kind::Fuse => device.helper_lives,
-    };
-    let force = force || !works || matches!(record.link, Link::Over { .. });
     let in_use = |why: &str| Error::InUse { device: device.name.clone(), why: why.to_owned() };
-    if force {
+    let force = match record.kind {
+        _ if force || matches!(record.link, Link::Over { .. }) => true,
+        _ if device.helper_lives => false,
+        Kind::Fuse => true,
+        Kind::Nbd => match connect_directly(device) {
+            Ok(()) => false,
+            Err(NoLink::Over(_)) => true,
+            Err(NoLink::Away(why)) => {
+                return Err(in_use(&format!("it waits for its volume: {why}")));
+            }
+        },
+    };
+    // Its requests would wait for a helper, and an unmount with them.
+    let ends_first = force && record.kind == Kind::Nbd && !device.helper_lives;
+    if ends_first {
+        end_without_helper(device);
+    } else if force {
         tell(device, Signal::INT);
     }
     for dir in &device.mounted {
@@ -91,24 +109,41 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
         }
         sleep(LOOK_EVERY);
     }
-    if !device.helper_lives {
-        let gone = match record.kind {
-            Kind::Fuse => loops::lift(&record.device),
-            Kind::Nbd => end_of_nbd(device),
-        };
-        // It may be another's by now, or nobody's.
-        if let Err(error) = gone {
-            tracing::debug!(%error, "nothing is left of {}", record.device.display());
-        }
+    if !device.helper_lives && !ends_first {
+        end_without_helper(device);
     }
     registry::forget(volume);
     Ok(())
 }
 
-fn end_of_nbd(device: &Listed) -> io::Result<()> {
+fn end_without_helper(device: &Listed) {
     let path = &device.record.device;
-    let number = path.to_str().and_then(|path| path.strip_prefix("/dev/nbd")?.parse().ok());
-    Nbd::open()?.disconnect(number.ok_or(Errno::NODEV)?)
+    let gone = match index_of(path) {
+        Some(index) => Nbd::open().and_then(|nbd| nbd.disconnect(index)),
+        None => loops::lift(path),
+    };
+    // It may be another's by now, or nobody's.
+    if let Err(error) = gone {
+        tracing::debug!(%error, "nothing is left of {}", path.display());
+    }
+}
+
+/// Connects the kernel's NBD client to the node, so that what it still has is written without a helper.
+fn connect_directly(device: &Listed) -> Result<(), NoLink> {
+    let record = &device.record;
+    let connect = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|error| NoLink::Away(error.to_string()))?.block_on(async {
+            let (stream, _) = record.order.source.connect(Format::Simple).await?;
+            let taken = Nbd::open().and_then(|nbd| {
+                nbd.reconnect(index_of(&record.device).ok_or(Errno::NODEV)?, stream.as_fd())
+            });
+            taken.map_err(|error| NoLink::Over(error.to_string()))
+        })
+    };
+    // The caller's thread may have a runtime already.
+    thread::scope(|scope| scope.spawn(connect).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 pub(crate) fn tell(device: &Listed, signal: Signal) {

@@ -15,6 +15,7 @@ use rustix::{
 use std::{
     io,
     os::fd::{AsRawFd as _, BorrowedFd, OwnedFd},
+    path::Path,
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
@@ -27,6 +28,8 @@ const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const NLMSG_ERROR: u16 = 2;
 const NLA_F_NESTED: u16 = 1 << 15;
+/// `<linux/nbd.h>`
+const NBD_CFLAG_DISCONNECT_ON_CLOSE: u64 = 1 << 1;
 
 /// The family that knows the others (`<linux/genetlink.h>`).
 mod controller {
@@ -51,6 +54,7 @@ mod attribute {
     pub(super) const BLOCK_SIZE_BYTES: u16 = 3;
     pub(super) const TIMEOUT: u16 = 4;
     pub(super) const SERVER_FLAGS: u16 = 5;
+    pub(super) const CLIENT_FLAGS: u16 = 6;
     pub(super) const SOCKETS: u16 = 7;
     pub(super) const DEAD_CONN_TIMEOUT: u16 = 8;
     /// Both in `SOCKETS`.
@@ -65,8 +69,6 @@ pub(crate) struct Shape {
     pub(crate) block_bytes: u32,
     /// Transmission flags of the export.
     pub(crate) flags: u16,
-    /// A request without an answer for so long is sent again, on another connection.
-    pub(crate) resend_s: u64,
     /// Requests fail when there was no connection for so long.
     pub(crate) wait_s: u64,
 }
@@ -97,31 +99,41 @@ impl Nbd {
         Ok(nbd)
     }
 
-    /// Makes a device with these connections. Gives its number.
-    pub(crate) fn connect(&self, sockets: &[BorrowedFd<'_>], shape: Shape) -> io::Result<u32> {
+    /// Makes a device with this connection. Gives its number.
+    pub(crate) fn connect(&self, socket: BorrowedFd<'_>, shape: Shape) -> io::Result<u32> {
         let mut ask = Message::new(self.family, command::CONNECT);
         ask.put(attribute::SIZE_BYTES, &shape.size_bytes.to_ne_bytes());
         ask.put(attribute::BLOCK_SIZE_BYTES, &u64::from(shape.block_bytes).to_ne_bytes());
-        ask.put(attribute::TIMEOUT, &shape.resend_s.to_ne_bytes());
+        // None: a request may take any time. Every 30 s the kernel sends those again whose connection was replaced.
+        ask.put(attribute::TIMEOUT, &0_u64.to_ne_bytes());
         ask.put(attribute::SERVER_FLAGS, &u64::from(shape.flags).to_ne_bytes());
         ask.put(attribute::DEAD_CONN_TIMEOUT, &shape.wait_s.to_ne_bytes());
-        ask.put_sockets(sockets);
+        ask.put_socket(socket);
         let said = self.ask(ask)?;
         let index = find(&said, attribute::INDEX).and_then(|index| index.try_into().ok());
         index.map(u32::from_ne_bytes).ok_or_else(|| io::Error::other("the kernel names no device"))
     }
 
-    /// Gives a device new connections in place of those that are dead, and its size.
-    pub(crate) fn reconnect(
-        &self,
-        index: u32,
-        sockets: &[BorrowedFd<'_>],
-        size_bytes: u64,
-    ) -> io::Result<()> {
+    /// Gives a device a new connection in place of one that is dead.
+    pub(crate) fn reconnect(&self, index: u32, socket: BorrowedFd<'_>) -> io::Result<()> {
+        self.change(index, |ask| ask.put_socket(socket))
+    }
+
+    /// Gives it another size. May wait for the requests that are under way.
+    pub(crate) fn resize(&self, index: u32, size_bytes: u64) -> io::Result<()> {
+        self.change(index, |ask| ask.put(attribute::SIZE_BYTES, &size_bytes.to_ne_bytes()))
+    }
+
+    /// Has it end when the last one who has it open closes it.
+    pub(crate) fn disconnect_on_close(&self, index: u32) -> io::Result<()> {
+        let flags = NBD_CFLAG_DISCONNECT_ON_CLOSE.to_ne_bytes();
+        self.change(index, |ask| ask.put(attribute::CLIENT_FLAGS, &flags))
+    }
+
+    fn change(&self, index: u32, what: impl FnOnce(&mut Message)) -> io::Result<()> {
         let mut ask = Message::new(self.family, command::RECONFIGURE);
         ask.put(attribute::INDEX, &index.to_ne_bytes());
-        ask.put(attribute::SIZE_BYTES, &size_bytes.to_ne_bytes());
-        ask.put_sockets(sockets);
+        what(&mut ask);
         self.ask(ask).map(drop)
     }
 
@@ -188,6 +200,11 @@ impl DeadLinks {
     }
 }
 
+/// The number of a device such as `/dev/nbd3`.
+pub(crate) fn index_of(device: &Path) -> Option<u32> {
+    device.to_str()?.strip_prefix("/dev/nbd")?.parse().ok()
+}
+
 fn generic() -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(GENERIC))?;
@@ -224,13 +241,11 @@ impl Message {
         self.0.resize(self.0.len().next_multiple_of(4), 0);
     }
 
-    fn put_sockets(&mut self, sockets: &[BorrowedFd<'_>]) {
+    fn put_socket(&mut self, socket: BorrowedFd<'_>) {
         self.nest(attribute::SOCKETS | NLA_F_NESTED, |list| {
-            for socket in sockets {
-                list.nest(attribute::SOCKET | NLA_F_NESTED, |item| {
-                    item.put(attribute::SOCKET_FD, &socket.as_raw_fd().to_ne_bytes());
-                });
-            }
+            list.nest(attribute::SOCKET | NLA_F_NESTED, |item| {
+                item.put(attribute::SOCKET_FD, &socket.as_raw_fd().to_ne_bytes());
+            });
         });
     }
 

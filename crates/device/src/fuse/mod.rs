@@ -18,13 +18,13 @@ use message::{Ask, DATA_BYTES_MAX, HEAD_BYTES, PUNCH_HOLE, ZERO_RANGE, header};
 use rustix::io::Errno;
 use smallvec::SmallVec;
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     future::poll_fn,
     io::{self, IoSlice, IoSliceMut},
     os::fd::OwnedFd,
     rc::Rc,
     task::{Context, Poll, ready},
-    time::{Duration, Instant},
+    time::Instant,
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
@@ -39,13 +39,10 @@ pub(crate) struct Server {
     device: Rc<dyn BlockDevice>,
     session: Rc<Session>,
     pool: BufPool,
-    patience: Option<Duration>,
     /// Room for one message with the largest data.
     room: RefCell<Vec<BufMut>>,
     /// What the kernel waits for.
     asked: RefCell<IdMap<u64, Asked>>,
-    /// The device is gone for good.
-    over: Cell<bool>,
 }
 
 /// What an answer looks like.
@@ -57,13 +54,11 @@ enum Asked {
 }
 
 impl Server {
-    /// Serves `device` through `channel`. A request waits for an engine that is away for as long as
-    /// `patience` says.
+    /// Serves `device` through `channel`.
     pub(crate) fn new(
         channel: OwnedFd,
         device: Rc<dyn BlockDevice>,
         pool: BufPool,
-        patience: Option<Duration>,
     ) -> io::Result<Self> {
         let room = (0..DATA_BYTES_MAX / RECORD_BYTES_MAX).map(|_| pool.alloc(RECORD_BYTES_MAX));
         Ok(Self {
@@ -72,22 +67,11 @@ impl Server {
             device,
             room: RefCell::new(room.collect()),
             pool,
-            patience,
             asked: RefCell::default(),
-            over: Cell::new(false),
         })
     }
 
-    /// Answers everything that waits, and all that comes, with errors.
-    pub(crate) fn give_up(&self) {
-        self.over.set(true);
-        self.session.close();
-        for (unique, _) in self.asked.take() {
-            self.refuse(unique, Errno::IO);
-        }
-    }
-
-    /// Serves until the file system is gone. May be dropped and called again.
+    /// Serves until the file system is gone.
     pub(crate) async fn serve(&self) -> io::Result<()> {
         tokio::select! {
             biased;
@@ -106,11 +90,8 @@ impl Server {
                 Poll::Ready(readable) => readable?,
                 // A device may have answered in the meantime, as it does flushes.
                 Poll::Pending => {
-                    // Closed, it would be ready for ever.
-                    if !self.over.get() {
-                        ready!(self.session.poll_ready(cx));
-                        cx.waker().wake_by_ref();
-                    }
+                    ready!(self.session.poll_ready(cx));
+                    cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }
             };
@@ -184,16 +165,9 @@ impl Server {
                 return Ok(true);
             }
         };
-        if self.over.get() {
-            self.refuse(unique, Errno::IO);
-            return Ok(true);
-        }
         self.asked.borrow_mut().insert(unique, asked);
-        let context = Travels {
-            arrived: Instant::now(),
-            priority: Priority::Normal,
-            patience: self.patience,
-        };
+        let context =
+            Travels { arrived: Instant::now(), priority: Priority::Normal, patience: None };
         self.device.submit(&self.session, Request { tag: unique, context, op });
         Ok(true)
     }

@@ -9,6 +9,7 @@
 
 mod by_fuse;
 mod by_nbd;
+mod uplink;
 
 use crate::{
     Kind, Link, Order, Record,
@@ -32,6 +33,7 @@ use std::{
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
+    sync::oneshot,
     time::{Instant, sleep, timeout},
 };
 
@@ -127,7 +129,11 @@ impl Helper {
             give_up: signal(SignalKind::interrupt())?,
             look: signal(SignalKind::hangup())?,
         };
-        let kind = order.kind.unwrap_or_else(best);
+        let kind = match order.kind {
+            Some(Kind::Fuse) => Kind::Fuse,
+            // Either way the module has to be loaded.
+            wanted => wanted.unwrap_or(best()),
+        };
         Ok(Self { order, kind, record: RefCell::default(), signals: RefCell::new(signals) })
     }
 
@@ -237,6 +243,15 @@ impl Helper {
     fn waits(&self, why: String) {
         self.link(Link::Waiting { since: now(), why });
     }
+}
+
+/// Does on another thread what may make the kernel ask this one for data.
+async fn aside<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (done, doing) = oneshot::channel();
+    std::thread::spawn(move || done.send(work()));
+    doing.await.map_err(io::Error::other).flatten()
 }
 
 /// Links `/dev/holdfast/NAME` to the device, in one step.

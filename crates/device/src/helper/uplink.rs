@@ -1,0 +1,197 @@
+//! The volume as both kinds of device have it: always there. Requests wait while no node serves it, and fail
+//! from the moment at which its attachment is over.
+
+use super::Helper;
+use crate::{Link, source::NoLink};
+use holdfast_block::{BlockDevice, BlockError, Completion, Geometry, Request, Session};
+use holdfast_frontend::{
+    Relay,
+    nbd::{Agreed, Mode, proto::transmission_flag},
+};
+use holdfast_io::{BufPool, net::Stream};
+use holdfast_types::IdMap;
+use std::{
+    cell::{Cell, RefCell},
+    convert::Infallible,
+    future::{pending, poll_fn},
+    rc::Rc,
+    task::Poll,
+    time::Duration,
+};
+use tokio::{sync::Notify, time::sleep};
+
+/// Memory for requests under way: what comes beyond takes the heap.
+const BUFFERS_BYTES: usize = 64 << 20;
+/// When requests wait and none is answered for so long, the node is asked why.
+const STANDSTILL: Duration = Duration::from_secs(2);
+
+/// See the module. Serves from [`Self::run`] on.
+pub(super) struct Uplink {
+    pub(super) pool: BufPool,
+    relay: Rc<Relay>,
+    /// With the relay, for all requests.
+    session: Rc<Session>,
+    first: Cell<Option<Stream>>,
+    patience: Option<Duration>,
+    /// Who waits for each request, and under which tag.
+    asked: RefCell<IdMap<u64, (Rc<Session>, u64)>>,
+    requests: Cell<u64>,
+    answers: Cell<u64>,
+    /// Why there is no volume any more.
+    over: RefCell<Option<String>>,
+    ends: Notify,
+    grows: Notify,
+}
+
+impl Uplink {
+    /// Begins with the connection `first`, or makes one.
+    pub(super) fn new(helper: &Helper, geometry: Geometry, first: Option<Stream>) -> Rc<Self> {
+        let pool = BufPool::new(BUFFERS_BYTES);
+        let relay = Relay::new(pool.clone(), geometry);
+        Rc::new(Self {
+            pool,
+            session: relay.open(),
+            relay,
+            first: Cell::new(first),
+            patience: helper.patience(),
+            asked: RefCell::default(),
+            requests: Cell::new(0),
+            answers: Cell::new(0),
+            over: RefCell::default(),
+            ends: Notify::new(),
+            grows: Notify::new(),
+        })
+    }
+
+    /// What waits fails, and so does all that comes.
+    pub(super) fn give_up(&self, why: String) {
+        self.over.borrow_mut().get_or_insert(why);
+        self.ends.notify_one();
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.over.borrow().is_some()
+    }
+
+    /// Connects anew, and so hears whether the volume has grown.
+    pub(super) fn look(&self) {
+        self.relay.engine_moved();
+    }
+
+    /// Resolves when it has. Cancel-safe.
+    pub(super) async fn grown(&self) {
+        self.grows.notified().await;
+    }
+
+    /// Passes requests on.
+    pub(super) async fn run(&self, helper: &Helper) -> Infallible {
+        tokio::select! {
+            biased;
+            () = self.relay.run(|| self.connect(helper)) => {}
+            never = self.hand_back() => match never {},
+            never = self.watch(helper) => match never {},
+            () = self.ends.notified() => {}
+        }
+        // The connection went with the relay's future: nothing is sent after it was said to have failed.
+        self.session.close();
+        helper.link(Link::Over { why: self.over.borrow().clone().unwrap_or_default() });
+        for (session, tag) in self.asked.take().into_values() {
+            session.complete(Completion { tag, result: Err(BlockError::Io) });
+        }
+        pending().await
+    }
+
+    /// The next connection. Never resolves when there can be none.
+    async fn connect(&self, helper: &Helper) -> Result<Stream, String> {
+        if let Some(stream) = self.first.take() {
+            return Ok(stream);
+        }
+        helper.lost();
+        let (stream, agreed) = self.knock(helper).await?;
+        if agreed.size_bytes > self.relay.geometry().size_bytes {
+            self.relay.set_geometry(geometry(&agreed));
+            self.grows.notify_one();
+        }
+        helper.link(Link::Connected);
+        Ok(stream)
+    }
+
+    /// Asks the node for the volume, and says why if it refuses.
+    async fn knock(&self, helper: &Helper) -> Result<(Stream, Agreed), String> {
+        match helper.source().connect(Mode::Extended).await {
+            Ok(connected) => Ok(connected),
+            Err(NoLink::Away(why)) => {
+                helper.waits(why.clone());
+                Err(why)
+            }
+            Err(NoLink::Over(why)) => {
+                self.give_up(why);
+                pending().await
+            }
+        }
+    }
+
+    /// Gives the relay's answers to those who asked.
+    async fn hand_back(&self) -> Infallible {
+        poll_fn(|cx| {
+            while self.session.poll_ready(cx).is_ready()
+                && let Some(done) = self.session.try_next()
+            {
+                self.answers.set(self.answers.get() + 1);
+                if let Some((session, tag)) = self.asked.borrow_mut().remove(&done.tag) {
+                    session.complete(Completion { tag, result: done.result });
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// A node whose volume has no majority keeps its connections and says nothing on them, as one with slow
+    /// disks does. Only a new client is told which it is.
+    async fn watch(&self, helper: &Helper) -> Infallible {
+        loop {
+            let (waited, answers) = (!self.asked.borrow().is_empty(), self.answers.get());
+            let stands = || waited && self.answers.get() == answers && self.relay.is_connected();
+            sleep(STANDSTILL).await;
+            let is_refused = stands() && self.knock(helper).await.is_err() && stands();
+            if is_refused && self.patience.is_some() {
+                // Patience runs out only while there is no connection.
+                self.relay.engine_moved();
+            } else if !is_refused && self.relay.is_connected() {
+                helper.link(Link::Connected);
+            }
+        }
+    }
+}
+
+impl BlockDevice for Uplink {
+    fn geometry(&self) -> Geometry {
+        self.relay.geometry()
+    }
+
+    fn open(&self) -> Rc<Session> {
+        self.relay.open()
+    }
+
+    fn submit(&self, session: &Rc<Session>, mut request: Request) {
+        if self.is_over() {
+            return session.complete(Completion { tag: request.tag, result: Err(BlockError::Io) });
+        }
+        let tag = self.requests.replace(self.requests.get() + 1);
+        self.asked.borrow_mut().insert(tag, (session.clone(), request.tag));
+        request.tag = tag;
+        request.context.patience = self.patience;
+        self.relay.submit(&self.session, request);
+    }
+}
+
+pub(super) fn geometry(agreed: &Agreed) -> Geometry {
+    Geometry {
+        size_bytes: agreed.size_bytes,
+        logical_block_bytes: agreed.block_bytes,
+        preferred_block_bytes: agreed.block_bytes,
+        max_request_bytes: agreed.payload_bytes_max,
+        read_only: agreed.flags & transmission_flag::READ_ONLY != 0,
+    }
+}
