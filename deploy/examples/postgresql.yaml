@@ -1,0 +1,80 @@
+# PostgreSQL at postgresql:5432, user postgres.
+#   kubectl create secret generic postgresql --from-literal=password="$(openssl rand -hex 16)"
+#   kubectl apply -f postgresql.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: postgresql
+spec:
+  selector: {app.kubernetes.io/name: postgresql}
+  ports:
+    - {name: postgresql, port: 5432}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: postgresql
+spec:
+  serviceName: postgresql
+  replicas: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: postgresql}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: postgresql}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: postgresql
+          image: docker.io/library/postgres:17.11-trixie
+          # PostgreSQL's defaults, spelled out: with one of them off, a power cut loses commits.
+          args: [postgres, -c, fsync=on, -c, synchronous_commit=on, -c, full_page_writes=on]
+          env:
+            # Not the volume's root: initdb refuses a directory with lost+found.
+            - {name: PGDATA, value: /var/lib/postgresql/data/pgdata}
+            - {name: POSTGRES_INITDB_ARGS, value: --data-checksums}
+            - name: POSTGRES_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: postgresql, key: password}
+          # By TCP, which is closed while the image sets the database up. It does not flush its pg_hba.conf: sync does.
+          startupProbe:
+            exec:
+              command: [sh, -c, 'pg_isready -h 127.0.0.1 -U postgres && sync -f "$PGDATA"']
+            periodSeconds: 2
+            timeoutSeconds: 30
+            failureThreshold: 900
+          readinessProbe:
+            exec:
+              command: [pg_isready, -h, 127.0.0.1, -U, postgres]
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/postgresql/data}
+            - {name: shm, mountPath: /dev/shm}
+      volumes:
+        # Parallel queries need more than a container's 64 MiB.
+        - name: shm
+          emptyDir: {medium: Memory, sizeLimit: 256Mi}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        storageClassName: holdfast
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 2Gi}
