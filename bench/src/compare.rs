@@ -231,11 +231,9 @@ impl Run<'_> {
                 }
             }
         }
-        for (entry, subject) in running {
-            drop(subject);
-            remove(&self.dir_of(entry.kind))?;
-        }
-        Ok(())
+        // All end before a directory goes: two may share one.
+        let ended: Vec<Kind> = running.into_iter().map(|(entry, _)| entry.kind).collect();
+        ended.into_iter().try_for_each(|kind| remove(&self.dir_of(kind)))
     }
 
     fn dir_of(&self, kind: Kind) -> PathBuf {

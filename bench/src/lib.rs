@@ -20,6 +20,7 @@ pub mod ceph;
 pub mod compare;
 pub mod figures;
 pub mod floor;
+pub mod heal;
 pub mod install;
 pub mod job;
 pub mod machine;

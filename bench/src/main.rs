@@ -4,6 +4,7 @@ use bytesize::ByteSize;
 use clap::{Args, Parser, Subcommand};
 use holdfast_bench::compare::{Choice, Syscalls, compare};
 use holdfast_bench::floor;
+use holdfast_bench::heal::{Healing, summary};
 use holdfast_bench::outcome::{Job, Outcome, Plan};
 use holdfast_bench::scale::{MAPPED_MAX, Sizes, scale};
 use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, Kind};
@@ -44,6 +45,10 @@ enum Command {
     Sustain(SustainArgs),
     /// Measure how cost grows with volumes: idle ones, large ones, several under load, one beside another
     Scale(ScaleArgs),
+    /// Measure a rebuild beside a raw copy, a client beside a rebuild, and the time from a lost node to a whole volume
+    ///
+    /// Four nodes with default settings, but for `--replace-after 10s`. Needs fio and nbdcopy.
+    Heal(HealArgs),
     /// Make one report of the outcomes of several runs
     ///
     /// For a disk on which not all peers find room in one. They must be of the same machine, Holdfast and plan.
@@ -153,11 +158,28 @@ struct ScaleArgs {
     out: PathBuf,
 }
 
+#[derive(Debug, Args)]
+struct HealArgs {
+    /// Rounds of rebuilds; figures are their medians
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
+    /// Nodes that are killed after that, one at a time
+    #[arg(long, default_value_t = 3)]
+    losses: u32,
+    /// What the volume holds, in GiB
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=1024))]
+    gib: u64,
+    /// Where the nodes keep their data meanwhile: a directory on the disk to measure
+    #[arg(long, default_value = "target/bench")]
+    dir: PathBuf,
+}
+
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Compare(args) => run_compare(args),
         Command::Sustain(args) => run_sustain(args),
         Command::Scale(args) => run_scale(&args),
+        Command::Heal(args) => run_heal(&args).map_err(|error| error.to_string()),
         Command::Report { outcomes, out } => run_report(&outcomes, &out),
         Command::FloorNode(args) => floor::run_node(args).map_err(|error| error.to_string()),
     };
@@ -237,6 +259,16 @@ fn run_scale(args: &ScaleArgs) -> Result<(), String> {
     save(&Outcome { machine, plan, blocks, sustained, scale: Some(scale) }, &args.out)
 }
 
+fn run_heal(args: &HealArgs) -> holdfast_tests::Result<()> {
+    let work_dir = WorkDir::take(&args.dir)?;
+    let healing = Healing::start(work_dir.path(), args.gib)?;
+    let rebuilds: Result<Vec<_>, _> = (0..args.rounds).map(|_| healing.rebuild()).collect();
+    print!("{}", summary(&rebuilds?));
+    let losses: Result<Vec<_>, _> = (0..args.losses).map(|_| healing.loss()).collect();
+    print!("{}", summary(&losses?));
+    Ok(())
+}
+
 fn run_report(outcomes: &[PathBuf], out: &Path) -> Result<(), String> {
     let text = |error: holdfast_tests::Error| error.to_string();
     let (first, others) = outcomes.split_first().ok_or("no outcomes")?;
@@ -258,7 +290,7 @@ impl CompareArgs {
         };
         let mut kinds = self.peers;
         if kinds.is_empty() {
-            let usual = Kind::all().filter(|kind| *kind != Kind::HoldfastX1 && !kind.is_bridged());
+            let usual = Kind::all().filter(|kind| *kind != Kind::HoldfastX1 && !kind.is_a_way_in());
             kinds.extend(usual.filter(|kind| !(self.smoke && kind.is_apart())));
         }
         if self.also_single {

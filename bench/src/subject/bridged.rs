@@ -7,15 +7,11 @@ use super::raw::file;
 use super::{Layout, Subject, Volume};
 use crate::sampling::Process;
 use holdfast_tests::{Error, Result, command, tools};
-use std::collections::BTreeMap;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Stdio};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// Nodes that are up, by directory: both protocols are compared on the same volumes.
-static SHARED: Mutex<BTreeMap<PathBuf, Weak<Nodes>>> = Mutex::new(BTreeMap::new());
 
 /// How the bridge reaches a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,17 +37,7 @@ impl Bridged {
     /// # Errors
     /// When they do not serve, or a bridge does not listen.
     pub fn start(layout: &Layout, protocol: Protocol) -> Result<Bridged> {
-        let nodes = {
-            let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-            match shared.get(&layout.dir).and_then(Weak::upgrade) {
-                Some(nodes) => nodes,
-                None => {
-                    let nodes = Arc::new(Nodes::three_with_iscsi(layout)?);
-                    shared.insert(layout.dir.clone(), Arc::downgrade(&nodes));
-                    nodes
-                }
-            }
-        };
+        let nodes = Nodes::shared(layout, Nodes::three_with_iscsi)?;
         let bridge = |(number, at): (usize, (String, String))| {
             let (name, url) = match protocol {
                 Protocol::Nbd => ("nbd", at.0),

@@ -5,14 +5,19 @@ use crate::sampling::Process;
 use holdfast_tests::Result;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 /// The node that the clients are beside.
-const HERE: usize = 0;
+pub(super) const HERE: usize = 0;
 /// Most that is waited for all that was logged to be applied.
 const SETTLE_WITHIN: Duration = Duration::from_secs(120);
 /// Where a single node listens: beyond the addresses of three.
 const BEYOND_THREE: usize = 3;
+/// Where those behind devices listen.
+const BEYOND_FOUR: usize = 4;
 
 /// What a node takes by itself on a disk of 250 GiB. Said, so that figures of several disks can be
 /// compared.
@@ -22,11 +27,14 @@ pub(crate) const SMALL_LOG: [&str; 4] = ["--wal-segment-mib", "4", "--wal-segmen
 /// Most that is waited for all logs to be laid out.
 const LAID_OUT_WITHIN: Duration = Duration::from_secs(900);
 
+/// Nodes that are up, by directory: ways to a volume are compared on the same volumes.
+static SHARED: Mutex<BTreeMap<PathBuf, Weak<Nodes>>> = Mutex::new(BTreeMap::new());
+
 /// Nodes, and volumes that are attached to the first.
 #[derive(Debug)]
 pub struct Nodes {
-    cluster: Cluster,
-    names: Vec<String>,
+    pub(super) cluster: Cluster,
+    pub(super) names: Vec<String>,
     volumes: Vec<Volume>,
 }
 
@@ -51,6 +59,25 @@ impl Nodes {
     /// With their logs, when they do not serve.
     pub fn three_with_iscsi(layout: &Layout) -> Result<Nodes> {
         Nodes::start(layout, setup().with(["--iscsi", "127.0.0.1:0"]))
+    }
+
+    /// Three more, beside any others.
+    pub(super) fn three_for_devices(layout: &Layout) -> Result<Nodes> {
+        Nodes::start(layout, Setup { first_address: BEYOND_FOUR, ..setup() })
+    }
+
+    /// Those that are up in the layout's directory, or new ones by `start`.
+    pub(super) fn shared(
+        layout: &Layout,
+        start: fn(&Layout) -> Result<Nodes>,
+    ) -> Result<Arc<Nodes>> {
+        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(nodes) = shared.get(&layout.dir).and_then(Weak::upgrade) {
+            return Ok(nodes);
+        }
+        let nodes = Arc::new(start(layout)?);
+        shared.insert(layout.dir.clone(), Arc::downgrade(&nodes));
+        Ok(nodes)
     }
 
     /// Where each volume is served over TCP: its NBD URI and its iSCSI URL.

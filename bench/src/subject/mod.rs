@@ -4,6 +4,7 @@
 //! - [`Subject`]: one that runs.
 
 pub mod bridged;
+pub mod device;
 pub mod floor;
 pub mod holdfast;
 pub mod qemu;
@@ -54,6 +55,14 @@ impl Volume {
     #[must_use]
     pub fn nbd(export: &str, socket: &Path) -> Volume {
         Volume::nbd_uri(&format!("nbd+unix:///{export}?socket={}", socket.display()))
+    }
+
+    /// A file or a block device, past the page cache.
+    #[must_use]
+    pub fn direct(path: &Path) -> Volume {
+        let name = format!("--filename={}", path.display());
+        let args = ["--ioengine=io_uring", "--direct=1", &name].map(str::to_owned);
+        Volume { fio_args: args.into(), environment: Vec::new() }
     }
 
     /// One at an NBD URI.
@@ -107,6 +116,10 @@ pub enum Kind {
     IscsiBridge,
     /// tgt on one raw file over iSCSI, behind a qemu-nbd: unreplicated.
     TgtBridge,
+    /// Three Holdfast nodes by libnbd, to compare `device` with.
+    Libnbd,
+    /// The same volumes as block devices of this machine; needs root.
+    Device,
 }
 
 impl Kind {
@@ -129,6 +142,8 @@ impl Kind {
             Kind::NbdBridge => "nbd-bridge",
             Kind::IscsiBridge => "iscsi-bridge",
             Kind::TgtBridge => "tgt-bridge",
+            Kind::Libnbd => "libnbd",
+            Kind::Device => "device",
         }
     }
 
@@ -175,6 +190,13 @@ impl Kind {
                 let setup = "tgtd on a raw file for each volume (rdwr, O_DIRECT), and the same qemu-nbd in front";
                 ("tgt over iSCSI, bridged", 1, false, setup)
             }
+            Kind::Libnbd => {
+                ("Holdfast by libnbd", 3, true, "three nodes, fio on the first one's socket")
+            }
+            Kind::Device => {
+                let setup = "the same volumes by `holdfast device attach`; fio io_uring, O_DIRECT";
+                ("Holdfast as a device", 3, true, setup)
+            }
         };
         Column {
             id: self.id().to_owned(),
@@ -195,6 +217,7 @@ impl Kind {
             Kind::Raw | Kind::QemuNbd => "plain",
             // One cluster for both.
             Kind::NbdBridge | Kind::IscsiBridge => "bridged",
+            Kind::Libnbd | Kind::Device => "device",
             kind => kind.id(),
         }
     }
@@ -203,7 +226,12 @@ impl Kind {
     #[must_use]
     pub fn version(self, machine: &Machine) -> Option<String> {
         let program = match self {
-            Kind::HoldfastX3 | Kind::HoldfastX1 | Kind::NbdBridge | Kind::IscsiBridge => "holdfast",
+            Kind::HoldfastX3
+            | Kind::HoldfastX1
+            | Kind::NbdBridge
+            | Kind::IscsiBridge
+            | Kind::Libnbd
+            | Kind::Device => "holdfast",
             Kind::Floor => return Some(env!("CARGO_PKG_VERSION").to_owned()),
             Kind::Raw => "fio",
             Kind::QemuNbd | Kind::Quorum | Kind::TgtBridge => "qemu-nbd",
@@ -219,10 +247,13 @@ impl Kind {
         self == Kind::Ceph
     }
 
-    /// Whether it is there to compare protocols, and takes part only when it is asked for.
+    /// Whether it is there to compare ways to a volume, and takes part only when it is asked for.
     #[must_use]
-    pub fn is_bridged(self) -> bool {
-        matches!(self, Kind::NbdBridge | Kind::IscsiBridge | Kind::TgtBridge)
+    pub fn is_a_way_in(self) -> bool {
+        matches!(
+            self,
+            Kind::NbdBridge | Kind::IscsiBridge | Kind::TgtBridge | Kind::Libnbd | Kind::Device
+        )
     }
 
     /// The programs that it takes.
@@ -230,6 +261,7 @@ impl Kind {
     pub fn needs(self) -> &'static [Needs] {
         match self {
             Kind::HoldfastX3 | Kind::HoldfastX1 | Kind::Floor | Kind::Raw => &[FIO],
+            Kind::Libnbd | Kind::Device => &[FIO],
             Kind::QemuNbd | Kind::Quorum => &[FIO, QEMU],
             Kind::Ceph => &[FIO, ceph::NEEDS],
             Kind::NbdBridge => &[FIO, QEMU],
@@ -250,6 +282,7 @@ impl Kind {
         let holdfast = area_bytes + area_bytes / HOLDFAST_MAPS + HOLDFAST_BESIDES;
         match self {
             Kind::HoldfastX3 | Kind::NbdBridge | Kind::IscsiBridge => 3 * holdfast,
+            Kind::Libnbd | Kind::Device => 3 * holdfast,
             Kind::HoldfastX1 => holdfast,
             Kind::Floor => area_bytes + FLOOR_LOGS,
             Kind::Raw | Kind::QemuNbd | Kind::TgtBridge => area_bytes,
@@ -274,6 +307,8 @@ impl Kind {
             Kind::NbdBridge => Box::new(Bridged::start(layout, Protocol::Nbd)?),
             Kind::IscsiBridge => Box::new(Bridged::start(layout, Protocol::Iscsi)?),
             Kind::TgtBridge => Box::new(Tgt::start(layout)?),
+            Kind::Libnbd => Box::new(device::Reached::by_libnbd(layout)?),
+            Kind::Device => Box::new(device::Reached::by_devices(layout)?),
         })
     }
 }

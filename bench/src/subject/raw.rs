@@ -18,12 +18,7 @@ impl Raw {
     /// # Errors
     /// When they cannot be made.
     pub fn new(layout: &Layout) -> Result<Raw> {
-        let volume = |number| {
-            let file = file(layout, number)?;
-            let name = format!("--filename={}", file.display());
-            let args = ["--ioengine=io_uring", "--direct=1", &name].map(str::to_owned);
-            Ok(Volume { fio_args: args.into(), environment: Vec::new() })
-        };
+        let volume = |number| Ok(Volume::direct(&file(layout, number)?));
         Ok(Raw { volumes: layout.numbers().map(volume).collect::<Result<_>>()? })
     }
 }

@@ -1,0 +1,199 @@
+//! What healing takes: a rebuild beside a raw copy of the same bytes, a client's latency beside a rebuild, and
+//! the time from the loss of a node until the volume is whole. What is compared takes turns within a round.
+
+use holdfast_tests::cluster::{Cluster, Setup, VOLUME};
+use holdfast_tests::{Error, Result, tools};
+use serde_json::Value;
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// All else is as it comes. Ten minutes would add nothing but waiting.
+const SETTINGS: [&str; 4] = ["--replace-after", "10s", "--rebalance", "asked"];
+/// What has not come about by then never will.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+/// For the space of what was deleted to go back to the file system.
+const SETTLE: Duration = Duration::from_secs(3);
+/// Requests of 1 MiB that the raw copy has in flight.
+const RAW_DEPTH: u64 = 4;
+/// Seconds of a client's load; a rebuild beside it has to take longer.
+const LOAD_S: u32 = 3;
+
+/// One round's figures, by name.
+pub type Round = Vec<(&'static str, f64)>;
+
+/// Four nodes, and a volume that is full of random bytes.
+#[derive(Debug)]
+pub struct Healing {
+    cluster: Cluster,
+    mib: u64,
+}
+
+impl Healing {
+    /// Sets it up below `dir`, with a volume of so many GiB.
+    ///
+    /// # Errors
+    /// When the cluster does not come up, or `dd` or `nbdcopy` fail.
+    pub fn start(dir: &Path, gib: u64) -> Result<Self> {
+        let setup = Setup { nodes: 4, ..Setup::with_defaults().with(SETTINGS) };
+        let healing =
+            Self { cluster: Cluster::with_volume(dir, setup, gib << 30)?, mib: gib << 10 };
+        healing
+            .run(&format!("dd if=/dev/urandom of=bytes bs=1M count={} conv=fsync", healing.mib))?;
+        healing.run(&format!("nbdcopy bytes {}", healing.uri()))?;
+        Ok(healing)
+    }
+
+    /// A raw copy and a rebuild, then a client by itself and beside a rebuild.
+    ///
+    /// # Errors
+    /// When a tool fails, or the volume is too small for a rebuild to outlast the client.
+    pub fn rebuild(&self) -> Result<Round> {
+        self.drop_replica()?;
+        let raw = self.raw_copy()?;
+        let began = self.add_replica()?;
+        self.wait("three replicas", |volume| is_whole(volume, 3))?;
+        let rebuilt = self.mib as f64 / began.elapsed().as_secs_f64();
+        // Two replicas count in both cases.
+        self.drop_replica()?;
+        let alone = self.p99_ms()?;
+        self.cluster.wait_applied(0, WAIT_MAX)?;
+        self.add_replica()?;
+        self.wait("a rebuild", |volume| count(volume, is_filled) > 0 || is_whole(volume, 3))?;
+        let beside = self.p99_ms()?;
+        if count(&self.wait("an answer", |_| true)?, is_filled) == 0 {
+            let why = "the rebuild was over before the client: take a larger --gib";
+            return Err(Error::Tool(why.to_owned()));
+        }
+        self.wait("three replicas", |volume| is_whole(volume, 3))?;
+        Ok(vec![
+            ("raw copy, MiB/s", raw),
+            ("rebuild, MiB/s", rebuilt),
+            ("rebuild to raw copy", rebuilt / raw),
+            ("p99 of reads alone, ms", alone[0]),
+            ("p99 of reads beside a rebuild, ms", beside[0]),
+            ("p99 of reads, beside to alone", beside[0] / alone[0]),
+            ("p99 of writes alone, ms", alone[1]),
+            ("p99 of writes beside a rebuild, ms", beside[1]),
+            ("p99 of writes, beside to alone", beside[1] / alone[1]),
+        ])
+    }
+
+    /// Kills a node with a replica, and starts it again when the volume is whole without it.
+    ///
+    /// # Errors
+    /// When the volume does not become whole.
+    pub fn loss(&self) -> Result<Round> {
+        let lost = self.cluster.holders(0)?.into_iter().find(|node| *node != 0);
+        let lost = lost.ok_or_else(|| Error::Server("no replica on another node".to_owned()))?;
+        let began = Instant::now();
+        self.cluster.kill(lost)?;
+        let until = |what, done: fn(&Value) -> bool| {
+            self.wait(what, done).map(|_| (what, began.elapsed().as_secs_f64()))
+        };
+        let round = vec![
+            until("detected, s", |volume| volume["health"]["state"] != "healthy")?,
+            until("set shrunk, s", |volume| count(volume, |one| one["voter"] == true) == 2)?,
+            until("rebuild begun, s", |volume| count(volume, |_| true) == 4)?,
+            until("whole again, s", |volume| volume["health"]["state"] == "healthy")?,
+        ];
+        self.wait("three replicas", |volume| is_whole(volume, 3))?;
+        self.cluster.start(lost)?;
+        self.cluster.wait_formed()?;
+        sleep(SETTLE);
+        Ok(round)
+    }
+
+    fn drop_replica(&self) -> Result<()> {
+        self.cluster.cli(0, &["volume", "replicas", VOLUME, "2"])?;
+        self.wait("two replicas", |volume| is_whole(volume, 2))?;
+        self.cluster.wait_applied(0, WAIT_MAX)?;
+        sleep(SETTLE);
+        Ok(())
+    }
+
+    /// When the third was decided on.
+    fn add_replica(&self) -> Result<Instant> {
+        self.cluster.cli(0, &["volume", "replicas", VOLUME, "3"])?;
+        self.wait("a new replica", |volume| count(volume, |_| true) == 3)?;
+        Ok(Instant::now())
+    }
+
+    /// MiB/s, into new files and flushed.
+    fn raw_copy(&self) -> Result<f64> {
+        let (began, each) = (Instant::now(), self.mib / RAW_DEPTH);
+        let copy = |part: u64| {
+            let how = "bs=1M iflag=direct oflag=direct conv=fsync";
+            self.run(&format!("dd if=bytes of=copy{part} skip={} count={each} {how}", part * each))
+        };
+        std::thread::scope(|scope| {
+            let parts: Vec<_> =
+                (0..RAW_DEPTH).map(|part| scope.spawn(move || copy(part))).collect();
+            parts.into_iter().try_for_each(|part| {
+                part.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(drop)
+            })
+        })?;
+        let speed = self.mib as f64 / began.elapsed().as_secs_f64();
+        (0..RAW_DEPTH).try_for_each(|part| self.run(&format!("rm copy{part}")).map(drop))?;
+        sleep(SETTLE);
+        Ok(speed)
+    }
+
+    /// Of reads and of writes: 4 KiB at random, as many of each, one at a time.
+    fn p99_ms(&self) -> Result<[f64; 2]> {
+        let said = self.run(&format!(
+            "fio --name=client --ioengine=nbd --uri={} --rw=randrw --bs=4k --randrepeat=0 --time_based \
+             --runtime={LOAD_S} --lat_percentiles=1 --output-format=json",
+            self.uri()
+        ))?;
+        // Its NBD engine says something first.
+        let json = &said[said.find('{').unwrap_or(0)..];
+        let json: Value = serde_json::from_str(json).unwrap_or_default();
+        let of = |kind: &str| {
+            let ns = json["jobs"][0][kind]["lat_ns"]["percentile"]["99.000000"].as_f64();
+            ns.map(|ns| ns / 1e6).ok_or_else(|| Error::Tool(format!("no p99 in:\n{said}")))
+        };
+        Ok([of("read")?, of("write")?])
+    }
+
+    fn uri(&self) -> String {
+        format!("nbd+unix:///{VOLUME}?socket={}/nbd.sock", self.cluster.name(0))
+    }
+
+    /// Runs these words in the cluster's directory.
+    fn run(&self, line: &str) -> Result<String> {
+        let mut words = line.split_whitespace();
+        let mut command = Command::new(words.next().unwrap_or_default());
+        tools::succeed(command.args(words).current_dir(self.cluster.root()))
+    }
+
+    fn wait(&self, what: &str, done: impl Fn(&Value) -> bool) -> Result<Value> {
+        self.cluster.wait(0, &["volume", "show", VOLUME], WAIT_MAX, what, done)
+    }
+}
+
+fn count(volume: &Value, is: fn(&Value) -> bool) -> usize {
+    volume["replicas"].as_array().into_iter().flatten().filter(|replica| is(replica)).count()
+}
+
+fn is_filled(replica: &Value) -> bool {
+    replica["fill"].is_object()
+}
+
+fn is_whole(volume: &Value, replicas: usize) -> bool {
+    volume["health"]["state"] == "healthy" && count(volume, |_| true) == replicas
+}
+
+/// A line for each figure: its median, and what it was in each round.
+#[must_use]
+pub fn summary(rounds: &[Round]) -> String {
+    let line = |(at, (name, _)): (usize, &(&str, f64))| {
+        let mut all: Vec<f64> = rounds.iter().map(|round| round[at].1).collect();
+        let each = format!("{all:.2?}");
+        all.sort_by(f64::total_cmp);
+        let median = all[(all.len() - 1) / 2].midpoint(all[all.len() / 2]);
+        format!("{name:<36} {median:>8.2}  {each}\n")
+    };
+    rounds.first().into_iter().flatten().enumerate().map(line).collect()
+}

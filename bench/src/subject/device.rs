@@ -1,0 +1,83 @@
+//! What a block device costs: the same volumes by libnbd, and as `/dev/holdfast/NAME`.
+
+use super::holdfast::{HERE, Nodes};
+use super::{Layout, Subject, Volume};
+use crate::sampling::Process;
+use holdfast_tests::{Error, Result};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Three nodes with a replica each, and a way to their volumes.
+#[derive(Debug)]
+pub struct Reached {
+    nodes: Arc<Nodes>,
+    volumes: Vec<Volume>,
+    /// The volumes that have a device.
+    attached: Vec<String>,
+}
+
+impl Reached {
+    /// Starts the nodes, or uses those that are up there.
+    ///
+    /// # Errors
+    /// When they do not serve.
+    pub fn by_libnbd(layout: &Layout) -> Result<Reached> {
+        let nodes = Nodes::shared(layout, Nodes::three_for_devices)?;
+        Ok(Reached { volumes: nodes.volumes().to_vec(), nodes, attached: Vec::new() })
+    }
+
+    /// The same, with a device of the best kind that this kernel has for each volume.
+    ///
+    /// # Errors
+    /// Also without root, and where the machine has a device of the same name.
+    pub fn by_devices(layout: &Layout) -> Result<Reached> {
+        let mut reached = Reached::by_libnbd(layout)?;
+        for (name, volume) in reached.nodes.names.iter().zip(&mut reached.volumes) {
+            let path = Path::new("/dev/holdfast").join(name);
+            if path.is_symlink() {
+                let remedy =
+                    format!("if an earlier run left it: holdfast device detach {name} --force");
+                return Err(Error::Tool(format!("{} exists; {remedy}", path.display())));
+            }
+            reached.nodes.cluster.cli(HERE, &["device", "attach", name, "--take-over"])?;
+            reached.attached.push(name.clone());
+            *volume = Volume::direct(&path);
+        }
+        Ok(reached)
+    }
+}
+
+impl Subject for Reached {
+    fn volumes(&self) -> &[Volume] {
+        &self.volumes
+    }
+
+    fn processes(&self) -> Result<Vec<Process>> {
+        let mut all = self.nodes.processes()?;
+        let devices = self.nodes.cluster.json_here(&["device", "list"])?;
+        for device in devices.as_array().into_iter().flatten() {
+            let of = &device["order"]["source"]["volume"];
+            if let Some(name) = self.attached.iter().find(|name| of == *name)
+                && let (Some(kind), Some(id)) = (device["kind"].as_str(), device["helper"].as_u64())
+            {
+                all.push(Process::new(format!("{kind} of {name}"), id as u32));
+            }
+        }
+        Ok(all)
+    }
+
+    fn settle(&self) -> Result<()> {
+        self.nodes.settle()
+    }
+}
+
+impl Drop for Reached {
+    fn drop(&mut self) {
+        for name in &self.attached {
+            let detach = ["device", "detach", name, "--force", "--keep-attached"];
+            if let Err(error) = self.nodes.cluster.here(&detach) {
+                eprintln!("{error}");
+            }
+        }
+    }
+}
