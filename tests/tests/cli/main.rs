@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod abuse;
+mod at_once;
 mod by_hand;
 mod carried_over;
 mod commands;
