@@ -67,6 +67,10 @@ pub(crate) struct DeviceAttachArgs {
     /// What the device is made of.
     #[arg(long, value_enum, default_value_t = KindArg::Auto)]
     pub(crate) kind: KindArg,
+    /// Stay, as a service does: wait until the volume can be had, tell systemd when the device is there, take it up
+    /// when its process is killed, end when it has failed, and detach it on SIGTERM.
+    #[arg(long)]
+    pub(crate) supervise: bool,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
 }

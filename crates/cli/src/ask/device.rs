@@ -1,5 +1,7 @@
 //! `holdfast device …`
 
+mod supervise;
+
 use super::{duration, show};
 use crate::{
     args::{DeviceAttachArgs, DeviceCommand},
@@ -9,8 +11,8 @@ use crate::{
     table::Table,
 };
 use holdfast_api::{
-    client::{Client, Target},
-    types::{AttachVolume, Expect, Status, VolumeStatus},
+    client::{Client, ClientError, Target},
+    types::{AttachVolume, ErrorCode, Expect, Status, VolumeStatus},
 };
 use holdfast_device::{Error, Link, Listed, Mount, Order, Source, attach, detach, find, list, now};
 use std::{
@@ -22,8 +24,11 @@ use std::{
 /// Attaches, detaches or shows devices.
 pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
     match command {
+        DeviceCommand::Attach(args) if args.supervise => return supervise::run(args).await,
         DeviceCommand::Attach(args) => {
-            let device = have(args).await?;
+            let device = have(args)
+                .await
+                .map_err(|(NotHad::NotYet(why) | NotHad::Used(why) | NotHad::Never(why))| why)?;
             show(&device, crate::args::Output::Table, |device| devices(slice::from_ref(device)))?;
         }
         DeviceCommand::Detach { name, force, keep_attached } => {
@@ -49,24 +54,61 @@ impl From<Error> for Failure {
     }
 }
 
-async fn have(args: &DeviceAttachArgs) -> Result<Listed, Failure> {
+/// Why there is no device.
+enum NotHad {
+    /// It may pass by itself, as while the nodes come up.
+    NotYet(Failure),
+    /// Somebody uses the volume through this node: another machine, or this one before it lost its power.
+    Used(Failure),
+    /// Somebody has to do something.
+    Never(Failure),
+}
+
+impl From<Error> for NotHad {
+    fn from(error: Error) -> Self {
+        Self::Never(error.into())
+    }
+}
+
+impl From<ClientError> for NotHad {
+    fn from(error: ClientError) -> Self {
+        match &error {
+            ClientError::Refused(body)
+                if matches!(body.code, ErrorCode::Invalid | ErrorCode::NotFound) =>
+            {
+                Self::Never(error.into())
+            }
+            _ => Self::NotYet(error.into()),
+        }
+    }
+}
+
+/// With these, this program becomes the process of a volume's device.
+fn helper_arguments(name: &str) -> [&str; 3] {
+    ["device", "serve", name]
+}
+
+async fn have(args: &DeviceAttachArgs) -> Result<Listed, NotHad> {
     // Before anything is changed for a device that there can never be.
     holdfast_device::needs_root()?;
     let name = args.name.as_str();
-    let client = args.api.client().await?;
+    let client = args.api.client().await.map_err(|why| NotHad::NotYet(why.into()))?;
     let status = client.status().await?;
-    let volume = own(&client, &status, args).await?;
+    let volume = own(&client, &status, args).await.map_err(|not| match not {
+        NotHad::Never(why) if status.cluster.stale.is_some() => NotHad::NotYet(why),
+        not => not,
+    })?;
     let order = Order {
-        source: source(&client, &status, &volume)?,
+        source: source(&client, &status, &volume).map_err(NotHad::Never)?,
         volume_id: volume.id.clone(),
         size_bytes: volume.size_bytes,
         api: api(client.target()),
         kind: args.kind.into(),
         wait_s: args.fail_after.0,
     };
-    let attached = attach(&order, &["device", "serve", name])?;
+    let attached = attach(&order, &helper_arguments(name))?;
     if let Some(dir) = &args.mount {
-        let dir = absolute(dir).map_err(|error| error.to_string())?;
+        let dir = absolute(dir).map_err(|error| NotHad::Never(error.to_string().into()))?;
         let options = args.mount_options.clone();
         let (fs, make_options, read_only) = (args.fs.into(), Vec::new(), false);
         let mount = Mount { dir, fs, make_options, options, read_only };
@@ -80,7 +122,7 @@ async fn own(
     client: &Client,
     status: &Status,
     args: &DeviceAttachArgs,
-) -> Result<VolumeStatus, Failure> {
+) -> Result<VolumeStatus, NotHad> {
     let name = args.name.as_str();
     let Some(volume) = status.volumes.iter().find(|volume| volume.name == name) else {
         // Says that there is none, and what to do.
@@ -103,10 +145,10 @@ async fn own(
         let is_used = volume.sessions > 0;
         if !args.take_over && (!is_here || is_used) {
             let used = if is_used { ", and in use" } else { "" };
-            return Err(format!(
+            let why = format!(
                 "volume {name} is attached to {home}{used}; --take-over takes it from there, and whoever uses it can use it no more"
-            )
-            .into());
+            );
+            return Err(if is_here { NotHad::Used(why.into()) } else { NotHad::Never(why.into()) });
         }
         let seen = client.expecting(Expect { if_attachment: Some(volume.attachment), ..same() });
         if !is_here {
@@ -166,7 +208,10 @@ async fn free(device: &Listed) -> Result<(), Failure> {
             && volume.id == order.volume_id
             && volume.attachment == order.source.attachment
         {
-            client.detach_volume(name).await.map_err(|error| error.to_string())?;
+            // It may be taken over in this very moment.
+            let (if_id, if_attachment) = (Some(volume.id), Some(volume.attachment));
+            let own = client.expecting(Expect { if_id, if_attachment, ..Expect::default() });
+            own.detach_volume(name).await.map_err(|error| error.to_string())?;
         }
         Ok::<_, String>(())
     };
