@@ -1,0 +1,59 @@
+# shellcheck shell=bash
+# The machine 10.0.0.1 of prove-systemd.sh, on a network of that script's own. Its files are in $work.
+: "${work:?}"
+
+# make_machine ROOT FILES: its disk from what debian.sh made, with FILES in /root.
+make_machine() {
+    local root=$work/root units=$work/root/etc/systemd/system
+    cp -a "$1" "$root"
+    cp -a "$2/." "$root/root/"
+    cp "$root"/boot/vmlinuz-* "$work/kernel"
+    cp "$root"/boot/initrd.img-* "$work/initrd"
+    echo node1 >"$root/etc/hostname"
+    echo '127.0.0.1 localhost node1' >"$root/etc/hosts"
+    printf '[Match]\nName=e*\n[Network]\nAddress=10.0.0.1/24\nLinkLocalAddressing=no\n' \
+        >"$root/etc/systemd/network/lan.network"
+    # A shell for each connection: see `guest`.
+    printf '[Socket]\nListenStream=23\nAccept=yes\n[Install]\nWantedBy=sockets.target\n' >"$units/shell.socket"
+    printf '[Service]\nExecStart=-/bin/bash\nStandardInput=socket\nWorkingDirectory=/root\n' >"$units/shell@.service"
+    chroot "$root" systemctl -q enable shell.socket systemd-networkd
+    chroot "$root" systemctl -q mask getty.target timers.target e2scrub_reap.service
+    mkfs.ext4 -q -d "$root" "$work/disk" 6G
+    rm -rf "$root"
+
+    ip link set lo up
+    ip tuntap add lan mode tap
+    ip address add 10.0.0.2/24 dev lan
+    ip address add 10.0.0.3/24 dev lan
+    ip link set lan up
+}
+
+# guest SCRIPT: runs it there as root, and ends as it does.
+guest() {
+    local said
+    said=$(exec 3<>/dev/tcp/10.0.0.1/23 &&
+        printf 'bash -ec %q </dev/null; echo "=$?"; exit\n' "$1" >&3 && timeout 900 cat <&3) || return
+    printf %s "${said%=*}"
+    [ "${said##*=}" = 0 ]
+}
+
+power_on() {
+    "${QEMU:-qemu-system-x86_64}" -accel "${ACCEL:-tcg}" -cpu max -smp 2 -m 2048 -nodefaults -display none -no-reboot \
+        -kernel "$work/kernel" -initrd "$work/initrd" -append 'root=/dev/vda rw console=ttyS0 mitigations=off no_timer_check' \
+        -drive "file=$work/disk,format=raw,if=virtio" -device virtio-rng-pci \
+        -netdev tap,id=lan,ifname=lan,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
+        -serial "file:$work/console" &
+    machine=$!
+    soon guest true
+}
+
+shut_down() {
+    # The answer may not get out any more.
+    guest 'systemctl poweroff' || true
+    soon test ! -e "/proc/$machine"
+}
+
+cut_power() {
+    kill -KILL "$machine"
+    wait "$machine" 2>/dev/null || true
+}

@@ -1,0 +1,157 @@
+#!/bin/bash
+# Follows docs/hosts.md on a fresh Debian in QEMU, with the units of dist/systemd, and then restarts, kills and
+# switches off what PostgreSQL stands on. The two other nodes run outside. Needs root, psql and qemu-system-x86_64.
+#   debian.sh DIR && prove-systemd.sh PATH/TO/holdfast DIR [nbd|fuse]
+# QEMU names another emulator; ACCEL=kvm is faster where it works.
+# shellcheck source-path=SCRIPTDIR
+set -euo pipefail
+[ -n "${OWN_NETWORK-}" ] || OWN_NETWORK=1 exec unshare --net "$0" "$@"
+here=$(dirname "$(readlink -f "$0")")
+program=${1:?the program} debian=${2:?what debian.sh made} kind=${3:-nbd}
+work=$(mktemp -d -t prove-systemd.XXXXXX)
+. "$here/lib.sh"
+. "$here/machine.sh"
+
+finish() {
+    local status=$?
+    [ $status = 0 ] || guest 'journalctl --no-pager' >"$work/journal" || true
+    jobs -p | xargs -r kill -KILL 2>/dev/null || true
+    wait 2>/dev/null
+    if [ $status = 0 ]; then rm -rf "$work"; else echo "journal, console and logs are in $work"; fi
+}
+trap finish EXIT
+
+start_others() {
+    others=()
+    for n in 2 3; do
+        "$program" node --data-dir "$work/node$n" --name "node$n" --listen "10.0.0.$n:10819" \
+            --api "10.0.0.$n:10829" --nbd "10.0.0.$n:10809" --seed 10.0.0.1:10819,10.0.0.2:10819,10.0.0.3:10819 \
+            --wal-segment-mib 8 --wal-segments 16 >>"$work/node$n.log" 2>&1 &
+        others+=($!)
+    done
+}
+kill_others() {
+    kill -KILL "${others[@]}"
+    wait "${others[@]}" 2>/dev/null || true
+}
+holdfast() { "$program" "$@" --data-dir "$work/node2"; }
+
+# page N: the commands of that block of the page. The packages are there already, and the disk is small.
+page() {
+    awk -v n="$1" '/^```/ { on = /sh$/ && ++seen == n; next } on' "$here/../../docs/hosts.md" |
+        sed '/^apt /d; s/100GiB/1GiB/'
+}
+
+sql=(psql -qAtX -v ON_ERROR_STOP=1 -h 10.0.0.1 -U postgres)
+acknowledged() { grep -c '^[0-9]' "$work/acknowledged" || true; }
+is_beyond() { [ "$(acknowledged)" -gt "$1" ] || [ ! -e "/proc/$writer" ]; }
+goes_on() {
+    soon is_beyond $(($(acknowledged) + 20))
+    [ -e "/proc/$writer" ] || fail "the client has had an error: $(cat "$work/client.log")"
+}
+
+# A client on one connection, which ends at its first error.
+write() {
+    "${sql[@]}" <<<'insert into numbers default values returning n \watch 0.02' \
+        >>"$work/acknowledged" 2>"$work/client.log" &
+    writer=$!
+    goes_on
+}
+
+# PostgreSQL is up, without anybody's help, and has all that it acknowledged.
+is_back() {
+    kill "$writer" 2>/dev/null || true
+    soon "${sql[@]}" -c 'select 1'
+    "${sql[@]}" -c 'select n from numbers' >"$work/found"
+    if grep '^[0-9]' "$work/acknowledged" | grep -vxFf "$work/found"; then fail "these are lost"; fi
+    say "  $(acknowledged) acknowledged, $(wc -l <"$work/found") found"
+    write
+}
+
+# kernel_is_quiet BOOT
+kernel_is_quiet() {
+    guest "journalctl -k -b $1 -p warning" >"$work/kernel.log"
+    # A device's regular end is a warning to the kernel.
+    if grep -E '(nbd|loop)[0-9]' "$work/kernel.log" | grep -Ev 'shutting down sockets|Disconnected due to user request'; then
+        fail "the kernel complains"
+    fi
+}
+
+say "a fresh machine follows the page"
+mkdir "$work/files"
+strip -o "$work/files/holdfast" "$program"
+cp -r "$here/../../dist" "$work/files/"
+make_machine "$debian/root" "$work/files"
+power_on
+start_others
+[ "$kind" = nbd ] || guest 'echo "install nbd /bin/false" >/etc/modprobe.d/nbd.conf'
+guest "$(page 1)" >"$work/page.log"
+soon thrice 'node[123]' holdfast disk list
+guest "$(page 2)" >>"$work/page.log"
+says " $kind .*/srv/db" guest 'holdfast device list' || fail "no device of kind $kind"
+guest "pg_conftool set listen_addresses '*'
+    echo 'host all all 10.0.0.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf
+    systemctl restart postgresql@15-main"
+"${sql[@]}" -c 'create table numbers (n serial primary key)'
+: >"$work/acknowledged"
+write
+
+say "the program is replaced, and the node restarted"
+guest 'install -m 755 holdfast /usr/local/bin/; systemctl restart holdfast'
+goes_on
+say "the node is killed"
+guest 'systemctl kill --signal KILL holdfast'
+goes_on
+kernel_is_quiet 0
+
+say "the machine is shut down, and starts"
+shut_down
+says '^attached .*node1' holdfast volume show db || fail "the volume was left to others"
+power_on
+is_back
+kernel_is_quiet -1
+order=$(guest 'journalctl -b -1 -o cat' | grep -Eo '^Stop(ping|ped) (postgresql@|holdfast(-device)?)' | tail -6 | xargs)
+[ "$order" = "$(echo Stop{ping,ped}\ postgresql@ Stop{ping,ped}\ holdfast-device Stop{ping,ped}\ holdfast)" ] ||
+    fail "the order was: $order"
+if says 'not properly shut down' guest 'cat /var/log/postgresql/*'; then fail "PostgreSQL had to recover"; fi
+
+say "the device's process is killed"
+# shellcheck disable=SC2016 # For the guest's shell.
+guest 'kill -KILL $(grep -Po "\"helper\": \K[0-9]+" /run/holdfast/device/db.json)'
+if [ "$kind" = nbd ]; then goes_on; else soon test ! -e "/proc/$writer" && is_back; fi
+
+say "all machines lose their power, and this one is back first"
+cut_power
+kill_others
+power_on
+soon says waits guest 'systemctl status holdfast-device@db'
+sleep 20
+start_others
+is_back
+
+say "the others are off when it is shut down"
+guest 'systemctl stop postgresql@15-main'
+soon thrice streaming holdfast volume show db
+kill_others
+guest 'echo unsynced >/srv/db/late'
+shut_down
+start_others
+say "  it is off"
+power_on
+is_back
+says 'is given up' guest 'journalctl -b -1 -u holdfast-device@db' || fail "the device was not given up"
+
+say "it loses its power, another host takes the volume, and it comes back"
+soon thrice streaming holdfast volume show db
+cut_power
+soon holdfast volume attach db
+power_on
+soon guest 'systemctl is-failed holdfast-device@db'
+if guest 'systemctl -q is-active postgresql@15-main || test -e /dev/holdfast/db'; then fail "it took the volume back"; fi
+say "the volume is given back"
+holdfast volume detach db >/dev/null
+guest 'systemctl start postgresql@15-main'
+is_back
+guest 'systemctl stop holdfast-device@db; test ! -e /dev/holdfast/db; ! systemctl -q is-active postgresql@15-main'
+says '"attached": null' holdfast volume show db -o json || fail "the volume is not free"
+say "all is well"
