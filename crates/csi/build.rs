@@ -4,6 +4,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto/csi.proto");
     let definition = protox::compile(["csi.proto"], ["proto"])?;
     tonic_prost_build::configure()
+        .build_client(false)
         // They are for another language's documents.
         .disable_comments(["."])
         .compile_fds(definition)?;

@@ -2,6 +2,7 @@
 
 mod expecting;
 mod places;
+mod uses;
 
 use crate::types::{
     AddDisk, AttachVolume, Changed, ClusterExport, CreateVolume, DiskStatus, ErrorBody, Event,

@@ -28,6 +28,8 @@ use utoipa::OpenApi;
         routes::detach_volume,
         routes::move_volume,
         routes::relay_volume,
+        routes::uses::share_volume,
+        routes::uses::release_volume,
         routes::set_replicas,
         routes::places::set_placement,
         routes::show_recovery,

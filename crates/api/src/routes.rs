@@ -3,6 +3,7 @@
 
 pub(crate) mod places;
 mod query;
+pub(crate) mod uses;
 
 use crate::{
     Service,
@@ -45,6 +46,8 @@ pub fn router(service: Arc<dyn Service>) -> Router {
         .route("/v1/volumes/{name}/resize", post(resize_volume))
         .route("/v1/volumes/{name}/attach", post(attach_volume))
         .route("/v1/volumes/{name}/detach", post(detach_volume))
+        .route("/v1/volumes/{name}/share", post(uses::share_volume))
+        .route("/v1/volumes/{name}/release", post(uses::release_volume))
         .route("/v1/volumes/{name}/move", post(move_volume))
         .route("/v1/volumes/{name}/relay", post(relay_volume))
         .route("/v1/volumes/{name}/replicas", post(set_replicas))

@@ -3,8 +3,8 @@
 use crate::types::{
     AddDisk, AttachVolume, ChangeTags, Changed, ClusterExport, CreateVolume, DiskStatus, ErrorBody,
     Event, Expect, JoinCluster, MovePlan, MoveVolume, NodeStatus, RebalanceCluster, RecoverVolume,
-    Recovery, RelayVolume, ResizeVolume, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status,
-    StrayVolume, VerifyReport, Version, VolumeStatus,
+    Recovery, RelayVolume, ReleaseVolume, ResizeVolume, SetDiskLimits, SetDuty, SetPlacement,
+    SetReplicas, Status, StrayVolume, VerifyReport, Version, VolumeStatus,
 };
 use std::{future::Future, pin::Pin};
 
@@ -52,6 +52,16 @@ pub trait Service: Send + Sync + 'static {
     ) -> Answer<'_, Changed>;
     /// Detaches a volume; returns when its engine has stopped.
     fn detach_volume(&self, name: String, expect: Expect) -> Answer<'_, Changed>;
+    /// Gives a volume to a node beside others that share it; returns when it is served.
+    fn share_volume(&self, name: String, expect: Expect, with: AttachVolume)
+    -> Answer<'_, Changed>;
+    /// Takes a volume from one node, if that has it.
+    fn release_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        from: ReleaseVolume,
+    ) -> Answer<'_, Changed>;
     /// Has a volume's engine go to another node while clients stay; returns when it serves there.
     fn move_volume(&self, name: String, wanted: MoveVolume) -> Answer<'_, Changed>;
     /// Has a node relay a volume, or relay it no longer.

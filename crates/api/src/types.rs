@@ -17,7 +17,7 @@ mod volume;
 
 pub use change::{
     AddDisk, AttachVolume, Changed, CreateVolume, JoinCluster, MoveVolume, RelayVolume,
-    ResizeVolume, SetDuty, SetReplicas,
+    ReleaseVolume, ResizeVolume, SetDuty, SetReplicas,
 };
 pub use cluster::{Cluster, ClusterExport, NodeDuty, NodeRole, NodeStatus, Status, Version};
 pub use disk::{DiskStatus, RecoveryStatus};

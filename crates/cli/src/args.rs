@@ -11,6 +11,7 @@ mod cluster;
 mod csi;
 mod device;
 mod expect;
+mod kubernetes;
 mod node;
 mod places;
 mod quick_start;
@@ -24,6 +25,7 @@ pub(crate) use cluster::ClusterCommand;
 pub(crate) use csi::{CsiArgs, CsiPart};
 pub(crate) use device::{DeviceAttachArgs, DeviceCommand};
 pub(crate) use expect::ExpectArgs;
+pub(crate) use kubernetes::{CheckArg, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs};
 pub(crate) use node::{NodeArgs, NodeCommand, NodeSettings};
 pub(crate) use places::{
     DiskLimitsArgs, PlaceArgs, PlaceVolumeArgs, RebalanceArgs, Wanted, ZonesArg,
@@ -111,6 +113,9 @@ pub(crate) enum Command {
     ///
     /// Runs until SIGTERM or Ctrl-C. It keeps nothing of its own, and may be started again at any time.
     Csi(Box<CsiArgs>),
+    /// What the Helm chart runs beside nodes and driver: in a pod, or with KUBECONFIG.
+    #[command(subcommand)]
+    Kubernetes(KubernetesCommand),
     /// Look into the write-ahead log of a stopped node.
     #[command(subcommand)]
     Wal(WalCommand),

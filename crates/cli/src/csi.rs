@@ -16,13 +16,10 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
     }
     let config = Config {
         socket: args.endpoint.0.clone(),
-        // Its node may start later than the driver does.
-        client: match args.api.given() {
-            Some(client) => client,
-            None => args.api.client().await?,
-        },
+        client: args.api.given_or_found().await?,
         controls: args.part != CsiPart::Node,
         mounts,
+        needs_keeper: args.keeper,
         gone_after: Duration::from_millis(args.gone_after.0),
     };
     let socket = config.socket.display().to_string();

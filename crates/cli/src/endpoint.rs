@@ -82,6 +82,14 @@ impl ApiArgs {
         ))
     }
 
+    /// A client for a long time: a node that someone named may start later.
+    pub(crate) async fn given_or_found(&self) -> Result<Client, String> {
+        match self.given() {
+            Some(given) => Ok(given),
+            None => self.client().await,
+        }
+    }
+
     /// A client of the node that someone named, whether it answers or not.
     pub(crate) fn given(&self) -> Option<Client> {
         self.api.clone()?.client()

@@ -16,6 +16,7 @@ mod fitting_log;
 mod foreground;
 mod greeting;
 mod inspect;
+mod kubernetes;
 mod layout;
 mod offline;
 mod page;
@@ -123,6 +124,7 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Device(command) => ask::device(&command).await,
         Command::Disk(command) => ask::disk(&command).await,
         Command::Csi(args) => csi::run(&args).await,
+        Command::Kubernetes(command) => kubernetes::run(command).await,
         Command::Replica(ReplicaCommand::Verify { name, api, output }) => {
             ask::verify(&name, &api, output.output).await
         }

@@ -15,8 +15,6 @@ use tonic::{Request, Response, Status};
 /// See the module.
 pub(crate) struct Identities {
     pub(crate) client: Client,
-    /// Whether volumes are made and attached by this instance, too.
-    pub(crate) controls: bool,
 }
 
 #[tonic::async_trait]
@@ -39,13 +37,12 @@ impl Identity for Identities {
         use plugin_capability::{Service, Type, VolumeExpansion};
         let service = |kind: service::Type| Type::Service(Service { r#type: kind as i32 });
         let growth = VolumeExpansion { r#type: volume_expansion::Type::Online as i32 };
-        let mut can = vec![
+        // Of the driver as a whole, whichever part of it this process serves.
+        let can = [
+            service(service::Type::ControllerService),
             service(service::Type::VolumeAccessibilityConstraints),
             Type::VolumeExpansion(growth),
         ];
-        if self.controls {
-            can.push(service(service::Type::ControllerService));
-        }
         let capabilities =
             can.into_iter().map(|kind| PluginCapability { r#type: Some(kind) }).collect();
         Ok(Response::new(GetPluginCapabilitiesResponse { capabilities }))

@@ -1,8 +1,8 @@
 //! Volumes for containers: a driver for the [Container Storage Interface].
 //!
 //! An orchestrator, such as Kubernetes, asks the driver on any node to make, attach, grow and delete volumes
-//! ([`controller`]), and the one on a container's own node to show it the volume as a directory or a device
-//! ([`node`]). The driver keeps nothing: what there is, is in the cluster's catalogue, in the kernel, and in the
+//! (`controller`), and the one on a container's own node to show it the volume as a directory or a device
+//! (`node`). The driver keeps nothing: what there is, is in the cluster's catalogue, in the kernel, and in the
 //! records of devices (`holdfast-device`). So any call may be repeated, or go to another instance.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //! NodeStageVolume ─ a device for that number, and a file system     NodePublishVolume ─ shown to a container
 //! ```
 //!
-//! A volume is taken from a node only when that is gone, and shuts it out then: see [`controller`].
+//! A volume is taken from a node only when that is gone, and shuts it out then: see `controller`.
 //!
 //! [Container Storage Interface]: https://github.com/container-storage-interface/spec
 
@@ -20,9 +20,10 @@ mod identity;
 mod ids;
 mod node;
 mod parameters;
-pub mod proto;
+mod proto;
 mod serve;
 mod status;
+mod topology;
 mod turns;
 
 pub use serve::{Config, serve};

@@ -7,10 +7,12 @@ use tonic::Status;
 /// The orchestrator's own, which it may add.
 const FOREIGN: &str = "csi.storage.k8s.io/";
 /// What a class may say, and what may be changed later.
-const KNOWN: &str = "replicas, minReplicas, tags, zones, blockSize, mkfsOptions";
-const MUTABLE: &str = "replicas, minReplicas, tags, zones";
+const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption";
+const MUTABLE: &str = "replicas, minReplicas, tags, zones, local";
 /// Where options for the program that makes a file system wait for it.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
+/// Whether the machine that uses a volume encrypts it: `luks`, or `none`.
+pub(crate) const ENCRYPTION: &str = "encryption";
 
 /// The parameters of a storage class, or of a class of attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,7 +22,9 @@ pub(crate) struct Parameters {
     pub(crate) tags: Option<BTreeSet<String>>,
     pub(crate) zones: Option<ZoneRule>,
     pub(crate) block_bytes: Option<u32>,
-    pub(crate) make_options: Option<String>,
+    pub(crate) local: Option<bool>,
+    /// What the orchestrator keeps with the volume, for the machines that stage it.
+    pub(crate) context: HashMap<String, String>,
 }
 
 impl Parameters {
@@ -33,11 +37,14 @@ impl Parameters {
         for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(FOREIGN)) {
             match name.as_str() {
                 "blockSize" => found.block_bytes = Some(number(name, value)?),
-                MAKE_OPTIONS => found.make_options = Some(value.clone()),
+                MAKE_OPTIONS | ENCRYPTION => {
+                    drop(found.context.insert(name.clone(), value.clone()))
+                }
                 _ if found.change(name, value)? => {}
                 _ => return Err(unknown(name, KNOWN)),
             }
         }
+        is_encrypted(&found.context)?;
         found.with(changeable)
     }
 
@@ -60,6 +67,9 @@ impl Parameters {
         match name {
             "replicas" => self.replicas = Some(number(name, value)?),
             "minReplicas" => self.min_replicas = Some(number(name, value)?),
+            "local" => {
+                self.local = Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)
+            }
             "tags" => {
                 let tags = value.split(',').map(str::trim).filter(|tag| !tag.is_empty());
                 self.tags = Some(tags.map(str::to_owned).collect());
@@ -98,6 +108,15 @@ impl Parameters {
     }
 }
 
+/// By a volume's context. People write that, too, and no slip of theirs may leave it in plain text.
+pub(crate) fn is_encrypted(context: &HashMap<String, String>) -> Result<bool, Status> {
+    match context.get(ENCRYPTION).map(String::as_str) {
+        None | Some("none") => Ok(false),
+        Some("luks") => Ok(true),
+        Some(other) => Err(refused(ENCRYPTION, other, "luks or none")),
+    }
+}
+
 fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, Status> {
     value.trim().parse().map_err(|_| refused(name, value, "a number"))
 }
@@ -124,7 +143,14 @@ mod tests {
         let found = Parameters::of_new(&map(&said), &map(&[("replicas", "3")])).unwrap();
         assert_eq!(found.replicas, Some(3));
         assert_eq!(found.tags, Some(["ssd".to_owned(), "fast".to_owned()].into()));
-        for bad in [("replica", "2"), ("replicas", "two"), ("zones", "some"), ("blockSize", "")] {
+        for bad in [
+            ("replica", "2"),
+            ("replicas", "two"),
+            ("zones", "some"),
+            ("blockSize", ""),
+            ("local", "yes"),
+            ("encryption", "true"),
+        ] {
             let refused = Parameters::of_new(&map(&[bad]), &map(&[])).unwrap_err();
             assert!(refused.message().contains(bad.0), "{refused}");
         }

@@ -1,11 +1,5 @@
 //! The interface's messages and services, as `proto/csi.proto` defines them (version 1.13.0).
 
-#![allow(
-    missing_docs,
-    unreachable_pub,
-    clippy::all,
-    rustdoc::all,
-    reason = "the code is generated"
-)]
+#![allow(dead_code, unreachable_pub, clippy::all, rustdoc::all, reason = "the code is generated")]
 
 tonic::include_proto!("csi.v1");

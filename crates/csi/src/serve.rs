@@ -26,6 +26,8 @@ pub struct Config {
     pub controls: bool,
     /// Show volumes to containers of this machine.
     pub mounts: bool,
+    /// Make no device before this machine has a keeper for it.
+    pub needs_keeper: bool,
     /// Take a volume from a node that has not answered anybody for so long.
     pub gone_after: Duration,
 }
@@ -37,15 +39,15 @@ pub struct Config {
 pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<()> {
     let listener = listen(&config).await?;
     tracing::info!(socket = %config.socket.display(), "the driver serves");
-    let Config { client, controls, mounts, gone_after, socket } = config;
-    if mounts {
-        crate::node::take_up().await;
+    let Config { client, controls, mounts, needs_keeper, gone_after, socket } = config;
+    if mounts && !needs_keeper {
+        std::thread::spawn(holdfast_device::take_up);
     }
     let controller =
         controls.then(|| ControllerServer::new(Controllers::new(client.clone(), gone_after)));
-    let node = mounts.then(|| NodeServer::new(Nodes::new(client.clone())));
+    let node = mounts.then(|| NodeServer::new(Nodes::new(client.clone(), needs_keeper)));
     let served = Server::builder()
-        .add_service(IdentityServer::new(Identities { client, controls }))
+        .add_service(IdentityServer::new(Identities { client }))
         .add_optional_service(controller)
         .add_optional_service(node)
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), end)

@@ -32,6 +32,8 @@ pub(crate) fn of_device(error: &Error) -> Status {
     let code = match error {
         Error::NeedsRoot => Code::PermissionDenied,
         Error::OtherVolume(_)
+        | Error::NoListener(_)
+        | Error::NotEncrypted(_)
         | Error::NotEmpty { .. }
         | Error::Taken { .. }
         | Error::InUse { .. } => Code::FailedPrecondition,

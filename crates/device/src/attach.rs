@@ -3,6 +3,8 @@
 use crate::{
     Error, Kind, Link, Listed, Order,
     detach::{LOOK_EVERY, clear, tell},
+    keeper::{self, Request},
+    luks,
     registry::{self, Lock, file},
 };
 use rustix::process::{Signal, geteuid};
@@ -21,6 +23,8 @@ const THIS_PROGRAM: &str = "/proc/self/exe";
 const JOURNAL: &str = "JOURNAL_STREAM";
 /// A device has the size of its volume by then.
 const GROW_MAX: Duration = Duration::from_secs(15);
+/// Between two looks for devices to take up.
+const TAKE_UP_AGAIN: Duration = Duration::from_secs(2);
 
 /// A volume's device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,11 +44,11 @@ pub fn needs_root() -> Result<(), Error> {
 }
 
 /// Has a volume's device there. What an earlier attachment or a dead helper left behind is cleaned
-/// up before. `arguments` are those with which this program becomes a helper.
+/// up before.
 ///
 /// # Errors
 /// Without root; when the volume cannot be reached, or the kernel has no such devices.
-pub fn attach(order: &Order, arguments: &[&str]) -> Result<Attached, Error> {
+pub fn attach(order: &Order) -> Result<Attached, Error> {
     needs_root()?;
     let volume = &order.source.volume;
     let _turn = Lock::turn(volume)?;
@@ -57,6 +61,9 @@ pub fn attach(order: &Order, arguments: &[&str]) -> Result<Attached, Error> {
             }
             if of.source.attachment == order.source.attachment {
                 grow(&known, order.size_bytes)?;
+                if known.plain.is_some() && order.size_bytes > of.size_bytes {
+                    luks::grow(&known.record)?;
+                }
                 return Ok(Attached { device: known, is_new: false });
             }
         }
@@ -66,10 +73,39 @@ pub fn attach(order: &Order, arguments: &[&str]) -> Result<Attached, Error> {
             clear(&known, true)?;
         }
     }
-    start(order, arguments)?;
+    start(order)?;
     let device = registry::find(volume);
     let device = device.ok_or_else(|| Error::Helper("the device went at once".to_owned()))?;
     Ok(Attached { device, is_new: true })
+}
+
+/// Gives new helpers to the devices that outlive theirs, from now on.
+pub fn take_up() -> ! {
+    let is_orphan = |device: &Listed| device.works() && !device.helper_lives;
+    loop {
+        // Cheaply: there may be hundreds, and each is looked for among thousands of mounts.
+        let dead = registry::volumes().into_iter().filter(|volume| !registry::lives(volume));
+        for device in dead.filter_map(|volume| registry::find(&volume)).filter(is_orphan) {
+            let volume = &device.record.order.source.volume;
+            let taken = Lock::turn(volume).and_then(|_turn| {
+                registry::find(volume)
+                    .filter(is_orphan)
+                    .map_or(Ok(()), |it| start(&it.record.order))
+            });
+            match taken {
+                Ok(()) => tracing::info!(volume, "its device is taken up"),
+                Err(error) => tracing::warn!(volume, %error, "its device is not taken up yet"),
+            }
+        }
+        sleep(TAKE_UP_AGAIN);
+    }
+}
+
+fn start(order: &Order) -> Result<(), Error> {
+    match keeper::is_there() {
+        true => keeper::ask(&Request::Start(order.clone())),
+        false => spawn(order),
+    }
 }
 
 /// Has the helper look at a volume that has grown.
@@ -93,11 +129,16 @@ fn grow(device: &Listed, size_bytes: u64) -> Result<(), Error> {
     Ok(())
 }
 
-fn start(order: &Order, arguments: &[&str]) -> Result<(), Error> {
+/// Starts a helper as a child of this process, which has to be `holdfast`.
+pub(crate) fn spawn(order: &Order) -> Result<(), Error> {
     let volume = &order.source.volume;
     let cannot = || Error::system("start the process of the device");
     let mut command = Command::new(THIS_PROGRAM);
-    command.arg0("holdfast").args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+        .arg0("holdfast")
+        .args(["device", "serve", volume])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     if std::env::var_os(JOURNAL).is_none() {
         command.stderr(File::create(file(volume, "log")).map_err(cannot())?);
     }
@@ -111,10 +152,17 @@ fn start(order: &Order, arguments: &[&str]) -> Result<(), Error> {
         BufReader::new(stdout).read_line(&mut said).map_err(cannot())?;
     }
     match said.trim() {
-        "ready" => Ok(()),
+        "ready" => {
+            // Those who run for long leave no zombies.
+            std::thread::spawn(move || helper.wait());
+            Ok(())
+        }
         why => {
             let ended = helper.wait().map_err(cannot())?;
-            registry::forget(volume);
+            // A device that was to be taken up is still there.
+            if registry::find(volume).is_none() {
+                registry::forget(volume);
+            }
             Err(Error::Helper(match why {
                 "" => format!("the process of the device ended ({ended})"),
                 why => why.to_owned(),

@@ -3,7 +3,7 @@
 use crate::Error;
 use holdfast_io::mounted;
 use rustix::{
-    fs::{FileType, stat},
+    fs::{FileType, stat, statvfs},
     io::Errno,
     mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount},
 };
@@ -20,7 +20,8 @@ use std::{
 pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> {
     let cannot = || Error::system(format!("show {} at {}", source.display(), target.display()));
     if is_same(source, target).map_err(cannot())? {
-        return Ok(());
+        // It may have been cut short.
+        return if read_only { protect(target).map_err(cannot()) } else { Ok(()) };
     }
     if let Some(there) = mounted::on(target) {
         return Err(Error::Taken { dir: target.to_owned(), other: there.what });
@@ -32,15 +33,19 @@ pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> 
         File::options().create(true).append(true).open(target).map_err(cannot())?;
     }
     mount_bind(source, target).map_err(io::Error::from).map_err(cannot())?;
-    if read_only {
-        let flags = MountFlags::BIND | MountFlags::RDONLY;
-        if let Err(error) = mount_remount(target, flags, "") {
-            // Nobody may write there by accident.
-            unbind(target)?;
-            return Err(cannot()(error.into()));
-        }
+    if read_only && let Err(error) = protect(target) {
+        // Nobody may write there by accident.
+        unbind(target)?;
+        return Err(cannot()(error));
     }
     Ok(())
+}
+
+/// Makes a mount read-only. What is not said again of `nosuid` and its like would be taken back (mount(2)).
+fn protect(target: &Path) -> io::Result<()> {
+    let kept = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    let kept = kept & MountFlags::from_bits_retain(statvfs(target)?.f_flag.bits() as u32);
+    Ok(mount_remount(target, kept | MountFlags::BIND | MountFlags::RDONLY, "")?)
 }
 
 /// Takes that back, with the file or directory. Done again, it changes nothing.

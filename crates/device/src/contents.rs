@@ -1,7 +1,7 @@
 //! What a volume holds: it is formatted only when that is nothing at all.
 
 use crate::{
-    Error,
+    Error, Listed, luks,
     source::{NoLink, Source},
 };
 use holdfast_block::{BlockDevice as _, Context, Geometry, Op, Priority, Reply, Request};
@@ -11,8 +11,7 @@ use holdfast_io::{
     signature::{Ends, Found, find},
 };
 use std::{
-    cell::RefCell, fs::File, future::poll_fn, io, os::unix::fs::FileExt as _, path::Path,
-    time::Instant,
+    cell::RefCell, fs::File, future::poll_fn, io, os::unix::fs::FileExt as _, time::Instant,
 };
 
 /// What a volume holds.
@@ -27,12 +26,14 @@ pub(crate) enum Contents {
 }
 
 /// Looks at the volume that `device` shows.
-pub(crate) async fn of(source: &Source, device: &Path) -> Result<Contents, Error> {
+pub(crate) async fn of(device: &Listed) -> Result<Contents, Error> {
+    let source = &device.record.order.source;
+    let from = if device.plain.is_some() { luks::HEADER_BYTES } else { 0 };
     let failed = || Error::system(format!("see what volume {} holds", source.volume));
-    if is_empty(source).await.map_err(io::Error::other).map_err(failed())? {
+    if is_empty(source, from).await.map_err(io::Error::other).map_err(failed())? {
         return Ok(Contents::Nothing);
     }
-    let ends = File::open(device).and_then(|device| {
+    let ends = File::open(device.top()).and_then(|device| {
         let size = io::Seek::seek(&mut &device, io::SeekFrom::End(0))?;
         Ends::read(size, |at, bytes| {
             let mut data = vec![0; bytes];
@@ -45,8 +46,8 @@ pub(crate) async fn of(source: &Source, device: &Path) -> Result<Contents, Error
     Ok(if found.is_empty() { Contents::Unknown } else { Contents::Known(found) })
 }
 
-/// Whether no replica keeps anything for the volume. A zero that was written is something.
-async fn is_empty(source: &Source) -> Result<bool, String> {
+/// Whether no replica keeps anything for the volume from that byte on. A zero that was written is something.
+async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
     let (_, agreed) = source.connect(Mode::Extended).await.map_err(|error| match error {
         NoLink::Away(why) | NoLink::Over(why) => why,
     })?;
@@ -68,7 +69,7 @@ async fn is_empty(source: &Source) -> Result<bool, String> {
     };
     let looking = async {
         let session = relay.open();
-        let mut at = 0;
+        let mut at = from;
         while at < agreed.size_bytes {
             let context = Context {
                 arrived: Instant::now(),

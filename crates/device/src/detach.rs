@@ -4,6 +4,8 @@ use crate::{
     Error, Kind, Link, Listed,
     attach::needs_root,
     filesystem::unmount,
+    keeper::{self, Request},
+    luks,
     netlink::{Nbd, index_of},
     registry::{self, Lock},
     source::NoLink,
@@ -91,6 +93,9 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
             _ => Error::system(format!("unmount {}", dir.display()))(error),
         })?;
     }
+    if device.plain.is_some() {
+        luks::lock(record, force)?;
+    }
     // Other mounts, volume groups and swap space claim a device for themselves.
     let flags = OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC;
     if !force && open(&record.device, flags, Mode::empty()).is_err_and(|error| error == Errno::BUSY)
@@ -104,6 +109,9 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
         if Instant::now() > until {
             if !force {
                 return Err(in_use("a process has it open; it goes when that closes it"));
+            }
+            if Instant::now() > until + END_MAX {
+                return Err(in_use("its process does not end"));
             }
             tell(device, Signal::KILL);
         }
@@ -146,9 +154,23 @@ fn connect_directly(device: &Listed) -> Result<(), NoLink> {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-pub(crate) fn tell(device: &Listed, signal: Signal) {
-    let pid = Pid::from_raw(device.record.helper.cast_signed());
-    if let Some(pid) = pid.filter(|_| registry::lives(&device.record.order.source.volume)) {
+pub(crate) fn tell(device: &Listed, told: Signal) {
+    let volume = &device.record.order.source.volume;
+    if !keeper::is_there() {
+        return signal(volume, told);
+    }
+    // Whoever tells something waits for what follows from it, and says when it does not.
+    if let Err(error) =
+        keeper::ask(&Request::Tell { volume: volume.clone(), signal: told.as_raw() })
+    {
+        tracing::debug!(volume, %error, "its process was not told");
+    }
+}
+
+/// For those who count processes as the helper does.
+pub(crate) fn signal(volume: &str, signal: Signal) {
+    let device = registry::find(volume).filter(|device| device.helper_lives);
+    if let Some(pid) = device.and_then(|device| Pid::from_raw(device.record.helper.cast_signed())) {
         // It may have ended just now, which is what was wanted.
         let _ = kill_process(pid, signal);
     }

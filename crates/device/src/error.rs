@@ -25,6 +25,9 @@ pub enum Error {
     /// The helper could not make the device.
     #[error("{0}")]
     Helper(String),
+    /// The node has no address for it.
+    #[error("node {0} serves NBD nowhere that this machine can reach; see its --nbd")]
+    NoListener(String),
     /// Another volume has the name.
     #[error("/dev/holdfast/{0} is another cluster's volume of that name; detach it first")]
     OtherVolume(String),
@@ -40,6 +43,11 @@ pub enum Error {
         /// Its device.
         device: PathBuf,
     },
+    /// It is to be unlocked, and has no lock.
+    #[error(
+        "volume {0} is not encrypted, and only an empty one that can be written is given a key"
+    )]
+    NotEncrypted(String),
     /// Something else is mounted there.
     #[error("{dir} is where {other} is mounted")]
     Taken {

@@ -3,6 +3,7 @@
 use crate::{
     Error, Listed,
     contents::{self, Contents},
+    program::run,
 };
 use holdfast_io::{
     mounted,
@@ -12,7 +13,7 @@ use serde::Serialize;
 use std::{
     io,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
 };
 
 /// One that can be made.
@@ -26,6 +27,18 @@ pub enum Fs {
     Xfs,
     /// btrfs.
     Btrfs,
+}
+
+impl Fs {
+    /// On less it is not made, or without its journal.
+    #[must_use]
+    pub fn bytes_min(self) -> u64 {
+        match self {
+            Self::Ext4 => 16 << 20,
+            Self::Xfs => 300 << 20,
+            Self::Btrfs => 128 << 20,
+        }
+    }
 }
 
 /// How to mount a device.
@@ -48,7 +61,7 @@ pub struct Mount {
 /// # Errors
 /// The volume holds something that is no file system, or a damaged one; something else is mounted there.
 pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> {
-    let path = &device.record.device;
+    let path = device.top();
     let cannot = || Error::system(format!("mount on {}", mount.dir.display()));
     std::fs::create_dir_all(&mount.dir).map_err(cannot())?;
     let dir = mount.dir.canonicalize().map_err(cannot())?;
@@ -63,7 +76,8 @@ pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> 
         found,
         device: device.name.clone(),
     };
-    let made = match contents::of(&device.record.order.source, path).await? {
+    let mut kind = "";
+    let made = match contents::of(device).await? {
         Contents::Nothing if mount.read_only => return Err(not_empty("nothing".to_owned())),
         Contents::Nothing => {
             make(mount, path)?;
@@ -73,6 +87,7 @@ pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> 
         Contents::Known(found) => match &found[..] {
             [Found { usage: Usage::FileSystem, name, .. }] => {
                 // It may be mounted elsewhere already, and is well then.
+                kind = name;
                 if !mount.read_only && mounted::of_device(path).is_empty() {
                     check(name, path)?;
                 }
@@ -88,10 +103,7 @@ pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> 
     let mut options: Vec<&str> = mount.options.iter().map(String::as_str).collect();
     if mount.read_only {
         // What the log of the file system still holds cannot be written to its place.
-        options.push(match contents::of(&device.record.order.source, path).await? {
-            Contents::Known(found) => without_log(&found),
-            _ => "ro",
-        });
+        options.push(without_log(kind));
     }
     if !options.is_empty() {
         command.arg("-o").arg(options.join(","));
@@ -101,10 +113,11 @@ pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> 
 }
 
 /// Options to mount a file system without what it would write for that.
-fn without_log(found: &[Found]) -> &'static str {
-    match found.first().map(|found| found.name) {
-        Some("ext3" | "ext4") => "ro,noload",
-        Some("xfs") => "ro,norecovery",
+fn without_log(kind: &str) -> &'static str {
+    match kind {
+        "ext3" | "ext4" => "ro,noload",
+        "xfs" => "ro,norecovery",
+        "btrfs" => "ro,rescue=nologreplay",
         _ => "ro",
     }
 }
@@ -134,7 +147,7 @@ pub fn grow(device: &Listed, dir: &Path) -> Result<(), Error> {
             command.args(["filesystem", "resize", "max"]);
             command
         }
-        _ => return run(Command::new("resize2fs").arg(&device.record.device), &[0]),
+        _ => return run(Command::new("resize2fs").arg(device.top()), &[0]),
     };
     run(command.arg(dir), &[0])
 }
@@ -148,22 +161,6 @@ fn check(name: &str, device: &Path) -> Result<(), Error> {
         }
         _ => Ok(()),
     }
-}
-
-/// Runs a program that may end with these exit codes.
-fn run(command: &mut Command, good: &[i32]) -> Result<(), Error> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let output = command.stdin(Stdio::null()).output().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Error::Program(format!("{program} is not installed")),
-        _ => Error::Program(format!("cannot run {program}: {error}")),
-    })?;
-    if output.status.code().is_some_and(|code| good.contains(&code)) {
-        return Ok(());
-    }
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    let said: Vec<&str> = said.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    Err(Error::Program(format!("{program} failed ({}): {}", output.status, said.join("; "))))
 }
 
 /// Takes a file system off its directory; `at_once` also while it is in use.

@@ -8,7 +8,7 @@
 //! | `NAME.turn` | locked while a command changes the device |
 //! | `NAME.log` | the helper's log, unless a service manager has it |
 
-use crate::{Error, Source};
+use crate::{Error, Source, luks};
 use holdfast_io::mounted;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -109,6 +109,24 @@ pub struct Listed {
     pub helper_lives: bool,
     /// Where it is mounted.
     pub mounted: Vec<PathBuf>,
+    /// The device with the plain text of an encrypted volume that is unlocked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plain: Option<PathBuf>,
+}
+
+impl Listed {
+    /// What applications and file systems use.
+    #[must_use]
+    pub fn top(&self) -> &Path {
+        self.plain.as_ref().unwrap_or(&self.record.device)
+    }
+
+    /// Whether I/O is done, or waits. The kernel's NBD client waits for another helper.
+    #[must_use]
+    pub fn works(&self) -> bool {
+        (self.helper_lives || self.record.kind == Kind::Nbd)
+            && !matches!(self.record.link, Link::Over { .. })
+    }
 }
 
 /// Seconds since 1970.
@@ -183,19 +201,26 @@ impl Record {
 pub fn find(volume: &str) -> Option<Listed> {
     let record: Record = serde_json::from_slice(&fs::read(file(volume, "json")).ok()?).ok()?;
     let helper_lives = lives(volume);
-    let mounted = mounted::of_device(&record.device).into_iter().map(|mount| mount.dir).collect();
-    Some(Listed { name: name_of(volume), record, helper_lives, mounted })
+    let plain = luks::plain(&record);
+    let mounted = mounted::of_device(plain.as_ref().unwrap_or(&record.device));
+    let mounted = mounted.into_iter().map(|mount| mount.dir).collect();
+    Some(Listed { name: name_of(volume), record, helper_lives, mounted, plain })
 }
 
 /// All devices of this machine, by name.
 #[must_use]
 pub fn list() -> Vec<Listed> {
+    volumes().iter().filter_map(|name| find(name)).collect()
+}
+
+/// The volumes that have one.
+pub(crate) fn volumes() -> Vec<String> {
     let files = fs::read_dir(DIR).into_iter().flatten().flatten();
     let names =
         files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
     let mut names: Vec<String> = names.collect();
     names.sort();
-    names.iter().filter_map(|name| find(name)).collect()
+    names
 }
 
 /// Forgets the device of a volume. Locks stay: somebody may wait for one.

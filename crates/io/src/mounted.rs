@@ -48,8 +48,15 @@ pub fn of_device(device: &Path) -> Vec<Mounted> {
 /// What is mounted on a path, which may be a file. Of several mounts the last one is seen.
 #[must_use]
 pub fn on(path: &Path) -> Option<Mounted> {
-    let path = path.canonicalize().ok()?;
+    let path = resolved(path);
     all().ok()?.into_iter().rev().find(|mount| mount.dir == path)
+}
+
+/// A path as the table has it, also where nothing is yet, or a file system that answers everything with errors.
+#[must_use]
+pub fn resolved(path: &Path) -> PathBuf {
+    let by_parent = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    path.canonicalize().ok().or_else(by_parent).unwrap_or_else(|| path.to_owned())
 }
 
 /// `36 35 98:0 /part /mnt2 rw,noatime master:1 - ext3 /dev/root rw`

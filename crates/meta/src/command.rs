@@ -340,6 +340,13 @@ pub enum Command {
         /// How.
         change: VolumeChange,
     },
+    /// Says whether a volume is to have a replica on the node that uses it.
+    KeepLocal {
+        /// Which.
+        volume: VolumeId,
+        /// Whether.
+        local: bool,
+    },
 }
 
 /// What an accepted command did.

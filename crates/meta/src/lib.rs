@@ -31,7 +31,7 @@ pub use catalogue::{
 pub use command::{Command, Outcome, Rejected};
 pub use export::{Export, ExportError};
 pub use group::{
-    BoxFuture, Lineage, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus,
+    BoxFuture, Forms, Lineage, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus,
     ProposeError, Transport,
 };
 pub use memo::{Memo, Reminder};

@@ -22,16 +22,17 @@ pub struct Request<'a> {
 }
 
 /// Members for a new volume, none of them ready, under fresh replica ids, on disks that are `usable` (of nodes
-/// that answer, say).
+/// that answer, say). One is on the node `near`, if that can be.
 ///
 /// # Errors
 /// There are too few places.
 pub fn choose(
     catalogue: &Catalogue,
     request: Request<'_>,
+    near: Option<NodeId>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<Member>, Rejected> {
-    let places = places(catalogue, request, usable)?;
+    let places = places_near(catalogue, request, near, usable)?;
     let member = |(node, disk)| Member { replica: ReplicaId::random(), node, disk, ready: false };
     Ok(places.into_iter().map(member).collect())
 }
@@ -45,6 +46,15 @@ pub fn places(
     request: Request<'_>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
+    places_near(catalogue, request, None, usable)
+}
+
+fn places_near(
+    catalogue: &Catalogue,
+    request: Request<'_>,
+    near: Option<NodeId>,
+    usable: &dyn Fn(&Disk) -> bool,
+) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
     check(catalogue, request, usable)?;
     let wanted = usize::from(request.replicas);
     let mut around =
@@ -53,7 +63,12 @@ pub fn places(
     while chosen.len() < wanted {
         let taken = |disk: &Disk| chosen.iter().any(|(node, _)| *node == disk.node);
         let room = |_| None;
-        let best = around.best(request.size_bytes, room, |disk| usable(disk) && !taken(disk));
+        let best = |on: Option<NodeId>| {
+            let fits =
+                |disk: &Disk| usable(disk) && !taken(disk) && on.is_none_or(|on| on == disk.node);
+            around.best(request.size_bytes, room, fits)
+        };
+        let best = best(near).or_else(|| best(None));
         let Some(best) = best else { unreachable!("there are as many places as wanted") };
         around.beside.push(best.0);
         chosen.push(best);

@@ -203,6 +203,9 @@ impl Admission {
         let now = match catalogue.by_name(name) {
             None => "there is no such volume now".to_owned(),
             Some(Volume { attached: None, .. }) => "the volume is attached to no node".to_owned(),
+            Some(volume) if catalogue.is_shared(volume.id) => {
+                "the volume is shared under other numbers".to_owned()
+            }
             Some(volume @ Volume { attached: Some(attached), .. }) => {
                 let now = catalogue.attachment_no(volume.id);
                 let node = name_of(&self.member, attached.node);

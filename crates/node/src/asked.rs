@@ -45,8 +45,7 @@ impl Asked {
             (Some(by), _) if by > catalogue.last_attachment_no() => Standing::Unheard,
             (Some(by), Some(volume))
                 if by != AttachmentNo::ZERO
-                    && by == catalogue.attachment_no(volume.id)
-                    && volume.attached.is_some() =>
+                    && catalogue.users(volume).values().any(|number| *number == by) =>
             {
                 Standing::Valid(volume)
             }

@@ -22,6 +22,8 @@ pub struct Config {
     /// Where nodes of the cluster are found at the first start. None, or only itself: the
     /// node is a cluster by itself.
     pub seeds: Vec<String>,
+    /// What it does when none of them knows a cluster.
+    pub forms: holdfast_meta::Forms,
     /// NBD over TCP; port 0 takes any free one; `None` is off.
     pub nbd: Option<SocketAddr>,
     /// What clients are told to connect to, `HOST:PORT`; `None` is `nbd`.

@@ -281,6 +281,13 @@ pub(crate) fn open(
         took_ms = took.as_millis() as u64, records = recovery.records,
         wal_bytes = recovery.wal_bytes, end = recovery.end, suspect = recovery.suspect, "disk open"
     );
+    if disk.describe().contains("io_uring is refused") {
+        tracing::warn!(
+            path = %path.display(),
+            "io_uring is refused, so threads do this disk's I/O: as safe, and slower. A container needs a seccomp \
+             profile that allows it (the chart has one), a host kernel.io_uring_disabled=0"
+        );
+    }
     if let Some(warning) = disk.warning() {
         tracing::warn!(disk = %shelf.disk_id(), path = %path.display(), "{warning}");
     }

@@ -28,6 +28,11 @@ use tokio::task::JoinSet;
 pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for another node's report; one that is alive answers in milliseconds.
 const REPORT_MAX: Duration = Duration::from_millis(1500);
+/// The same for a node that has been silent for [`SILENT_MS`]. One without power refuses no connection, and would hold
+/// up every step that moves its volumes elsewhere.
+const SILENT_REPORT_MAX: Duration = Duration::from_millis(200);
+/// Longer than it takes a node that starts to connect to the others.
+const SILENT_MS: u64 = 3000;
 
 /// This node as a member of its cluster. Clones share everything.
 #[derive(Clone)]
@@ -110,7 +115,20 @@ impl Member {
         if address.is_empty() {
             return Err(format!("node {node} does not listen for other nodes"));
         }
-        self.links.ask(node, &address, &question, within).await
+        let silent = async {
+            tokio::time::sleep(SILENT_REPORT_MAX).await;
+            self.silent_ms(node).await.filter(|ms| *ms >= SILENT_MS)
+        };
+        tokio::select! {
+            biased;
+            answer = self.links.ask(node, &address, &question, within) => answer,
+            Some(ms) = silent, if within <= REPORT_MAX => Err(format!("no answer for {} s", ms / 1000)),
+        }
+    }
+
+    /// For how long nothing was heard of another node, at least; `None` while it is there.
+    pub(crate) async fn silent_ms(&self, node: NodeId) -> Option<u64> {
+        self.shard.run(move |shard| async move { shard.silent_ms(node) }).await.ok().flatten()
     }
 
     /// How a volume is used on a node, as far as that says so.

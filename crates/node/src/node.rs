@@ -188,6 +188,7 @@ impl Running {
         let mut replicas = status.disks.iter().flat_map(|disk| &disk.replicas);
         let meta = MetaConfig {
             only_joins: replicas.any(|held| Memo::from_bytes(&held.memo).is_some()),
+            forms: config.forms,
             dir: data.meta(),
             node: data.node(),
             advertise: advertised.peer.clone(),

@@ -52,6 +52,7 @@ pub(crate) async fn come_up(
             min_replicas: None,
             tags: Vec::new(),
             zones: None,
+            near: None,
         };
         service::volumes::create(member, create).await.map_err(failed)?;
     }

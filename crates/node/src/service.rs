@@ -32,9 +32,9 @@ use holdfast_api::{
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, ClientStatus, ClusterExport, CreateVolume,
         DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
-        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ResizeVolume,
-        ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume,
-        VerifyReport, Version, VolumeStatus,
+        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume,
+        ResizeVolume, ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status,
+        StrayVolume, VerifyReport, Version, VolumeStatus,
     },
 };
 use holdfast_types::{DiskId, NodeId};
@@ -203,6 +203,30 @@ impl Service for ApiService {
         Box::pin(async move {
             let notice = attach::detach(&self.member, &name, &expect).await?;
             self.changed(&name, notice).await
+        })
+    }
+
+    fn share_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        with: AttachVolume,
+    ) -> Answer<'_, Changed> {
+        Box::pin(async move {
+            attach::share(&self.member, &name, &expect, with).await?;
+            self.changed(&name, None).await
+        })
+    }
+
+    fn release_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        from: ReleaseVolume,
+    ) -> Answer<'_, Changed> {
+        Box::pin(async move {
+            attach::release(&self.member, &name, &expect, &from.node).await?;
+            self.changed(&name, None).await
         })
     }
 

@@ -47,6 +47,8 @@ struct Peer {
     task: AbortHandle,
     error: Option<String>,
     alive: bool,
+    /// When that last changed.
+    since_ms: u64,
 }
 
 impl Peers {
@@ -109,14 +111,15 @@ impl Inner {
                 continue;
             }
             let task = spawn_local(hold(self.clone(), node)).abort_handle();
-            known.insert(node, Peer { address, task, error: None, alive: false });
+            let since_ms = self.clock.now_ms();
+            known.insert(node, Peer { address, task, error: None, alive: false, since_ms });
         }
     }
 
     fn peer_is(&self, node: NodeId, alive: bool, error: Option<String>) {
         if let Some(peer) = self.peers.known.borrow_mut().get_mut(&node) {
             if peer.alive != alive {
-                peer.alive = alive;
+                (peer.alive, peer.since_ms) = (alive, self.clock.now_ms());
                 self.announce();
                 match &error {
                     None => {
@@ -129,6 +132,12 @@ impl Inner {
             }
             peer.error = error;
         }
+    }
+
+    pub(super) fn silent_ms(&self, node: NodeId) -> Option<u64> {
+        let known = self.peers.known.borrow();
+        let peer = known.get(&node).filter(|peer| !peer.alive)?;
+        Some(self.clock.now_ms().saturating_sub(peer.since_ms))
     }
 
     pub(super) fn peers_status(&self) -> Vec<PeerStatus> {

@@ -97,6 +97,12 @@ impl Shard {
         self.inner.connect(node, purpose).await
     }
 
+    /// For how long another node has renewed no leases, at least; `None` while it does.
+    #[must_use]
+    pub fn silent_ms(&self, node: NodeId) -> Option<u64> {
+        self.inner.silent_ms(node)
+    }
+
     /// See [`ShardHandle::attach`].
     ///
     /// # Errors

@@ -28,19 +28,30 @@ pub struct CreateVolume {
     /// Whether two replicas may be in one zone; the default is soft.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<ZoneRule>,
+    /// Name or id of a node that gets one of the replicas, if it can have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub near: Option<String>,
 }
 
-/// `POST /v1/volumes/{name}/attach`.
+/// `POST /v1/volumes/{name}/attach` and `/share`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AttachVolume {
     /// Name or id of the node to attach it on; the default is the node that is asked.
-    /// If it is attached elsewhere, that engine is fenced off.
+    /// If it is attached elsewhere, `attach` fences that engine off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Refuse writes.
     #[serde(default)]
     pub read_only: bool,
+}
+
+/// `POST /v1/volumes/{name}/release`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseVolume {
+    /// Name or id of the node that is not to have it any more.
+    pub node: String,
 }
 
 /// `POST /v1/volumes/{name}/move`: the volume's engine goes to another node, and clients stay connected.

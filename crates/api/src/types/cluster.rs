@@ -66,6 +66,9 @@ pub struct NodeStatus {
     pub online: bool,
     /// Why not.
     pub error: Option<String>,
+    /// If not: for how long the node that was asked has heard nothing of it, at least.
+    #[serde(default)]
+    pub silent_ms: Option<u64>,
     /// Why it takes no part in the metadata group at the moment, although it answers.
     #[serde(default)]
     pub ailing: Option<String>,

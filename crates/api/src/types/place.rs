@@ -21,6 +21,9 @@ pub struct Placement {
     pub tags: Vec<String>,
     /// Whether two may be in one zone.
     pub zones: ZoneRule,
+    /// One moves to the node that uses the volume, as far as tags, zones and room allow.
+    #[serde(default)]
+    pub local: bool,
     /// Why they are not all where they should be, and what would help; none if they are, or will be soon.
     pub problem: Option<String>,
 }
@@ -35,6 +38,9 @@ pub struct SetPlacement {
     /// Whether two replicas may be in one zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<ZoneRule>,
+    /// Whether one moves to the node that uses the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local: Option<bool>,
 }
 
 /// `POST /v1/nodes/{node}/tags` and `POST /v1/disks/{disk}/tags`.

@@ -2,6 +2,7 @@
 
 use super::{FillStatus, Health, Placement, ScrubStatus};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// A volume. What its engine or a replica's node would say is absent while that
@@ -110,6 +111,12 @@ pub struct Attachment {
     pub iscsi: Option<String>,
     /// Writes are refused.
     pub read_only: bool,
+    /// Further nodes can have it at the same time.
+    #[serde(default)]
+    pub shared: bool,
+    /// The nodes that it was given to, each with the number that its clients name in `NAME@NUMBER`.
+    #[serde(default)]
+    pub users: BTreeMap<String, u64>,
 }
 
 /// A replica.
@@ -140,6 +147,14 @@ pub struct ReplicaStatus {
     /// The node where another one is to take its place.
     #[serde(default)]
     pub moves_to: Option<String>,
+}
+
+impl ReplicaStatus {
+    /// Whether it counts, and has all that was committed.
+    #[must_use]
+    pub fn holds_all(&self) -> bool {
+        self.voter && matches!(self.state.as_str(), "streaming" | "idle")
+    }
 }
 
 /// Operation counts of a volume since its engine started.

@@ -12,9 +12,9 @@ use holdfast_api::{
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, Cluster, ClusterExport, CreateVolume,
         DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
-        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ResizeVolume,
-        SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume, VerifyReport,
-        Version, VolumePhase, VolumeStatus,
+        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume,
+        ResizeVolume, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume,
+        VerifyReport, Version, VolumePhase, VolumeStatus,
     },
 };
 use holdfast_io::net::{Address, Listener};
@@ -156,6 +156,23 @@ impl Service for Fake {
         self.expect(&expect);
         let volume = volume(&name);
         self.say(format!("detach {name}"), Changed { volume, notice: Some("so".to_owned()) })
+    }
+    fn share_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        with: AttachVolume,
+    ) -> Answer<'_, Changed> {
+        self.attach_volume(name, expect, with)
+    }
+    fn release_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        from: ReleaseVolume,
+    ) -> Answer<'_, Changed> {
+        let volume = volume(&name);
+        self.say(format!("{name} {expect:?} {from:?}"), Changed { volume, notice: None })
     }
     fn move_volume(&self, name: String, wanted: MoveVolume) -> Answer<'_, Changed> {
         let volume = volume(&name);

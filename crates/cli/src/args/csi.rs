@@ -22,6 +22,9 @@ pub(crate) struct CsiArgs {
     /// then, dead or not. A node that restarts needs a few seconds.
     #[arg(long, value_name = "TIME", default_value = "10s")]
     pub(crate) gone_after: Span,
+    /// Make devices only through `holdfast device keep`, so that they outlive this container.
+    #[arg(long)]
+    pub(crate) keeper: bool,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
 }

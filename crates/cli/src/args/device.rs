@@ -33,6 +33,8 @@ pub(crate) enum DeviceCommand {
         #[command(flatten)]
         output: OutputArg,
     },
+    /// Start the processes of all devices that others attach from now on; for containers, whose processes end with them.
+    Keep,
     /// The process that owns a device; `attach` starts it.
     #[command(hide = true)]
     Serve {

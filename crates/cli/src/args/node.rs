@@ -4,9 +4,9 @@ use super::{
     ApiArgs, ClientArgs, DISKS, FaultArg, Listen, OutputArg, PlaceArgs, StoreArgs, TimingArgs,
     values::{host_and_port, label, socket_address},
 };
-use clap::{Args, Subcommand, builder::ValueParser, value_parser};
+use clap::{Args, Subcommand, ValueEnum, builder::ValueParser, value_parser};
 use holdfast_io::signature::Fingerprint;
-use holdfast_meta::Tag;
+use holdfast_meta::{Forms, Tag};
 use std::{net::SocketAddr, path::PathBuf};
 
 /// A node's settings, or what to do with the nodes of a cluster.
@@ -93,6 +93,11 @@ pub(crate) struct NetworkArgs {
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = host_and_port, env = "HOLDFAST_SEED")]
     pub(crate) seed: Vec<String>,
 
+    /// How a new node forms a cluster when none of its seeds is in one. Where lists of seeds differ from node to node,
+    /// one node does it alone, and all others never.
+    #[arg(long, value_enum, default_value_t = Form::Together, env = "HOLDFAST_FORM")]
+    pub(crate) form: Form,
+
     /// Serve NBD on this TCP address; port 0 takes any free port, `none` turns TCP off.
     /// There is no authentication: whoever can connect can read and write.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10809", env = "HOLDFAST_NBD")]
@@ -123,6 +128,27 @@ pub(crate) struct NetworkArgs {
     /// What clients are told to ask [default: what --api says]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_API_ADVERTISE")]
     pub(crate) api_advertise: Option<String>,
+}
+
+/// See [`Forms`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Form {
+    /// with a majority of its seeds.
+    Together,
+    /// by itself.
+    Alone,
+    /// it waits until one of them is.
+    Never,
+}
+
+impl From<Form> for Forms {
+    fn from(form: Form) -> Self {
+        match form {
+            Form::Together => Self::Together,
+            Form::Alone => Self::Alone,
+            Form::Never => Self::Never,
+        }
+    }
 }
 
 /// Disks of a node.

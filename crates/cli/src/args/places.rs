@@ -121,7 +121,7 @@ impl FromStr for Wanted {
 
 /// `holdfast volume place`
 #[derive(Debug, Args)]
-#[group(id = "rule", required = true, multiple = true, args = ["tags", "zones"])]
+#[group(id = "rule", required = true, multiple = true, args = ["tags", "zones", "local"])]
 pub(crate) struct PlaceVolumeArgs {
     /// The volume.
     pub(crate) name: VolumeName,
@@ -131,6 +131,9 @@ pub(crate) struct PlaceVolumeArgs {
     /// How much zones count.
     #[arg(long, value_enum)]
     pub(crate) zones: Option<ZonesArg>,
+    /// Whether a replica moves to the node that the volume is attached to, so that reads stay on that machine.
+    #[arg(long, value_name = "true|false")]
+    pub(crate) local: Option<bool>,
     #[command(flatten)]
     pub(crate) output: OutputArg,
     #[command(flatten)]

@@ -11,15 +11,11 @@ use crate::{
     table::Table,
 };
 use holdfast_api::{
-    client::{Client, ClientError, Target},
+    client::{Client, ClientError},
     types::{AttachVolume, ErrorCode, Expect, Status, VolumeStatus},
 };
-use holdfast_device::{Error, Link, Listed, Mount, Order, Source, attach, detach, find, list, now};
-use std::{
-    path::{Path, absolute},
-    process::ExitCode,
-    slice,
-};
+use holdfast_device::{Error, Link, Listed, Mount, Order, attach, detach, find, list, now};
+use std::{path::absolute, process::ExitCode, slice};
 
 /// Attaches, detaches or shows devices.
 pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
@@ -43,6 +39,7 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
         DeviceCommand::List { output } => {
             show(&list(), output.output, |found| devices(found))?;
         }
+        DeviceCommand::Keep => keep().await?,
         DeviceCommand::Serve { .. } => unreachable!("it is done before there is a runtime"),
     }
     Ok(ExitCode::SUCCESS)
@@ -83,9 +80,15 @@ impl From<ClientError> for NotHad {
     }
 }
 
-/// With these, this program becomes the process of a volume's device.
-fn helper_arguments(name: &str) -> [&str; 3] {
-    ["device", "serve", name]
+/// Until SIGTERM or Ctrl-C, which the first process of a container has to ask for.
+async fn keep() -> Result<(), Failure> {
+    let mut stop = crate::stop::StopSignals::new()?;
+    let (failed, failure) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || failed.send(holdfast_device::keeper::run()));
+    tokio::select! {
+        Ok(Err(error)) = failure => Err(error.into()),
+        () = stop.next() => Ok(()),
+    }
 }
 
 async fn have(args: &DeviceAttachArgs) -> Result<Listed, NotHad> {
@@ -98,15 +101,9 @@ async fn have(args: &DeviceAttachArgs) -> Result<Listed, NotHad> {
         NotHad::Never(why) if status.cluster.stale.is_some() => NotHad::NotYet(why),
         not => not,
     })?;
-    let order = Order {
-        source: source(&client, &status, &volume).map_err(NotHad::Never)?,
-        volume_id: volume.id.clone(),
-        size_bytes: volume.size_bytes,
-        api: api(client.target()),
-        kind: args.kind.into(),
-        wait_s: args.fail_after.0,
-    };
-    let attached = attach(&order, &helper_arguments(name))?;
+    let order = Order::of(client.target(), &status, &volume, volume.attachment)?;
+    let order = Order { kind: args.kind.into(), wait_s: args.fail_after.0, ..order };
+    let attached = attach(&order)?;
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| NotHad::Never(error.to_string().into()))?;
         let options = args.mount_options.clone();
@@ -142,7 +139,7 @@ async fn own(
         // Where it was given to; its engine may have moved from there.
         let home = if attached.home.is_empty() { &attached.node } else { &attached.home };
         let is_here = *home == status.name;
-        let is_used = volume.sessions > 0;
+        let is_used = volume.sessions > 0 || attached.shared;
         if !args.take_over && (!is_here || is_used) {
             let used = if is_used { ", and in use" } else { "" };
             let why = format!(
@@ -159,42 +156,6 @@ async fn own(
     }
     let free = client.expecting(Expect { if_free: true, ..same() });
     Ok(free.attach_volume(name, &attach).await?.volume)
-}
-
-/// Where the node serves NBD: nearest by its socket, if it is on this machine.
-fn source(client: &Client, status: &Status, volume: &VolumeStatus) -> Result<Source, Failure> {
-    let (name, attachment) = (&volume.name, volume.attachment);
-    let found = match client.target() {
-        Target::Unix(_) => {
-            let source = |uri: &String| Source::of_listener(uri, name, attachment);
-            let sources: Vec<Source> = status.listeners.iter().filter_map(source).collect();
-            let socket = |source: &&Source| {
-                source.address.strip_prefix("unix:").is_some_and(|path| Path::new(path).exists())
-            };
-            let tcp = |source: &&Source| !source.address.starts_with("unix:");
-            sources.iter().find(socket).or_else(|| sources.iter().find(tcp)).cloned()
-        }
-        Target::Tcp(api) => {
-            let node = status.nodes.iter().find(|node| node.name == status.name);
-            let host = api.rsplit_once(':').map_or(api.as_str(), |(host, _)| host);
-            node.and_then(|node| Source::of_address(&node.nbd, host, name, attachment))
-        }
-    };
-    found.ok_or_else(|| {
-        format!(
-            "node {} serves NBD nowhere that this machine can reach; see its --nbd",
-            status.name
-        )
-        .into()
-    })
-}
-
-/// As `--api` takes it, from any directory.
-fn api(target: &Target) -> String {
-    match target {
-        Target::Unix(path) => absolute(path).unwrap_or(path.clone()).display().to_string(),
-        Target::Tcp(address) => format!("http://{address}"),
-    }
 }
 
 /// Detaches the volume, unless somebody else has it by now.

@@ -223,6 +223,7 @@ mod tests {
             duty: NodeDuty::Full,
             online,
             error: None,
+            silent_ms: None,
             ailing: ailing.map(str::to_owned),
             version: None,
             tags: Vec::new(),

@@ -36,6 +36,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 min_replicas: Some(args.min_replicas),
                 tags: args.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
                 zones: (args.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
+                near: None,
             };
             changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
         }
@@ -73,7 +74,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
         VolumeCommand::Place(args) => {
             let tags = args.tags.as_ref().map(|tags| tags.0.clone());
-            let set = SetPlacement { tags, zones: args.zones.map(Into::into) };
+            let set = SetPlacement { tags, zones: args.zones.map(Into::into), local: args.local };
             let client = args.api.client().await?;
             changed(client.set_placement(args.name.as_str(), &set).await?, &args.output)?;
         }
@@ -224,6 +225,9 @@ fn places(placement: &Placement) -> Option<String> {
     if placement.zones == ZoneRule::Hard {
         parts.push("zones of their own".to_owned());
     }
+    if placement.local {
+        parts.push("one where it is used".to_owned());
+    }
     if let Some(problem) = &placement.problem {
         parts.push(format!("NOT ALL: {problem}"));
     }
@@ -271,6 +275,10 @@ fn volume(volume: &VolumeStatus) -> String {
     }
     if let Some(to) = &volume.moves_to {
         let _ = writeln!(out, "moves      to {to}, while clients stay connected");
+    }
+    if let Some(attached) = volume.attached.as_ref().filter(|attached| attached.shared) {
+        let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();
+        let _ = writeln!(out, "shared     by {}", users.join(", "));
     }
     if !volume.relays.is_empty() {
         let _ = writeln!(out, "relayed    by {}", volume.relays.join(", "));

@@ -89,6 +89,7 @@ impl Nodes {
                 min_replicas: None,
                 tags: Vec::new(),
                 zones: None,
+                near: None,
             };
             match client.create_volume(&create).await {
                 Ok(changed) => return Ok((changed.volume, true)),

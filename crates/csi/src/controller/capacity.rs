@@ -68,6 +68,7 @@ mod tests {
             duty: NodeDuty::Full,
             online: true,
             error: None,
+            silent_ms: None,
             ailing: None,
             version: None,
             tags: Vec::new(),

@@ -4,14 +4,16 @@ use super::{Controllers, describe};
 use crate::{
     capability::Usage,
     ids::volume_name,
-    parameters::{MAKE_OPTIONS, Parameters},
+    parameters::{Parameters, is_encrypted},
     proto,
     status::{missing, of_api},
+    topology,
 };
 use holdfast_api::{
     client::ClientError,
-    types::{CreateVolume, Reason},
+    types::{CreateVolume, Reason, SetPlacement},
 };
+use holdfast_device::LUKS_HEADER_BYTES;
 use tonic::Status;
 
 /// Sizes are multiples of it.
@@ -71,14 +73,19 @@ impl Asked {
         if request.name.is_empty() {
             return Err(missing("name"));
         }
-        Usage::of_all(&request.volume_capabilities)?;
+        let usages = Usage::of_all(&request.volume_capabilities)?;
         if request.volume_content_source.is_some() {
             return Err(Status::invalid_argument(
                 "volumes are made empty: there are no snapshots or clones yet",
             ));
         }
-        let size = Size::of(request.capacity_range.as_ref())?;
+        let mut size = Size::of(request.capacity_range.as_ref())?;
         let parameters = Parameters::of_new(&request.parameters, &request.mutable_parameters)?;
+        let header = if is_encrypted(&parameters.context)? { LUKS_HEADER_BYTES } else { 0 };
+        let files = usages.iter().filter_map(|usage| usage.files.as_ref());
+        let smallest = files.map(|files| files.fs.bytes_min()).max().unwrap_or(UNIT);
+        size.least = size.least.max(header + smallest);
+        size.check(size.least)?;
         let create = CreateVolume {
             name: volume_name(&request.name),
             size_bytes: size.least,
@@ -87,6 +94,7 @@ impl Asked {
             min_replicas: parameters.min_replicas,
             tags: parameters.tags.iter().flatten().cloned().collect(),
             zones: parameters.zones,
+            near: request.accessibility_requirements.as_ref().and_then(topology::preferred),
         };
         Ok(Self { create, size, parameters })
     }
@@ -112,10 +120,14 @@ impl Controllers {
             }
             Err(error) => return Err(of_api(&error)),
         };
-        let mut made = describe::volume(&volume);
-        let options = asked.parameters.make_options.iter();
-        made.volume_context = options.map(|it| (MAKE_OPTIONS.to_owned(), it.clone())).collect();
-        Ok(made)
+        if asked.parameters.local == Some(true) {
+            let set = SetPlacement { local: Some(true), ..SetPlacement::default() };
+            self.client.set_placement(name, &set).await.map_err(|error| of_api(&error))?;
+        }
+        Ok(proto::Volume {
+            volume_context: asked.parameters.context.clone(),
+            ..describe::volume(&volume)
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Volumes in the words of the interface.
 
-use crate::{ids::VolumeHandle, proto};
+use crate::{ids::VolumeHandle, proto, topology};
 use holdfast_api::types::{HealthState, VolumePhase, VolumeStatus};
 use proto::{VolumeHealthErrorType, list_volumes_response, volume_health::VolumeHealthEntry};
 use tonic::Status;
@@ -15,13 +15,13 @@ pub(super) fn volume(volume: &VolumeStatus) -> proto::Volume {
         volume_id: VolumeHandle::of(volume),
         volume_context: [].into(),
         content_source: None,
-        accessible_topology: Vec::new(),
+        accessible_topology: vec![topology::everywhere()],
     }
 }
 
 /// The nodes that a volume was given to.
 pub(super) fn published(volume: &VolumeStatus) -> Vec<String> {
-    volume.attached.iter().map(|at| at.home.clone()).collect()
+    volume.attached.iter().flat_map(|at| at.users.keys().cloned()).collect()
 }
 
 /// What is wrong with a volume.

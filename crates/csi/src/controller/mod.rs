@@ -87,16 +87,14 @@ impl Controllers {
     }
 
     /// Changes this volume and no later one of its name.
-    fn only(&self, volume: &VolumeStatus) -> Client {
-        self.client.expecting(Expect { if_id: Some(volume.id.clone()), ..Expect::default() })
+    fn only(&self, if_id: Option<String>) -> Client {
+        self.client.expecting(Expect { if_id, ..Expect::default() })
     }
 
     async fn delete(&self, volume_id: &str) -> Result<(), Status> {
-        let volume = match self.find(volume_id).await {
-            Err(none) if none.code() == tonic::Code::NotFound => return Ok(()),
-            volume => volume?,
-        };
-        match self.only(&volume).delete_volume(&volume.name).await {
+        // Not by `find`: a node may not have heard of the volume yet, and only changes ask the metadata group.
+        let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
+        match self.only(volume.id).delete_volume(&volume.name).await {
             Err(error) if !is_gone(&error) => Err(of_api(&error)),
             _ => Ok(()),
         }
@@ -109,7 +107,7 @@ impl Controllers {
             return size.check(volume.size_bytes).map(|()| volume.size_bytes);
         }
         let resize = ResizeVolume { size_bytes: size.least };
-        match self.only(&volume).resize_volume(&volume.name, &resize).await {
+        match self.only(Some(volume.id)).resize_volume(&volume.name, &resize).await {
             Ok(changed) => Ok(changed.volume.size_bytes),
             Err(error) => Err(of_api(&error)),
         }
@@ -118,9 +116,9 @@ impl Controllers {
     async fn modify(&self, volume_id: &str, to: Parameters) -> Result<(), Status> {
         let volume = self.find(volume_id).await?;
         let failed = |error: ClientError| of_api(&error);
-        if to.tags.is_some() || to.zones.is_some() {
+        if to.tags.is_some() || to.zones.is_some() || to.local.is_some() {
             let tags = to.tags.map(|tags| tags.into_iter().collect());
-            let set = SetPlacement { tags, zones: to.zones };
+            let set = SetPlacement { tags, zones: to.zones, local: to.local };
             self.client.set_placement(&volume.name, &set).await.map_err(failed)?;
         }
         if to.replicas.is_some() || to.min_replicas.is_some() {

@@ -12,18 +12,17 @@ use crate::{
     ids::VolumeHandle,
     proto::{self, node_server::Node, node_service_capability::rpc},
     status::{missing, of_api},
+    topology,
     turns::Turns,
 };
 use holdfast_api::client::Client;
-use holdfast_device::{Listed, Order, attach, list};
-use std::collections::HashMap;
+use holdfast_device::{Listed, bound};
+use holdfast_io::mounted::resolved;
+use std::path::{Path, PathBuf};
 use tonic::{Request, Response, Status};
 
 /// Where the number of an attachment is passed on.
 pub(crate) const ATTACHMENT: &str = "attachment";
-/// Labels of nodes.
-pub(crate) const NODE_KEY: &str = "csi.holdfast.internal/node";
-const ZONE_KEY: &str = "csi.holdfast.internal/zone";
 /// What is claimed to orchestrators.
 const CAPABILITIES: [rpc::Type; 5] = [
     rpc::Type::StageUnstageVolume,
@@ -37,12 +36,13 @@ const CAPABILITIES: [rpc::Type; 5] = [
 #[derive(Clone)]
 pub(crate) struct Nodes {
     client: Client,
+    needs_keeper: bool,
     turns: Turns,
 }
 
 impl Nodes {
-    pub(crate) fn new(client: Client) -> Self {
-        Self { client, turns: Turns::default() }
+    pub(crate) fn new(client: Client, needs_keeper: bool) -> Self {
+        Self { client, needs_keeper, turns: Turns::default() }
     }
 
     /// Does something to a volume, given by its handle, to the end and by itself.
@@ -82,26 +82,10 @@ async fn blocking<T: Send + 'static>(
     done.unwrap_or_else(|failed| Err(Status::internal(failed.to_string())))
 }
 
-/// Has a volume's device there.
-fn have(order: &Order) -> Result<Listed, holdfast_device::Error> {
-    attach(order, &["device", "serve", &order.source.volume]).map(|attached| attached.device)
-}
-
-/// Takes up devices whose processes have ended, as when this container was replaced.
-pub(crate) async fn take_up() {
-    let taken = blocking(|| {
-        for device in list().into_iter().filter(|device| !device.helper_lives) {
-            let volume = &device.record.order.source.volume;
-            match have(&device.record.order) {
-                Ok(_) => tracing::info!(volume, "its device is taken up"),
-                Err(error) => tracing::warn!(volume, %error, "its device is not taken up"),
-            }
-        }
-        Ok(())
-    });
-    if let Err(error) = taken.await {
-        tracing::warn!(%error, "devices are not taken up");
-    }
+/// Where containers have a volume that is staged at `dir`.
+fn published(device: &Listed, dir: &Path) -> Vec<PathBuf> {
+    let others = device.mounted.iter().filter(|it| *it != dir).cloned();
+    others.chain(bound(device.top())).collect()
 }
 
 #[tonic::async_trait]
@@ -134,7 +118,7 @@ impl Node for Nodes {
         request: Request<proto::NodePublishVolumeRequest>,
     ) -> Result<Response<proto::NodePublishVolumeResponse>, Status> {
         let (id, asked) = publish::Asked::of(request.into_inner())?;
-        let work = |_, volume| blocking(move || publish::publish(&volume, &asked));
+        let work = |this: Self, volume| async move { this.publish(volume, asked).await };
         self.change(&id, work).await?;
         Ok(Response::new(proto::NodePublishVolumeResponse {}))
     }
@@ -173,7 +157,8 @@ impl Node for Nodes {
             return Err(missing("volume id"));
         }
         let path = path(&asked.volume_path, "volume path")?;
-        let work = |this: Self, volume| async move { this.expand(volume, path).await };
+        let least = asked.capacity_range.map_or(0, |range| range.required_bytes);
+        let work = |this: Self, volume| async move { this.expand(volume, path, least).await };
         let bytes: u64 = self.change(&asked.volume_id, work).await?;
         Ok(Response::new(proto::NodeExpandVolumeResponse { capacity_bytes: bytes.cast_signed() }))
     }
@@ -195,16 +180,11 @@ impl Node for Nodes {
         _: Request<proto::NodeGetInfoRequest>,
     ) -> Result<Response<proto::NodeGetInfoResponse>, Status> {
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
-        let zone = status.nodes.iter().find(|node| node.name == status.name);
-        let zone = zone.map(|node| node.zone.clone()).filter(|zone| !zone.is_empty());
-        let zone = zone.map(|zone| (ZONE_KEY.to_owned(), zone));
-        let segments: HashMap<String, String> =
-            zone.into_iter().chain([(NODE_KEY.to_owned(), status.name.clone())]).collect();
         Ok(Response::new(proto::NodeGetInfoResponse {
-            node_id: status.name,
+            node_id: status.name.clone(),
             // As many as the machine has memory for.
             max_volumes_per_node: 0,
-            accessible_topology: Some(proto::Topology { segments }),
+            accessible_topology: Some(topology::of_node(&status.name)),
         }))
     }
 
@@ -226,6 +206,6 @@ impl Node for Nodes {
     }
 }
 
-fn path(text: &str, what: &str) -> Result<std::path::PathBuf, Status> {
-    if text.is_empty() { Err(missing(what)) } else { Ok(text.into()) }
+fn path(text: &str, what: &str) -> Result<PathBuf, Status> {
+    if text.is_empty() { Err(missing(what)) } else { Ok(resolved(Path::new(text))) }
 }

@@ -1,13 +1,14 @@
 //! Where containers see a volume.
 
-use super::{device, path};
+use super::{Nodes, blocking, device, path, published, stage};
 use crate::{
     capability::Usage,
     ids::VolumeHandle,
+    parameters::is_encrypted,
     proto,
     status::{missing, of_device},
 };
-use holdfast_device::{bind, bound, unbind};
+use holdfast_device::{bind, unbind};
 use std::path::{Path, PathBuf};
 use tonic::Status;
 
@@ -17,6 +18,8 @@ pub(super) struct Asked {
     target: PathBuf,
     usage: Usage,
     read_only: bool,
+    /// For a device that has failed since it was staged.
+    again: proto::NodeStageVolumeRequest,
 }
 
 impl Asked {
@@ -29,31 +32,48 @@ impl Asked {
         let usage = Usage::of(request.volume_capability.as_ref())?;
         let staged = path(&request.staging_target_path, "staging path")?;
         let read_only = request.readonly || usage.read_only;
-        Ok((request.volume_id, Self { staged, target, usage, read_only }))
+        let again = proto::NodeStageVolumeRequest {
+            volume_id: request.volume_id.clone(),
+            publish_context: request.publish_context,
+            staging_target_path: request.staging_target_path,
+            volume_capability: request.volume_capability,
+            secrets: request.secrets,
+            volume_context: request.volume_context,
+        };
+        Ok((request.volume_id, Self { staged, target, usage, read_only, again }))
     }
 }
 
-pub(super) fn publish(volume: &VolumeHandle, asked: &Asked) -> Result<(), Status> {
-    let device = device(volume).ok_or_else(|| {
+impl Nodes {
+    pub(super) async fn publish(&self, volume: VolumeHandle, asked: Asked) -> Result<(), Status> {
+        // The kubelet does not stage a volume again for a pod that follows another at once.
+        if device(&volume).is_some_and(|device| !device.works()) {
+            self.stage(&volume, stage::Asked::of(asked.again.clone())?.1).await?;
+        }
+        blocking(move || show(&volume, &asked)).await
+    }
+}
+
+fn show(volume: &VolumeHandle, asked: &Asked) -> Result<(), Status> {
+    let is_encrypted = is_encrypted(&asked.again.volume_context)?;
+    let device = device(volume).filter(|device| device.plain.is_some() || !is_encrypted);
+    let device = device.ok_or_else(|| {
         Status::failed_precondition(format!("volume {} is not staged on this machine", volume.name))
     })?;
-    let staged = asked.staged.canonicalize().unwrap_or_else(|_| asked.staged.clone());
-    let target = asked.target.canonicalize().unwrap_or_else(|_| asked.target.clone());
-    let path = &device.record.device;
-    if asked.usage.alone {
-        let others =
-            device.mounted.iter().filter(|dir| **dir != staged).cloned().chain(bound(path));
-        if let Some(other) = others.into_iter().find(|other| *other != target) {
-            return Err(Status::failed_precondition(format!(
-                "volume {} is for one container, which has it at {}",
-                volume.name,
-                other.display()
-            )));
-        }
+    let staged = &asked.staged;
+    let others = published(&device, staged);
+    if let Some(other) =
+        others.first().filter(|_| asked.usage.alone && !others.contains(&asked.target))
+    {
+        return Err(Status::failed_precondition(format!(
+            "volume {} is for one pod, which has it at {}",
+            volume.name,
+            other.display()
+        )));
     }
     let source: &Path = match &asked.usage.files {
-        None => path,
-        Some(_) if device.mounted.contains(&staged) => &staged,
+        None => device.top(),
+        Some(_) if device.mounted.contains(staged) => staged,
         Some(_) => {
             let message = format!("volume {} is not mounted at {}", volume.name, staged.display());
             return Err(Status::failed_precondition(message));

@@ -1,17 +1,23 @@
 //! The device of a volume, and the file system on it.
 
-use super::{ATTACHMENT, Nodes, blocking, device, have, path};
+use super::{ATTACHMENT, Nodes, blocking, device, path, published};
 use crate::{
-    capability::{Files, Usage},
+    capability::Usage,
     ids::VolumeHandle,
-    parameters::MAKE_OPTIONS,
+    parameters::{MAKE_OPTIONS, is_encrypted},
     proto,
     status::{missing, of_api, of_device},
 };
-use holdfast_api::{client::Target, types::Status as NodeStatus};
-use holdfast_device::{Listed, Mount, Order, Source, bound, detach, grow, mount};
+use holdfast_device::{
+    Error, Listed, Mount, Order, attach, bound, detach, grow, keeper, mount, unlock,
+};
 use std::path::{Path, PathBuf};
 use tonic::Status;
+
+/// The key in the secret of an encrypted volume.
+const PASSPHRASE: &str = "passphrase";
+/// Fits a pipe.
+const PASSPHRASE_BYTES_MAX: usize = 4096;
 
 /// How a volume is to be there.
 pub(super) struct Asked {
@@ -19,6 +25,8 @@ pub(super) struct Asked {
     usage: Usage,
     attachment: u64,
     make_options: Vec<String>,
+    /// Of an encrypted volume.
+    passphrase: Option<String>,
 }
 
 impl Asked {
@@ -34,77 +42,64 @@ impl Asked {
             number.ok_or_else(|| missing("number of an attachment in its publish context"))?;
         let options = request.volume_context.get(MAKE_OPTIONS).map_or("", String::as_str);
         let make_options = options.split_whitespace().map(str::to_owned).collect();
-        Ok((request.volume_id, Self { dir, usage, attachment, make_options }))
+        let passphrase = match request.secrets.get(PASSPHRASE) {
+            _ if !is_encrypted(&request.volume_context)? => None,
+            Some(text) if (1..=PASSPHRASE_BYTES_MAX).contains(&text.len()) => Some(text.clone()),
+            _ => {
+                return Err(Status::invalid_argument(format!(
+                    "an encrypted volume needs a node-stage secret whose {PASSPHRASE} has 1 to {PASSPHRASE_BYTES_MAX} bytes"
+                )));
+            }
+        };
+        Ok((request.volume_id, Self { dir, usage, attachment, make_options, passphrase }))
     }
 }
 
 impl Nodes {
     pub(super) async fn stage(&self, volume: &VolumeHandle, asked: Asked) -> Result<(), Status> {
+        if self.needs_keeper && !keeper::is_there() {
+            return Err(Status::unavailable(
+                "the keeper of devices has not started on this machine yet",
+            ));
+        }
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
         let there = status.volumes.iter().find(|it| it.name == volume.name && volume.is(&it.id));
         let there = there
             .ok_or_else(|| Status::not_found(format!("there is no volume {}", volume.name)))?;
-        let attached = there.attached.as_ref().filter(|_| there.attachment == asked.attachment);
+        let attached = there
+            .attached
+            .as_ref()
+            .filter(|at| at.users.get(&status.name) == Some(&asked.attachment));
         let Some(attached) = attached else {
             return Err(Status::failed_precondition(format!(
-                "attachment {} of volume {} is over",
-                asked.attachment, volume.name
+                "node {} does not have volume {} by attachment {}",
+                status.name, volume.name, asked.attachment
             )));
         };
-        let source = self.source(&status, &volume.name, asked.attachment).ok_or_else(|| {
-            let why = format!(
-                "node {} serves NBD nowhere that this machine can reach; see its --nbd",
-                status.name
-            );
-            Status::failed_precondition(why)
-        })?;
-        let order = Order {
-            source,
-            volume_id: there.id.clone(),
-            size_bytes: there.size_bytes,
-            api: match self.client.target() {
-                Target::Unix(path) => path.display().to_string(),
-                Target::Tcp(address) => format!("http://{address}"),
-            },
-            kind: None,
-            wait_s: None,
-        };
+        let order = Order::of(self.client.target(), &status, there, asked.attachment);
+        let order = order.map_err(|error| of_device(&error))?;
         let read_only = attached.read_only;
+        // A container that starts again must not find an empty directory where its volume was.
+        if let Some(old) = device(volume)
+            .filter(|it| !it.works() || it.record.order.source.attachment != asked.attachment)
+        {
+            check_unused(&old, &asked.dir)?;
+        }
         blocking(move || {
-            let device = have(&order).map_err(|error| of_device(&error))?;
-            match &asked.usage.files {
-                Some(files) => mounted(&device, &asked, files, read_only),
-                None => Ok(()),
-            }
+            // What looks whether a volume is empty stays on one thread.
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(bring_up(&order, asked, read_only)).map_err(|error| of_device(&error))
         })
         .await
     }
 
-    /// Where the volume is served nearest.
-    fn source(&self, status: &NodeStatus, volume: &str, attachment: u64) -> Option<Source> {
-        match self.client.target() {
-            Target::Unix(_) => {
-                let source = |uri: &String| Source::of_listener(uri, volume, attachment);
-                let sources: Vec<Source> = status.listeners.iter().filter_map(source).collect();
-                let socket = |source: &&Source| {
-                    source
-                        .address
-                        .strip_prefix("unix:")
-                        .is_some_and(|path| Path::new(path).exists())
-                };
-                let tcp = |source: &&Source| !source.address.starts_with("unix:");
-                sources.iter().find(socket).or_else(|| sources.iter().find(tcp)).cloned()
-            }
-            Target::Tcp(api) => {
-                let node = status.nodes.iter().find(|node| node.name == status.name);
-                let host = api.rsplit_once(':').map_or(api.as_str(), |(host, _)| host);
-                node.and_then(|node| Source::of_address(&node.nbd, host, volume, attachment))
-            }
-        }
-    }
-
     /// Has a device, and the file system on it, be as large as the volume.
-    pub(super) async fn expand(&self, volume: VolumeHandle, at: PathBuf) -> Result<u64, Status> {
+    pub(super) async fn expand(
+        &self,
+        volume: VolumeHandle,
+        at: PathBuf,
+        least: i64,
+    ) -> Result<u64, Status> {
         let Some(staged) = device(&volume) else {
             return Err(Status::not_found(format!(
                 "volume {} is not on this machine",
@@ -113,14 +108,31 @@ impl Nodes {
         };
         let there = self.client.volume(&volume.name).await.map_err(|error| of_api(&error))?;
         let size_bytes = there.size_bytes;
+        if size_bytes.cast_signed() < least {
+            return Err(Status::unavailable(format!(
+                "volume {} has only {size_bytes} bytes yet",
+                volume.name
+            )));
+        }
         blocking(move || {
-            let order = Order { size_bytes, ..staged.record.order.clone() };
-            let grown = have(&order).map_err(|error| of_device(&error))?;
-            if let Some(dir) = staged.mounted.iter().find(|dir| **dir == at) {
+            if !staged.mounted.contains(&at) && !bound(staged.top()).contains(&at) {
+                return Err(Status::not_found(format!(
+                    "volume {} is not at {}",
+                    volume.name,
+                    at.display()
+                )));
+            }
+            if !staged.works() {
+                return Err(Status::failed_precondition(format!(
+                    "the device of volume {} has failed",
+                    volume.name
+                )));
+            }
+            let order = Order { size_bytes, ..staged.record.order };
+            let grown = attach(&order).map_err(|error| of_device(&error))?.device;
+            // Where it was staged: others may be read-only.
+            if let Some(dir) = grown.mounted.last() {
                 grow(&grown, dir).map_err(|error| of_device(&error))?;
-            } else if !bound(&staged.record.device).contains(&at) {
-                let message = format!("volume {} is not at {}", volume.name, at.display());
-                return Err(Status::not_found(message));
             }
             Ok(size_bytes)
         })
@@ -128,37 +140,32 @@ impl Nodes {
     }
 }
 
-/// Mounts a device where it is staged.
-fn mounted(device: &Listed, asked: &Asked, files: &Files, read_only: bool) -> Result<(), Status> {
-    let options = (!files.options.is_empty()).then(|| files.options.join(","));
-    let wanted = Mount {
-        dir: asked.dir.clone(),
-        fs: files.fs,
-        make_options: asked.make_options.clone(),
-        options,
-        read_only,
-    };
-    // What looks whether a volume is empty stays on one thread.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mounting = runtime.block_on(mount(device, &wanted)).map_err(|error| of_device(&error))?;
-    if mounting.is_none() {
-        // It may have grown while it was nowhere.
-        if !read_only {
-            grow(device, &wanted.dir).map_err(|error| of_device(&error))?;
-        }
+/// The device, its plain text, and its file system, as far as they are not there.
+async fn bring_up(order: &Order, asked: Asked, read_only: bool) -> Result<(), Error> {
+    let Asked { dir, usage, make_options, passphrase, .. } = asked;
+    let mut device = attach(order)?.device;
+    if let Some(passphrase) = passphrase {
+        device = unlock(device, passphrase.as_bytes(), read_only).await?;
+    }
+    if let Some(files) = usage.files {
+        let options = (!files.options.is_empty()).then(|| files.options.join(","));
+        mount(&device, &Mount { dir, fs: files.fs, make_options, options, read_only }).await?;
     }
     Ok(())
+}
+
+fn check_unused(device: &Listed, dir: &Path) -> Result<(), Status> {
+    let Some(other) = published(device, dir).pop() else { return Ok(()) };
+    let volume = &device.record.order.source.volume;
+    Err(Status::failed_precondition(format!(
+        "volume {volume} is still shown at {}",
+        other.display()
+    )))
 }
 
 /// Takes a volume's device away, unless containers still have it.
 pub(super) fn unstage(volume: &VolumeHandle, dir: &Path) -> Result<(), Status> {
     let Some(device) = device(volume) else { return Ok(()) };
-    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let elsewhere = device.mounted.iter().filter(|it| **it != dir).cloned();
-    let others: Vec<PathBuf> = elsewhere.chain(bound(&device.record.device)).collect();
-    if let Some(other) = others.first() {
-        let message = format!("volume {} is still shown at {}", volume.name, other.display());
-        return Err(Status::failed_precondition(message));
-    }
+    check_unused(&device, dir)?;
     detach(&volume.name, false).map(drop).map_err(|error| of_device(&error))
 }

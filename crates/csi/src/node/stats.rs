@@ -25,7 +25,7 @@ fn find(volume: &VolumeHandle) -> Result<Listed, Status> {
 /// What is taken and free, of a file system or a device that is shown at `at`.
 pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>, Status> {
     let staged = find(volume)?;
-    let path = at.canonicalize().unwrap_or_else(|_| at.to_owned());
+    let path = at.to_owned();
     if staged.mounted.contains(&path) {
         let seen = statvfs(&path).map_err(|error| Status::internal(error.to_string()))?;
         let (blocks, unit) = (seen.f_blocks, seen.f_frsize);
@@ -40,9 +40,8 @@ pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>
             of(seen.f_files, seen.f_ffree, seen.f_favail, Unit::Inodes),
         ]);
     }
-    if bound(&staged.record.device).contains(&path) {
-        let size =
-            File::open(&staged.record.device).and_then(|mut file| file.seek(SeekFrom::End(0)))?;
+    if bound(staged.top()).contains(&path) {
+        let size = File::open(staged.top()).and_then(|mut file| file.seek(SeekFrom::End(0)))?;
         let usage = VolumeUsage {
             total: size.cast_signed(),
             unit: Unit::Bytes as i32,

@@ -314,6 +314,8 @@ fn care(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Known) -> Com
                     epoch: (at & 128 != 0).then_some(Epoch::new(number)),
                 };
                 let change = match number % 5 {
+                    0 if at & 8 != 0 => VolumeChange::Release { node },
+                    4 if at & 8 != 0 => VolumeChange::Share { node, read_only: false },
                     0 => VolumeChange::Detach,
                     1 => VolumeChange::Delete,
                     2 => VolumeChange::Resize { size_bytes: number * 4096 },

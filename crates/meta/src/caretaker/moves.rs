@@ -1,5 +1,5 @@
 //! Which replicas had better be elsewhere: because their volume's rules say so, because their disk is full,
-//! or because other disks are much emptier.
+//! because the node that uses the volume is to have one, or because other disks are much emptier.
 //!
 //! Only a volume that has all its replicas is looked at, and a move only names the replica and the disk where
 //! another is to take its place. The rest is done as for one that is drained: the old one stays until the new
@@ -43,6 +43,8 @@ pub enum Why {
     Full,
     /// The other disk is in a zone that has fewer of the volume's replicas, or none.
     Zone,
+    /// The other disk is on the node that uses the volume.
+    Near,
     /// The other disk is clearly emptier.
     Even,
 }
@@ -130,7 +132,7 @@ impl<'a> Board<'a> {
         let by_rules = self.by_rules(may, &self.busy);
         // What is still to move by the rules changes how full disks are.
         let are_kept = || self.by_rules(&|_| true, &BTreeSet::new()).is_none();
-        by_rules.or_else(|| self.by_use(may, are_kept()))
+        by_rules.or_else(|| self.by_user(may)).or_else(|| self.by_use(may, are_kept()))
     }
 
     /// What is under way of a move counts as done.
@@ -166,7 +168,9 @@ impl<'a> Board<'a> {
                 let crowd = around.crowd(copy.node);
                 let is_crowded = || {
                     let emptier = |node: &NodeId| around.crowd(*node) < crowd;
-                    self.is_evened(placed.volume.id) && self.zones.iter().any(emptier)
+                    self.is_evened(placed.volume.id)
+                        && !self.is_near(placed, copy)
+                        && self.zones.iter().any(emptier)
                 };
                 if !may(copy.node) || !is_wrong && !is_crowded() {
                     return None;
@@ -186,6 +190,31 @@ impl<'a> Board<'a> {
                 Some(self.step(placed, copy, to, bytes, why))
             })
         })
+    }
+
+    /// A replica that can go to the node that uses its volume, and leaves zones spread as well as they are.
+    fn by_user(&self, may: &dyn Fn(NodeId) -> bool) -> Option<Move> {
+        self.volumes.values().find_map(|placed| {
+            let user = self.catalogue.wanted_near(placed.volume).filter(|user| may(*user))?;
+            let bytes = self.bytes(placed);
+            let takes = |to: &Disk| {
+                to.node == user && !self.busy.contains(&to.id) && self.takes(placed, to, bytes)
+            };
+            self.catalogue.disks().find(|to| takes(to))?;
+            let steps = placed.copies.iter().filter(|copy| may(copy.node)).filter_map(|copy| {
+                let around = self.around(placed, copy);
+                let room = |disk| self.spaces.get(&disk).map(|space| space.free_bytes);
+                let (_, to) = around.best(placed.volume.size_bytes, room, takes)?;
+                let step = self.step(placed, copy, to, bytes, Why::Near);
+                (around.crowd(user) <= around.crowd(copy.node)).then_some(step)
+            });
+            steps.max_by_key(|step| self.with(step.from, 0))
+        })
+    }
+
+    /// Whether a replica is where [`Self::by_user`] would bring another: it leaves only if it must.
+    fn is_near(&self, placed: &Placed<'_>, copy: &Member) -> bool {
+        self.catalogue.wanted_near(placed.volume) == Some(copy.node)
     }
 
     /// A replica on a disk that is full, or, if `all`, much fuller than another one.
@@ -226,7 +255,7 @@ impl<'a> Board<'a> {
                 let around = self.around(placed, copy);
                 let (rules, crowd) = (around.rules, around.crowd(copy.node));
                 let share = *shares.entry(&rules.tags).or_insert_with(|| self.share(rules));
-                if bytes <= least || !must && before <= share {
+                if bytes <= least || !must && (before <= share || self.is_near(placed, copy)) {
                     return None;
                 }
                 // The emptiest that can take it.

@@ -71,7 +71,7 @@ impl World {
         let number = self.bytes.len() as u128 + 1;
         let volume = VolumeId::from_u128(number);
         let request = Request { replicas, size_bytes: 1 << 30, rules: &PlaceRules::default() };
-        let members = placement::choose(&self.catalogue, request, &|_| true).unwrap();
+        let members = placement::choose(&self.catalogue, request, None, &|_| true).unwrap();
         let created = self.apply(&Command::CreateVolume {
             volume,
             name: VolumeName::try_from(format!("v{number}")).unwrap(),

@@ -41,6 +41,18 @@ pub enum VolumeChange {
         /// The new size.
         size_bytes: u64,
     },
+    /// A node uses it beside others that do so in the same way.
+    Share {
+        /// Which.
+        node: NodeId,
+        /// Whether writes are refused, to all of them.
+        read_only: bool,
+    },
+    /// A node does not use it any more, if it did. After the last it is detached.
+    Release {
+        /// Which.
+        node: NodeId,
+    },
 }
 
 impl Catalogue {
@@ -74,15 +86,27 @@ impl Catalogue {
             VolumeChange::Detach => self.detach(volume),
             VolumeChange::Delete => self.delete_volume(volume),
             VolumeChange::Resize { size_bytes } => self.resize(volume, size_bytes),
+            VolumeChange::Share { node, read_only } => {
+                self.share(&held, Attachment { node, read_only })
+            }
+            VolumeChange::Release { node } => self.release(&held, node),
         }
     }
 
     fn is_done(&self, held: &Volume, expected: &Expected, change: VolumeChange) -> bool {
+        let is = |shared, read_only| {
+            self.is_shared(held.id) == shared
+                && held.attached.is_some_and(|at| at.read_only == read_only)
+        };
         match change {
             VolumeChange::Attach { node, read_only } => {
-                let given = self.tenure(held.id).is_some_and(|tenure| tenure.node == node);
-                given && held.attached.is_some_and(|attached| attached.read_only == read_only)
+                is(false, read_only)
+                    && self.tenure(held.id).is_some_and(|tenure| tenure.node == node)
             }
+            VolumeChange::Share { node, read_only } => {
+                is(true, read_only) && self.users(held).contains_key(&node)
+            }
+            VolumeChange::Release { node } => !self.users(held).contains_key(&node),
             // What is over never comes back.
             VolumeChange::Detach => {
                 let now = self.attachment_no(held.id);

@@ -13,6 +13,7 @@ mod recover;
 mod routes;
 mod set;
 mod tenures;
+mod uses;
 mod volumes;
 
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub use places::{Carrier, FillLimits, Fullness, PlaceRules, Rebalance, ReplicaMo
 pub(crate) use routes::Routes;
 pub use tenures::Tenure;
 pub(crate) use tenures::Tenures;
+pub(crate) use uses::Uses;
 
 use crate::{Command, Outcome, Rejected, VolumeName};
 use holdfast_types::{
@@ -170,6 +172,9 @@ pub struct Catalogue {
     /// Stored apart.
     #[serde(skip)]
     pub(crate) tenures: Tenures,
+    /// Stored apart.
+    #[serde(skip)]
+    pub(crate) uses: Uses,
 }
 
 impl Catalogue {
@@ -328,6 +333,7 @@ impl Catalogue {
             Command::SetFillLimits { disk, limits } => self.set_fill_limits(*disk, *limits),
             Command::NoteFullness { disk, fullness } => self.note_fullness(*disk, *fullness),
             Command::Rebalance { volume, wanted } => self.set_rebalance(*volume, *wanted),
+            Command::KeepLocal { volume, local } => self.keep_local(*volume, *local),
         }
     }
 

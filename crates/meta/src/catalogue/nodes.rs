@@ -1,7 +1,7 @@
 //! The cluster, its nodes and their disks.
 
 use super::limits::{DISKS_MAX, NODES_MAX, REMOVED_MAX, check_disk, check_node, check_room};
-use super::{Catalogue, Member, Phase};
+use super::{Catalogue, Member, Phase, Volume};
 use crate::{Disk, Node, Outcome, Rejected};
 use holdfast_types::{ClusterId, DiskId, NodeId};
 
@@ -54,7 +54,11 @@ impl Catalogue {
         if !self.nodes.contains_key(&node) {
             return Ok(Outcome::Gone);
         }
-        if let Some(volume) = self.volumes().find(|v| v.attached.is_some_and(|a| a.node == node)) {
+        let holds = |volume: &&Volume| {
+            volume.attached.is_some_and(|at| at.node == node)
+                || self.is_shared(volume.id) && self.users(volume).contains_key(&node)
+        };
+        if let Some(volume) = self.volumes().find(holds) {
             return Err(Rejected::HoldsAttachment(volume.name.clone()));
         }
         let on_node = |member: &Member| member.node == node;

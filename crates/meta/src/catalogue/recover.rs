@@ -61,6 +61,7 @@ impl Catalogue {
         // Whoever had the volume open knows data that is gone now.
         if let (Some(tenure), true) = (self.tenure(volume), now.attached.is_some()) {
             self.tenures.begin(volume, tenure.node, now.epoch);
+            self.renumber_shares(volume);
         }
         self.care.drop_all(lost.into_iter().map(|copy| Dropped { volume, copy }));
         Ok(Outcome::Volume(now))

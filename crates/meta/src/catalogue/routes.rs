@@ -39,7 +39,7 @@ impl Routes {
         });
     }
 
-    fn set_relays(&mut self, volume: VolumeId, node: NodeId, relays: bool) {
+    pub(super) fn set_relays(&mut self, volume: VolumeId, node: NodeId, relays: bool) {
         let nodes = self.relays.entry(volume).or_default();
         let _ = if relays { nodes.insert(node) } else { nodes.remove(&node) };
         if nodes.is_empty() {
@@ -99,7 +99,7 @@ impl Catalogue {
             self.active(volume)?.attached = Some(Attachment { node: to, read_only });
             self.routes.moves.remove(&volume);
             self.routes.set_relays(volume, to, false);
-            self.routes.set_relays(volume, from, true);
+            self.routes.set_relays(volume, from, self.keeps_clients(volume, from));
         }
         Ok(Outcome::Volume(self.active(volume)?.clone()))
     }

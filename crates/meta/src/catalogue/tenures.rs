@@ -38,10 +38,16 @@ impl Tenures {
         self.last == AttachmentNo::ZERO
     }
 
-    pub(super) fn begin(&mut self, volume: VolumeId, node: NodeId, since: Epoch) {
+    /// A number that nobody has had.
+    pub(super) fn next(&mut self) -> AttachmentNo {
         // What a peer's snapshot says may be any number.
         self.last = AttachmentNo::new(self.last.get().saturating_add(1));
-        self.volumes.insert(volume, Tenure { number: self.last, node, since });
+        self.last
+    }
+
+    pub(super) fn begin(&mut self, volume: VolumeId, node: NodeId, since: Epoch) {
+        let number = self.next();
+        self.volumes.insert(volume, Tenure { number, node, since });
     }
 
     pub(super) fn forget_volume(&mut self, volume: VolumeId) {

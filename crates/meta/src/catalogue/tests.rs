@@ -9,6 +9,7 @@ mod places;
 mod recover;
 mod routes;
 mod tenures;
+mod uses;
 
 use super::*;
 use crate::placement;
@@ -431,7 +432,7 @@ fn placement_takes_different_nodes_with_most_room() {
     let dead = |disk: &Disk| disk.node != node_id(2);
     let places = placement::places(&catalogue, request(1), &dead).unwrap();
     assert_eq!(places, [(node_id(4), disk_id(4))]);
-    let members = placement::choose(&catalogue, request(3), &|_| true).unwrap();
+    let members = placement::choose(&catalogue, request(3), None, &|_| true).unwrap();
     catalogue.apply(&create("placed", 7, members)).unwrap();
 }
 

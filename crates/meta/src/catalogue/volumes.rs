@@ -66,6 +66,7 @@ impl Catalogue {
         self.doubts.forget(id);
         self.places.forget_volume(id);
         self.tenures.forget_volume(id);
+        self.uses.forget_volume(id);
         Ok(Outcome::Volume(deleted))
     }
 
@@ -133,7 +134,7 @@ impl Catalogue {
         let held = self.active(volume)?;
         let (was_attached, epoch) = (held.attached.is_some(), held.epoch);
         let same = |tenure: Tenure| was_attached && tenure.node == attachment.node;
-        if !self.tenure(volume).is_some_and(same) {
+        if self.is_shared(volume) || !self.tenure(volume).is_some_and(same) {
             self.tenures.begin(volume, attachment.node, epoch);
         }
         self.put_attachment(volume, attachment)
@@ -149,6 +150,7 @@ impl Catalogue {
         let attached = held.clone();
         self.care.let_go(volume);
         self.routes.forget_volume(volume);
+        self.uses.end_shares(volume);
         Ok(Outcome::Volume(attached))
     }
 
@@ -157,6 +159,7 @@ impl Catalogue {
         held.attached = None;
         let detached = held.clone();
         self.routes.forget_volume(volume);
+        self.uses.end_shares(volume);
         Ok(Outcome::Volume(detached))
     }
 

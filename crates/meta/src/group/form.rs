@@ -4,7 +4,7 @@ use super::bootstrap::{Founder, Founding, Promises};
 use super::inner::Inner;
 use super::manager::voters_wanted;
 use super::message::{Answer, Discovery, Request};
-use super::{Lineage, MetaError, RETRY};
+use super::{Forms, Lineage, MetaError, RETRY};
 use crate::raft::RaftId;
 use crate::store::key;
 use holdfast_types::ClusterId;
@@ -111,7 +111,13 @@ impl Inner {
                 }
                 continue;
             }
-            if !is_seed && silent.is_empty() {
+            let forms = self.shared.config.forms;
+            if forms == Forms::Alone && seeds != [here.as_str()] {
+                seeds = vec![here.clone()];
+                self.bootstrap.lock().await.seeds = Some(seeds.clone());
+                continue;
+            }
+            if forms == Forms::Together && !is_seed && silent.is_empty() {
                 // All are there, and none of them is this node: it was told of the others only. If they
                 // were, too, all have the same list now. If not, they refuse its list, and let it join
                 // once they have a cluster.
@@ -121,7 +127,9 @@ impl Inner {
                 continue;
             }
             let all = started.elapsed() < GATHER;
-            let cause = if !is_seed {
+            let cause = if forms == Forms::Never {
+                Some("this node forms none, and waits until a seed is in one".to_owned())
+            } else if !is_seed {
                 Some(format!(
                     "this node is not among its seeds, of which some do not answer: {}",
                     silent.join("; ")

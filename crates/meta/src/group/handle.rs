@@ -275,6 +275,9 @@ impl Inner {
             let cause = "it holds volumes of a cluster, and forms no new one";
             return Answer::Refused(Refused::Stopped(cause.to_owned()));
         }
+        if self.shared.config.forms == super::Forms::Never {
+            return Answer::Refused(Refused::Stopped("it is told to form no cluster".to_owned()));
+        }
         match &bootstrap.seeds {
             Some(mine) if mine == seeds => {}
             Some(mine) => return Answer::Refused(Refused::OtherSeeds(mine.clone())),

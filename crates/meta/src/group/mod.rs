@@ -26,7 +26,7 @@ mod tests;
 
 pub use lineage::Lineage;
 pub use message::MESSAGE_BYTES_MAX;
-pub use types::{BoxFuture, MetaConfig, MetaError, MetaStatus, ProposeError, Transport};
+pub use types::{BoxFuture, Forms, MetaConfig, MetaError, MetaStatus, ProposeError, Transport};
 
 use crate::{Catalogue, Command, Export, Outcome, Rejected};
 use holdfast_types::{ClusterId, NodeId};

@@ -31,6 +31,20 @@ pub struct MetaConfig {
     pub replace_after_ms: u64,
     /// The node holds volumes of a cluster: it looks for that, and forms no new one.
     pub only_joins: bool,
+    /// How it forms one otherwise.
+    pub forms: Forms,
+}
+
+/// What a node without a cluster does when none of its seeds knows one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Forms {
+    /// It forms one with a majority of them. All have the same list.
+    #[default]
+    Together,
+    /// It forms one by itself. Somebody sees to it that no other node does.
+    Alone,
+    /// It waits until one does.
+    Never,
 }
 
 /// Takes messages to other nodes' [`MetaGroup::handle`](crate::MetaGroup::handle).

@@ -8,7 +8,7 @@ use super::forms::{LogIdForm, StoredMembershipForm};
 use super::state::{Answered, State};
 use crate::{
     Catalogue,
-    catalogue::{Care, Claims, Doubts, Places, Routes, Tenures},
+    catalogue::{Care, Claims, Doubts, Places, Routes, Tenures, Uses},
 };
 use holdfast_types::codec;
 use serde::{Deserialize, Serialize};
@@ -28,8 +28,10 @@ const WITH_CLAIMS: u32 = 5;
 const WITH_DOUBTS: u32 = 6;
 /// Version with [`Places`] behind that.
 const WITH_PLACES: u32 = 7;
-/// Version with [`Tenures`] behind that; the highest that is understood.
-const VERSION: u32 = 8;
+/// Version with [`Tenures`] behind that.
+const WITH_TENURES: u32 = 8;
+/// Version with [`Uses`] behind that; the highest that is understood.
+const VERSION: u32 = 9;
 /// Bytes before the body.
 const HEADER_BYTES: usize = 20;
 /// Largest body accepted: bounds what a damaged length, or a peer, can make us allocate. The
@@ -75,7 +77,8 @@ struct Body<'a> {
 /// The snapshot of `state`.
 #[must_use]
 pub(crate) fn encode(state: &State) -> Vec<u8> {
-    let Catalogue { care, routes, claims, doubts, places, tenures, .. } = state.catalogue.as_ref();
+    let Catalogue { care, routes, claims, doubts, places, tenures, uses, .. } =
+        state.catalogue.as_ref();
     let mut body = codec::encode(&Body {
         last: state.last.map(Into::into),
         membership: (&state.membership).into(),
@@ -84,7 +87,8 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     });
     // The lowest that has room for everything: earlier releases can read it, too.
     let version = match (care.is_empty(), routes.is_empty(), claims.is_empty()) {
-        _ if !tenures.is_empty() => VERSION,
+        _ if !uses.is_empty() => VERSION,
+        _ if !tenures.is_empty() => WITH_TENURES,
         _ if !places.is_empty() => WITH_PLACES,
         _ if !doubts.is_empty() => WITH_DOUBTS,
         (_, _, false) => WITH_CLAIMS,
@@ -107,8 +111,11 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     if version >= WITH_PLACES {
         body.extend(codec::encode(places));
     }
-    if version >= VERSION {
+    if version >= WITH_TENURES {
         body.extend(codec::encode(tenures));
+    }
+    if version >= VERSION {
+        body.extend(codec::encode(uses));
     }
     assert!(body.len() <= BODY_BYTES_MAX, "the catalogue's limits bound its size");
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
@@ -147,7 +154,7 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
     let damaged = |error: codec::CodecError| DecodeError::Damaged(error.to_string());
     // What a version has behind the one before, and what there is none of in it. Pairs are stored as what is
     // in them, one behind the other.
-    type Parts = ((Care, Routes), (Claims, Doubts), (Places, Tenures));
+    type Parts = ((Care, Routes), (Claims, Doubts), (Places, Tenures, Uses));
     let (body, parts): (Body<'static>, Parts) = match version {
         PLAIN => (codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?, Parts::default()),
         WITH_CARE => {
@@ -170,7 +177,12 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
         WITH_PLACES => {
             let (body, cared, said, places) =
                 codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
-            (body, (cared, said, (places, Tenures::default())))
+            (body, (cared, said, (places, Tenures::default(), Uses::default())))
+        }
+        WITH_TENURES => {
+            let (body, cared, said, places, tenures) =
+                codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
+            (body, (cared, said, (places, tenures, Uses::default())))
         }
         _ => codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?,
     };
@@ -178,7 +190,7 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
     let (cared, said, placed) = parts;
     (catalogue.care, catalogue.routes) = cared;
     (catalogue.claims, catalogue.doubts) = said;
-    (catalogue.places, catalogue.tenures) = placed;
+    (catalogue.places, catalogue.tenures, catalogue.uses) = placed;
     Ok(State {
         last: body.last.map(Into::into),
         membership: body.membership.into(),
@@ -438,6 +450,29 @@ mod tests {
     }
 
     #[test]
+    fn who_shares_a_volume_is_stored_behind_that() {
+        let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
+        let change = |change| Command::Change { volume, expected: Expected::default(), change };
+        let commands = [
+            change(VolumeChange::Release { node }),
+            change(VolumeChange::Share { node, read_only: true }),
+            Command::KeepLocal { volume, local: true },
+        ];
+        let mut state = sample();
+        for command in &commands {
+            Arc::make_mut(&mut state.catalogue).apply(command).unwrap();
+        }
+        let bytes = encode(&state);
+        assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
+        check_golden("snapshot", include_str!("../../golden/catalogue-v9.hex"), &bytes);
+        check_golden(
+            "commands",
+            include_str!("../../golden/uses-v1.hex"),
+            &codec::encode(&commands),
+        );
+    }
+
+    #[test]
     fn the_form_of_what_is_expected_is_pinned() {
         let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
         let every = Expected {
@@ -563,8 +598,8 @@ mod tests {
     #[test]
     fn other_versions_are_named() {
         let mut newer = encode(&sample());
-        newer[8] = 9;
-        assert_eq!(decode(&newer).unwrap_err(), DecodeError::Newer { found: 9 });
+        newer[8] = 10;
+        assert_eq!(decode(&newer).unwrap_err(), DecodeError::Newer { found: 10 });
         let golden = include_str!("../../golden/catalogue-v1.hex");
         let hex: String = golden.split_whitespace().collect();
         let old: Vec<u8> = (0..hex.len() / 2)

@@ -22,10 +22,20 @@ pub(crate) async fn propose(
 ) -> Result<(NodeId, Volume), ErrorBody> {
     let node = failure::node(member, attach.node.as_deref())?;
     let change = VolumeChange::Attach { node, read_only: attach.read_only };
+    Ok((node, changed(member, volume, expect, change).await?))
+}
+
+/// The volume after a change that leaves it there.
+async fn changed(
+    member: &Member,
+    volume: &Volume,
+    expect: &Expect,
+    change: VolumeChange,
+) -> Result<Volume, ErrorBody> {
     match expect::propose(member, volume.id, expect, change).await? {
-        Outcome::Volume(attached) => Ok((node, attached)),
+        Outcome::Volume(changed) => Ok(changed),
         other => {
-            let message = format!("the metadata group answered an attach with {other:?}");
+            let message = format!("the metadata group answered {change:?} with {other:?}");
             Err(ErrorBody::new(ErrorCode::Internal, message, "are all nodes of one version?"))
         }
     }
@@ -40,13 +50,64 @@ pub(super) async fn attach(
 ) -> Result<(), ErrorBody> {
     let volume = expect::volume(member, name, expect).await?;
     let (node, attached) = propose(member, &volume, expect, &attach).await?;
+    served(member, &attached, node, attach.read_only).await
+}
+
+/// Gives a volume to one more node; returns when it is served.
+pub(super) async fn share(
+    member: &Member,
+    name: &str,
+    expect: &Expect,
+    with: AttachVolume,
+) -> Result<(), ErrorBody> {
+    let volume = expect::volume(member, name, expect).await?;
+    let (node, read_only) = (failure::node(member, with.node.as_deref())?, with.read_only);
+    let shared = changed(member, &volume, expect, VolumeChange::Share { node, read_only }).await?;
+    served(member, &shared, node, read_only).await
+}
+
+/// Takes a volume from a node. That is not asked: the next engine shuts it out, whether it has heard or not. Where others
+/// go on with the volume, this returns when the engine has left it.
+pub(super) async fn release(
+    member: &Member,
+    name: &str,
+    expect: &Expect,
+    node: &str,
+) -> Result<(), ErrorBody> {
+    let volume = expect::volume(member, name, expect).await?;
+    let node = failure::node(member, Some(node))?;
+    changed(member, &volume, expect, VolumeChange::Release { node }).await?;
+    let is_leaving = || {
+        let catalogue = member.catalogue();
+        let at = catalogue.volume(volume.id).and_then(|now| now.attached);
+        catalogue.moves_to(volume.id).is_some() && at.is_some_and(|at| at.node == node)
+    };
+    let patience = Patience::of(DETACH_MAX);
+    while is_leaving() {
+        if !patience.left().await {
+            let message = format!("the engine of {name} is still on {}", name_of(member, node));
+            return Err(ErrorBody::new(ErrorCode::Timeout, message, "see `holdfast events`"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns when a volume that was just given to a node is served.
+async fn served(
+    member: &Member,
+    volume: &Volume,
+    node: NodeId,
+    read_only: bool,
+) -> Result<(), ErrorBody> {
+    let name = &volume.name;
     let mut last = "its node has not taken it up yet".to_owned();
     let patience = Patience::of(ATTACH_MAX);
     loop {
         // Its engine may move meanwhile, and somebody else may want something else.
         let catalogue = member.catalogue();
         let now = catalogue.volume(volume.id);
-        let at = now.filter(|now| catalogue.home(now) == Some(node)).and_then(|now| now.attached);
+        let at =
+            now.filter(|now| catalogue.users(now).contains_key(&node)).and_then(|now| now.attached);
         let Some(at) = at else {
             let message = "the volume was attached elsewhere or detached meanwhile";
             let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "");
@@ -60,9 +121,9 @@ pub(super) async fn attach(
                 if let Some(engine) = report.engine(volume.id) {
                     // One of an earlier attachment may still be there.
                     let since = catalogue.tenure(volume.id).map(|tenure| tenure.since);
-                    let new = engine.epoch >= attached.epoch
+                    let new = engine.epoch >= volume.epoch
                         && since.is_none_or(|since| engine.epoch > since);
-                    if engine.serving && new && engine.read_only == attach.read_only {
+                    if engine.serving && new && engine.read_only == read_only {
                         return Ok(());
                     }
                     last = format!("its engine is {}", engine.state);

@@ -38,9 +38,13 @@ pub(super) async fn propose(
         attachment: expect.if_attachment.map(AttachmentNo::new),
         epoch: expect.if_epoch.map(Epoch::new),
     };
-    let command = match expected == Expected::default() {
+    let plain = match expected == Expected::default() {
         true => plain(member, volume, change).await,
-        false => {
+        false => None,
+    };
+    let command = match plain {
+        Some(command) => command,
+        None => {
             can_count(member).await.map_err(failure::old_release)?;
             Command::Change { volume, expected, change }
         }
@@ -49,8 +53,8 @@ pub(super) async fn propose(
 }
 
 /// In words that earlier releases know, where there may be some.
-async fn plain(member: &Member, volume: VolumeId, change: VolumeChange) -> Command {
-    match change {
+async fn plain(member: &Member, volume: VolumeId, change: VolumeChange) -> Option<Command> {
+    Some(match change {
         VolumeChange::Attach { node, read_only } => match can_count(member).await {
             Ok(()) => Command::Take { volume, node, read_only },
             Err(_) => Command::Attach { volume, node, read_only },
@@ -58,7 +62,8 @@ async fn plain(member: &Member, volume: VolumeId, change: VolumeChange) -> Comma
         VolumeChange::Detach => Command::Detach { volume },
         VolumeChange::Delete => Command::DeleteVolume { volume },
         VolumeChange::Resize { size_bytes } => Command::Resize { volume, size_bytes },
-    }
+        VolumeChange::Share { .. } | VolumeChange::Release { .. } => return None,
+    })
 }
 
 /// Whether every node can count attachments; else which release cannot.

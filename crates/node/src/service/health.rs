@@ -5,13 +5,11 @@ use holdfast_api::types::{Health, HealthState, ReplicaStatus};
 /// Judges a volume of that name that should have `wanted` replicas, by the states that [`super::view`] gives
 /// them.
 pub(super) fn of(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Health {
-    let holds_all =
-        |copy: &&ReplicaStatus| copy.voter && matches!(copy.state.as_str(), "streaming" | "idle");
-    let good = replicas.iter().filter(holds_all).count();
+    let good = replicas.iter().filter(|copy| copy.holds_all()).count();
     if good >= wanted {
         return Health { state: HealthState::Healthy, reason: String::new() };
     }
-    let others = || replicas.iter().filter(|copy| !holds_all(copy));
+    let others = || replicas.iter().filter(|copy| !copy.holds_all());
     // Whatever is on its way to be level: also one that streams and does not count yet.
     let comes = |copy: &&ReplicaStatus| {
         matches!(copy.state.as_str(), "creating" | "joining" | "catching-up" | "streaming" | "idle")
@@ -26,7 +24,7 @@ pub(super) fn of(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Healt
         reason += &format!("; {}", gone.join(", "));
     }
     let voters = replicas.iter().filter(|copy| copy.voter);
-    let there = |copy: &&ReplicaStatus| holds_all(copy) || comes(copy) || copy.state == "slow";
+    let there = |copy: &&ReplicaStatus| copy.holds_all() || comes(copy) || copy.state == "slow";
     let (of, left) = (voters.clone().count(), voters.filter(there).count());
     if left < of - of / 2 {
         // No engine can know what was committed: only people can say that the others are gone for good.

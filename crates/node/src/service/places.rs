@@ -123,6 +123,9 @@ pub(super) async fn set_placement(
     }
     rules.zones = set.zones.map_or(rules.zones, zones);
     check_places(member, &volume, volume.replicas, &rules)?;
+    if let Some(local) = set.local {
+        propose(member, Command::KeepLocal { volume: volume.id, local }).await?;
+    }
     propose(member, Command::SetPlaceRules { volume: volume.id, rules }).await
 }
 
@@ -182,6 +185,7 @@ fn why(why: Why) -> &'static str {
         Why::Rules => "the volume's rules want it elsewhere",
         Why::Full => "its disk is full",
         Why::Zone => "fewer replicas are in that zone",
+        Why::Near => "that node uses the volume",
         Why::Even => "that disk is emptier",
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct View {
     fill_limits: FillLimits,
     /// Why nodes that answer take no part in the metadata group.
     ailing: BTreeMap<NodeId, String>,
+    /// For how long those that do not answer have been silent.
+    silent_ms: BTreeMap<NodeId, u64>,
     /// Where nodes listen for iSCSI initiators.
     portals: BTreeMap<NodeId, String>,
     /// iSCSI URLs of volumes.
@@ -53,6 +55,14 @@ impl View {
             member.spaces(nodes),
             portals::refresh(member)
         );
+        let mut silent_ms = BTreeMap::new();
+        for (node, report) in &reports {
+            if report.is_err()
+                && let Some(ms) = member.silent_ms(*node).await
+            {
+                silent_ms.insert(*node, ms);
+            }
+        }
         let volumes = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let url = |volume: &Volume| {
             Some((volume.id, uri::of_target(&portals::target(member, &catalogue, volume))?))
@@ -64,6 +74,7 @@ impl View {
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
             fill_limits: member.rules.fill_limits,
             ailing,
+            silent_ms,
             portals: member.portals.all(member.me.id),
             urls: volumes.filter_map(url).collect(),
             catalogue,
@@ -140,6 +151,7 @@ impl View {
             },
             online: report.is_some_and(Result::is_ok),
             error: report.and_then(|report| report.as_ref().err().cloned()),
+            silent_ms: self.silent_ms.get(&node.id).copied(),
             ailing: self.ailing.get(&node.id).cloned(),
             version: self.report(node.id).map(|report| report.version.clone()),
             tags: self.tags(Carrier::Node(node.id)),
@@ -260,6 +272,13 @@ impl View {
                 uri: self.uri(volume, attached.node),
                 iscsi: self.urls.get(&volume.id).cloned(),
                 read_only: attached.read_only,
+                shared: self.catalogue.is_shared(volume.id),
+                users: self
+                    .catalogue
+                    .users(volume)
+                    .into_iter()
+                    .map(|(node, by)| (self.name(node), by.get()))
+                    .collect(),
             }),
             attachment: self.catalogue.attachment_no(volume.id).get(),
             epoch: volume.epoch.get(),
@@ -289,6 +308,7 @@ impl View {
                 Zones::Soft => ZoneRule::Soft,
                 Zones::Hard => ZoneRule::Hard,
             },
+            local: self.catalogue.is_local(volume.id),
             problem: placement::obstacle(&self.catalogue, volume),
         }
     }

@@ -58,9 +58,10 @@ pub(crate) async fn create(
     let healthy = healthy_disks(member).await;
     let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
     let request = placement::Request { replicas, size_bytes: create.size_bytes, rules: &rules };
-    let members = placement::choose(&catalogue, request, &usable)
+    let near = create.near.as_deref().and_then(|near| failure::node(member, Some(near)).ok());
+    let members = placement::choose(&catalogue, request, near, &usable)
         // Better one that has to come back first than none.
-        .or_else(|_| placement::choose(&catalogue, request, &open))
+        .or_else(|_| placement::choose(&catalogue, request, near, &open))
         .map_err(|rejected| {
             let refused = failure::refused(member, rejected.into());
             let full = catalogue.disks().filter(on_duty).filter(|disk| !open(disk)).count();

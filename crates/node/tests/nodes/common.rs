@@ -42,6 +42,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         listen: None,
         advertise: None,
         seeds: Vec::new(),
+        forms: holdfast_meta::Forms::Together,
         nbd: None,
         nbd_advertise: None,
         nbd_socket: None,

@@ -26,6 +26,7 @@ fn create(name: &str, size_bytes: u64) -> CreateVolume {
         min_replicas: None,
         tags: Vec::new(),
         zones: None,
+        near: None,
     }
 }
 

@@ -59,6 +59,7 @@ async fn a_volume_on_three_nodes() {
         min_replicas: None,
         tags: Vec::new(),
         zones: None,
+        near: None,
     };
     let made = nodes[2].client.create_volume(&create).await.unwrap();
     assert_eq!((made.notice, made.volume.replicas.len()), (None, 3));
@@ -131,6 +132,7 @@ async fn a_replica_that_is_created_after_its_volume_has_grown_counts() {
             min_replicas: None,
             tags: Vec::new(),
             zones: None,
+            near: None,
         };
         here.create_volume(&create).await.unwrap();
     }
@@ -179,6 +181,7 @@ async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
         min_replicas: None,
         tags: Vec::new(),
         zones: None,
+        near: None,
     };
     let made = nodes[0].client.create_volume(&create).await.unwrap().volume;
     let home = made.replicas[0].node.clone();

@@ -1,6 +1,6 @@
 //! `holdfast device attach --supervise`: a device as a service, from the machine's start to its end.
 
-use super::{NotHad, free, have, helper_arguments};
+use super::{NotHad, free, have};
 use crate::{args::DeviceAttachArgs, failure::Failure, print::remark, stop::StopSignals};
 use holdfast_device::{Kind, Link, attach, detach, find};
 use rustix::process::{WaitOptions, wait};
@@ -84,7 +84,7 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
             // `device detach` forgets a device just after its process has ended.
             (_, false, _) if lived => {}
             (_, false, Kind::Nbd) => {
-                if let Err(why) = attach(&record.order, &helper_arguments(name)) {
+                if let Err(why) = attach(&record.order) {
                     say(&mut said, format!("waits: {why}"));
                 }
             }

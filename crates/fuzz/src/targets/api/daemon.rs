@@ -6,9 +6,9 @@ use holdfast_api::{
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, Cluster, ClusterExport, CreateVolume,
         DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
-        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ResizeVolume,
-        SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume, VerifyReport,
-        Version, VolumePhase, VolumeStatus,
+        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume,
+        ResizeVolume, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume,
+        VerifyReport, Version, VolumePhase, VolumeStatus,
     },
 };
 use holdfast_meta::{
@@ -138,7 +138,15 @@ fn shown(volume: &Volume) -> VolumeStatus {
         attached: volume.attached.map(|Attachment { node, read_only }| {
             let node = node.to_string();
             let home = node.clone();
-            holdfast_api::types::Attachment { node, home, uri: None, iscsi: None, read_only }
+            holdfast_api::types::Attachment {
+                shared: false,
+                users: [].into(),
+                node,
+                home,
+                uri: None,
+                iscsi: None,
+                read_only,
+            }
         }),
         attachment: 0,
         epoch: volume.epoch.get(),
@@ -269,6 +277,25 @@ impl Service for Daemon {
         self.asked("detach");
         let volume = self.named(&name);
         answer(volume.and_then(|v| self.change(&Command::Detach { volume: v.id })))
+    }
+
+    fn share_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        with: AttachVolume,
+    ) -> Answer<'_, Changed> {
+        self.attach_volume(name, expect, with)
+    }
+
+    fn release_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        from: ReleaseVolume,
+    ) -> Answer<'_, Changed> {
+        same_again(&from);
+        self.detach_volume(name, expect)
     }
 
     fn move_volume(&self, name: String, wanted: MoveVolume) -> Answer<'_, Changed> {

@@ -188,3 +188,26 @@ fn nothing_is_evened_out_that_nobody_wants_evened_out() {
     let stuck = preview::drain(&world.catalogue, &world.look(), rules, node).stuck;
     assert!(stuck.len() == 1 && stuck[0].1.contains("need 5 nodes"), "{stuck:?}");
 }
+
+#[test]
+fn replicas_follow_those_who_use_them_and_come_to_rest() {
+    let mut followed = 0;
+    for seed in 0..6 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut world = drawn(rng);
+        rest(&mut world, rng, seed);
+        let near = |world: &World| {
+            let is_near = |volume: &&Volume| {
+                volume.set.all().any(|copy| Some(copy.node) == world.catalogue.home(volume))
+            };
+            world.volumes().iter().filter(is_near).count()
+        };
+        let before = near(&world);
+        for volume in world.volumes() {
+            world.apply(&Command::KeepLocal { volume: volume.id, local: true }).unwrap();
+        }
+        rest(&mut world, rng, seed);
+        followed += near(&world) - before;
+    }
+    assert!(followed >= 20, "{followed}");
+}

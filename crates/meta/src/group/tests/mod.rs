@@ -119,6 +119,7 @@ impl Host {
     async fn try_start(&mut self) -> Result<MetaGroup, MetaError> {
         let config = MetaConfig {
             only_joins: false,
+            forms: crate::Forms::Together,
             dir: self.dir.path().join("meta"),
             node: self.id,
             advertise: self.address.clone(),

@@ -1,0 +1,78 @@
+//! Volumes that this machine encrypts: LUKS2, by cryptsetup(8) and the kernel's dm-crypt. Nodes see only ciphertext.
+
+use crate::{
+    Error, Listed, Record,
+    contents::{self, Contents},
+    program::{feed, run},
+    registry,
+};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// What the header takes at the volume's start.
+pub const HEADER_BYTES: u64 = 16 << 20;
+/// Memory that deriving a key takes, in KiB. The default of 1 GiB is too much for many volumes at once.
+const DERIVE_KIB: &str = "65536";
+
+fn cryptsetup(action: &str) -> Command {
+    let mut command = Command::new("cryptsetup");
+    // In a container nobody would say that udev is done.
+    command.env("DM_DISABLE_UDEV", "1").args(["--batch-mode", action]);
+    command
+}
+
+/// That of an earlier attachment may still be open somewhere.
+fn mapping(record: &Record) -> String {
+    format!("holdfast-{}-{}", record.order.source.volume, record.order.source.attachment)
+}
+
+/// The device with the plain text, if the volume is unlocked.
+pub(crate) fn plain(record: &Record) -> Option<PathBuf> {
+    let holders = Path::new("/sys/block").join(record.device.file_name()?).join("holders");
+    let ours = fs::read_dir(holders).ok()?.flatten().find(|holder| {
+        let name = fs::read_to_string(holder.path().join("dm/name"));
+        name.is_ok_and(|name| name.trim() == mapping(record))
+    });
+    Some(Path::new("/dev").join(ours?.file_name()))
+}
+
+/// Unlocks a device; an empty volume gets a key first. Done again, it changes nothing.
+///
+/// # Errors
+/// The passphrase is another, or the volume holds something that is not encrypted.
+pub async fn unlock(device: Listed, passphrase: &[u8], read_only: bool) -> Result<Listed, Error> {
+    if device.plain.is_some() {
+        return Ok(device);
+    }
+    let Record { device: path, order, .. } = &device.record;
+    match contents::of(&device).await? {
+        Contents::Nothing if !read_only => {
+            let mut format = cryptsetup("luksFormat");
+            format.args(["--type", "luks2", "--key-file", "-", "--pbkdf-memory", DERIVE_KIB]);
+            format.arg("--offset").arg((HEADER_BYTES / 512).to_string());
+            feed(format.arg(path), passphrase, &[0])?;
+        }
+        Contents::Known(found) if found.iter().any(|found| found.name == "crypto_LUKS") => {}
+        _ => return Err(Error::NotEncrypted(order.source.volume.clone())),
+    }
+    let mut open = cryptsetup("open");
+    // With its key in the kernel's keyring it could not grow without the passphrase.
+    open.args(["--key-file", "-", "--allow-discards", "--disable-keyring"]);
+    open.args(read_only.then_some("--readonly")).arg(path).arg(mapping(&device.record));
+    feed(&mut open, passphrase, &[0])?;
+    let unlocked = registry::find(&order.source.volume).filter(|device| device.plain.is_some());
+    unlocked.ok_or_else(|| Error::Program("cryptsetup made no device".to_owned()))
+}
+
+/// Has the plain text be as large as the volume allows.
+pub(crate) fn grow(record: &Record) -> Result<(), Error> {
+    run(cryptsetup("resize").arg(mapping(record)), &[0])
+}
+
+/// Takes the plain text away; if `in_use` is borne, as soon as nobody has it open.
+pub(crate) fn lock(record: &Record, in_use: bool) -> Result<(), Error> {
+    run(cryptsetup("close").args(in_use.then_some("--deferred")).arg(mapping(record)), &[0])
+}

@@ -1,0 +1,36 @@
+//! Other programs: those of file systems, and cryptsetup.
+
+use crate::Error;
+use std::{
+    io::{self, Write as _},
+    process::{Command, Stdio},
+};
+
+/// Runs a program that may end with these exit codes.
+pub(crate) fn run(command: &mut Command, good: &[i32]) -> Result<(), Error> {
+    feed(command, &[], good)
+}
+
+/// The same with something on its standard input, which fits a pipe.
+pub(crate) fn feed(command: &mut Command, input: &[u8], good: &[i32]) -> Result<(), Error> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = command.spawn().and_then(|mut child| {
+        if let Some(mut stdin) = child.stdin.take() {
+            // One that ends without reading says why.
+            let _ = stdin.write_all(input);
+        }
+        child.wait_with_output()
+    });
+    let output = output.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Error::Program(format!("{program} is not installed")),
+        _ => Error::Program(format!("cannot run {program}: {error}")),
+    })?;
+    if output.status.code().is_some_and(|code| good.contains(&code)) {
+        return Ok(());
+    }
+    let said = [output.stdout, output.stderr].concat();
+    let said = String::from_utf8_lossy(&said);
+    let said: Vec<&str> = said.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    Err(Error::Program(format!("{program} failed ({}): {}", output.status, said.join("; "))))
+}

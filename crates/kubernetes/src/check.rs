@@ -1,0 +1,60 @@
+//! Whether the next step of an upgrade, a drain or an uninstall may be taken.
+
+use crate::Error;
+use holdfast_api::{
+    client::Client,
+    types::{HealthState, NodeRole, NodeStatus, Status, VolumePhase, VolumeStatus},
+};
+
+/// Volumes that a refusal names.
+const NAMED_MAX: usize = 5;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// The replicas of the node that is asked hold everything: the next node may restart.
+    Level,
+    /// All volumes have all replicas, and all voters work: a node may go.
+    Healthy,
+    /// There is no volume.
+    Empty,
+}
+
+impl Check {
+    /// Asks a node.
+    ///
+    /// # Errors
+    /// It is not so, or that is not known.
+    pub async fn ask(self, client: &Client) -> Result<(), Error> {
+        client.ready().await?;
+        self.obstacle(&client.status().await?).map_or(Ok(()), |why| Err(Error::Other(why)))
+    }
+
+    fn obstacle(self, status: &Status) -> Option<String> {
+        if status.cluster.stale.is_some() {
+            return status.cluster.stale.clone();
+        }
+        let is_missed = |node: &&NodeStatus| {
+            node.role == NodeRole::Voter && (!node.online || node.ailing.is_some())
+        };
+        if let (Self::Healthy, Some(voter)) = (self, status.nodes.iter().find(is_missed)) {
+            return Some(format!("node {} does not vote; see `holdfast node list`", voter.name));
+        }
+        let hinders = |volume: &&VolumeStatus| match self {
+            Self::Level => {
+                volume.replicas.iter().any(|copy| copy.node == status.name && !copy.holds_all())
+            }
+            Self::Healthy => volume.health.state != HealthState::Healthy,
+            Self::Empty => true,
+        };
+        let living = status.volumes.iter().filter(|volume| volume.phase == VolumePhase::Active);
+        let names: Vec<&str> = living.filter(hinders).map(|volume| volume.name.as_str()).collect();
+        let what = match self {
+            Self::Level => "volumes whose replica here is not level yet",
+            Self::Healthy => "volumes that lack a replica",
+            Self::Empty => "volumes that have to be deleted first",
+        };
+        let some = names[..names.len().min(NAMED_MAX)].join(", ");
+        (!names.is_empty()).then(|| format!("{what} ({}): {some}", names.len()))
+    }
+}
