@@ -1,0 +1,10 @@
+# shellcheck shell=bash
+# A write is a key. By etcd's own HTTP gateway, since the image with etcdctl has no shell.
+kv() { http "http://etcd:2379/v3/kv/$1" --data "$2"; }
+encoded() { base64 -w0 <<<"$1"; }
+prepare() { http http://etcd:2379/health; }
+put() { [[ $(kv put "{\"key\": \"$(encoded "w$1")\", \"value\": \"$(encoded "$2")\"}") = *'"revision"'* ]] && echo "$1"; }
+list() {
+    kv range "{\"key\": \"$(encoded w)\", \"range_end\": \"$(encoded x)\"}" |
+        tr , '\n' | sed -n 's/^ *"value": *"\([^"]*\)".*/\1/p' | base64 -d | whole
+}

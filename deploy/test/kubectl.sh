@@ -1,0 +1,43 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
+# The only ways to the cluster, each with the context that was named, and ways to wait.
+
+NAMESPACE=holdfast-test
+SYSTEM=holdfast-system
+# The label of the test's namespace and classes, and of the node where examples may start.
+MARK=holdfast.internal/test
+# Has bash, coreutils and curl.
+TOOLS_IMAGE=docker.io/library/buildpack-deps:trixie-curl
+# Bounds every wait. It is generous, for images that have to be pulled.
+PATIENCE_S=900
+
+k() { kubectl --context "$context" --namespace $NAMESPACE "$@"; }
+system() { kubectl --context "$context" --namespace $SYSTEM "$@"; }
+h() { helm --kube-context "$context" --namespace $SYSTEM "$@"; }
+
+# Creates an object outside the namespace, from the standard input.
+create_marked() { k label --local -f - "$MARK=yes" -o yaml | k create -f -; }
+remove() { k delete --timeout ${PATIENCE_S}s "$@"; }
+
+# field OBJECT PATH
+field() { k get "$1" --ignore-not-found -o "jsonpath={$2}"; }
+
+# matches OBJECT PATH REGEX
+matches() { [[ $(field "$1" "$2") =~ $3 ]]; }
+
+is_ready() { matches "$1" '.status.conditions[?(@.type=="Ready")].status' True; }
+
+# silent COMMAND...: it succeeds and prints nothing.
+silent() {
+    local said
+    said=$("$@") && [ -z "$said" ]
+}
+
+is_gone() { silent k get "$@" --ignore-not-found -o name; }
+
+eventually() {
+    local until=$((SECONDS + PATIENCE_S))
+    until "$@"; do
+        ((SECONDS < until)) || fail "not within $PATIENCE_S s: $*"
+        sleep 1
+    done
+}

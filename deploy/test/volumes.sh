@@ -1,0 +1,130 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
+# The kinds of volumes, each tried with bare pods.
+
+# claim_spec ACCESS [CLASS [MORE]]
+claim_spec() { echo "{accessModes: [$1], storageClassName: ${2:-holdfast}, resources: {requests: {storage: 1Gi}}${3:+, $3}}"; }
+
+# claim NAME ACCESS [CLASS [MORE]]
+claim() {
+    k create -f - <<END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: $1}
+spec: $(claim_spec "${@:2}")
+END
+}
+
+# pod NAME NODE SOURCE [USE]. It goes through the scheduler, which claims wait for.
+pod() {
+    local mounted='volumeMounts: [{name: data, mountPath: /data}]'
+    k create -f - <<END
+apiVersion: v1
+kind: Pod
+metadata: {name: $1}
+spec:
+  terminationGracePeriodSeconds: 1
+  affinity:
+    nodeAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: ["$2"]}]}]
+  containers: [{name: tools, image: "$TOOLS_IMAGE", command: [sleep, infinity], ${4:-$mounted}}]
+  volumes: [{name: data, $3}]
+END
+}
+
+ready_pod() {
+    pod "$@"
+    eventually is_ready "pod/$1"
+}
+
+claimed() { echo "persistentVolumeClaim: {claimName: $1}"; }
+reclaim() { k patch persistentvolume "$1" -p "{\"spec\": {\"persistentVolumeReclaimPolicy\": \"$2\"}}"; }
+inside() { k exec "$1" -- bash -eo pipefail -c "$2"; }
+fill() { inside "$1" 'cd /data; head -c 32M /dev/urandom >file; sha256sum file >sum; sync -f .'; }
+verify() { inside "$1" 'cd /data; sha256sum --check sum'; }
+has_grown() { [ "$(inside "$1" 'df -BM --output=size /data | tr -dc 0-9')" -gt 1536 ]; }
+
+file_system_grows_and_moves() {
+    create_marked <<END
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: holdfast-test-$1}
+provisioner: csi.holdfast.internal
+parameters: {csi.storage.k8s.io/fstype: $1}
+allowVolumeExpansion: true
+volumeBindingMode: WaitForFirstConsumer
+END
+    claim "$1" ReadWriteOnce "holdfast-test-$1"
+    ready_pod "$1" "$victim" "$(claimed "$1")"
+    inside "$1" "grep ' /data $1 ' /proc/mounts"
+    fill "$1"
+    k patch "pvc/$1" -p '{"spec": {"resources": {"requests": {"storage": "2Gi"}}}}'
+    eventually matches "pvc/$1" .status.capacity.storage '^2Gi$'
+    eventually has_grown "$1"
+    remove "pod/$1"
+    ready_pod "$1" "$refuge" "$(claimed "$1")"
+    verify "$1"
+    remove "pod/$1" "pvc/$1"
+}
+
+read_write_once_pod() {
+    claim alone ReadWriteOncePod
+    ready_pod first "$victim" "$(claimed alone)"
+    fill first
+    pod second "$victim" "$(claimed alone)"
+    eventually matches pod/second '.status.conditions[?(@.type=="PodScheduled")].message' ReadWriteOncePod
+    remove pod/first
+    eventually is_ready pod/second
+    verify second
+    remove pod/second pvc/alone
+}
+
+# A volume is filled under one claim and read under another: the attacher refuses one that has both modes.
+read_only_many() {
+    local volume i
+    claim written ReadWriteOnce
+    ready_pod writer "$victim" "$(claimed written)"
+    fill writer
+    volume=$(field pvc/written .spec.volumeName)
+    reclaim "$volume" Retain
+    remove pod/writer pvc/written
+    eventually silent field volumeattachments ".items[?(@.spec.source.persistentVolumeName==\"$volume\")].metadata.name"
+    k patch persistentvolume "$volume" --type merge \
+        -p '{"spec": {"accessModes": ["ReadOnlyMany"], "claimRef": {"name": "read", "uid": null, "resourceVersion": null}}}'
+    claim read ReadOnlyMany holdfast "volumeName: $volume"
+    # The pods do not ask for read-only, so that it is the driver that refuses their writes.
+    for i in 0 1 2; do ready_pod "reader$i" "${nodes[i]}" "$(claimed read)"; done
+    reclaim "$volume" Delete
+    for i in 0 1 2; do
+        verify "reader$i"
+        inside "reader$i" '! touch /data/new'
+    done
+    remove pod/reader{0,1,2} pvc/read
+}
+
+block_read_write_many() {
+    local i written found
+    claim shared ReadWriteMany holdfast 'volumeMode: Block'
+    for i in 0 1; do
+        ready_pod "block$i" "${nodes[i]}" "$(claimed shared)" 'volumeDevices: [{name: data, devicePath: /dev/data}]'
+    done
+    # The third round reads what that node has read before: a cache would show.
+    for i in 0 1 0; do
+        written=$(inside "block$i" 'head -c 4M /dev/urandom >/tmp/new
+            dd if=/tmp/new of=/dev/data bs=1M oflag=direct conv=fsync status=none; sha256sum </tmp/new')
+        found=$(inside "block$((1 - i))" 'dd if=/dev/data bs=1M count=4 iflag=direct status=none | sha256sum')
+        [ "$found" = "$written" ] || fail "${nodes[1 - i]} does not read what ${nodes[i]} wrote"
+    done
+    remove pod/block{0,1} pvc/shared
+}
+
+ephemeral_volume() {
+    local volume
+    ready_pod ephemeral "$victim" \
+        "ephemeral: {volumeClaimTemplate: {spec: $(claim_spec ReadWriteOnce "holdfast-test-${file_systems[0]}")}}"
+    fill ephemeral
+    verify ephemeral
+    volume=$(field pvc/ephemeral-data .spec.volumeName)
+    remove pod/ephemeral
+    eventually is_gone pvc/ephemeral-data "persistentvolume/$volume"
+}
