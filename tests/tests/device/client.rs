@@ -1,11 +1,11 @@
 //! A database server and a client of it that counts what was acknowledged.
 
 use holdfast_tests::tools;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, PipeReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A server or client answers by then, also on a busy machine, or never.
@@ -23,6 +23,8 @@ pub(crate) struct Kind {
     pub(crate) serve: fn(&Path) -> Option<Command>,
     /// Asks it: a statement for each line of standard input.
     pub(crate) client: fn(&Path) -> Command,
+    /// The answer is 0, once it serves.
+    pub(crate) zero: &'static str,
     /// Makes what the numbers go to, if that has to be made.
     pub(crate) table: &'static str,
     /// Stores a number; the answer is the number.
@@ -39,6 +41,14 @@ impl Drop for Process {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// How far a client has come.
+#[derive(Default)]
+pub(crate) struct Progress {
+    pub(crate) acknowledged: AtomicU64,
+    /// The longest wait for that, since somebody set it to 0.
+    pub(crate) longest_ms: AtomicU64,
 }
 
 /// A database on a file system.
@@ -82,7 +92,7 @@ impl Database {
             self.server = Some(Process(serve.process_group(0).spawn().unwrap()));
         }
         let until = Instant::now() + ANSWER_MAX;
-        while tools::run(&mut self.one("select 1;")).is_ok_and(|said| said.code != 0) {
+        while tools::run(&mut self.one(self.kind.zero)).unwrap().out != "0\n" {
             assert!(Instant::now() < until, "{} does not answer", self.kind.name);
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -107,27 +117,26 @@ impl Database {
         command
     }
 
-    /// Stores numbers, one after the other, until told to stop. How many were acknowledged, and the longest
-    /// wait for that.
-    pub(crate) fn store(&self, stop: &AtomicBool) -> (u64, Duration) {
+    /// Stores numbers, one after the other, until told to stop.
+    pub(crate) fn store(&self, stop: &AtomicBool, progress: &Progress) {
         let mut client = Client::new((self.kind.client)(&self.dir));
         if !self.kind.table.is_empty() {
             client.say(self.kind.table);
         }
-        let (mut count, mut longest) = (0, Duration::ZERO);
+        let mut count = 0;
         while !stop.load(Ordering::Relaxed) {
             let began = Instant::now();
             client.say(&(self.kind.store)(count + 1));
             let answer = client.hear();
             assert_eq!(answer, (count + 1).to_string(), "{}", self.kind.name);
-            longest = longest.max(began.elapsed());
             count += 1;
+            progress.longest_ms.fetch_max(began.elapsed().as_millis() as u64, Ordering::SeqCst);
+            progress.acknowledged.store(count, Ordering::SeqCst);
         }
-        (count, longest)
     }
 
-    /// Insists that it holds all that was acknowledged, and at most one number more.
-    pub(crate) fn check(&self, acknowledged: u64) {
+    /// Insists that it holds all that was acknowledged, and at most one number more. How many it holds.
+    pub(crate) fn check(&self, acknowledged: u64) -> u64 {
         let mut client = Client::new((self.kind.client)(&self.dir));
         client.say(self.kind.count);
         let (count, last) = (client.hear(), client.hear());
@@ -138,13 +147,20 @@ impl Database {
             count == acknowledged || count == acknowledged + 1,
             "{name}: {acknowledged} were acknowledged, {count} are there"
         );
+        count
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.kill();
     }
 }
 
 /// A client that is given statements and answers in lines.
 struct Client {
     stdin: ChildStdin,
-    stdout: BufReader<ChildStdout>,
+    stdout: BufReader<PipeReader>,
     _process: Process,
 }
 
@@ -153,8 +169,11 @@ impl Client {
         // What is meant for a file comes in blocks otherwise.
         let mut lines = Command::new("stdbuf");
         lines.arg("-oL").arg(command.get_program()).args(command.get_args());
-        let mut process = lines.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (stdin, stdout) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+        // An error is an answer, too: some clients say nothing else, and wait for the next statement.
+        let (stdout, answers) = std::io::pipe().unwrap();
+        lines.stdin(Stdio::piped()).stderr(answers.try_clone().unwrap()).stdout(answers);
+        let mut process = lines.spawn().unwrap();
+        let stdin = process.stdin.take().unwrap();
         Client { stdin, stdout: BufReader::new(stdout), _process: Process(process) }
     }
 

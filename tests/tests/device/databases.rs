@@ -1,188 +1,171 @@
-//! Databases on devices: no client hears of an error while nodes are killed and engines move, and after a
-//! crash another node has every transaction that was acknowledged.
+//! Databases on devices: no client hears of an error whatever [`blows`] do, and after a crash another node has
+//! every transaction that was acknowledged.
 
-use crate::client::{Database, Kind, Process, as_user};
-use crate::{on_nodes, volume};
-use holdfast_tests::device::Device;
+use crate::blows::{self, OWN, SMALL, Scene};
+use crate::client::{Database, Kind, Process, Progress, as_user};
+use crate::kinds::{MARIADB, POSTGRES, REDIS, SQLITE, pgbench, postgres};
+use crate::{in_scratch, started, until, volume};
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
+use holdfast_tests::device::{Device, KernelLog};
+use holdfast_tests::small_disk::SmallDisk;
 use holdfast_tests::{command, tools};
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Debian's place for PostgreSQL's programs.
-fn postgres(program: &str) -> PathBuf {
-    let versions = std::fs::read_dir("/usr/lib/postgresql").unwrap().flatten();
-    let programs = versions.map(|version| version.path().join("bin").join(program));
-    programs.filter(|path| path.exists()).max().unwrap()
-}
+const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
+/// Room for all that is written, until a blow takes it.
+const DISK_BYTES: u64 = 4 << 30;
+/// So many more transactions of each database show that it goes on.
+const FURTHER: u64 = 5;
 
-static POSTGRES: Kind = Kind {
-    name: "postgres",
-    user: Some("postgres"),
-    make: |dir| {
-        let data = dir.join("data");
-        Some(command!(postgres("initdb"), "--data-checksums", "--auth=trust", "-D", data))
-    },
-    serve: |dir| {
-        let mut serve = command!(postgres("postgres"), "-D", dir.join("data"), "-k", dir);
-        serve.args([
-            "-c",
-            "listen_addresses=",
-            "-c",
-            "max_wal_size=64MB",
-            "-c",
-            "min_wal_size=32MB",
-        ]);
-        Some(serve)
-    },
-    client: |dir| command!("psql", "-qAtX", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-h", dir),
-    table: "create table numbers (n bigint primary key);",
-    store: |number| format!("insert into numbers values ({number}) returning n;"),
-    count: "select count(*) from numbers; select max(n) from numbers;",
-};
-
-/// `extra`, because with `full` the last transaction may be undone after a loss of power: the directory is not
-/// synced when the journal is deleted (sqlite.org/pragma.html#pragma_synchronous).
-static SQLITE: Kind = Kind {
-    name: "sqlite",
-    user: None,
-    make: |_| None,
-    serve: |_| None,
-    client: |dir| command!("sqlite3", "-batch", dir.join("data")),
-    table: "pragma synchronous=extra; create table numbers (n integer primary key);",
-    store: |number| format!("insert into numbers values ({number}); select {number};"),
-    count: "select count(*) from numbers; select max(n) from numbers;",
-};
-
-static REDIS: Kind = Kind {
-    name: "redis",
-    user: None,
-    make: |_| None,
-    serve: |dir| {
-        let mut serve = command!("redis-server", "--dir", dir, "--unixsocket", dir.join("socket"));
-        serve.args(["--port", "0", "--appendonly", "yes", "--appendfsync", "always"]);
-        Some(serve)
-    },
-    client: |dir| command!("redis-cli", "-s", dir.join("socket")),
-    table: "",
-    store: |number| format!("rpush numbers {number}"),
-    count: "llen numbers\nlindex numbers -1",
-};
-
-static MARIADB: Kind = Kind {
-    name: "mariadb",
-    user: Some("mysql"),
-    make: |dir| {
-        let data = format!("--datadir={}", dir.join("data").display());
-        let mut make = command!("mariadb-install-db", "--no-defaults", data);
-        make.args(["--auth-root-authentication-method=normal", "--skip-test-db"]);
-        Some(make)
-    },
-    serve: |dir| {
-        let data = format!("--datadir={}", dir.join("data").display());
-        let socket = format!("--socket={}", dir.join("socket").display());
-        let mut serve = command!("mariadbd", "--no-defaults", data, socket);
-        serve.args([
-            "--skip-networking",
-            "--innodb-log-file-size=16M",
-            "--innodb-checksum-algorithm=full_crc32",
-        ]);
-        Some(serve)
-    },
-    client: |dir| {
-        let socket = format!("--socket={}", dir.join("socket").display());
-        command!("mariadb", "--no-defaults", "-N", "-B", "-n", "-u", "root", socket, "mysql")
-    },
-    table: "create table numbers (n bigint primary key) engine=innodb;",
-    store: |number| format!("insert into numbers values ({number}); select {number};"),
-    count: "select count(*) from numbers; select max(n) from numbers;",
-};
-
-/// Its own load, beside the numbers.
-fn pgbench(dir: &Path, args: &[&str]) -> Command {
-    let mut command = command!(postgres("pgbench"), "-h", dir, "-U", "postgres");
-    command.args(args).arg("postgres");
-    command
+#[test]
+fn every_acknowledged_transaction_outlives_nodes_networks_disks_and_a_crash() {
+    let kinds = [[&POSTGRES, &SQLITE], [&MARIADB, &REDIS]];
+    // Longer than a lease.
+    in_scratch(|dir| prove(dir, Setup::three(), kinds, Duration::from_millis(1200)));
 }
 
 #[test]
-fn every_acknowledged_transaction_outlives_nodes_and_a_crash() {
-    on_nodes(|cluster| {
-        let volumes = [("ext4", [&POSTGRES, &SQLITE]), ("xfs", [&MARIADB, &REDIS])];
-        let mounts: Vec<_> = volumes
-            .iter()
-            .map(|(fs, _)| (volume(cluster, fs, "2GiB"), cluster.root().join(fs)))
-            .collect();
-        let attach = |node: usize| -> Vec<Device<'_>> {
-            let all = volumes.iter().zip(&mounts);
-            all.map(|((fs, _), (name, mount))| {
-                let mount = mount.to_str().unwrap();
-                let args = ["--mount", mount, "--fs", fs, "--take-over"];
-                Device::attach(cluster, node, name, &args).unwrap()
-            })
-            .collect()
+#[ignore = "takes minutes; makes the table in docs/hosts.md"]
+fn every_database_on_every_file_system() {
+    let kinds = [[&POSTGRES, &MARIADB, &REDIS, &SQLITE]; 2];
+    // So long that replicas are left out, and engines taken over.
+    in_scratch(|dir| prove(dir, Setup::with_defaults(), kinds, Duration::from_secs(15)));
+}
+
+/// With these `kinds` on each of the file systems, and networks that stay `cut` for so long.
+fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2], cut: Duration) {
+    // Whoever runs a database has to get there.
+    tools::succeed(&mut command!("chmod", "a+x", dir)).unwrap();
+    let disk = SmallDisk::new(dir, "small", DISK_BYTES).unwrap();
+    let cluster = Cluster::prepare(dir, setup.in_namespaces()).unwrap();
+    cluster.exchange_disk(SMALL, disk.disk());
+    let cluster = &started(cluster);
+    let mounts = &FILE_SYSTEMS.map(|fs| (volume(cluster, fs, "1536MiB"), dir.join(fs)));
+    let devices = attach(cluster, OWN, mounts);
+    let logs: Vec<_> = devices.iter().map(|_| KernelLog::from_now().ok()).collect();
+    let all = kinds.iter().zip(mounts);
+    let all = all.flat_map(|(kinds, (_, mount))| kinds.map(|kind| Database::make(kind, mount)));
+    let mut databases: Vec<Database> = all.collect();
+    databases.iter_mut().for_each(Database::start);
+    let mut loads: Vec<Process> = postgres_dirs(&databases).map(load).collect();
+
+    let progress: Vec<Progress> = databases.iter().map(|_| Progress::default()).collect();
+    let counts = || progress.iter().map(|one| one.acknowledged.load(SeqCst)).collect::<Vec<_>>();
+    let stop = &AtomicBool::new(false);
+    row("longest wait, ms", databases.iter().map(|db| db.dir.strip_prefix(dir).unwrap().display()));
+    let devices = thread::scope(|scope| {
+        // After a panic they go first, and so end the clients with errors.
+        let devices = devices;
+        let all = databases.iter().zip(&progress);
+        let clients: Vec<_> = all.map(|(db, own)| scope.spawn(|| db.store(stop, own))).collect();
+        let go_on = &|| {
+            let before = counts();
+            until("further transactions", || {
+                assert!(!clients.iter().any(|client| client.is_finished()), "{}", cluster.logs());
+                counts().iter().zip(&before).all(|(now, before)| *now >= before + FURTHER)
+            });
         };
-        let devices = attach(0);
-        // Whoever runs a database has to get there.
-        tools::succeed(Command::new("chmod").arg("a+x").arg(cluster.root())).unwrap();
-        let kinds = volumes.iter().zip(&mounts);
-        let kinds = kinds.flat_map(|((_, kinds), (_, mount))| kinds.map(|kind| (kind, mount)));
-        let mut databases: Vec<Database> =
-            kinds.map(|(kind, mount)| Database::make(kind, mount)).collect();
-        databases.iter_mut().for_each(Database::start);
-        let postgres_dir = databases[0].dir.clone();
-        tools::succeed(&mut pgbench(&postgres_dir, &["-i", "-q", "-s", "2"])).unwrap();
-        let mut load = pgbench(&postgres_dir, &["-n", "-c", "2", "-T", "600"]);
-        let load = load.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut load = Process(load);
-
-        let stop = AtomicBool::new(false);
-        let stored: Vec<_> = thread::scope(|scope| {
-            let stop = &stop;
-            let storing: Vec<_> =
-                databases.iter().map(|db| scope.spawn(move || db.store(stop))).collect();
-            thread::sleep(Duration::from_secs(1));
-            cluster.kill(0).unwrap();
-            cluster.start(0).unwrap();
-            let connected = |device: &Device<'_>| {
-                device.wait("connected", Duration::from_secs(30)).unwrap();
-            };
-            devices.iter().for_each(connected);
-            thread::sleep(Duration::from_secs(1));
-            for (name, _) in &mounts {
-                cluster.cli(0, &["volume", "move", name, "node2"]).unwrap();
-            }
-            thread::sleep(Duration::from_secs(1));
-            stop.store(true, Ordering::Relaxed);
-            storing.into_iter().map(|storing| storing.join().unwrap()).collect()
-        });
-        assert!(load.0.try_wait().unwrap().is_none(), "pgbench has ended with an error");
-
-        // The machine with the databases is gone, and what it had in memory.
-        databases.iter_mut().for_each(Database::kill);
-        drop((load, devices));
-        let devices = attach(2);
-        databases.iter_mut().for_each(Database::start);
-        for (database, (count, longest)) in databases.iter().zip(stored) {
-            println!("{}: {count} acknowledged, the longest wait {longest:?}", database.kind.name);
-            assert!(count > 10, "{count}");
-            database.check(count);
+        let scene = Scene { cluster, disk: &disk, mounts, cut, go_on };
+        go_on();
+        scene.recover();
+        progress.iter().for_each(|one| one.longest_ms.store(0, SeqCst));
+        for (what, deal) in blows::ALL {
+            let began = Instant::now();
+            deal(&scene);
+            go_on();
+            scene.recover();
+            let what = format!("{what} ({:.0?})", began.elapsed());
+            row(&what, progress.iter().map(|one| one.longest_ms.swap(0, SeqCst)));
         }
-        let mut check = command!(postgres("pg_amcheck"), "--install-missing", "--heapallindexed");
-        check.args(["-U", "postgres", "postgres", "-h"]).arg(&postgres_dir);
-        tools::succeed(&mut check).unwrap();
-        databases.iter_mut().for_each(Database::kill);
-        let checksums =
-            || command!(postgres("pg_checksums"), "--check", "-D", postgres_dir.join("data"));
-        // It compares those of a database that was shut down in order.
-        databases[0].start();
-        let stop =
-            command!(postgres("pg_ctl"), "stop", "-m", "fast", "-D", postgres_dir.join("data"));
-        tools::succeed(&mut as_user(POSTGRES.user, stop)).unwrap();
-        tools::succeed(&mut as_user(POSTGRES.user, checksums())).unwrap();
-        databases.iter_mut().for_each(Database::kill);
-        devices.into_iter().for_each(|device| device.detach().unwrap());
+        stop.store(true, SeqCst);
+        devices
     });
+    for load in &mut loads {
+        assert!(load.0.try_wait().unwrap().is_none(), "pgbench has ended with an error");
+    }
+    for (device, log) in devices.iter().zip(logs) {
+        let is = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
+        let lines = log.map_or(Vec::new(), |mut log| log.about(&is).unwrap());
+        // `loop1` is in `loop10`, too.
+        let names_it =
+            |line: &&String| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == is);
+        assert!(!lines.iter().filter(names_it).any(|line| line.contains("rror")), "{lines:#?}");
+    }
+
+    // The machine with the databases is gone, with its node and what it had in memory.
+    databases.iter_mut().for_each(Database::kill);
+    for device in &devices {
+        let helper = Pid::from_raw(device.helper().unwrap().cast_signed()).unwrap();
+        kill_process(helper, Signal::INT).unwrap();
+        device.wait("over", COME_UP_MAX).unwrap();
+    }
+    unmount(mounts);
+    drop((loads, devices));
+    cluster.kill(OWN).unwrap();
+    let began = Instant::now();
+    let devices = attach(cluster, SMALL, mounts);
+    let taken = began.elapsed();
+    databases.iter_mut().for_each(Database::start);
+    row("acknowledged", counts());
+    row("found", databases.iter().zip(counts()).map(|(db, count)| db.check(count)));
+    println!("both file systems were mounted through another node after {taken:.1?}");
+    postgres_dirs(&databases).for_each(check_postgres);
+    drop(databases);
+    unmount(mounts);
+    drop(devices);
+}
+
+fn attach<'a>(cluster: &'a Cluster, node: usize, mounts: &[(String, PathBuf)]) -> Vec<Device<'a>> {
+    let attach = |(fs, (name, mount)): (&str, &(String, PathBuf))| {
+        let args = ["--mount", mount.to_str().unwrap(), "--fs", fs, "--take-over"];
+        Device::attach(cluster, node, name, &args).unwrap()
+    };
+    FILE_SYSTEMS.into_iter().zip(mounts).map(attach).collect()
+}
+
+/// Also in the mount namespaces of nodes that were started meanwhile: their copies go with the directory.
+fn unmount(mounts: &[(String, PathBuf)]) {
+    for (_, mount) in mounts {
+        until("an unmount", || {
+            tools::succeed(&mut command!("umount", "--no-canonicalize", mount)).is_ok()
+        });
+        std::fs::remove_dir(mount).unwrap();
+    }
+}
+
+fn postgres_dirs(databases: &[Database]) -> impl Iterator<Item = &Path> {
+    databases.iter().filter(|db| db.kind.name == POSTGRES.name).map(|db| db.dir.as_path())
+}
+
+/// One client of pgbench: its first error is the program's end.
+fn load(dir: &Path) -> Process {
+    tools::succeed(&mut pgbench(dir, &["-i", "-q", "-s", "2"])).unwrap();
+    Process(
+        pgbench(dir, &["-n", "-T", "3600"])
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    )
+}
+
+/// Its tables and indexes, then the checksums of all pages, for which it is shut down.
+fn check_postgres(dir: &Path) {
+    let mut check = command!(postgres("pg_amcheck"), "--install-missing", "--heapallindexed");
+    tools::succeed(check.args(["-U", "postgres", "postgres", "-h"]).arg(dir)).unwrap();
+    let stop = command!(postgres("pg_ctl"), "stop", "-m", "fast", "-D", dir.join("data"));
+    tools::succeed(&mut as_user(POSTGRES.user, stop)).unwrap();
+    let checksums = command!(postgres("pg_checksums"), "--check", "-D", dir.join("data"));
+    tools::succeed(&mut as_user(POSTGRES.user, checksums)).unwrap();
+}
+
+/// Prints a row of a table.
+fn row(what: &str, cells: impl IntoIterator<Item = impl ToString>) {
+    let cells: Vec<String> = cells.into_iter().map(|cell| cell.to_string()).collect();
+    println!("| {what} | {} |", cells.join(" | "));
 }

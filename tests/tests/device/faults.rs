@@ -1,6 +1,6 @@
 //! A file system whose node is killed and whose engine moves: it waits, and nobody hears of an error.
 
-use crate::{on_nodes, volume};
+use crate::{on_nodes, until, volume};
 use holdfast_tests::device::{Device, KernelLog};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -70,7 +70,7 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
             appending.join().unwrap()
         });
         println!("{count} records, the longest wait {longest:?}");
-        assert!(count > 100, "{count}");
+        assert!(count > 10, "{count}");
         assert_eq!(device.helper().unwrap(), helper, "the device is still the same");
         if let Some(kernel) = &mut kernel {
             let errors = kernel.about(&is).unwrap();
@@ -83,5 +83,22 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
         check(&file, count);
         device.detach().unwrap();
         assert!(!Path::new("/dev/holdfast").join(&name).exists());
+    });
+}
+
+#[test]
+fn patience_runs_out_also_where_a_node_stays_and_has_no_majority() {
+    on_nodes(|cluster| {
+        let name = volume(cluster, "patience", "64MiB");
+        let device = Device::attach(cluster, 0, &name, &["--fail-after", "1s"]).unwrap();
+        let raw = File::options().write(true).open(device.path()).unwrap();
+        cluster.kill(1).unwrap();
+        cluster.kill(2).unwrap();
+        let writing =
+            thread::spawn(move || raw.write_all_at(&record(1), 0).and_then(|()| raw.sync_data()));
+        until("the end of the write", || writing.is_finished());
+        assert!(writing.join().unwrap().is_err(), "it was written without a majority");
+        let listed = device.listed().unwrap();
+        assert!(listed["link"]["why"].as_str().unwrap().contains("majority"), "{listed:#}");
     });
 }

@@ -2,27 +2,48 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod blows;
 mod client;
 mod commands;
 mod databases;
 mod faults;
+mod kinds;
+mod service;
 mod takeover;
 
-use holdfast_tests::cluster::{Cluster, Setup};
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::device::is_possible;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 /// Runs `test` on three nodes, where this machine has what devices are made of; keeps the data of a failed run.
 fn on_nodes(test: impl FnOnce(&Cluster)) {
+    in_scratch(|dir| test(&started(Cluster::prepare(dir, Setup::three()).unwrap())));
+}
+
+/// The same for a test that makes its own nodes.
+fn in_scratch(test: impl FnOnce(&Path)) {
     if !is_possible() {
         return;
     }
     let dir = tempfile::Builder::new().prefix("holdfast-device-").tempdir().unwrap().keep();
-    let cluster = Cluster::prepare(&dir, Setup::three()).unwrap();
+    test(&dir);
+    std::fs::remove_dir_all(&dir).unwrap();
+}
+
+fn started(cluster: Cluster) -> Cluster {
     (0..cluster.len()).for_each(|index| cluster.start(index).unwrap());
     cluster.wait_formed().unwrap();
-    test(&cluster);
-    drop(cluster);
-    std::fs::remove_dir_all(&dir).unwrap();
+    cluster
+}
+
+/// Waits for something that comes on the busiest machine, or never.
+fn until(what: &str, mut has_come: impl FnMut() -> bool) {
+    let deadline = Instant::now() + COME_UP_MAX;
+    while !has_come() {
+        assert!(Instant::now() < deadline, "waited for: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 /// A new volume, with a name that no other test's device on this machine has.

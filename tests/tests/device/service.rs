@@ -1,0 +1,63 @@
+//! `device attach --supervise`, with this test as its service manager. Under systemd: `tests/vm/prove-systemd.sh`.
+
+use crate::client::Process;
+use crate::{on_nodes, until, volume};
+use holdfast_tests::cluster::COME_UP_MAX;
+use holdfast_tests::daemon::binary;
+use holdfast_tests::device::Device;
+use holdfast_tests::{command, processes};
+use rustix::process::{Pid, Signal, kill_process};
+use std::os::unix::net::UnixDatagram;
+
+fn exit_code(mut service: Process) -> Option<i32> {
+    until("its end", || service.0.try_wait().unwrap().is_some());
+    service.0.wait().unwrap().code()
+}
+
+#[test]
+fn a_service_waits_for_its_node_and_leaves_alone_what_was_taken_over() {
+    on_nodes(|cluster| {
+        let name = volume(cluster, "service", "64MiB");
+        let socket = cluster.root().join("notify");
+        let manager = UnixDatagram::bind(&socket).unwrap();
+        manager.set_read_timeout(Some(COME_UP_MAX)).unwrap();
+        let hear = |what: &str| {
+            until(what, || {
+                let mut said = [0; 1024];
+                manager.recv(&mut said).unwrap();
+                said.starts_with(what.as_bytes())
+            });
+        };
+        let start = || {
+            let mut start = command!(binary().unwrap(), "device", "attach", &name, "--supervise");
+            start.args(["--kind", "fuse", "--data-dir"]).arg(cluster.dir(0));
+            Process(start.env("NOTIFY_SOCKET", &socket).spawn().unwrap())
+        };
+        let holder =
+            || cluster.json(0, &["volume", "show", &name]).unwrap()["attached"]["node"].take();
+
+        // A machine starts both at once.
+        cluster.stop(0).unwrap();
+        let service = start();
+        hear("STATUS=waits: no node runs");
+        cluster.start(0).unwrap();
+        hear("READY=1");
+        let device = Device::attach(cluster, 0, &name, &[]).unwrap();
+        processes::kill(device.helper().unwrap()).unwrap();
+        assert_eq!(exit_code(service), Some(75), "it asks to be started again");
+
+        let service = start();
+        hear("READY=1");
+        assert_eq!(device.listed().unwrap()["helper_lives"], true);
+        kill_process(Pid::from_child(&service.0), Signal::TERM).unwrap();
+        assert_eq!(exit_code(service), Some(0));
+        assert!(!device.path().exists() && holder().is_null());
+
+        let service = start();
+        hear("READY=1");
+        cluster.cli(1, &["volume", "attach", &name]).unwrap();
+        assert_eq!(exit_code(service), Some(1));
+        assert_eq!(exit_code(start()), Some(1));
+        assert_eq!(holder(), "node2");
+    });
+}
