@@ -1,0 +1,84 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{- include "holdfast.metadata" (list . "controller") | nindent 2 }}
+spec:
+  replicas: {{ .Values.controller.replicas }}
+  selector: {matchLabels: {{ include "holdfast.labels" "controller" }}}
+  strategy: {rollingUpdate: {maxSurge: 0, maxUnavailable: 1}}
+  template:
+    metadata:
+      labels: {{ include "holdfast.labels" "controller" }}
+    spec:
+      {{- include "holdfast.freePod" . | nindent 6 }}
+      {{- include "holdfast.apart" "controller" | nindent 6 }}
+      priorityClassName: system-cluster-critical
+      serviceAccountName: holdfast-controller
+      containers:
+        # Both ask the node of their own machine: a Service goes on sending to one that has just lost its power.
+        - name: controller
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          command: [holdfast, csi, --part=controller, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
+          args: [--gone-after={{ .Values.controller.goneAfter }}]
+          # When that node stays away: the sidecars end with this container, and those of another pod take over.
+          livenessProbe:
+            exec: {command: [holdfast, node, list, {{ include "holdfast.api" . }}]}
+            periodSeconds: 20
+            timeoutSeconds: 20
+            failureThreshold: 6
+          volumeMounts:
+            - {name: sockets, mountPath: /sockets}
+            - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
+        {{- if or .Values.guard.enabled (ne .Values.controller.lostNodes "leave") }}
+        - name: control
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          command: [holdfast, kubernetes, control, {{ include "holdfast.api" . }}]
+          args:
+            - --gone-after={{ .Values.controller.goneAfter }}
+            - --lost-nodes={{ .Values.controller.lostNodes }}
+            {{- if .Values.guard.enabled }}
+            - --guards=holdfast-guard
+            - --nodes=holdfast-node
+            {{- end }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
+        {{- end }}
+        {{- range $name := list "provisioner" "attacher" "resizer" }}
+        - name: {{ $name }}
+          image: {{ index $.Values.sidecars $name | quote }}
+          {{- include "holdfast.confined" (list $ 0) | nindent 10 }}
+          args:
+            - --csi-address=/sockets/csi.sock
+            - --timeout=90s
+            - --retry-interval-max=10s
+            - --leader-election
+            - --leader-election-namespace=$(NAMESPACE)
+            # A leader on a lost machine is replaced by the time that machine counts as lost.
+            - --leader-election-lease-duration=10s
+            - --leader-election-renew-deadline=8s
+            - --leader-election-retry-period=1s
+            {{- if eq $name "provisioner" }}
+            - --default-fstype=ext4
+            - --enable-capacity
+            - --capacity-ownerref-level=2
+            {{- else if eq $name "resizer" }}
+            - --handle-volume-inuse-error=false
+            {{- end }}
+          env:
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+          volumeMounts:
+            - {name: sockets, mountPath: /sockets}
+        {{- end }}
+      volumes:
+        - {{ include "holdfast.dataVolume" . }}
+        - {name: sockets, emptyDir: {}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- include "holdfast.metadata" (list . "controller") | nindent 2 }}
+spec:
+  selector: {matchLabels: {{ include "holdfast.labels" "controller" }}}
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow

@@ -1,0 +1,59 @@
+{{- $plugin := printf "%s/plugins/csi.holdfast.internal" .Values.kubeletDir }}
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: csi.holdfast.internal
+spec:
+  attachRequired: true
+  storageCapacity: true
+  fsGroupPolicy: File
+  volumeLifecycleModes: [Persistent]
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "holdfast.metadata" (list . "driver") | nindent 2 }}
+spec:
+  selector: {matchLabels: {{ include "holdfast.labels" "driver" }}}
+  # No I/O passes through it, and it has each machine pull a new image before that machine's node stops for it.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 50%}}
+  template:
+    metadata:
+      labels: {{ include "holdfast.labels" "driver" }}
+    spec:
+      {{- include "holdfast.machinePod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      # The kernel's NBD client is spoken to in the machine's own network only. Nothing listens there.
+      hostNetwork: true
+      # A file system that is being made is made to the end.
+      terminationGracePeriodSeconds: 120
+      containers:
+        - name: driver
+          {{- include "holdfast.image" . | nindent 10 }}
+          command: [holdfast, csi, --part=node, --keeper, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
+          resources: {{ toJson .Values.resources }}
+          # Kubernetes passes no other container's mounts on to the machine.
+          securityContext: {privileged: true}
+          volumeMounts:
+            - {name: sockets, mountPath: /sockets}
+            - {name: kubelet, mountPath: {{ quote .Values.kubeletDir }}, mountPropagation: Bidirectional}
+            - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
+            - {name: run, mountPath: /run/holdfast}
+            - {name: dev, mountPath: /dev}
+        - name: registrar
+          image: {{ quote .Values.sidecars.registrar }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          args:
+            - --csi-address=/sockets/csi.sock
+            - --plugin-registration-path=/registration
+            - {{ printf "--kubelet-registration-path=%s/csi.sock" $plugin | quote }}
+            - --timeout=30s
+          volumeMounts:
+            - {name: sockets, mountPath: /sockets}
+            - {name: registration, mountPath: /registration}
+      volumes:
+        - {{ include "holdfast.dataVolume" . }}
+        - {name: sockets, hostPath: {path: {{ quote $plugin }}, type: DirectoryOrCreate}}
+        - {name: registration, hostPath: {path: {{ printf "%s/plugins_registry" .Values.kubeletDir | quote }}, type: Directory}}
+        - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
+        - {name: run, hostPath: {path: /run/holdfast-csi, type: DirectoryOrCreate}}
+        - {name: dev, hostPath: {path: /dev}}

@@ -1,0 +1,101 @@
+{{- $profile := .Files.Get "files/seccomp.json" }}
+{{- $confined := and .Values.node.ioUring (not .Values.node.devices) }}
+# The first node to start writes here that it forms the cluster.
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "holdfast.metadata" (list . "founder") | nindent 2 }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "holdfast.metadata" (list . "node") | nindent 2 }}
+spec:
+  selector: {matchLabels: {{ include "holdfast.labels" "node" }}}
+  minReadySeconds: 5
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
+  template:
+    metadata:
+      labels: {{ include "holdfast.labels" "node" }}
+    spec:
+      {{- include "holdfast.machinePod" . | nindent 6 }}
+      serviceAccountName: holdfast-node
+      initContainers:
+        {{- if $confined }}
+        - name: seccomp
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          command: [sh, -c, 'echo "$PROFILE" >/profiles/node.json']
+          env:
+            - {name: PROFILE, value: {{ fromJson $profile | toJson | quote }}}
+          volumeMounts:
+            - {name: profiles, mountPath: /profiles}
+        {{- end }}
+        - name: prepare
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          command: [sh, -c, 'rm -f /scratch/level && holdfast kubernetes prepare "$@" >/scratch/node.toml', sh]
+          args:
+            - --name=$(NODE)
+            - --ip=$(IP)
+            - --selector=app.kubernetes.io/name=holdfast,app.kubernetes.io/component=node
+            - --config-map=holdfast-founder
+            - --lot=/var/lib/holdfast/lot
+            {{- range .Values.node.devices }}
+            - {{ printf "--devices=%s" . | quote }}
+            {{- end }}
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+          volumeMounts: &mounts
+            - {name: data, mountPath: /var/lib/holdfast}
+            - {name: scratch, mountPath: /scratch}
+            {{- if .Values.node.devices }}
+            - {name: dev, mountPath: /dev}
+            {{- end }}
+      containers:
+        - name: node
+          {{- include "holdfast.image" . | nindent 10 }}
+          command: [holdfast, node, --config=/scratch/node.toml, --nbd=none]
+          env:
+            - {name: HOLDFAST_DATA_DIR, value: /var/lib/holdfast/node}
+            {{- range $key, $value := .Values.node.settings }}
+            - {name: HOLDFAST_{{ upper $key }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
+            {{- end }}
+          ports:
+            - {name: peers, containerPort: 10819}
+            - {name: api, containerPort: 10829}
+          # /healthz waits for no disk and no other node.
+          startupProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 900}
+          livenessProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 20, timeoutSeconds: 20, failureThreshold: 9}
+          # An upgrade goes on when this node has caught up. It stays ready from then on: Kubernetes replaces all pods
+          # that are not ready at the same time.
+          readinessProbe:
+            exec:
+              command: [sh, -c, 'test -e /scratch/level || { holdfast kubernetes check level && touch /scratch/level; }']
+            periodSeconds: 5
+            timeoutSeconds: 20
+          resources: {{ toJson .Values.node.resources }}
+          securityContext:
+            readOnlyRootFilesystem: true
+            {{- if .Values.node.devices }}
+            # Kubernetes lets no other container open a device of its machine.
+            privileged: true
+            {{- else }}
+            allowPrivilegeEscalation: false
+            # For the buffers that io_uring keeps in memory.
+            capabilities: {drop: [ALL], add: [IPC_LOCK]}
+            {{- if $confined }}
+            seccompProfile: {type: Localhost, localhostProfile: holdfast/node.json}
+            {{- else }}
+            seccompProfile: {type: RuntimeDefault}
+            {{- end }}
+            {{- end }}
+          volumeMounts: *mounts
+      volumes:
+        - {{ include "holdfast.dataVolume" . }}
+        - {name: scratch, emptyDir: {}}
+        {{- if $confined }}
+        - {name: profiles, hostPath: {path: {{ printf "%s/seccomp/holdfast" .Values.kubeletDir | quote }}, type: DirectoryOrCreate}}
+        {{- end }}
+        {{- if .Values.node.devices }}
+        - {name: dev, hostPath: {path: /dev}}
+        {{- end }}

@@ -1,0 +1,61 @@
+{{- /* A role's binding, and the role up to its rules. Takes the root, an account, and a namespace or "" for all. */}}
+{{- define "holdfast.grant" }}
+{{- $name := printf "holdfast-%s" (index . 1) }}
+{{- $kind := empty (last .) | ternary "ClusterRole" "Role" }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata: {name: {{ $name }}{{ with last . }}, namespace: {{ quote . }}{{ end }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ $name }}}
+subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ (first .).Release.Namespace | quote }}}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata: {name: {{ $name }}{{ with last . }}, namespace: {{ quote . }}{{ end }}}
+rules:
+{{- end }}
+{{- $lost := ne .Values.controller.lostNodes "leave" }}
+{{- range list "node" "controller" }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
+{{- end }}
+
+{{- include "holdfast.grant" (list . "node" "") }}
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+
+{{- include "holdfast.grant" (list . "node" .Release.Namespace) }}
+  - {apiGroups: [""], resources: [pods], verbs: [list]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-founder], verbs: [get, update]}
+
+{{- include "holdfast.grant" (list . "controller" "") }}
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
+  - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
+  - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
+{{- if $lost }}
+  # Lost nodes.
+  - {apiGroups: [""], resources: [nodes], verbs: [patch]}
+  - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+  - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [delete]}
+
+{{- include "holdfast.grant" (list . "controller" "kube-node-lease") }}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, list, watch]}
+{{- end }}
+
+{{- include "holdfast.grant" (list . "controller" .Release.Namespace) }}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+  - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, delete]}
+  # Who owns those.
+  - {apiGroups: [""], resources: [pods], verbs: [get]}
+  - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
+{{- if .Values.guard.enabled }}
+  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
+  - {apiGroups: [apps], resources: [deployments], resourceNames: [holdfast-guard], verbs: [get]}
+  - {apiGroups: [apps], resources: [deployments/scale], resourceNames: [holdfast-guard], verbs: [patch]}
+{{- end }}

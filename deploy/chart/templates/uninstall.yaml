@@ -1,0 +1,25 @@
+# `helm uninstall` fails while there are volumes, or no node says that there are none; `--no-hooks` overrules it.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "holdfast.metadata" (list . "uninstall") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  # A network may take a moment to let a new pod through.
+  backoffLimit: 1
+  activeDeadlineSeconds: 120
+  template:
+    metadata:
+      labels: {{ include "holdfast.labels" "uninstall" }}
+    spec:
+      {{- include "holdfast.freePod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      restartPolicy: Never
+      containers:
+        - name: uninstall
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 65534) | nindent 10 }}
+          command: [holdfast, kubernetes, check, empty, "--api=holdfast-api:10829"]

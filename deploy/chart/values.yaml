@@ -1,0 +1,69 @@
+image:
+  # Where you have pushed what deploy/image/build made. Required.
+  repository: ""
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The machines that keep replicas and can use volumes.
+nodeSelector:
+  kubernetes.io/os: linux
+tolerations: []
+kubeletDir: /var/lib/kubelet
+
+node:
+  # On each machine: the node's identity, and without `devices` its replicas.
+  dir: /var/lib/holdfast
+  # Patterns of raw devices, such as /dev/disk/by-id/nvme-Samsung*. Empty ones are taken, and one that holds anything
+  # foreign keeps the node from starting. With any, the node's container is privileged.
+  devices: []
+  # Installs and uses a seccomp profile that allows io_uring. false: the runtime's default, and slower I/O by threads.
+  ioUring: true
+  # Keys of docs/configuration.md, such as `replace_after: 30m`.
+  settings: {}
+  # No limits anywhere: a node that is throttled or killed holds up every volume that it serves.
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+
+devices:
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+# Of each other container.
+resources:
+  requests: {cpu: 10m, memory: 64Mi}
+
+controller:
+  replicas: 2
+  # out-of-service, out-of-service-always, pods or leave: see docs/kubernetes-failures.md.
+  lostNodes: out-of-service
+  goneAfter: 10s
+
+# One machine is drained at a time, and none while a volume lacks a replica.
+guard:
+  enabled: true
+
+# Nodes ask nobody who they are, so only Holdfast's own pods may reach them.
+networkPolicy:
+  enabled: true
+  # Further peers that may reach /metrics, and with it the whole management API.
+  apiFrom: []
+
+# By name; `holdfast: null` leaves this one out. Parameters: docs/kubernetes.md.
+storageClasses:
+  holdfast:
+    default: false
+    reclaimPolicy: Delete
+    mountOptions: []
+    parameters:
+      replicas: "3"
+      minReplicas: "2"
+      local: "true"
+      csi.storage.k8s.io/fstype: ext4
+
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0
