@@ -19,26 +19,37 @@ use std::{
 /// Something else is there.
 pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> {
     let cannot = || Error::system(format!("show {} at {}", source.display(), target.display()));
+    remove(&beside(target))?;
     if is_same(source, target).map_err(cannot())? {
-        // It may have been cut short.
-        return if read_only { protect(target).map_err(cannot()) } else { Ok(()) };
+        return Ok(());
     }
     if let Some(there) = mounted::on(target) {
         return Err(Error::Taken { dir: target.to_owned(), other: there.what });
     }
+    if !read_only {
+        return show(source, target).map_err(cannot());
+    }
+    // Other namespaces get a mount as it is when it is made, and nothing of later changes.
+    let first = beside(target);
+    let shown =
+        show(source, &first).and_then(|()| protect(&first)).and_then(|()| show(&first, target));
+    remove(&first)?;
+    shown.map_err(cannot())
+}
+
+/// Where a mount is made read-only before anybody uses it.
+fn beside(target: &Path) -> PathBuf {
+    target.with_added_extension("read-only")
+}
+
+fn show(source: &Path, target: &Path) -> io::Result<()> {
     if source.is_dir() {
-        fs::create_dir_all(target).map_err(cannot())?;
+        fs::create_dir_all(target)?;
     } else {
-        fs::create_dir_all(target.parent().unwrap_or(target)).map_err(cannot())?;
-        File::options().create(true).append(true).open(target).map_err(cannot())?;
+        fs::create_dir_all(target.parent().unwrap_or(target))?;
+        File::options().create(true).append(true).open(target)?;
     }
-    mount_bind(source, target).map_err(io::Error::from).map_err(cannot())?;
-    if read_only && let Err(error) = protect(target) {
-        // Nobody may write there by accident.
-        unbind(target)?;
-        return Err(cannot()(error));
-    }
-    Ok(())
+    Ok(mount_bind(source, target)?)
 }
 
 /// Makes a mount read-only. What is not said again of `nosuid` and its like would be taken back (mount(2)).
@@ -48,11 +59,15 @@ fn protect(target: &Path) -> io::Result<()> {
     Ok(mount_remount(target, kept | MountFlags::BIND | MountFlags::RDONLY, "")?)
 }
 
-/// Takes that back, with the file or directory. Done again, it changes nothing.
+/// Takes [`bind()`] back, with the file or directory. Done again, it changes nothing.
 ///
 /// # Errors
 /// It is in use.
 pub fn unbind(target: &Path) -> Result<(), Error> {
+    remove(&beside(target)).and_then(|()| remove(target))
+}
+
+fn remove(target: &Path) -> Result<(), Error> {
     let cannot = || Error::system(format!("take away {}", target.display()));
     while mounted::on(target).is_some() {
         unmount(target, UnmountFlags::empty()).map_err(io::Error::from).map_err(cannot())?;

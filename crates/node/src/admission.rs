@@ -44,7 +44,7 @@ pub(crate) struct Connections {
 #[derive(Debug)]
 pub(crate) struct Pass {
     pub(crate) volume: VolumeId,
-    /// The attachment that it has named; zero if it has named none.
+    /// The attachment that it has named, or has a share in; zero if it has named none.
     pub(crate) by: AttachmentNo,
     _slot: OwnedSemaphorePermit,
     _presence: Presence,
@@ -151,7 +151,7 @@ impl Admission {
             let obstacle = obstacle::of(&self.member, volume).await;
             let obstacle = match (obstacle, self.member.exports.get(volume, here.attachment)) {
                 (None, Some(export)) => {
-                    let by = here.asked.by.unwrap_or_default();
+                    let by = here.asked.by.map_or(AttachmentNo::ZERO, |_| here.attachment);
                     return Ok((volume, by, Export { name: name.to_owned(), ..export }));
                 }
                 (None, None) => "is about to be served".to_owned(),

@@ -22,8 +22,10 @@ use tokio::{task::JoinSet, time::sleep};
 
 /// Between two looks at what is known already; nobody is asked while all kubelets are on time.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A node that stays lost, with nothing left to do, is looked at once in so many.
+/// A node that stays away, with nothing to be done, is looked at once in so many.
 const LOOK_AGAIN: u32 = 20;
+/// Both witnesses would have spoken by then if the node had lost its power.
+const AWAY: Duration = Duration::from_secs(60);
 
 /// How lost nodes are dealt with.
 #[derive(Clone, Debug)]
@@ -136,11 +138,11 @@ impl Watch<'_> {
         })
     }
 
-    /// Does what is to be done; whether the node is lost, and that was all.
+    /// Does what is to be done; whether that was all for a while.
     async fn tend(&self, node: &str) -> Result<bool, Error> {
         let life = self.life(node).await?;
         if life != Life::Lost && self.marks.get(node).is_none() {
-            return Ok(false);
+            return Ok(self.renewals.get(node).is_some_and(|(_, seen)| seen.elapsed() > AWAY));
         }
         while let Some(mut machine) = Machine::read(self.kube, node).await? {
             let steps = plan(&machine.sight(), life, self.lost.means);
