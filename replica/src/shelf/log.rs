@@ -527,6 +527,8 @@ impl VolumeLog {
             }
             Step::Jump(Jump { applied, applied_epoch, epochs, blocks }) => {
                 assert!(self.records.is_empty() && applied >= self.applied, "only forward");
+                // What a hold has kept readable is gone.
+                self.held = None;
                 (self.applied, self.applied_epoch) = (applied, applied_epoch);
                 (self.floor, self.durable, self.settled) = (applied, applied, applied);
                 (self.known, self.known_above_cut) = (applied, applied);

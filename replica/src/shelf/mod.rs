@@ -402,6 +402,7 @@ impl Shelf {
         self.turn_fills(false);
         self.turn_new_log();
         self.turn_give_back();
+        self.end_holds_for_catch_ups();
         self.turn_round();
         self.turn_applied();
         self.trim_cache();

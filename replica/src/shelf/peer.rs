@@ -92,7 +92,7 @@ impl Shelf {
     /// Applies nothing above what is settled now, which is returned, until
     /// [`Self::release`] or `until_ms` on the clock of [`Self::tick`], at most
     /// [`HOLD_MS_MAX`] from now; a second call only moves the end. Writes go on. A
-    /// hold that leaves the log no room ends early.
+    /// hold that leaves the log or the volume no room, or that a catch-up waits for, ends early.
     pub fn hold(&mut self, volume: VolumeId, until_ms: u64) -> Result<Lsn, Refusal> {
         self.take_hold(volume, until_ms)
     }

@@ -439,6 +439,7 @@ impl Shelf {
         self.tick_new_log();
         self.tick_give_back();
         self.end_old_holds();
+        self.end_holds_for_writes();
         if self.time.activity != self.round.activity_seen {
             self.round.activity_seen = self.time.activity;
             self.round.idle_since_ms = now_ms;

@@ -280,6 +280,20 @@ impl Shelf {
         }
     }
 
+    /// Ends holds that keep a source or a sink from applying what a catch-up waits for: whoever compares
+    /// waits for that catch-up in turn.
+    pub(super) fn end_holds_for_catch_ups(&mut self) {
+        let sources = self.copies.opens.iter().map(|open| (open.volume, Some(open.until)));
+        let sinks = self.answers.settling.iter().map(|(_, at)| (*at, None));
+        for (at, until) in sources.chain(sinks) {
+            if let Some(volume) = self.replicas.get_mut(at)
+                && volume.log.held().is_some_and(|held| held < until.unwrap_or(volume.log.last()))
+            {
+                volume.end_hold();
+            }
+        }
+    }
+
     /// Whether a source that waits can be answered by applying what there is.
     pub(super) fn is_open_due(&self) -> bool {
         self.copies.opens.iter().any(|open| {

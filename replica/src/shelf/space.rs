@@ -175,6 +175,22 @@ impl Shelf {
         (stuck > 0).then(|| left.saturating_sub(stuck) / 2)
     }
 
+    /// Ends holds under which the next record may not fit the volume's share any more: better no comparison
+    /// than clients that wait, or a replica that leaves its set.
+    pub(super) fn end_holds_for_writes(&mut self) {
+        // A small limit never gives more than its half.
+        let least = PART_WAL_BYTES_MIN.min(self.limits.unapplied_max / 4);
+        let in_the_way = self.replicas.numbered().filter(|(at, volume)| {
+            volume.log.held().is_some_and(|held| held < volume.log.settled())
+                && self.credits_of_volume(*at).wal_bytes < least
+        });
+        let in_the_way: Vec<VolumeId> = in_the_way.map(|(_, volume)| volume.id).collect();
+        for id in in_the_way {
+            self.end_hold(id);
+            self.space.share_grew = true;
+        }
+    }
+
     /// `charge` of a volume was settled: if its share was short, it has grown.
     pub(super) fn note_settled(&mut self, at: VolIx, charge: u64) {
         let was_short = self.share_left(at).is_some_and(|bytes| bytes < SHORT_WAL_BYTES);

@@ -4,7 +4,7 @@
 
 use super::{
     super::{Event, HOLD_MS_MAX, ReadError, ShelfOptions},
-    pair::{VOLUME, small_options},
+    pair::{Pair, VOLUME, small_options},
     rig::{MIB, Rig, Writer, data, write_op},
 };
 use holdfast_io::BufPool;
@@ -184,6 +184,42 @@ fn a_hold_stops_applying_but_not_writing_and_ends_by_itself() {
     rig.drain();
     assert_eq!(rig.shelf.volumes()[0].applied_lsn.get(), writer.commit);
     assert_eq!(rig.shelf.hold(OTHER, 1), Err(Refusal::Unknown));
+}
+
+#[test]
+fn a_hold_that_has_used_up_the_credits_of_its_volume_ends() {
+    let (mut rig, mut writer) = start(small_options());
+    rig.shelf.hold(VOLUME, u64::MAX).unwrap();
+    let fits = |rig: &Rig| rig.shelf.credits_of(VOLUME).wal_bytes >= 64 * BLOCK_BYTES as u64;
+    while fits(&rig) {
+        writer.write(&mut rig, 1, 8, 10);
+        writer.commit_all(&mut rig);
+    }
+    rig.shelf.tick(1);
+    rig.drain();
+    assert!(fits(&rig));
+}
+
+#[test]
+fn a_hold_gives_way_to_a_replica_that_fetches_from_here() {
+    let (mut rig, mut writer) = start(small_options());
+    writer.commit_all(&mut rig);
+    rig.drain();
+    rig.shelf.hold(VOLUME, u64::MAX).unwrap();
+    let last = Lsn::new(writer.write(&mut rig, 0, 4, 10));
+    writer.commit_all(&mut rig);
+    assert_eq!(rig.open_source(Lsn::ZERO, last).unwrap().applied, last);
+}
+
+#[test]
+fn a_hold_can_be_renewed_after_a_catch_up_has_passed_it() {
+    let mut pair = Pair::new(1, BLOCKS);
+    pair.write_some(20);
+    pair.writer.commit_all(&mut pair.source);
+    pair.source.drain();
+    let before = pair.sink.shelf.hold(VOLUME, u64::MAX).unwrap();
+    pair.pull(&mut None, |_| {}).unwrap();
+    assert!(pair.sink.shelf.hold(VOLUME, u64::MAX).unwrap() > before);
 }
 
 /// Whoever holds must not stop the others.
