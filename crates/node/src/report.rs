@@ -13,13 +13,11 @@ use crate::{
 };
 use holdfast_api::types::{Counters, RecoveryStatus};
 use holdfast_engine::runtime::{DiskStatus, ShardStatus, VolumeStatus};
+use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Lineage;
 use holdfast_replica::{Progress, ReadError, SlotDigest, VolumeReport};
 use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
 use std::collections::BTreeMap;
-
-/// Slots that one answer covers at most: keeps it near a megabyte.
-pub(crate) const DIGEST_SLOTS: u64 = 8192;
 
 /// Answers a question about this node.
 pub(crate) async fn answer(member: &Member, question: Ask) -> Answer {

@@ -1,20 +1,17 @@
 //! Reads every replica of the volumes that are served here, in the background and now and then, and compares
 //! them. A block that does not match its checksum is written anew from a good replica at once.
 //!
-//! It goes through a volume a part at a time: replicas apply nothing while one is compared, which is a
-//! moment, and in between the disks are left to clients. When each volume was done, and what was found, is in
+//! This says which volume is due, and does what its [`Scrub`] wants. When each was done, and what was found, is in
 //! the file `scrubs` of the data directory: its version, then a line for each volume.
 
 mod detached;
 
-use crate::{
-    member::Member,
-    service::verify::{Walked, compare_part},
-};
+use crate::{member::Member, service::verify::compare_part};
 pub(crate) use detached::reader;
+use holdfast_engine::scrub::{PART_SLOTS, Scrub, Step, Tally};
 use holdfast_io::crashsafe;
 use holdfast_meta::Volume;
-use holdfast_types::{BLOCK_BYTES, BlockNo, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{BlockNo, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,12 +25,11 @@ use tokio::sync::Notify;
 /// The file's name.
 pub(crate) const FILE: &str = "scrubs";
 const FIRST_LINE: &str = "holdfast scrubs 1";
-/// Between two looks at what is due.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// One that was broken off is begun anew after this time.
+/// Between two looks at what is due: a tenth of the time between scrubs, within these bounds.
+const LOOK_MIN: Duration = Duration::from_millis(500);
+const LOOK_MAX: Duration = Duration::from_secs(60);
+/// One that was broken off goes on after this time.
 const REST: Duration = Duration::from_secs(600);
-/// Slots that are compared at a time: 64 MiB.
-const PART_SLOTS: u64 = 1024;
 
 /// How often, and how fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +55,7 @@ pub(crate) struct Scrubbed {
     pub(crate) blocks: u64,
     /// Bad copies of blocks that were written anew.
     pub(crate) mended: u64,
-    /// Other differences between replicas.
+    /// Other differences between replicas, and bad blocks that could not be written anew.
     pub(crate) different: u64,
     /// How much of the present one is done.
     pub(crate) percent: Option<u8>,
@@ -72,6 +68,8 @@ pub(crate) struct Scrubs {
     held: Arc<Mutex<BTreeMap<VolumeId, Scrubbed>>>,
     /// Volumes that come next, whenever they were read last, and not before what time.
     asked: Arc<Mutex<BTreeMap<VolumeId, Instant>>>,
+    /// Scrubs that were broken off, and when they began.
+    unfinished: Arc<Mutex<BTreeMap<VolumeId, (Scrub, Instant)>>>,
     woken: Arc<Notify>,
 }
 
@@ -87,22 +85,43 @@ impl Scrubs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(error),
         };
-        let (asked, woken) = (Arc::default(), Arc::default());
-        Ok(Self { file: Arc::new(file), held: Arc::new(Mutex::new(held)), asked, woken })
+        let (asked, unfinished, woken) = Default::default();
+        Ok(Self {
+            file: Arc::new(file),
+            held: Arc::new(Mutex::new(held)),
+            asked,
+            unfinished,
+            woken,
+        })
     }
 
     /// What is known of a volume.
     pub(crate) fn of(&self, volume: VolumeId) -> Scrubbed {
         let waits = lock(&self.asked).contains_key(&volume);
         let mut known = lock(&self.held).get(&volume).copied().unwrap_or_default();
-        known.percent = known.percent.or(waits.then_some(0));
+        let reached = lock(&self.unfinished).get(&volume).map_or(0, |(scrub, _)| scrub.percent());
+        known.percent = known.percent.or(waits.then_some(reached));
         known
     }
 
-    /// Has a volume be the next.
+    /// Has a volume be the next, from its start.
     pub(crate) fn ask(&self, volume: VolumeId) {
+        lock(&self.unfinished).remove(&volume);
         lock(&self.asked).insert(volume, Instant::now());
         self.woken.notify_one();
+    }
+
+    /// These are all volumes of the cluster; whether one is new. Its time runs from now, wherever it is served:
+    /// a volume that moves is read too soon rather than too late.
+    fn follow(&self, volumes: &BTreeSet<VolumeId>) -> bool {
+        let mut held = lock(&self.held);
+        // A node that starts may know none for a moment.
+        held.retain(|volume, _| volumes.is_empty() || volumes.contains(volume));
+        let before = held.len();
+        for volume in volumes {
+            held.entry(*volume).or_insert(Scrubbed { at_s: now_s(), ..Scrubbed::default() });
+        }
+        held.len() > before
     }
 
     /// Takes the volume that comes next, of those that are `served`: one that was asked for, else the one that
@@ -113,6 +132,7 @@ impl Scrubs {
         every_s: u64,
         now: Instant,
     ) -> Option<VolumeId> {
+        lock(&self.unfinished).retain(|volume, _| served.contains(volume));
         let mut asked = lock(&self.asked);
         asked.retain(|volume, _| served.contains(volume));
         let ready = asked.iter().find(|(_, from)| **from <= now).map(|(volume, _)| *volume);
@@ -120,10 +140,7 @@ impl Scrubs {
             asked.remove(&volume);
             return ready;
         }
-        let (mut held, now_s) = (lock(&self.held), now_s());
-        for volume in served {
-            held.entry(*volume).or_insert(Scrubbed { at_s: now_s, ..Scrubbed::default() });
-        }
+        let (held, now_s) = (lock(&self.held), now_s());
         let old = held.iter().filter(|(volume, known)| {
             served.contains(volume)
                 && !asked.contains_key(volume)
@@ -174,12 +191,13 @@ pub(crate) fn now_s() -> u64 {
 
 /// Scrubs until it is dropped.
 pub(crate) async fn run(member: Member, config: ScrubConfig) {
+    let look_every = Duration::from_millis(config.every_ms / 10).clamp(LOOK_MIN, LOOK_MAX);
     loop {
         while let Some(volume) = next(&member, config).await {
             scrub(&member, &volume, config).await;
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(look_every) => {}
             () = member.scrubs.woken.notified() => {}
         }
     }
@@ -192,75 +210,97 @@ async fn next(member: &Member, config: ScrubConfig) -> Option<Volume> {
     let catalogue = member.catalogue();
     let unused = detached::volumes(&catalogue, member.me.id);
     let served: BTreeSet<VolumeId> = served.map(|volume| volume.volume).chain(unused).collect();
-    lock(&member.scrubs.held).retain(|volume, _| catalogue.volume(*volume).is_some());
+    if member.scrubs.follow(&catalogue.volumes().map(|volume| volume.id).collect()) {
+        // Or each restart would put the first scrub off.
+        save(member).await;
+    }
     let next = member.scrubs.take_next(&served, config.every_ms / 1000, Instant::now())?;
     catalogue.volume(next).cloned()
 }
 
-async fn scrub(member: &Member, volume: &Volume, config: ScrubConfig) {
-    let id = volume.id;
-    let slots = (volume.size_bytes / BLOCK_BYTES as u64).div_ceil(SLOT_BLOCKS as u64);
-    let mut sum = Scrubbed::default();
-    let mut from = 0;
-    while from < slots {
-        let percent = Some((from * 100 / slots) as u8);
-        member.scrubs.set(id, |known| known.percent = percent);
-        let began = Instant::now();
-        let upto = slots.min(from + PART_SLOTS);
-        let walked = match compare_part(member, volume, from..upto).await {
-            Ok(walked) => walked,
-            Err(error) => {
-                tracing::warn!(volume = %volume.name, %error, "its replicas cannot be compared now");
-                break;
-            }
-        };
-        if !take(member, volume, &walked, &mut sum).await {
-            break;
-        }
-        from = upto;
-        let bytes = walked.found.blocks * BLOCK_BYTES as u64;
-        let least = Duration::from_secs_f64(bytes as f64 / config.bytes_per_s.max(1) as f64);
-        tokio::time::sleep(least.saturating_sub(began.elapsed())).await;
-    }
-    if from < slots {
-        member.scrubs.set(id, |known| known.percent = None);
-        lock(&member.scrubs.asked).insert(id, Instant::now() + REST);
-        return;
-    }
-    member.scrubs.set(id, |known| *known = Scrubbed { at_s: now_s(), ..sum });
+async fn save(member: &Member) {
     let scrubs = member.scrubs.clone();
     let saved = tokio::task::spawn_blocking(move || scrubs.save()).await;
     if let Ok(Err(error)) = saved {
         tracing::warn!(%error, "cannot note which volumes were scrubbed");
     }
-    let Scrubbed { blocks, mended, different, .. } = sum;
-    tracing::info!(volume = %volume.name, blocks, mended, different, "volume scrubbed");
-    if mended > 0 || different > 0 {
+}
+
+async fn scrub(member: &Member, volume: &Volume, config: ScrubConfig) {
+    let (id, name, scrubs) = (volume.id, &volume.name, &member.scrubs);
+    let every = Duration::from_millis(config.every_ms);
+    // However long one replica stays away, the others are read again in time.
+    let unfinished = lock(&scrubs.unfinished).remove(&id).filter(|(_, at)| at.elapsed() < every);
+    let is_new = unfinished.is_none();
+    let (mut scrub, began) = unfinished.unwrap_or_else(|| {
+        (Scrub::new(volume.size_bytes, PART_SLOTS, config.bytes_per_s), Instant::now())
+    });
+    let ended = carry_out(member, id, &mut scrub).await;
+    let Tally { blocks, mended, unmended, different } = scrub.tally();
+    if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
         member.events.note(format!(
-            "volume {}: its replicas were compared; {mended} bad copies of blocks are written anew, {different} blocks differ",
-            volume.name
+            "volume {name}: its replicas were compared; {mended} bad copies of blocks are written anew, {unmended} could not be, {different} blocks differ"
         ));
+    }
+    if let Err(why) = ended {
+        if is_new {
+            member.events.note(format!("volume {name}: its scrub is not finished: {why}"));
+        }
+        // Whoever has asked meanwhile gets a new one at once.
+        if !lock(&scrubs.asked).contains_key(&id) {
+            lock(&scrubs.unfinished).insert(id, (scrub, began));
+            lock(&scrubs.asked).entry(id).or_insert(Instant::now() + REST.min(every.max(LOOK_MIN)));
+        }
+        scrubs.set(id, |known| known.percent = None);
+        return;
+    }
+    tracing::info!(volume = %name, blocks, mended, unmended, different, "volume scrubbed");
+    let different = different + unmended;
+    let done = Scrubbed { at_s: now_s(), blocks, mended, different, percent: None };
+    scrubs.set(id, |known| *known = done);
+    save(member).await;
+}
+
+/// Does what a scrub wants until it is done, or says why it cannot go on now.
+async fn carry_out(member: &Member, id: VolumeId, scrub: &mut Scrub) -> Result<(), String> {
+    loop {
+        member.scrubs.set(id, |known| known.percent = Some(scrub.percent()));
+        // It takes hours, in which replicas and engines come and go.
+        let catalogue = member.catalogue();
+        let volume = catalogue.volume(id).ok_or("the volume was deleted")?;
+        if reader(&catalogue, volume) != Some(member.me.id) {
+            return Err("another node looks after the volume now".to_owned());
+        }
+        match scrub.step() {
+            Step::Compare(slots) => {
+                let began = Instant::now();
+                let walked = compare_part(member, volume, slots).await;
+                let different = walked.found.intact_differences();
+                if different > 0 {
+                    tracing::error!(
+                        volume = %volume.name, different, first = ?walked.found.listed.first(),
+                        "replicas differ in blocks that match their checksums; please report this (holdfast replica verify)"
+                    );
+                }
+                scrub.compared(&walked, began.elapsed().as_millis() as u64);
+            }
+            Step::Mend(bad) => {
+                if !mend(member, volume, bad).await {
+                    return Err("the volume has no engine here to repair it".to_owned());
+                }
+            }
+            Step::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
+            Step::Later(why) => return Err(why),
+            Step::Done => return Ok(()),
+        }
     }
 }
 
-/// Counts what was found in a part, and has what is bad written anew. Whether the volume is served here still.
-async fn take(member: &Member, volume: &Volume, walked: &Walked, sum: &mut Scrubbed) -> bool {
-    let found = &walked.found;
-    let bad: Vec<BlockNo> = found.unreadable.iter().copied().map(BlockNo::new).collect();
-    sum.blocks += found.blocks;
-    sum.mended += bad.len() as u64;
-    let different = found.differences.saturating_sub(found.unreadable_copies);
-    sum.different += different;
-    if different > 0 {
-        tracing::error!(
-            volume = %volume.name, different, first = ?found.listed.first(),
-            "replicas differ in blocks that match their checksums; please report this (holdfast replica verify)"
-        );
-    }
-    let is_unused = member.catalogue().volume(volume.id).is_some_and(|now| now.attached.is_none());
-    match is_unused {
-        true => bad.is_empty() || detached::mend(member, volume.id, bad).await,
-        false => matches!(member.shard.mend(volume.id, bad).await, Ok(true)),
+/// Has blocks written anew; whether an engine has taken that on.
+async fn mend(member: &Member, volume: &Volume, bad: Vec<BlockNo>) -> bool {
+    match volume.attached {
+        None => detached::mend(member, volume.id, bad).await,
+        Some(_) => matches!(member.shard.mend(volume.id, bad).await, Ok(true)),
     }
 }
 
@@ -275,6 +315,7 @@ mod tests {
         let (old, new) = (VolumeId::from_u128(1), VolumeId::from_u128(2));
         let (served, now) = (BTreeSet::from([old, new]), Instant::now());
         let next = |at| scrubs.take_next(&served, 3600, at);
+        assert!(scrubs.follow(&served) && !scrubs.follow(&served));
         assert_eq!(next(now), None, "both were seen just now");
         scrubs.set(old, |known| known.at_s -= 3600);
         assert_eq!(next(now), Some(old));

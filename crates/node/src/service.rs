@@ -3,7 +3,6 @@
 
 pub(crate) mod attach;
 mod bring;
-mod compare;
 mod events;
 mod expect;
 mod failure;

@@ -164,6 +164,14 @@ counts! {
     set_grown,
     /// Blocks that were written anew because a replica had a bad copy.
     blocks_mended,
+    /// Scrubs that have read every replica.
+    scrubs,
+    /// Times that a scrub had to come back for a replica.
+    scrubs_put_off,
+    /// Blocks that scrubs have compared.
+    blocks_scrubbed,
+    /// Copies of blocks that went bad where only a scrub finds them.
+    blocks_rotted,
     /// Disks that another node has taken over.
     disks_taken_over,
     /// Volumes that went on from one replica.

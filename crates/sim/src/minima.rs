@@ -23,6 +23,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::Reigns => REIGNS,
         Scenario::Cluster => CLUSTER,
         Scenario::FullDisks => FULL_DISKS,
+        Scenario::Scrubs => SCRUBS,
     }
 }
 
@@ -178,6 +179,14 @@ const FULL_DISKS: &[(&str, u64)] = &[
     ("segment_reuses", 23_000),
     ("disks_compared", 8_300),
     ("operations", 2_000_000),
+];
+
+const SCRUBS: &[(&str, u64)] = &[
+    ("scrubs", 4_800),
+    ("scrubs_put_off", 2_500),
+    ("blocks_scrubbed", 1_500_000),
+    ("blocks_rotted", 12_000),
+    ("blocks_mended", 10_000),
 ];
 
 /// What `counts` lacks of what `seeds` seeds of `scenario` must have seen; `None`

@@ -33,6 +33,8 @@ pub enum Scenario {
     Cluster,
     /// The same on disks that others have nearly filled.
     FullDisks,
+    /// A whole cluster that is scrubbed all the while, and whose blocks rot in the end.
+    Scrubs,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -42,7 +44,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Log,
         Self::Replica,
         Self::EveryCut,
@@ -50,6 +52,7 @@ impl Scenario {
         Self::Reigns,
         Self::Cluster,
         Self::FullDisks,
+        Self::Scrubs,
     ];
 
     /// Runs one seed.
@@ -65,7 +68,7 @@ impl Scenario {
             Self::Replica => scenario::replica::plan(seed, trim),
             Self::Matching => scenario::matching::plan(seed, trim),
             Self::Reigns => scenario::reigns::plan(seed, trim),
-            Self::Cluster => scenario::cluster::plan(seed, Room::Drawn, trim),
+            Self::Cluster | Self::Scrubs => scenario::cluster::plan(seed, Room::Drawn, trim),
             Self::FullDisks => scenario::cluster::plan(seed, Room::Little, trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
@@ -89,6 +92,7 @@ impl Scenario {
             Self::Reigns => scenario::reigns::run_seed(seed, trim, trace),
             Self::Cluster => scenario::cluster::run_seed(seed, Room::Drawn, trim, trace),
             Self::FullDisks => scenario::cluster::run_seed(seed, Room::Little, trim, trace),
+            Self::Scrubs => scenario::cluster::run_scrubbed(seed, trim, trace),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)
@@ -107,6 +111,7 @@ impl fmt::Display for Scenario {
             Self::Reigns => "reigns",
             Self::Cluster => "cluster",
             Self::FullDisks => "full-disks",
+            Self::Scrubs => "scrubs",
         })
     }
 }

@@ -59,3 +59,8 @@ fn a_cluster_survives_whatever_befalls_it() {
 fn a_cluster_survives_it_on_full_disks_too() {
     run(Scenario::FullDisks, 100);
 }
+
+#[test]
+fn scrubs_raise_no_false_alarm_and_leave_no_bad_block() {
+    run(Scenario::Scrubs, 40);
+}

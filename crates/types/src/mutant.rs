@@ -126,6 +126,10 @@ pub enum Mutant {
     LeavesBeforeOther,
     /// Replicas move for the sake of use also where that makes nothing better. Breaks liveness.
     MovesForNothing,
+    /// A scrub does not read again where it had bad blocks written anew. Breaks liveness.
+    ScrubTrustsRepair,
+    /// A scrub counts as done although a replica did not answer. Breaks liveness.
+    ScrubSkipsAbsent,
 }
 
 impl Mutant {
@@ -186,6 +190,8 @@ impl Mutant {
         Self::OldHistoryLetIn,
         Self::LeavesBeforeOther,
         Self::MovesForNothing,
+        Self::ScrubTrustsRepair,
+        Self::ScrubSkipsAbsent,
     ];
 }
 

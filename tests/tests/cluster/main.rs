@@ -19,6 +19,7 @@ mod overlap;
 mod places;
 mod recover;
 mod relays;
+mod scrub;
 mod stale;
 
 use holdfast_tests::cluster::{Cluster, Setup};

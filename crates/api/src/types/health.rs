@@ -23,7 +23,7 @@ pub struct ScrubStatus {
     pub blocks: u64,
     /// Blocks of which a replica had a bad copy, which were written anew.
     pub mended: u64,
-    /// Other differences between replicas; there should never be one.
+    /// Other differences between replicas, and bad blocks that could not be written anew; there should never be one.
     pub different: u64,
 }
 

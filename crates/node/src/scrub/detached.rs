@@ -1,5 +1,5 @@
 //! Volumes that nobody uses are read and compared, too: by the node of their first replica, without an engine.
-//! One is begun only when a block has to be written anew.
+//! One is begun only when a block has to be written anew, or a replica is behind the others.
 
 use crate::member::Member;
 use holdfast_meta::{Catalogue, Command, Phase, Volume};

@@ -291,6 +291,12 @@ impl SimDisk {
         self.named(name).is_some_and(|file| self.files[file].live.page(number).is_some())
     }
 
+    /// What that page holds, if anything.
+    #[must_use]
+    pub fn content(&self, name: &str, number: u64) -> Option<Vec<u8>> {
+        Some(self.files[self.named(name)?].live.page(number)?.to_vec())
+    }
+
     /// Flips one bit of page `number` at rest; `bit` counts from the page's start.
     /// `None` if there is no such file.
     pub fn flip_bit(&mut self, name: &str, number: u64, bit: usize) -> Option<Flip> {

@@ -400,4 +400,18 @@ pub const HUNTS: &[Hunt] = &[
         scenario: Scenario::Cluster,
         breaks: Liveness,
     },
+    Hunt {
+        mutant: Mutant::ScrubTrustsRepair,
+        what: "a scrub does not read again where it had bad blocks written anew",
+        places: &["engine/src/scrub/mod.rs"],
+        scenario: Scenario::Scrubs,
+        breaks: Liveness,
+    },
+    Hunt {
+        mutant: Mutant::ScrubSkipsAbsent,
+        what: "a scrub counts as done although a replica did not answer",
+        places: &["engine/src/scrub/mod.rs"],
+        scenario: Scenario::Scrubs,
+        breaks: Liveness,
+    },
 ];

@@ -65,8 +65,7 @@ impl World {
         if !self.run_until(end_ns, settled)? {
             return Err(liveness::overdue(&self.what_is_missing()));
         }
-        self.check_clients()?;
-        self.check_replicas()
+        self.check_clients()
     }
 
     /// What happened, with what only the disks have counted.
@@ -82,7 +81,7 @@ impl World {
     }
 
     /// Lets things happen until `reached`, or until `end_ns`; whether it was reached.
-    fn run_until(
+    pub(super) fn run_until(
         &mut self,
         end_ns: u64,
         mut reached: impl FnMut(&mut Self) -> bool,
@@ -138,6 +137,7 @@ impl World {
             What::Desert(desert) => self.desert(desert),
             What::Forget(desert) => self.forget(desert),
             What::Damage { lagging, seed } => self.damage_now(lagging, seed),
+            What::Scrub(index) => self.scrub(index)?,
             What::Look => self.take_care(),
             What::Mend(mend) => self.mend(mend),
             What::Return => self.metadata_returns(),
@@ -328,7 +328,7 @@ impl World {
 
     /// All replicas are identical at one LSN: as they are, applied and checkpointed, and
     /// after a crash.
-    fn check_replicas(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_replicas(&mut self) -> Result<(), Violation> {
         for node in 0..self.machines.len() {
             let Some(process) = self.machines[node].process.take() else { continue };
             for (place, mut shelf) in process.core.into_shelves() {
@@ -448,6 +448,9 @@ impl World {
                 }
                 Ok(found) => i7_applied_is_committed::check_digest(&what, &expected.0, &found)?,
                 Err(_) if excused => self.counts.damage_answered += 1,
+                Err(error @ ReadError::Corrupt { .. }) if self.counts.blocks_rotted > 0 => {
+                    return Err(liveness::overdue(&format!("{what}, after a scrub: {error}")));
+                }
                 Err(error) => return Err(i7_applied_is_committed::not_comparable(&what, &error)),
             }
             self.counts.digests += 1;

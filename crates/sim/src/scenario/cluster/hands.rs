@@ -124,6 +124,7 @@ impl World {
             Wish::Called(tag, Event::VolumeChanged { result, .. }) => {
                 self.created(node, process, tag, &result);
             }
+            Wish::Called(tag, Event::Digest { result, .. }) => self.digested(node, tag, result),
             Wish::Called(..) => {}
         }
     }

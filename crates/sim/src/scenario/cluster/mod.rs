@@ -15,7 +15,7 @@
 //! `outward` and `inward` are the connections that a node makes and takes, `relay` what it passes on; `reconcile` does
 //! what the catalogue says. `blow` is what can go wrong, `plan` what will in this run;
 //! `care` builds replicas anew, `places` gives it reasons to move them; `resort` has what people decide when too much is lost; `storm`, `weather` and `harm` (disks) are how it does, `operate` carries that out,
-//! `coded` puts messages into
+//! `scrub` reads and compares replicas, `rot` gives it something to find; `coded` puts messages into
 //! bytes and back; `watch` holds everything against the invariants, `calm` is the end.
 
 mod blow;
@@ -41,6 +41,8 @@ mod reconcile;
 mod rejoin;
 mod relay;
 mod resort;
+mod rot;
+mod scrub;
 mod shape;
 mod storm;
 mod talk;
@@ -108,6 +110,8 @@ enum What {
     Return,
     /// Caretakers look at the cluster.
     Look,
+    /// The scrubs of a volume take a step.
+    Scrub(usize),
     /// A node whose disk has failed is restarted.
     Restart { node: usize, life: u64, seed: u64 },
 }
@@ -165,6 +169,7 @@ pub struct World {
     /// What did not pass.
     garbled: Option<Violation>,
     care: care::Care,
+    scrubs: scrub::Scrubs,
     backups: resort::Backups,
     trace: Trace,
     storming: bool,
@@ -207,11 +212,27 @@ pub fn run_seed(
     trim: &Trim,
     trace: Trace,
 ) -> (Counts, Result<(), Violation>) {
-    let mut world = match World::new(seed, room, trim, trace) {
+    run(World::new(seed, room, trim, trace), World::live)
+}
+
+/// The same while scrubs go on, and with blocks that rot in the end.
+pub fn run_scrubbed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
+    run(World::new(seed, Room::Drawn, trim, trace), |world| {
+        (0..world.volumes.len()).try_for_each(|index| world.scrub(index))?;
+        world.live()?;
+        world.rot_and_scrub()
+    })
+}
+
+fn run(
+    world: Result<World, Violation>,
+    life: fn(&mut World) -> Result<(), Violation>,
+) -> (Counts, Result<(), Violation>) {
+    let mut world = match world {
         Ok(world) => world,
         Err(violation) => return (Counts::default(), Err(violation)),
     };
-    let result = world.live();
+    let result = life(&mut world).and_then(|()| world.check_replicas());
     (world.totals(), result)
 }
 

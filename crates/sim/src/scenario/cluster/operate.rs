@@ -98,6 +98,7 @@ impl World {
             garbled: None,
             pool,
             care: super::care::Care::default(),
+            scrubs: super::scrub::Scrubs::new(seed),
             backups: super::resort::Backups::default(),
             trace,
             storming: true,

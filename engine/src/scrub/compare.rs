@@ -1,6 +1,6 @@
 //! Compares what replicas hold, slot by slot and block by block: presence and checksums.
 
-use crate::peer::SlotSum;
+use holdfast_replica::SlotDigest;
 use holdfast_types::{SLOT_BLOCKS, SlotNo};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ const LISTED_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     /// Slots with something present.
-    pub(super) sums: BTreeMap<SlotNo, SlotSum>,
+    pub(super) sums: BTreeMap<SlotNo, SlotDigest>,
     /// Blocks of the volume that do not match their checksums. Of the other blocks of such a
     /// slot nothing is known.
     pub(super) corrupt: BTreeSet<u64>,
@@ -29,36 +29,44 @@ enum Value {
 
 /// A block in which a replica differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub struct Found {
     /// Which replica, in the order of the chunks.
-    pub(super) replica: usize,
-    pub(super) slot: SlotNo,
+    pub replica: usize,
+    /// The slot of the block.
+    pub slot: SlotNo,
     /// Of the volume.
-    pub(super) block: u64,
-    pub(super) what: String,
+    pub block: u64,
+    /// How it differs, for people.
+    pub what: String,
 }
 
 /// The result so far.
 #[derive(Debug, Default)]
-pub(crate) struct Comparison {
+pub struct Comparison {
     /// Blocks that some replica has.
-    pub(crate) blocks: u64,
+    pub blocks: u64,
     /// Blocks that each has.
-    pub(super) present: Vec<u64>,
+    pub present: Vec<u64>,
     /// All differences.
-    pub(crate) differences: u64,
+    pub differences: u64,
     /// The first of them.
-    pub(crate) listed: Vec<Found>,
-    /// Blocks of which some replica has a copy that does not match its checksum, and how many copies
-    /// that are.
-    pub(crate) unreadable: BTreeSet<u64>,
-    pub(crate) unreadable_copies: u64,
+    pub listed: Vec<Found>,
+    /// Blocks of which some replica has a copy that does not match its checksum.
+    pub unreadable: BTreeSet<u64>,
+    /// How many copies that are.
+    unreadable_copies: u64,
 }
 
 impl Comparison {
     /// A comparison of so many replicas.
     pub(super) fn of(replicas: usize) -> Self {
         Self { present: vec![0; replicas], ..Self::default() }
+    }
+
+    /// Differences of copies that match their checksums, which no fault of a disk explains.
+    #[must_use]
+    pub fn intact_differences(&self) -> u64 {
+        self.differences.saturating_sub(self.unreadable_copies)
     }
 
     /// Adds what all replicas said of the same slots; `None` for one that says nothing any more.
@@ -119,8 +127,8 @@ fn value(chunk: Option<&Chunk>, slot: SlotNo, block: usize) -> Value {
     if chunk.corrupt.range(first..first + SLOT_BLOCKS as u64).next().is_some() {
         return Value::Unknown;
     }
-    match chunk.sums.get(&slot).and_then(|sum| sum.crc(block)) {
-        Some(crc) => Value::Crc(crc),
+    match chunk.sums.get(&slot).filter(|sum| sum.mask & (1 << block) != 0) {
+        Some(sum) => Value::Crc(sum.crcs[block]),
         None => Value::Absent,
     }
 }
@@ -147,8 +155,9 @@ mod tests {
         for (slot, blocks) in slots {
             let slot = SlotNo::new(*slot);
             let mask = blocks.iter().fold(0, |mask, (block, _)| mask | 1 << block);
-            let crcs = blocks.iter().map(|(_, crc)| *crc).collect();
-            chunk.sums.insert(slot, SlotSum { slot, mask, crcs });
+            let mut crcs = [0; SLOT_BLOCKS];
+            blocks.iter().for_each(|(block, crc)| crcs[*block] = *crc);
+            chunk.sums.insert(slot, SlotDigest { slot, mask, crcs });
         }
         Some(chunk)
     }

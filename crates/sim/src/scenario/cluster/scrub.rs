@@ -1,0 +1,263 @@
+//! Scrubs, one after the other for each volume, on the node where it is attached. The shipping [`Scrub`] and
+//! [`Walk`] decide; this carries their questions to the shards, one at a time, as far as the network lets it.
+
+use super::{
+    What, World,
+    machine::MachineState,
+    shape::{MS, SECOND},
+};
+use crate::{
+    invariants::{Invariant::I7AppliedIsCommitted, Violation, ensure},
+    rng::SimRng,
+};
+use holdfast_engine::{
+    scrub::{Answer, HOLD_MS, Question, Scrub, Standing, Step, Walk, WalkStep, Walked},
+    shard::ShardCore,
+};
+use holdfast_meta::{Member, Volume};
+use holdfast_replica::{ReadError, SlotDigest, Tag};
+use holdfast_types::VolumeId;
+use std::{collections::BTreeMap, ops::Range};
+
+/// From one step or question to the next.
+const STEP_NS: Range<u64> = MS / 10..3 * MS;
+/// Between two scrubs, and before one goes on that has missed a replica.
+const REST_NS: u64 = SECOND;
+/// Longest wait for a digest.
+const READ_MAX_NS: u64 = 5 * SECOND;
+/// Volumes are small: so that they have several parts.
+const PART_SLOTS: Range<u64> = 2..24;
+const BYTES_PER_S: u64 = 4 << 20;
+
+/// The scrubs of a cluster.
+pub(super) struct Scrubs {
+    pub(super) rng: SimRng,
+    /// By volume.
+    runs: BTreeMap<usize, Run>,
+    /// The volumes that get one more; none: all, again and again.
+    pub(super) wanted: Option<Vec<usize>>,
+    /// A node whose control plane answers nothing, and until when.
+    pub(super) deaf: Option<(usize, u64)>,
+}
+
+/// A scrub, which ends with its process.
+struct Run {
+    node: usize,
+    life: u64,
+    scrub: Scrub,
+    walking: Option<Walking>,
+}
+
+struct Walking {
+    walk: Walk,
+    members: Vec<Member>,
+    began_ms: u64,
+    questions: Vec<(usize, Question)>,
+    awaited: Option<Awaited>,
+}
+
+/// A digest that a shard is working on.
+struct Awaited {
+    member: usize,
+    /// The node, its life, and what it calls the question.
+    from: (usize, u64, Tag),
+    until_ns: u64,
+}
+
+impl Scrubs {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { rng: SimRng::of(seed, "scrubs"), runs: BTreeMap::new(), wanted: None, deaf: None }
+    }
+
+    /// None runs, and none is to come.
+    pub(super) fn are_over(&self) -> bool {
+        self.runs.is_empty() && self.wanted.as_ref().is_some_and(Vec::is_empty)
+    }
+}
+
+impl World {
+    /// The next step of a volume's scrubs.
+    pub(super) fn scrub(&mut self, index: usize) -> Result<(), Violation> {
+        let pause_ns = self.scrub_step(index)?;
+        let in_ns = pause_ns + self.scrubs.rng.within(STEP_NS);
+        self.sched.after(in_ns, What::Scrub(index));
+        Ok(())
+    }
+
+    /// Returns how long to wait.
+    fn scrub_step(&mut self, index: usize) -> Result<u64, Violation> {
+        let run = self.scrubs.runs.remove(&index);
+        let run = run.filter(|run| self.machines[run.node].life == run.life);
+        let home = self.volumes[index].home;
+        let node = run.as_ref().map_or(home, |run| run.node);
+        let machine = &self.machines[node];
+        let view = machine.process.as_ref().map(|process| &process.view);
+        let Some(volume) = view.and_then(|view| view.volume(self.volumes[index].id)).cloned()
+        else {
+            return Ok(REST_NS);
+        };
+        let mut run = run.unwrap_or_else(|| {
+            let part_slots = self.scrubs.rng.within(PART_SLOTS);
+            let scrub = Scrub::new(volume.size_bytes, part_slots, BYTES_PER_S);
+            Run { node, life: machine.life, scrub, walking: None }
+        });
+        let wanted = self.scrubs.wanted.as_ref().is_none_or(|wanted| wanted.contains(&index));
+        let pause_ns = if machine.state != MachineState::Up {
+            Some(REST_NS)
+        } else if run.walking.is_some() {
+            Some(self.walk_on(&mut run, &volume)?)
+        } else if wanted && node == home {
+            self.decide(index, &mut run, &volume)
+        } else {
+            None
+        };
+        self.scrubs.runs.extend(pause_ns.map(|_| (index, run)));
+        Ok(pause_ns.unwrap_or(REST_NS))
+    }
+
+    /// Does what the scrub wants; how long to wait, unless it is done.
+    fn decide(&mut self, index: usize, run: &mut Run, volume: &Volume) -> Option<u64> {
+        let (node, step) = (run.node, run.scrub.step());
+        self.trace.note(&[120, node as u64], || format!("{node}: scrub {}: {step:?}", volume.id));
+        match step {
+            Step::Compare(slots) => {
+                let members = volume.set.members.clone();
+                let (walk, began_ms) =
+                    (Walk::new(members.len(), slots), self.time_at(node).boot_ms);
+                run.walking =
+                    Some(Walking { walk, members, began_ms, questions: Vec::new(), awaited: None });
+                Some(0)
+            }
+            Step::Mend(blocks) => {
+                let core = self.reach(node, node)?;
+                let Some(seat) = core.seat_of(volume.id) else { return Some(REST_NS) };
+                blocks.into_iter().for_each(|block| core.mend(seat, block));
+                Some(0)
+            }
+            Step::Pause(ms) => Some(ms * MS),
+            Step::Later(_) => {
+                self.counts.scrubs_put_off += 1;
+                Some(REST_NS)
+            }
+            Step::Done => {
+                self.counts.scrubs += 1;
+                self.scrubs.wanted.as_mut()?.retain(|wanted| *wanted != index);
+                None
+            }
+        }
+    }
+
+    /// Does what the walk wants; how long to wait.
+    fn walk_on(&mut self, run: &mut Run, volume: &Volume) -> Result<u64, Violation> {
+        let Some(walking) = &mut run.walking else { return Ok(0) };
+        let (node, now_ns, now_ms) = (run.node, self.now_ns(), self.time_at(run.node).boot_ms);
+        if let Some(late) = walking.awaited.take_if(|awaited| awaited.until_ns < now_ns) {
+            walking.walk.answered(late.member, Answer::Failed("no answer".to_owned()));
+        }
+        if walking.awaited.is_some() {
+            return Ok(0);
+        }
+        if let Some(asked) = walking.questions.pop() {
+            if let Err(why) = self.put_question(node, volume.id, walking, asked) {
+                walking.walk.answered(asked.0, Answer::Failed(why));
+            }
+            return Ok(0);
+        }
+        match walking.walk.step(now_ms) {
+            WalkStep::Ask(questions) => walking.questions = questions,
+            WalkStep::AskEngine => {
+                let commit = self.reach(node, node).and_then(|core| {
+                    let seat = core.seat_of(volume.id).filter(|seat| core.is_serving(*seat))?;
+                    Some(core.engine(seat)?.commit_lsn())
+                });
+                walking.walk.committed(commit, now_ms);
+            }
+            WalkStep::Pause(ms) => return Ok(ms * MS),
+            WalkStep::Done(walked) => {
+                for member in &walking.members {
+                    if let Some(core) =
+                        self.node_of(member.node).and_then(|to| self.reach(node, to))
+                    {
+                        drop(core.release(member.disk, volume.id));
+                    }
+                }
+                self.check_walk(volume.id, &walked)?;
+                run.scrub.compared(&walked, now_ms - walking.began_ms);
+                run.walking = None;
+            }
+        }
+        Ok(0)
+    }
+
+    /// Whatever goes on meanwhile, what replicas can read at one LSN is the same.
+    fn check_walk(&mut self, volume: VolumeId, walked: &Walked) -> Result<(), Violation> {
+        let Walked { at, found, .. } = walked;
+        self.counts.blocks_scrubbed += found.blocks;
+        ensure(I7AppliedIsCommitted, found.intact_differences() == 0, || {
+            format!("a scrub of {volume} at {at:?} finds {:?}", found.listed.first())
+        })
+    }
+
+    /// The shard on `to`, if `from` can talk to it.
+    fn reach(&mut self, from: usize, to: usize) -> Option<&mut ShardCore> {
+        let deaf =
+            self.scrubs.deaf.is_some_and(|(node, until)| node == to && self.now_ns() < until);
+        let cut_off = from != to && (deaf || !self.net.weather().connects(from, to));
+        if cut_off || self.machines[to].state != MachineState::Up {
+            return None;
+        }
+        self.turn_soon(to);
+        Some(&mut self.machines[to].process.as_mut()?.core)
+    }
+
+    fn put_question(
+        &mut self,
+        node: usize,
+        volume: VolumeId,
+        walking: &mut Walking,
+        (member, question): (usize, Question),
+    ) -> Result<(), String> {
+        let copy = &walking.members[member];
+        let to = self.node_of(copy.node).ok_or("no such node")?;
+        let (life, now_ms) = (self.machines[to].life, self.time_at(to).boot_ms);
+        let held = self.machines[to].process.as_ref().and_then(|process| process.replica(volume));
+        let (disk, held) =
+            held.filter(|(_, held)| held.replica == copy.replica).ok_or("not there")?;
+        let core = self.reach(node, to).ok_or("away")?;
+        match question {
+            Question::Hold => {
+                core.hold(disk, volume, now_ms + HOLD_MS).map_err(|error| error.to_string())?;
+                let (last, commit, fetched) = (held.last_lsn, held.commit_lsn, held.fetched_lsn);
+                let standing = Standing { blocks: held.blocks, last, commit, fetched };
+                walking.walk.answered(member, Answer::Held(standing));
+            }
+            Question::Digest { at, from, count } => {
+                let tag = core.digest(disk, volume, at, from, count);
+                let from = (to, life, tag.map_err(|error| error.to_string())?);
+                let until_ns = self.now_ns() + READ_MAX_NS;
+                walking.awaited = Some(Awaited { member, from, until_ns });
+            }
+        }
+        Ok(())
+    }
+
+    /// A shard has read what a scrub asked for.
+    pub(super) fn digested(
+        &mut self,
+        node: usize,
+        tag: Tag,
+        read: Result<Vec<SlotDigest>, ReadError>,
+    ) {
+        let from = (node, self.machines[node].life, tag);
+        for walking in self.scrubs.runs.values_mut().filter_map(|run| run.walking.as_mut()) {
+            if let Some(awaited) = walking.awaited.take_if(|awaited| awaited.from == from) {
+                let answer = match read {
+                    Ok(slots) => Answer::Digest(slots),
+                    Err(ReadError::Corrupt { block }) => Answer::Corrupt(block),
+                    Err(error) => Answer::Failed(error.to_string()),
+                };
+                return walking.walk.answered(awaited.member, answer);
+            }
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Reads the replicas of a volume at one LSN while it goes on being served.
+//!
+//! Each replica is told to apply nothing more for a while. Then an LSN is chosen that is committed, and waited
+//! for until each replica knows so. What a replica holds at that LSN is now the same everywhere, and stays
+//! readable: below in its store, above in its log. It is read from the devices a few thousand slots at a time
+//! and compared. A replica that cannot be asked to the end is named in the result.
+
+use super::compare::{Chunk, Comparison};
+use holdfast_replica::SlotDigest;
+use holdfast_types::{Lsn, SLOT_BLOCKS, SlotNo};
+use std::ops::Range;
+
+/// How long a hold lasts when it is not renewed: if whoever compares dies, replicas go on soon.
+pub const HOLD_MS: u64 = 30_000;
+/// Slots that one answer covers at most: keeps it near a megabyte.
+pub const DIGEST_SLOTS: u64 = 8192;
+/// Longest wait for a replica to have what is compared.
+const SETTLE_MAX_MS: u64 = 15_000;
+/// Between two looks at it.
+const LOOK_AGAIN_MS: u64 = 50;
+/// Unreadable slots of one replica after which it is not asked any more. A scrub never gets there.
+const CORRUPT_MAX: u64 = super::PART_SLOTS;
+
+/// What a replica is asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// Apply nothing more for [`HOLD_MS`], and say where you stand.
+    Hold,
+    /// What do you hold?
+    Digest {
+        /// At this LSN.
+        at: Lsn,
+        /// From this slot on.
+        from: SlotNo,
+        /// Of so many slots.
+        count: u64,
+    },
+}
+
+/// Where a replica stands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// Its size.
+    pub blocks: u64,
+    /// Its last record.
+    pub last: Lsn,
+    /// What it knows to be committed.
+    pub commit: Lsn,
+    /// The newest of what a catch-up has put into it.
+    pub fetched: Lsn,
+}
+
+/// What a replica answers.
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// To [`Question::Hold`].
+    Held(Standing),
+    /// To [`Question::Digest`]: the slots with something present.
+    Digest(Vec<SlotDigest>),
+    /// To [`Question::Digest`]: this block does not match its checksum.
+    Corrupt(u64),
+    /// Why there is no answer.
+    Failed(String),
+}
+
+/// What a walk wants next.
+#[derive(Debug)]
+pub enum WalkStep {
+    /// Ask these replicas, and give every answer to [`Walk::answered`].
+    Ask(Vec<(usize, Question)>),
+    /// Give the engine's commit LSN to [`Walk::committed`].
+    AskEngine,
+    /// Wait so many milliseconds.
+    Pause(u64),
+    /// It is over: release the holds.
+    Done(Walked),
+}
+
+/// What a walk has come to.
+#[derive(Debug, Default)]
+pub struct Walked {
+    /// The LSN at which replicas were compared; none if no replica could be asked.
+    pub at: Option<Lsn>,
+    /// Slots that were compared.
+    pub slots: u64,
+    /// What was found in them.
+    pub found: Comparison,
+    /// For each replica why it was not read to the end.
+    pub errors: Vec<Option<String>>,
+    /// One of those answers, and lacks what only an engine can bring it.
+    pub behind: bool,
+}
+
+#[derive(Debug, Default)]
+struct Replica {
+    error: Option<String>,
+    standing: Option<Standing>,
+    chunk: Chunk,
+    /// Slots of the chunk that are still to be read, the next ones last.
+    left: Vec<Range<u64>>,
+    asked: Range<u64>,
+    /// Slots to ask for at once. Bad blocks lie together, and each spoils a whole answer.
+    stride: u64,
+    corrupt: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    New,
+    Holding,
+    Settling { at: Lsn, since_ms: u64, paused: bool },
+    Reading { at: Lsn },
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Walk {
+    replicas: Vec<Replica>,
+    /// Slots that no chunk has covered yet.
+    left: Range<u64>,
+    stage: Stage,
+    walked: Walked,
+}
+
+impl Walk {
+    /// A walk over these slots, as far as there are any, of so many replicas.
+    #[must_use]
+    pub fn new(replicas: usize, slots: Range<u64>) -> Self {
+        let replica = |_| Replica { stride: DIGEST_SLOTS, ..Replica::default() };
+        Self {
+            replicas: (0..replicas).map(replica).collect(),
+            left: slots,
+            stage: Stage::New,
+            walked: Walked { found: Comparison::of(replicas), ..Walked::default() },
+        }
+    }
+
+    /// What comes next, once the step before is carried out.
+    pub fn step(&mut self, now_ms: u64) -> WalkStep {
+        if self.replicas.iter().all(|replica| replica.error.is_some()) {
+            return self.end();
+        }
+        match self.stage {
+            Stage::New => {
+                self.stage = Stage::Holding;
+                WalkStep::Ask(self.ask(|_| Some(Question::Hold)))
+            }
+            Stage::Holding => WalkStep::AskEngine,
+            Stage::Settling { at, since_ms, paused } => {
+                let late = self.ask(|replica| replica.lacks(at).map(|_| Question::Hold));
+                if !late.is_empty() && now_ms.saturating_sub(since_ms) <= SETTLE_MAX_MS {
+                    self.stage = Stage::Settling { at, since_ms, paused: !paused };
+                    return match paused {
+                        true => WalkStep::Ask(late),
+                        false => WalkStep::Pause(LOOK_AGAIN_MS),
+                    };
+                }
+                for (index, _) in late {
+                    self.replicas[index].error = self.replicas[index].lacks(at);
+                    self.walked.behind = true;
+                }
+                self.stage = Stage::Reading { at };
+                self.step(now_ms)
+            }
+            Stage::Reading { at } => self.read(at),
+        }
+    }
+
+    /// The engine's commit LSN, asked for after the holds began; none if no engine serves.
+    pub fn committed(&mut self, commit: Option<Lsn>, now_ms: u64) {
+        let held = || self.replicas.iter().filter_map(|replica| replica.standing);
+        // Detached: what any of them knows to be committed, the others have too.
+        let at = commit.or_else(|| held().map(|held| held.commit).max()).unwrap_or(Lsn::ZERO);
+        let blocks = held().map(|held| held.blocks).max().unwrap_or(0);
+        self.left.end = self.left.end.min(blocks.div_ceil(SLOT_BLOCKS as u64));
+        self.walked.at = Some(at);
+        self.stage = Stage::Settling { at, since_ms: now_ms, paused: true };
+    }
+
+    /// What the replica of that number has answered. One that fails is compared no longer.
+    pub fn answered(&mut self, index: usize, answer: Answer) {
+        let replica = &mut self.replicas[index];
+        match (answer, matches!(self.stage, Stage::Reading { .. })) {
+            (Answer::Held(standing), false) => replica.standing = Some(standing),
+            (Answer::Digest(sums), true) => {
+                replica.chunk.sums.extend(sums.into_iter().map(|sum| (sum.slot, sum)));
+                replica.stride = DIGEST_SLOTS.min(2 * replica.stride);
+            }
+            (Answer::Corrupt(block), true) => replica.read_around(block),
+            (Answer::Failed(why), _) => replica.error = Some(why),
+            _ => replica.error = Some("its node answered something else".to_owned()),
+        }
+    }
+
+    /// The replicas that are compared no longer: their holds need not be renewed.
+    pub fn given_up(&self) -> impl Iterator<Item = usize> {
+        (0..self.replicas.len()).filter(|index| self.replicas[*index].error.is_some())
+    }
+
+    fn ask(&mut self, what: impl Fn(&mut Replica) -> Option<Question>) -> Vec<(usize, Question)> {
+        let compared = self.replicas.iter_mut().enumerate().filter(|(_, one)| one.error.is_none());
+        compared.filter_map(|(index, replica)| Some((index, what(replica)?))).collect()
+    }
+
+    fn read(&mut self, at: Lsn) -> WalkStep {
+        loop {
+            let questions = self.ask(|replica| replica.next_digest(at));
+            if !questions.is_empty() {
+                return WalkStep::Ask(questions);
+            }
+            let said =
+                |one: &mut Replica| one.error.is_none().then(|| std::mem::take(&mut one.chunk));
+            let chunks: Vec<_> = self.replicas.iter_mut().map(said).collect();
+            self.walked.found.add(&chunks);
+            if self.left.is_empty() {
+                return self.end();
+            }
+            let chunk = self.left.start..self.left.end.min(self.left.start + DIGEST_SLOTS);
+            self.left.start = chunk.end;
+            self.walked.slots += chunk.end - chunk.start;
+            for replica in &mut self.replicas {
+                replica.left = vec![chunk.clone()];
+            }
+        }
+    }
+
+    fn end(&mut self) -> WalkStep {
+        let errors = self.replicas.drain(..).map(|replica| replica.error).collect();
+        WalkStep::Done(Walked { errors, ..std::mem::take(&mut self.walked) })
+    }
+}
+
+impl Replica {
+    /// Why it cannot be read at that LSN yet.
+    fn lacks(&self, at: Lsn) -> Option<String> {
+        let Standing { last, commit, fetched, .. } = self.standing.unwrap_or_default();
+        if fetched > last {
+            return Some("it is still catching up".to_owned());
+        }
+        (commit < at).then(|| {
+            format!(
+                "it has not kept up: it holds records up to LSN {last} and knows of commits up to {commit}"
+            )
+        })
+    }
+
+    fn next_digest(&mut self, at: Lsn) -> Option<Question> {
+        self.left.retain(|slots| !slots.is_empty());
+        let slots = self.left.last_mut()?;
+        let count = self.stride.min(slots.end - slots.start);
+        self.asked = slots.start..slots.start + count;
+        slots.start += count;
+        Some(Question::Digest { at, from: SlotNo::new(self.asked.start), count })
+    }
+
+    fn read_around(&mut self, block: u64) {
+        let slot = block / SLOT_BLOCKS as u64;
+        if !self.asked.contains(&slot) || self.corrupt >= CORRUPT_MAX {
+            self.error = Some("too many of its blocks cannot be read".to_owned());
+            return;
+        }
+        self.corrupt += 1;
+        self.chunk.corrupt.insert(block);
+        self.left.extend([slot + 1..self.asked.end, self.asked.start..slot]);
+        self.stride = 1;
+    }
+}

@@ -1,0 +1,83 @@
+//! Scrubs come by themselves, read every replica, and leave no bad block behind.
+
+use crate::on_cluster;
+use crate::recover::{read, write};
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
+use serde_json::Value;
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt;
+
+const SHOW: [&str; 3] = ["volume", "show", VOLUME];
+/// Two slots and a half.
+const BLOCKS: u64 = 40;
+const BLOCK: [u8; 4096] = [7; 4096];
+
+/// Leaves the volume detached, and a node stopped on whose disk every block is bad. Which node.
+fn spoil_a_replica(cluster: &Cluster) -> usize {
+    write(cluster, 0, 0..BLOCKS, BLOCK[0]);
+    cluster.wait_applied(0, COME_UP_MAX).unwrap();
+    cluster.cli(0, &["volume", "detach", VOLUME]).unwrap();
+    // The first one's node scrubs.
+    let node = cluster.holders(0).unwrap().into_iter().rfind(|node| *node != 0).unwrap();
+    cluster.stop(node).unwrap();
+    let path = cluster.dir(node).join("disk/data");
+    let bytes = std::fs::read(&path).unwrap();
+    let file = OpenOptions::new().write(true).open(path).unwrap();
+    let written = bytes.chunks(BLOCK.len()).enumerate().filter(|(_, block)| *block == BLOCK);
+    let spoiled =
+        written.map(|(at, _)| file.write_all_at(&[0], (at * BLOCK.len()) as u64).unwrap());
+    assert_eq!(spoiled.count() as u64, BLOCKS);
+    node
+}
+
+fn wait_for_event(cluster: &Cluster, words: &str) {
+    let said = |_: &Value| cluster.cli(0, &["events"]).unwrap().contains(words);
+    cluster.wait(0, &SHOW, COME_UP_MAX, words, said).unwrap();
+}
+
+#[test]
+fn a_scrub_waits_for_a_replica_that_is_away_and_mends_all_of_it() {
+    on_cluster(Setup::three(), |cluster, _| {
+        let node = spoil_a_replica(cluster);
+        cluster.cli(0, &["volume", "scrub", VOLUME]).unwrap();
+        wait_for_event(cluster, &format!("not finished: the replica on {}", cluster.name(node)));
+        let scrub = &cluster.json(0, &SHOW).unwrap()["scrub"];
+        assert!(scrub["age_s"].is_null() && scrub["percent"] == 0, "{scrub}");
+
+        cluster.start(node).unwrap();
+        cluster.wait_formed().unwrap();
+        cluster.cli(0, &["volume", "scrub", VOLUME]).unwrap();
+        let done = |volume: &Value| volume["scrub"]["age_s"].is_u64();
+        let scrub = &cluster.wait(0, &SHOW, COME_UP_MAX, "a scrub", done).unwrap()["scrub"];
+        assert!(scrub["mended"] == BLOCKS && scrub["different"] == 0, "{scrub}");
+        cluster.attach(node).unwrap();
+        assert_eq!(cluster.identical(0).unwrap(), BLOCKS);
+        assert_eq!(read(cluster, node, 0..BLOCKS), [BLOCK[0]; BLOCKS as usize]);
+    });
+}
+
+#[test]
+fn a_volume_that_nobody_uses_is_mended_by_one_scrub_that_nobody_asks_for() {
+    on_cluster(Setup::three().with(["--scrub-every", "2s"]), |cluster, _| {
+        let node = spoil_a_replica(cluster);
+        cluster.start(node).unwrap();
+        wait_for_event(cluster, &format!("; {BLOCKS} bad copies of blocks are written anew"));
+        cluster.attach(0).unwrap();
+        assert_eq!(cluster.identical(0).unwrap(), BLOCKS);
+    });
+}
+
+/// Or a node that is restarted every week would never begin.
+#[test]
+fn the_time_until_the_first_scrub_outlasts_a_restart() {
+    on_cluster(Setup::three().with(["--scrub-every", "2m"]), |cluster, _| {
+        // Not the engine's node: the volume may come here any time.
+        let noted = || std::fs::read_to_string(cluster.dir(1).join("scrubs")).ok();
+        cluster.wait(0, &SHOW, COME_UP_MAX, "a note of the volume", |_| noted().is_some()).unwrap();
+        let first = noted();
+        cluster.stop(1).unwrap();
+        cluster.start(1).unwrap();
+        cluster.wait_formed().unwrap();
+        assert_eq!(noted(), first);
+    });
+}
