@@ -6,8 +6,8 @@
 pub(super) const HEAD_BYTES: usize = 80;
 /// Largest data of a read or write: 256 pages, the most that the kernel sends.
 pub(super) const DATA_BYTES_MAX: usize = 1 << 20;
-/// The file's id, and the file system's root.
-const ROOT: u64 = 1;
+/// The file's id; the root's is 1.
+const FILE: u64 = 2;
 
 const MAJOR: u32 = 7;
 /// The first version that sends more than 32 pages at once.
@@ -41,7 +41,11 @@ pub(super) enum Ask {
         len: u64,
         mode: u32,
     },
-    Attributes,
+    /// Any name is the file's.
+    Lookup,
+    Attributes {
+        node: u64,
+    },
     Statfs,
     Open,
     /// Nothing that a file on a volume could do, but it wants to hear that it is done.
@@ -74,7 +78,8 @@ pub(super) fn parse(head: &[u8]) -> Option<(u64, Ask)> {
         20 => Ask::Fsync,
         43 => Ask::Fallocate { offset: u64_in(8)?, len: u64_in(16)?, mode: u32_in(24)? },
         // SETATTR comes with times that nobody keeps.
-        3 | 4 => Ask::Attributes,
+        3 | 4 => Ask::Attributes { node: u64_at(head, 16)? },
+        1 => Ask::Lookup,
         17 => Ask::Statfs,
         14 => Ask::Open,
         // RELEASE, ACCESS, DESTROY.
@@ -118,14 +123,25 @@ pub(super) fn init(ask: (u32, u32, u32, u32)) -> Option<Vec<u8>> {
 }
 
 /// `fuse_attr_out`: a file of that size. The kernel asks anew each time, so that it hears when the volume has grown.
-pub(super) fn attributes(size: u64) -> Vec<u8> {
-    const REGULAR_FILE: u32 = 0o100_600;
-    let mut out = vec![0; 16];
-    for word in [ROOT, size, size / 512, 0, 0, 0] {
+pub(super) fn attributes(node: u64, size: u64) -> Vec<u8> {
+    with_attributes(vec![0; 16], node, size)
+}
+
+/// `fuse_entry_out`: the file, of which nothing is to be remembered either.
+pub(super) fn entry(size: u64) -> Vec<u8> {
+    let mut out = FILE.to_ne_bytes().to_vec();
+    out.resize(40, 0);
+    with_attributes(out, FILE, size)
+}
+
+/// `fuse_attr`.
+fn with_attributes(mut out: Vec<u8>, node: u64, size: u64) -> Vec<u8> {
+    let mode: u32 = if node == FILE { 0o100_600 } else { 0o040_700 };
+    for word in [node, size, size / 512, 0, 0, 0] {
         out.extend(word.to_ne_bytes());
     }
     // Parts of seconds; mode, links, owner, group, device, block size, flags.
-    for word in [0, 0, 0, REGULAR_FILE, 1, 0, 0, 0, 4096, 0] {
+    for word in [0, 0, 0, mode, 1, 0, 0, 0, 4096, 0] {
         out.extend(word.to_ne_bytes());
     }
     out
@@ -201,7 +217,7 @@ mod tests {
 
     #[test]
     fn answers_are_as_long_as_the_kernel_wants_them() {
-        assert_eq!(attributes(1).len(), 104);
+        assert_eq!(attributes(FILE, 1).len(), 104);
         assert_eq!((statfs(1).len(), opened().len()), (80, 16));
         assert_eq!(init((7, 38, 0, u32::MAX)).map(|out| out.len()), Some(64));
         assert_eq!((init((7, 27, 0, 0)), init((8, 0, 0, 0))), (None, None));

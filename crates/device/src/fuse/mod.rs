@@ -155,7 +155,8 @@ impl Server {
                 }
                 return Ok(true);
             }
-            Ask::Attributes => return self.say(unique, &message::attributes(size)),
+            Ask::Lookup => return self.say(unique, &message::entry(size)),
+            Ask::Attributes { node } => return self.say(unique, &message::attributes(node, size)),
             Ask::Statfs => return self.say(unique, &message::statfs(size)),
             Ask::Open => return self.say(unique, &message::opened()),
             Ask::Nothing => return self.say(unique, &[]),

@@ -1,11 +1,13 @@
-//! Brings a file system into being that has one file, its root, and is mounted nowhere.
+//! Brings a file system into being that has one file, and is mounted nowhere.
 //!
 //! Nobody sees it, nobody can stumble into it when its server is gone, and it goes when the last
 //! descriptor of the file is closed.
+//!
+//! The file has a name because mkfs.btrfs takes loop devices whose files have the same path for the same device.
 
 use super::message::DATA_BYTES_MAX;
 use rustix::{
-    fs::{Mode, OFlags, fstat, open},
+    fs::{AtFlags, Mode, OFlags, open, openat, statat},
     mount::{
         FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount,
         fsopen,
@@ -19,7 +21,10 @@ use std::{
 
 /// A file system whose requests come from `channel`.
 #[derive(Debug)]
-pub(crate) struct Tree(OwnedFd);
+pub(crate) struct Tree {
+    root: OwnedFd,
+    file: String,
+}
 
 /// Makes one; `channel` has to be served from then on.
 pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, Tree)> {
@@ -30,7 +35,7 @@ pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, Tree)> {
     for (key, value) in [
         ("source", name),
         ("fd", &number),
-        ("rootmode", "100600"),
+        ("rootmode", "40700"),
         ("user_id", "0"),
         ("group_id", "0"),
         ("max_read", &most),
@@ -41,22 +46,21 @@ pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, Tree)> {
     let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID
         | MountAttrFlags::MOUNT_ATTR_NODEV
         | MountAttrFlags::MOUNT_ATTR_NOEXEC;
-    let tree = fsmount(&fs, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
-    Ok((channel, Tree(tree)))
+    let root = fsmount(&fs, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
+    Ok((channel, Tree { root, file: name.to_owned() }))
 }
 
 impl Tree {
     /// Has the kernel ask for the file's size. As everything here, it waits for answers from the other end of the channel.
     pub(crate) fn look(&self) -> io::Result<()> {
-        fstat(&self.0)?;
+        statat(&self.root, &self.file, AtFlags::empty())?;
         Ok(())
     }
 
     /// Opens the file.
     pub(crate) fn open(&self) -> io::Result<File> {
-        let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
         let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
         self.look()?;
-        Ok(File::from(open(path, flags, Mode::empty())?))
+        Ok(File::from(openat(&self.root, &self.file, flags, Mode::empty())?))
     }
 }
