@@ -1,0 +1,125 @@
+// Package chart tests the chart: what its templates give, and what its containers do when they are run as it says.
+package chart
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	core "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"holdfast/tests/kubernetes/apiserver"
+	"holdfast/tests/kubernetes/rig"
+)
+
+const (
+	deploy    = "../../../deploy"
+	namespace = "holdfast-system"
+)
+
+func TestMain(m *testing.M) { rig.Main(m) }
+
+func helm(verb string, values ...string) (string, error) {
+	set := strings.Join(append([]string{"image.repository=holdfast"}, values...), ",")
+	return rig.Output(exec.Command("helm", append(strings.Fields(verb), deploy+"/chart", "--namespace", namespace, "--kube-version", "1.34.0", "--set", set)...))
+}
+
+// render gives the manifest, and its pods by component.
+func render(t *testing.T, values ...string) (string, map[string]core.PodTemplateSpec) {
+	manifest, err := helm("template", values...)
+	rig.Must(t, err)
+	pods := map[string]core.PodTemplateSpec{}
+	for _, object := range apiserver.Objects(t, manifest) {
+		if template, found, _ := unstructured.NestedMap(object.Object, "spec", "template"); found {
+			var pod core.PodTemplateSpec
+			rig.Must(t, runtime.DefaultUnstructuredConverter.FromUnstructured(template, &pod))
+			pods[pod.Labels["app.kubernetes.io/component"]] = pod
+		}
+	}
+	return manifest, pods
+}
+
+func TestChartAndExamplesFitTheSchemas(t *testing.T) {
+	t.Parallel()
+	files, _ := filepath.Glob(deploy + "/examples/*.yaml")
+	for _, values := range [][]string{
+		nil,
+		{"node.devices={/dev/nvme*}", "node.settings.io_timeout_ms=3000000", "image.pullSecrets={a}", "image.tag=7", "tolerations[0].operator=Exists",
+			"networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
+		{"node.ioUring=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "storageClasses.holdfast=null"},
+	} {
+		_, err := helm("lint --strict", values...)
+		rig.Must(t, err)
+		manifest, _ := render(t, values...)
+		files = append(files, t.TempDir()+"/chart.yaml")
+		rig.Must(t, os.WriteFile(files[len(files)-1], []byte(manifest), 0o644))
+	}
+	rig.Run(t, append([]string{"kubernetes-validate", "--strict", "-k", "1.34"}, files...)...)
+}
+
+func TestWrongValuesAreRefusedByName(t *testing.T) {
+	t.Parallel()
+	for value, name := range map[string]string{
+		"image.repository=": "image.repository", "node.device={/dev/a}": "device", "node.dir=/": "dir", "controller.lostNodes=all": "lostNodes",
+		"storageClasses.a.parameters.encryption=yes": "encryption", "node.settings.form=alone": "form",
+	} {
+		if _, err := helm("template", value); err == nil || strings.Count(err.Error(), name) < 2 {
+			t.Errorf("%s: %v", value, err)
+		}
+	}
+}
+
+func TestDefaultsAreSafe(t *testing.T) {
+	t.Parallel()
+	manifest, pods := render(t)
+	var rights []string
+	for name, pod := range pods {
+		for _, container := range append(pod.Spec.InitContainers, pod.Spec.Containers...) {
+			if may := container.SecurityContext; may.Privileged != nil {
+				rights = append(rights, container.Name+":privileged")
+			} else if may.Capabilities.Drop[0] != "ALL" || *may.AllowPrivilegeEscalation || !*may.ReadOnlyRootFilesystem || may.SeccompProfile == nil {
+				t.Error(container.Name, "is not confined")
+			} else {
+				for _, capability := range may.Capabilities.Add {
+					rights = append(rights, container.Name+":"+string(capability))
+				}
+			}
+			if container.Resources.Requests.Memory().IsZero() || container.Resources.Limits != nil {
+				t.Error(container.Name, "has resources", container.Resources)
+			}
+			if probe := container.LivenessProbe; probe != nil && (name == "devices" || probe.PeriodSeconds*probe.FailureThreshold < 120) {
+				t.Error(container.Name, "may be killed for being busy")
+			}
+		}
+		stays := slices.ContainsFunc(pod.Spec.Tolerations, func(it core.Toleration) bool { return it.Key == core.TaintNodeOutOfService })
+		if stays != (name == "node" || name == "driver" || name == "devices") || stays != (pod.Spec.PriorityClassName == "system-node-critical") {
+			t.Error(name, "has", pod.Spec.Tolerations, pod.Spec.PriorityClassName)
+		}
+	}
+	if slices.Sort(rights); strings.Join(rights, " ") != "devices:privileged driver:privileged node:IPC_LOCK" {
+		t.Error(rights)
+	}
+	for what, wanted := range map[string]any{
+		"DaemonSet holdfast-devices spec updateStrategy type":                      "OnDelete",
+		"DaemonSet holdfast-node spec updateStrategy rollingUpdate maxUnavailable": 1.0,
+		"PodDisruptionBudget holdfast-guard spec maxUnavailable":                   1.0,
+		"Job holdfast-uninstall metadata annotations helm.sh/hook":                 "pre-delete",
+		"NetworkPolicy holdfast-node metadata namespace":                           namespace,
+	} {
+		path := strings.Fields(what)
+		if !slices.ContainsFunc(apiserver.Objects(t, manifest), func(it *unstructured.Unstructured) bool {
+			value, _, _ := unstructured.NestedFieldNoCopy(it.Object, path[2:]...)
+			return it.GetKind() == path[0] && it.GetName() == path[1] && value == wanted
+		}) {
+			t.Error(what, "is not", wanted)
+		}
+	}
+	if version := strings.Fields(rig.Run(t, rig.Holdfast(t), "--version"))[1]; pods["node"].Spec.Containers[0].Image != "holdfast:"+version {
+		t.Error("the chart's appVersion is not", version)
+	}
+}

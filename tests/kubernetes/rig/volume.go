@@ -1,0 +1,178 @@
+package rig
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials/insecure"
+)
+
+// Files is a file system that one node writes.
+func Files(fs string, flags ...string) *csi.VolumeCapability {
+	return &csi.VolumeCapability{
+		AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: fs, MountFlags: flags}},
+		AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_MULTI_WRITER},
+	}
+}
+
+// Block is a device that one node writes.
+func Block() *csi.VolumeCapability {
+	return &csi.VolumeCapability{
+		AccessType: &csi.VolumeCapability_Block{Block: &csi.VolumeCapability_BlockVolume{}},
+		AccessMode: Files("").AccessMode,
+	}
+}
+
+// A Volume is what Kubernetes keeps of one.
+type Volume struct {
+	Name, ID   string
+	Context    map[string]string
+	Capability *csi.VolumeCapability
+	Secrets    map[string]string
+}
+
+// As is the same volume, used in another way.
+func (v Volume) As(mode csi.VolumeCapability_AccessMode_Mode) *Volume {
+	v.Capability = &csi.VolumeCapability{AccessType: v.Capability.AccessType, AccessMode: &csi.VolumeCapability_AccessMode{Mode: mode}}
+	return &v
+}
+
+// Dial connects to a socket as soon as somebody serves there. Calls wait for that.
+func Dial(socket string) (*grpc.ClientConn, error) {
+	often := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
+	bounded := func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		ctx, cancel := context.WithTimeout(ctx, Patience)
+		defer cancel()
+		return call(ctx, method, request, reply, conn, append(options, grpc.WaitForReady(true))...)
+	}
+	return grpc.NewClient("unix://"+socket, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: often, MinConnectTimeout: Patience}), grpc.WithUnaryInterceptor(bounded))
+}
+
+func (m *Machine) dial() {
+	var err error
+	m.driver, err = Dial(m.Socket())
+	Must(m.cluster.t, err)
+	m.Controller, m.Node = csi.NewControllerClient(m.driver), csi.NewNodeClient(m.driver)
+}
+
+// Create makes a volume, by a machine that is on.
+func (c *Cluster) Create(name string, bytes int64, capability *csi.VolumeCapability, parameters map[string]string) *Volume {
+	c.t.Helper()
+	m := c.Machines[slices.IndexFunc(c.Machines, func(m *Machine) bool { return m.first != nil })]
+	var made *csi.CreateVolumeResponse
+	Eventually(c.t, "create "+name, func() (err error) {
+		made, err = m.Controller.CreateVolume(c.t.Context(), &csi.CreateVolumeRequest{
+			Name: name, CapacityRange: &csi.CapacityRange{RequiredBytes: bytes},
+			VolumeCapabilities: []*csi.VolumeCapability{capability}, Parameters: parameters,
+		})
+		return err
+	})
+	return &Volume{Name: name, ID: made.Volume.VolumeId, Context: made.Volume.VolumeContext, Capability: capability}
+}
+
+// Staging is where the machine stages a volume.
+func (m *Machine) Staging(v *Volume) string { return m.Dir + "/var/lib/kubelet/staged/" + v.Name }
+
+// Target is where a pod of the machine has a volume.
+func (m *Machine) Target(v *Volume, pod string) string {
+	return m.Dir + "/var/lib/kubelet/pods/" + pod + "/" + v.Name
+}
+
+// Attach is one ControllerPublishVolume for this machine.
+func (m *Machine) Attach(ctx context.Context, v *Volume) (map[string]string, error) {
+	answer, err := m.Controller.ControllerPublishVolume(ctx, &csi.ControllerPublishVolumeRequest{
+		VolumeId: v.ID, NodeId: m.Name, VolumeCapability: v.Capability, VolumeContext: v.Context,
+	})
+	return answer.GetPublishContext(), err
+}
+
+// Detach is one ControllerUnpublishVolume, for any machine.
+func (m *Machine) Detach(ctx context.Context, v *Volume, from *Machine) error {
+	_, err := m.Controller.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: v.ID, NodeId: from.Name})
+	return err
+}
+
+// Stage is one NodeStageVolume.
+func (m *Machine) Stage(ctx context.Context, v *Volume, attached map[string]string) error {
+	if err := os.MkdirAll(m.Staging(v), 0o755); err != nil {
+		return err
+	}
+	_, err := m.Node.NodeStageVolume(ctx, &csi.NodeStageVolumeRequest{
+		VolumeId: v.ID, PublishContext: attached, StagingTargetPath: m.Staging(v), VolumeCapability: v.Capability, VolumeContext: v.Context,
+		Secrets: v.Secrets,
+	})
+	if err == nil {
+		m.staged.Store(v.ID, attached)
+	}
+	return err
+}
+
+// Unstage is one NodeUnstageVolume.
+func (m *Machine) Unstage(ctx context.Context, v *Volume) error {
+	_, err := m.Node.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: v.ID, StagingTargetPath: m.Staging(v)})
+	return err
+}
+
+// Publish is one NodePublishVolume.
+func (m *Machine) Publish(ctx context.Context, v *Volume, pod string, readOnly bool) error {
+	if err := os.MkdirAll(filepath.Dir(m.Target(v, pod)), 0o755); err != nil {
+		return err
+	}
+	known, _ := m.staged.Load(v.ID)
+	attached, _ := known.(map[string]string)
+	_, err := m.Node.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{
+		VolumeId: v.ID, StagingTargetPath: m.Staging(v), TargetPath: m.Target(v, pod), VolumeCapability: v.Capability, VolumeContext: v.Context, Readonly: readOnly,
+		PublishContext: attached,
+	})
+	return err
+}
+
+// Unpublish is one NodeUnpublishVolume.
+func (m *Machine) Unpublish(ctx context.Context, v *Volume, pod string) error {
+	_, err := m.Node.NodeUnpublishVolume(ctx, &csi.NodeUnpublishVolumeRequest{VolumeId: v.ID, TargetPath: m.Target(v, pod)})
+	return err
+}
+
+// Mount gives a pod of the machine the volume, and says where. Each call is repeated until it succeeds.
+func (m *Machine) Mount(v *Volume) string {
+	t := m.cluster.t
+	t.Helper()
+	var attached map[string]string
+	Eventually(t, "attach "+v.Name, func() (err error) {
+		attached, err = m.Attach(t.Context(), v)
+		return err
+	})
+	return m.Show(v, attached)
+}
+
+// Show is the kubelet's part of Mount.
+func (m *Machine) Show(v *Volume, attached map[string]string) string {
+	t := m.cluster.t
+	t.Helper()
+	Eventually(t, "stage "+v.Name, func() error { return m.Stage(t.Context(), v, attached) })
+	Eventually(t, "publish "+v.Name, func() error { return m.Publish(t.Context(), v, "pod", false) })
+	return m.Target(v, "pod")
+}
+
+// Hide takes Show back.
+func (m *Machine) Hide(v *Volume) {
+	t := m.cluster.t
+	t.Helper()
+	Eventually(t, "unpublish "+v.Name, func() error { return m.Unpublish(t.Context(), v, "pod") })
+	Eventually(t, "unstage "+v.Name, func() error { return m.Unstage(t.Context(), v) })
+}
+
+// Unmount takes Mount back.
+func (m *Machine) Unmount(v *Volume) {
+	t := m.cluster.t
+	t.Helper()
+	m.Hide(v)
+	Eventually(t, "detach "+v.Name, func() error { return m.Detach(t.Context(), v, m) })
+}
