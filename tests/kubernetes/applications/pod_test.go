@@ -38,7 +38,7 @@ func newPod(runtime *podman, e *example, volumes []*rig.Volume, m *rig.Machine) 
 		p.share(p.dirs[v.Name])
 	}
 	for _, v := range p.spec.Volumes {
-		dir := filepath.Join(p.dir, m.Name, v.Name)
+		dir := filepath.Join(p.Dir, m.Name, v.Name)
 		p.dirs[v.Name] = dir
 		p.share(dir)
 		if v.ConfigMap != nil {
@@ -81,8 +81,8 @@ func (p *pod) kill() {
 	for _, c := range p.spec.Containers {
 		names = append(names, p.name(c))
 	}
-	p.do(append([]string{"kill", "--signal", "KILL"}, names...)...)
-	p.do(append([]string{"rm", "--force"}, names...)...)
+	p.Do(append([]string{"kill", "--signal", "KILL"}, names...)...)
+	p.Do(append([]string{"rm", "--force"}, names...)...)
 }
 
 func (p *pod) name(c core.Container) string { return p.machine.Name + "-" + c.Name }
@@ -134,7 +134,7 @@ func (p *pod) probe(c core.Container, probe *core.Probe) error {
 	timeout := time.Duration(probe.TimeoutSeconds) * time.Second
 	switch {
 	case probe.Exec != nil:
-		_, err := rig.Output(p.command(append([]string{"exec", p.name(c), "timeout", fmt.Sprint(probe.TimeoutSeconds)}, probe.Exec.Command...)...))
+		_, err := rig.Output(p.Command(append([]string{"exec", p.name(c), "timeout", fmt.Sprint(probe.TimeoutSeconds)}, probe.Exec.Command...)...))
 		return err
 	case probe.TCPSocket != nil:
 		connection, err := net.DialTimeout("tcp", net.JoinHostPort(p.machine.IP, probe.TCPSocket.Port.String()), timeout)

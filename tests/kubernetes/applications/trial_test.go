@@ -57,7 +57,7 @@ func (tr *trial) serve() {
 	rig.Run(tr.t, "ip", "route", "replace", tr.service, "via", m.IP)
 }
 
-func (tr *trial) awaitWrites() { tr.do("exec", "client", "/clients/client", "await", "20") }
+func (tr *trial) awaitWrites() { tr.Do("exec", "client", "/clients/client", "await", "20") }
 
 // kill ends the containers and starts them where they were.
 func (tr *trial) kill() outcome {
@@ -84,7 +84,7 @@ func (tr *trial) cutPower() (outcome, time.Duration) {
 func (tr *trial) check() (o outcome) {
 	tr.awaitWrites()
 	var said string
-	said, o.err = rig.Output(tr.command("exec", "client", "/clients/client", "check"))
+	said, o.err = rig.Output(tr.Command("exec", "client", "/clients/client", "check"))
 	if _, err := fmt.Sscan(said, &o.awaySeconds, &o.acknowledged, &o.found); err != nil {
 		tr.t.Fatalf("the client could not look for its writes: %q, %v", said, o.err)
 	}
