@@ -21,6 +21,7 @@ mod recover;
 mod relays;
 mod scrub;
 mod stale;
+mod visible;
 
 use holdfast_tests::cluster::{Cluster, Setup};
 use std::path::Path;

@@ -1,0 +1,56 @@
+//! Whoever watches a volume, or follows events, sees what happens without asking again.
+
+use crate::on_cluster;
+use crate::recover::{wait_healthy, write};
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
+use holdfast_tests::daemon::binary;
+use serde_json::Value;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+const SHOW: [&str; 3] = ["volume", "show", VOLUME];
+
+/// A command that goes on printing.
+struct Watcher {
+    child: Child,
+    out: PathBuf,
+}
+
+impl Watcher {
+    fn start(cluster: &Cluster, args: &[&str]) -> Self {
+        let out = cluster.root().join(args[0]);
+        let mut command = Command::new(binary().unwrap());
+        command.args(args).arg("--data-dir").arg(cluster.dir(0));
+        Self { child: command.stdout(std::fs::File::create(&out).unwrap()).spawn().unwrap(), out }
+    }
+
+    fn wait_for(&self, cluster: &Cluster, words: &str) {
+        let said = |_: &Value| std::fs::read_to_string(&self.out).unwrap().contains(words);
+        cluster.wait(0, &SHOW, COME_UP_MAX, words, said).unwrap();
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[test]
+fn changes_and_losses_show_up_for_those_who_watch() {
+    on_cluster(Setup::three(), |cluster, _| {
+        let volume = Watcher::start(cluster, &["volume", "show", VOLUME, "--watch"]);
+        let events = Watcher::start(cluster, &["events", "--follow"]);
+        volume.wait_for(cluster, "healthy");
+        for (count, least, event) in [(2, 1, "is not needed"), (3, 2, "a new replica is built")] {
+            let (all, min) = (count.to_string(), least.to_string());
+            cluster.cli(0, &["volume", "replicas", VOLUME, &all, "--min-replicas", &min]).unwrap();
+            events.wait_for(cluster, event);
+            assert_eq!(wait_healthy(cluster, 0, count)["min_replicas"], least);
+            write(cluster, 0, 0..1, 1);
+        }
+        cluster.kill(2).unwrap();
+        volume.wait_for(cluster, "the one on node3 is away");
+    });
+}
