@@ -82,12 +82,35 @@ impl EngineCore {
                 }
                 self.start_epoch();
             }
-            Err(CatchUpError::NoSource(_)) => member.retry_later(now),
+            Err(CatchUpError::NoSource(_)) => {
+                member.retry_later(now);
+                if member.keeps_failing() {
+                    self.do_without_best_log();
+                }
+            }
             Err(CatchUpError::Full) => {
                 member.refused = Some(Refusal::Full);
                 member.retry_later(now);
             }
             Err(CatchUpError::Refused(refusal)) => self.member_refused(id, refusal),
+        }
+    }
+
+    /// The best log cannot be fetched: a block of its last records may be bad, with no other copy. If those
+    /// that lack it meet every commit quorum, what none of them has was never committed. Recovery then goes on
+    /// as if the connections to its holders were lost; they are asked again in a moment, and truncated.
+    fn do_without_best_log(&mut self) {
+        let behind = self.members.which(|member| member.is(Link::Behind) && !member.suspect);
+        if self.state.name() != StateName::Recovering
+            || !self.set.quorums.meets_every_commit(behind.and(self.set.quorums.voters()))
+        {
+            return;
+        }
+        for id in self.members.which(|member| member.is(Link::Streaming)).iter() {
+            if let Some(holder) = self.members.get_mut(id) {
+                holder.retry_later(self.time.now);
+            }
+            self.leave(id, Link::Down);
         }
     }
 }

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// It is never left alone for longer.
 const RETRY_MAX: Duration = Duration::from_secs(2);
+/// Failures in a row that take longer than a connection needs to come back.
+const RETRIES_BY_CHANCE: u32 = 4;
 
 /// Where the engine stands with a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,6 +203,11 @@ impl Member {
         let wait = RETRY_FIRST.saturating_mul(1 << self.retries.min(8)).min(RETRY_MAX);
         self.retries = self.retries.saturating_add(1);
         self.retry_at = now.map(|now| now + wait);
+    }
+
+    /// What it was asked for has failed so often in a row that chance does not explain it.
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.retries >= RETRIES_BY_CHANCE
     }
 
     /// It gets ahead.

@@ -202,6 +202,38 @@ fn a_volume_may_have_to_be_caught_up_before_it_is_served() {
     assert_eq!(rig.turn().last().unwrap(), "serving");
 }
 
+#[test]
+fn a_best_log_that_cannot_be_fetched_is_done_without_once_a_quorum_lacks_it() {
+    let mut rig = Rig::new(3);
+    rig.turn();
+    rig.promise(0, &[(4, 1)], 8);
+    rig.promise(1, &[(4, 1)], 20);
+    let fail = |rig: &mut Rig| {
+        rig.tick(Duration::from_secs(2));
+        rig.turn();
+        let result = Err(CatchUpError::NoSource("a bad block".into()));
+        let session = StreamSession(rig.session(0));
+        rig.core.handle(Event::CaughtUp { member: MemberId(0), session, result });
+        rig.turn()
+    };
+    for _ in 0..5 {
+        fail(&mut rig);
+        assert_eq!(link(&rig, 1), Link::Streaming, "the third may have all 20, committed");
+    }
+    rig.promise(2, &[(4, 1)], 8);
+    assert_eq!(fail(&mut rig), ["fence 0 epoch 5", "fence 2 epoch 5"]);
+    rig.promise(0, &[(4, 1)], 8);
+    rig.promise(2, &[(4, 1)], 8);
+    rig.turn();
+    rig.ack_now(0, 9);
+    rig.ack_now(2, 9);
+    assert_eq!(rig.turn().last().unwrap(), "serving");
+    rig.tick(Duration::from_secs(2));
+    rig.turn();
+    rig.promise(1, &[(4, 1)], 20);
+    assert_eq!(link(&rig, 1), Link::Truncating);
+}
+
 /// What was applied is committed, so a member that fetches slots can settle up to there.
 #[test]
 fn what_a_member_has_applied_is_told_to_be_committed() {
