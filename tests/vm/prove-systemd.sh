@@ -132,8 +132,8 @@ is_back
 say "the others are off when it is shut down"
 guest 'systemctl stop postgresql@15-main'
 soon thrice streaming holdfast volume show db
-kill_others
 guest 'echo unsynced >/srv/db/late'
+kill_others
 shut_down
 start_others
 say "  it is off"
