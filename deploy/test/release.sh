@@ -9,9 +9,9 @@ refuse_a_used_cluster() {
     silent k get nodes "${nodes[@]}" -o 'jsonpath={.items[*].spec.unschedulable}' || fail "one of the nodes is cordoned"
 }
 
-# chart install|upgrade IMAGE
+# chart install|upgrade IMAGE [FLAG…]
 chart() {
-    h "$1" holdfast "$here/../chart" "${values[@]}" --wait --timeout "${PATIENCE_S}s" \
+    h "$1" holdfast "$here/../chart" "${values[@]}" "${@:3}" --timeout "${PATIENCE_S}s" \
         --set-string "image.repository=${2%:*},image.tag=${2##*:}"
 }
 
@@ -30,7 +30,7 @@ install_release() {
     # It may be there already, with a secret for pulling the image.
     if is_gone "namespace/$SYSTEM"; then k create namespace "$SYSTEM"; fi
     k label --overwrite namespace "$SYSTEM" pod-security.kubernetes.io/enforce=privileged
-    chart install "$image"
+    chart install "$image" --wait
     await_daemons
     k create namespace "$NAMESPACE" --dry-run=client -o yaml | create_marked
     k label namespace "$NAMESPACE" pod-security.kubernetes.io/enforce=baseline
@@ -40,6 +40,7 @@ install_release() {
 upgrade_while_writing() {
     local before
     before=$(incarnations)
+    # Without --wait: the pods of holdfast-devices are not replaced.
     chart upgrade "${upgrade_image:-$image}"
     if [ "${upgrade_image:-$image}" = "$image" ]; then system rollout restart daemonset/holdfast-{node,driver}; fi
     await_daemons
@@ -53,6 +54,7 @@ uninstall_is_refused() {
     [[ $(system get pods -l app.kubernetes.io/component=uninstall -o 'jsonpath={.items[*].status.phase}') = *Failed* ]] ||
         fail "helm uninstall failed, but not by the chart's hook"
     system logs -l app.kubernetes.io/component=uninstall
+    h rollback holdfast 2
     await_daemons
     check_examples "refused uninstall"
 }
