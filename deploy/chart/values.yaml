@@ -32,7 +32,7 @@ devices:
 
 # Of each other container.
 resources:
-  requests: {cpu: 10m, memory: 64Mi}
+  requests: {cpu: 10m, memory: 80Mi}
 
 controller:
   replicas: 2
