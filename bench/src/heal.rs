@@ -109,8 +109,21 @@ impl Healing {
         self.cluster.cli(0, &["volume", "replicas", VOLUME, "2"])?;
         self.wait("two replicas", |volume| is_whole(volume, 2))?;
         self.cluster.wait_applied(0, WAIT_MAX)?;
-        sleep(SETTLE);
-        Ok(())
+        self.settle()
+    }
+
+    /// Waits until no more space goes back to the file system: that slows all else on the disk.
+    fn settle(&self) -> Result<()> {
+        let mut before = String::new();
+        loop {
+            // It fails for a file that goes while it looks.
+            let taken = self.run("du -s -B16M .").unwrap_or_default();
+            if taken == before {
+                return self.run("sync -f .").map(drop);
+            }
+            before = taken;
+            sleep(SETTLE);
+        }
     }
 
     /// When the third was decided on.
@@ -136,6 +149,7 @@ impl Healing {
         })?;
         let speed = self.mib as f64 / began.elapsed().as_secs_f64();
         (0..RAW_DEPTH).try_for_each(|part| self.run(&format!("rm copy{part}")).map(drop))?;
+        self.run("sync -f .")?;
         sleep(SETTLE);
         Ok(speed)
     }
