@@ -67,7 +67,7 @@ pub fn attach(order: &Order) -> Result<Attached, Error> {
                 return Ok(Attached { device: known, is_new: false });
             }
         }
-        // The kernel's own client goes on without its helper; a new one takes it up.
+        // The kernel's own client waits without its helper; a new one takes it up.
         let goes_on = known.record.kind == Kind::Nbd && !known.helper_lives && !is_over;
         if !(goes_on && of.source == order.source) {
             clear(&known, true)?;

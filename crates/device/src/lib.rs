@@ -5,8 +5,8 @@
 //! kernel has ([`Kind`]):
 //!
 //! ```text
-//! NBD    application ─ /dev/nbd0 ──────────────── kernel's sockets ─ node      the helper hands in new sockets
-//! FUSE   application ─ /dev/loop0 ─ FUSE ─ helper ─ NBD ─ node                 the helper passes every request on
+//! NBD    application ─ /dev/nbd0 ─ socket ─ helper ─ NBD ─ node
+//! FUSE   application ─ /dev/loop0 ─ FUSE ─ helper ─ NBD ─ node
 //! ```
 //!
 //! A device is for one attachment of its volume. When that is over, because the volume was attached

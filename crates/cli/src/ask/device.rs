@@ -104,6 +104,9 @@ async fn have(args: &DeviceAttachArgs) -> Result<Listed, NotHad> {
     let order = Order::of(client.target(), &status, &volume, volume.attachment)?;
     let order = Order { kind: args.kind.into(), wait_s: args.fail_after.0, ..order };
     let attached = attach(&order)?;
+    if !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
+        give_way(&client, name).await?;
+    }
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| NotHad::Never(error.to_string().into()))?;
         let options = args.mount_options.clone();
@@ -112,6 +115,18 @@ async fn have(args: &DeviceAttachArgs) -> Result<Listed, NotHad> {
         holdfast_device::mount(&attached.device, &mount).await?;
     }
     Ok(find(name).unwrap_or(attached.device))
+}
+
+/// Two machines that ask one node for a free volume at once get the same attachment, as a repetition would. Each
+/// looks when it is connected, so the later sees the earlier, and leaves before it has written anything.
+async fn give_way(client: &Client, name: &str) -> Result<(), NotHad> {
+    let why = match client.volume(name).await {
+        Ok(volume) if volume.clients.len() <= 1 => return Ok(()),
+        Ok(_) => NotHad::Used(format!("another machine has just asked for volume {name}").into()),
+        Err(error) => error.into(),
+    };
+    detach(name, true)?;
+    Err(why)
 }
 
 /// The volume, under an attachment that no other device has: its number is all that keeps two machines apart.
