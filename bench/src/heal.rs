@@ -57,7 +57,9 @@ impl Healing {
         let rebuilt = self.mib as f64 / began.elapsed().as_secs_f64();
         // Two replicas count in both cases.
         self.drop_replica()?;
-        let alone = self.p99_ms()?;
+        // The best of three, so that what is left of the deletion does not flatter the rebuild.
+        let runs = [self.p99_ms()?, self.p99_ms()?, self.p99_ms()?];
+        let alone = [0, 1].map(|kind| runs.iter().map(|run| run[kind]).fold(f64::MAX, f64::min));
         self.cluster.wait_applied(0, WAIT_MAX)?;
         self.add_replica()?;
         self.wait("a rebuild", |volume| count(volume, is_filled) > 0 || is_whole(volume, 3))?;
