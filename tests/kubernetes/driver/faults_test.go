@@ -115,6 +115,7 @@ func TestOfCallsThatCrossOneWinsAndCancelledOnesAreRepeated(t *testing.T) {
 			return rig.Unless(winner.Load() != nil, "nobody has")
 		})
 		m := winner.Load()
+		rig.Must(t, rig.Unless(attached["attachment"] == fmt.Sprint(round+1), "one took it from another: ", attached))
 		roughly(func(ctx context.Context) error { return m.Stage(ctx, v, attached) })
 		roughly(func(ctx context.Context) error { return m.Publish(ctx, v, "pod", false) })
 		if round > 0 {
