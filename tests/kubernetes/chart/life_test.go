@@ -107,9 +107,9 @@ func (r *release) register(m *rig.Machine) {
 const claim = "/api/v1/namespaces/default/persistentvolumeclaims/data"
 
 func (r *release) provision(m *rig.Machine) *rig.Volume {
-	rig.Eventually(r.t, "the scheduler learns of room on each node", func() error {
+	rig.Eventually(r.t, "the scheduler learns of room for the claim on each node", func() error {
 		rooms, err := r.api.StorageV1().CSIStorageCapacities(namespace).List(r.t.Context(), metav1.ListOptions{})
-		return rig.Unless(len(rooms.Items) >= 3 && rooms.Items[0].MaximumVolumeSize.Value() > 0, rooms, err)
+		return rig.Unless(len(rooms.Items) >= 3 && rooms.Items[0].MaximumVolumeSize.Value() >= 1<<30, rooms, err)
 	})
 	r.api.Add(`{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data, namespace: default,
   annotations: {volume.kubernetes.io/storage-provisioner: %s, volume.kubernetes.io/selected-node: %s}},

@@ -21,6 +21,9 @@ pub struct DiskStatus {
     pub backend: Option<String>,
     /// Bytes that can still be given to slots without looking further.
     pub free_bytes: Option<u64>,
+    /// All that data can still take: those, and what is free on the file system or device below.
+    #[serde(default)]
+    pub available_bytes: Option<u64>,
     /// Payload bytes that the write-ahead log takes now.
     pub wal_free_bytes: Option<u64>,
     /// The failure that took it out of service.

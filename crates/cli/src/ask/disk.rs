@@ -63,7 +63,7 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
             disk.node.clone(),
             disk.path.clone(),
             state.to_owned(),
-            disk.free_bytes.map(size::show).unwrap_or_default(),
+            disk.available_bytes.or(disk.free_bytes).map(size::show).unwrap_or_default(),
             size::show(disk.capacity_bytes),
             disk.used_percent.map(|percent| format!("{percent} %")).unwrap_or_default(),
             disk.replicas.to_string(),

@@ -30,7 +30,7 @@ pub(super) fn room(nodes: &[NodeStatus], disks: &[DiskStatus], asked: &Parameter
             && disk.failure.is_none()
             && disk.fullness == DiskFullness::Room
             && asked.tags.iter().flatten().all(tagged);
-        let Some(free) = disk.free_bytes.filter(|_| usable) else { continue };
+        let Some(free) = disk.available_bytes.filter(|_| usable) else { continue };
         let place = places.entry(if apart { &node.zone } else { &node.name }).or_default();
         *place = (place.0 + free, place.1.max(free));
     }
@@ -83,7 +83,8 @@ mod tests {
             capacity_bytes: free,
             replicas: 0,
             backend: None,
-            free_bytes: Some(free),
+            free_bytes: Some(1),
+            available_bytes: Some(free),
             wal_free_bytes: None,
             failure: None,
             recovery: None,

@@ -196,6 +196,7 @@ impl View {
             replicas: self.catalogue.volumes().map(on_disk).sum::<usize>() as u64,
             backend: live.map(|live| live.backend.clone()),
             free_bytes: live.map(|live| live.free_bytes),
+            available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
             wal_free_bytes: live.map(|live| live.wal_free_bytes),
             failure: match live {
                 Some(live) => live.failure.clone(),
