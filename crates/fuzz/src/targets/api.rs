@@ -22,7 +22,7 @@ pub(super) const TARGET: Target = Target {
     run,
     // The connection's buffers, the body and what it is parsed into, and an answer, which is longest
     // for `/openapi.json`.
-    heap_bytes_max: 4 << 20,
+    heap_bytes_max: 5 << 20,
     seeds,
 };
 

@@ -545,7 +545,7 @@ fn seeds() -> Vec<Vec<u8>> {
         other[9] = version;
         other
     };
-    seeds.extend([of_version(1), of_version(9), body, raw]);
+    seeds.extend([of_version(1), of_version(u8::MAX), body, raw]);
     for kind in 0..KINDS {
         let command = command(&mut Input::new(&[kind]), &known);
         let mut seed = vec![mode::STORED];
