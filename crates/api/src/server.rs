@@ -1,14 +1,16 @@
 //! Serves the API.
 
 use crate::{Service, routes};
-use holdfast_io::net::{Address, Listener, Stream};
-use std::{
-    future::{Future, IntoFuture as _},
-    io,
-    sync::Arc,
-    time::Duration,
+use axum::Router;
+use holdfast_io::net::Listener;
+use hyper::server::conn::http1;
+use hyper_util::{rt::TokioIo, service::TowerToHyperService};
+use std::{io, pin::pin, sync::Arc, time::Duration};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::watch,
+    time::{sleep, timeout},
 };
-use tokio::sync::oneshot;
 
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -23,41 +25,40 @@ pub async fn serve(
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let router = routes::router(service);
-    let (stopping, stopped) = oneshot::channel();
-    let stop = async move {
-        stop.await;
-        // The receiver is gone when serving has ended by itself.
-        let _ = stopping.send(());
-    };
-    let overdue = async {
-        let _ = stopped.await;
-        tokio::time::sleep(FINISH_MAX).await;
-    };
-    let served = axum::serve(Connections(listener), router).with_graceful_shutdown(stop);
-    let served = served.into_future();
-    tokio::select! {
-        ended = served => ended,
-        () = overdue => Ok(()),
+    let stopping = watch::Sender::new(());
+    let mut stop = pin!(stop);
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = &mut stop => break,
+        };
+        let Ok((stream, _)) = accepted else {
+            sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        let (router, mut stopped) = (router.clone(), stopping.subscribe());
+        tokio::spawn(async move { connection(stream, router, stopped.changed()).await });
     }
+    drop(listener);
+    stopping.send_replace(());
+    // Each connection has a receiver until it ends.
+    let _ = timeout(FINISH_MAX, stopping.closed()).await;
+    Ok(())
 }
 
-/// Feeds axum from our own listener.
-struct Connections(Listener);
-
-impl axum::serve::Listener for Connections {
-    type Io = Stream;
-    type Addr = Address;
-
-    async fn accept(&mut self) -> (Stream, Address) {
-        loop {
-            match self.0.accept().await {
-                Ok(accepted) => return accepted,
-                Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
-            }
-        }
+/// Answers one client until it leaves, or until `stop` and the end of its request. HTTP/1 only: `axum::serve` would
+/// speak HTTP/2 as well, because the CSI driver has that compiled in.
+pub async fn connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    router: Router,
+    stop: impl Future,
+) {
+    let service = TowerToHyperService::new(router);
+    let mut served = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+    // What goes wrong with a connection is its client's to notice.
+    tokio::select! {
+        _ = &mut served => return,
+        _ = stop => served.as_mut().graceful_shutdown(),
     }
-
-    fn local_addr(&self) -> io::Result<Address> {
-        Ok(self.0.local_addr().clone())
-    }
+    let _ = served.await;
 }

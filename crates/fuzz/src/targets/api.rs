@@ -7,11 +7,10 @@
 mod daemon;
 
 use crate::{Input, Labels, Target, target::uncounted};
-use axum::serve::Listener;
 use daemon::Daemon;
-use std::{future::pending, io, sync::Arc};
+use std::{future::pending, sync::Arc};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
+    io::{AsyncReadExt as _, AsyncWriteExt as _, duplex},
     runtime::{Builder, Runtime},
     task::yield_now,
 };
@@ -150,7 +149,11 @@ fn escaped(bytes: &[u8]) -> String {
 /// Serves one connection, until the client has said all and heard all.
 async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
     let (mut client, server) = duplex(PIPE_BYTES);
-    let serve = axum::serve(Once(Some(server)), holdfast_api::router(daemon));
+    let serve = async {
+        holdfast_api::server::connection(server, holdfast_api::router(daemon), pending::<()>())
+            .await;
+        pending::<()>().await
+    };
     let talk = async {
         let (mut from, mut to) = tokio::io::split(&mut client);
         let mut answers = Vec::new();
@@ -173,25 +176,6 @@ async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
     tokio::select! {
         answers = talk => answers,
         _ = serve => unreachable!("it serves for ever"),
-    }
-}
-
-/// Accepts one connection and no more.
-struct Once(Option<DuplexStream>);
-
-impl Listener for Once {
-    type Io = DuplexStream;
-    type Addr = ();
-
-    async fn accept(&mut self) -> (DuplexStream, ()) {
-        match self.0.take() {
-            Some(stream) => (stream, ()),
-            None => pending().await,
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<()> {
-        Ok(())
     }
 }
 
