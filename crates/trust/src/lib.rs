@@ -1,0 +1,1 @@
+//! Who belongs to a cluster: its authority, certificates and tokens.
