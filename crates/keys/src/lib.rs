@@ -1,1 +1,38 @@
 //! Keys that wrap the keys of volumes.
+//!
+//! An encrypted volume has one key, from [`generate`]. The catalogue holds it only wrapped, and
+//! what unwraps it lies outside the cluster, at a [`Source`]. A [`Keyring`] goes to its sources
+//! at each use and keeps nothing, so that they may change while a node runs.
+
+mod error;
+mod keyring;
+mod local;
+mod outside;
+mod source;
+mod vault;
+mod wrapped;
+
+pub use error::KeyError;
+pub use keyring::Keyring;
+pub use source::Source;
+pub use wrapped::{WRAPPED_BYTES_MAX, wrapped_by};
+
+use ring::rand::{SecureRandom, SystemRandom};
+use zeroize::Zeroizing;
+
+/// The length of a volume's key, and of a wrapping key.
+const KEY_BYTES: usize = 32;
+
+/// A new key for a volume.
+///
+/// # Errors
+/// When the kernel gives no random bytes.
+pub fn generate() -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyError> {
+    random()
+}
+
+fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeyError> {
+    let mut bytes = Zeroizing::new([0; N]);
+    SystemRandom::new().fill(&mut *bytes).map_err(|_| KeyError::Random)?;
+    Ok(bytes)
+}

@@ -1,0 +1,38 @@
+//! Why a key was not wrapped or unwrapped.
+
+/// Why a key was not made, wrapped or unwrapped. None holds a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyError {
+    /// The keyring is empty.
+    #[error(
+        "this node has no wrapping key; start it with --wrapping-key file:PATH, env:NAME or vault:URL"
+    )]
+    NoSource,
+    /// A source cannot be read or reached, or it refuses.
+    #[error("wrapping key {name}: {why}")]
+    Source {
+        /// The source, as it was given.
+        name: String,
+        /// Cause and remedy.
+        why: String,
+    },
+    /// No source has the key that wrapped this one.
+    #[error(
+        "the volume's key is wrapped by {wanted}, which this node lacks; add it to what --wrapping-key names"
+    )]
+    Missing {
+        /// As [`crate::wrapped_by`] names it.
+        wanted: String,
+    },
+    /// The wrapping key is the right one, and what it is to unwrap is not.
+    #[error(
+        "the wrapped key was changed or is another volume's; take it from an export of the catalogue"
+    )]
+    Changed,
+    /// The text is no wrapped key of a version known here.
+    #[error("the wrapped key is damaged or of a newer version; upgrade this node")]
+    Form,
+    /// The kernel gave no random bytes.
+    #[error("the kernel gives no random bytes; allow the system call getrandom")]
+    Random,
+}

@@ -1,0 +1,105 @@
+//! The sources of a node, and which of them is asked.
+
+use crate::outside::Environment;
+use crate::source::Place;
+use crate::wrapped::Wrapped;
+use crate::{KEY_BYTES, KeyError, Source, local, wrapped_by};
+use std::fmt;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+/// The sources of a node's wrapping keys. The first wraps, and all unwrap. Its futures need a
+/// tokio runtime with timers and sockets.
+#[derive(Clone)]
+pub struct Keyring {
+    sources: Vec<Source>,
+    environment: Environment,
+}
+
+impl Keyring {
+    /// Reads nothing yet.
+    #[must_use]
+    pub fn new(sources: Vec<Source>) -> Keyring {
+        Keyring::with_environment(sources, |name| std::env::var(name).ok())
+    }
+
+    /// As [`Keyring::new`], with other variables than those of the process.
+    pub fn with_environment(
+        sources: Vec<Source>,
+        variable: impl Fn(&str) -> Option<String> + Send + Sync + 'static,
+    ) -> Keyring {
+        Keyring { sources, environment: Environment(Arc::new(variable)) }
+    }
+
+    /// Wraps the key of the volume with the id `volume`: printable text of at most
+    /// [`crate::WRAPPED_BYTES_MAX`] bytes, which is of no use for another volume.
+    ///
+    /// # Errors
+    /// When the first source fails. No other takes its place: they may be on their way out.
+    pub async fn wrap(&self, volume: u128, key: &[u8; KEY_BYTES]) -> Result<String, KeyError> {
+        let source = self.sources.first().ok_or(KeyError::NoSource)?;
+        let failed = |why| source.failed(why);
+        match &source.0 {
+            Place::Local(place) => {
+                local::keys(place, &self.environment).await.map_err(failed)?[0].wrap(volume, key)
+            }
+            Place::Vault(transit) => {
+                transit.wrap(&self.environment, volume, key).await.map_err(failed)
+            }
+        }
+    }
+
+    /// The key that [`Keyring::wrap`] wrapped for this volume.
+    ///
+    /// # Errors
+    /// When no source unwraps it; then that of the first that might have.
+    pub async fn unwrap(
+        &self,
+        volume: u128,
+        wrapped: &str,
+    ) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyError> {
+        let parsed = Wrapped::parse(wrapped).ok_or(KeyError::Form)?;
+        if self.sources.is_empty() {
+            return Err(KeyError::NoSource);
+        }
+        let mut failure = None;
+        for source in &self.sources {
+            match self.unwrap_at(source, volume, parsed).await {
+                Ok(Some(key)) => return Ok(key),
+                Ok(None) => {}
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        Err(failure.unwrap_or_else(|| KeyError::Missing { wanted: wrapped_by(wrapped) }))
+    }
+
+    /// `None` if the source does not have the wrapping key.
+    async fn unwrap_at(
+        &self,
+        source: &Source,
+        volume: u128,
+        wrapped: Wrapped<'_>,
+    ) -> Result<Option<Zeroizing<[u8; KEY_BYTES]>>, KeyError> {
+        let failed = |why| source.failed(why);
+        let opened = match (&source.0, wrapped) {
+            (Place::Local(place), Wrapped::Local { id, sealed }) => {
+                let keys = local::keys(place, &self.environment).await.map_err(failed)?;
+                let Some(key) = keys.iter().find(|key| key.id() == id) else { return Ok(None) };
+                key.open(volume, sealed)
+            }
+            (Place::Vault(transit), Wrapped::Vault { name, version, sealed })
+                if transit.name() == name =>
+            {
+                transit.open(&self.environment, volume, version, sealed).await.map_err(failed)?
+            }
+            _ => return Ok(None),
+        };
+        opened.map(Some).ok_or(KeyError::Changed)
+    }
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.sources.iter().map(Source::to_string)).finish()
+    }
+}

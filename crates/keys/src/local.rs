@@ -1,0 +1,112 @@
+//! Wrapping keys from a file or a variable.
+//!
+//! A volume's key is sealed with AES-256-GCM, under a key that is derived from the wrapping key
+//! and the volume's id (HKDF-SHA-256, RFC 5869): 12 bytes of random nonce, 32 of key, 16 of tag.
+
+use crate::outside::{self, Environment};
+use crate::source::Local;
+use crate::wrapped::Wrapped;
+use crate::{KEY_BYTES, KeyError, random};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use ring::{hkdf, hmac};
+use std::collections::BTreeSet;
+use zeroize::Zeroizing;
+
+const MAKE: &str = "`head -c 32 /dev/urandom | base64` makes a key";
+
+/// Of 32 random bytes, fewer than this many differ less than once in 10¹⁸ times.
+const DIFFERENT_MIN: usize = 12;
+
+pub(crate) struct WrappingKey(Zeroizing<[u8; KEY_BYTES]>);
+
+/// The keys at a place, at least one; the first wraps. The error is cause and remedy.
+pub(crate) async fn keys(
+    place: &Local,
+    environment: &Environment,
+) -> Result<Vec<WrappingKey>, String> {
+    let text = match place {
+        Local::File(path) => outside::read(path).await.map_err(|error| {
+            format!("{error}; it must be text that the node's user may read, and {MAKE}")
+        })?,
+        Local::Variable(name) => environment
+            .get(name)
+            .ok_or_else(|| format!("the variable is not set for the node; {MAKE}"))?,
+    };
+    let mut keys = Vec::with_capacity(text.lines().count());
+    // One bad line refuses all: else a slip in a new first line would let the old key wrap on.
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let key = decode(line)
+            .ok_or_else(|| format!("line {number} is not 32 bytes in base64 or hex; {MAKE}"))?;
+        if is_weak(&key) {
+            return Err(format!("line {number} is not random and could be guessed; {MAKE}"));
+        }
+        keys.push(WrappingKey(key));
+    }
+    if keys.is_empty() {
+        return Err(format!("it holds no key; {MAKE}"));
+    }
+    Ok(keys)
+}
+
+/// The key that a line spells in hex or base64.
+pub(crate) fn decode(line: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
+    let mut key = Zeroizing::new([0; KEY_BYTES]);
+    if line.len() == 2 * KEY_BYTES {
+        for (at, digit) in line.chars().enumerate() {
+            key[at / 2] = key[at / 2] << 4 | digit.to_digit(16)? as u8;
+        }
+        return Some(key);
+    }
+    (BASE64_STANDARD.decode_slice(line, &mut *key) == Ok(KEY_BYTES)).then_some(key)
+}
+
+/// Notices what people make up: text, repetition, counting. It cannot prove that a key is random.
+fn is_weak(key: &[u8; KEY_BYTES]) -> bool {
+    let steps: BTreeSet<u8> = key.windows(2).map(|pair| pair[1].wrapping_sub(pair[0])).collect();
+    key.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace())
+        || key.iter().collect::<BTreeSet<_>>().len() < DIFFERENT_MIN
+        || steps.len() < DIFFERENT_MIN
+}
+
+impl WrappingKey {
+    /// Tells keys apart, and nothing about them.
+    pub(crate) fn id(&self) -> u64 {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &*self.0), b"holdfast key id 1");
+        tag.as_ref()[..8].iter().fold(0, |id, &byte| id << 8 | u64::from(byte))
+    }
+
+    pub(crate) fn wrap(&self, volume: u128, key: &[u8; KEY_BYTES]) -> Result<String, KeyError> {
+        let nonce = *random::<NONCE_LEN>()?;
+        let mut body = *key;
+        let Ok(tag) = self.cipher(volume).seal_in_place_separate_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::empty(),
+            &mut body,
+        ) else {
+            unreachable!("GCM takes 32 bytes")
+        };
+        let sealed = BASE64_STANDARD.encode([&nonce[..], &body, tag.as_ref()].concat());
+        Ok(Wrapped::Local { id: self.id(), sealed: &sealed }.to_string())
+    }
+
+    /// `None` unless this key sealed it, for this volume.
+    pub(crate) fn open(&self, volume: u128, sealed: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
+        let mut bytes = Zeroizing::new(BASE64_STANDARD.decode(sealed).ok()?);
+        let (nonce, body) = bytes.split_first_chunk_mut()?;
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let key = self.cipher(volume).open_in_place(nonce, Aad::empty(), body).ok()?;
+        key.try_into().ok().map(Zeroizing::new)
+    }
+
+    fn cipher(&self, volume: u128) -> LessSafeKey {
+        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"holdfast wrap 1").extract(&*self.0);
+        match secret.expand(&[&volume.to_be_bytes()], &AES_256_GCM) {
+            Ok(key) => LessSafeKey::new(key.into()),
+            Err(_) => unreachable!("HKDF gives 32 bytes"),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Where wrapping keys come from.
+
+use crate::vault::Transit;
+use crate::{KeyError, local};
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// Where wrapping keys come from. It holds no secret, and may be shown.
+///
+/// - `file:PATH`: one key a line, 32 random bytes in base64 or hex. The first wraps and all
+///   unwrap. Empty lines and those that begin with `#` do not count.
+/// - `env:NAME`: the same text in a variable.
+/// - `vault:https://HOST:8200/v1/MOUNT/keys/NAME`: a key in the transit engine of Vault or
+///   OpenBao, with `VAULT_TOKEN_FILE` or `VAULT_TOKEN`, `VAULT_CACERT` and `VAULT_NAMESPACE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source(pub(crate) Place);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    Local(Local),
+    Vault(Transit),
+}
+
+/// A place whose keys this process gets to see.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Local {
+    File(PathBuf),
+    Variable(String),
+}
+
+impl Source {
+    pub(crate) fn failed(&self, why: String) -> KeyError {
+        KeyError::Source { name: self.to_string(), why }
+    }
+}
+
+impl FromStr for Source {
+    /// Never repeats the text, which may be a key that was given by mistake.
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let place = match text.split_once(':') {
+            Some((_, rest)) if rest.lines().any(|line| local::decode(line.trim()).is_some()) => {
+                return Err("this is a key itself; name the file or variable that holds it".into());
+            }
+            Some(("file", path)) if !path.is_empty() => Place::Local(Local::File(path.into())),
+            Some(("env", name)) if is_variable(name) => Place::Local(Local::Variable(name.into())),
+            Some(("vault", url)) => Place::Vault(url.parse()?),
+            _ => {
+                return Err("say where the wrapping key is: file:PATH, env:NAME or vault:URL".into());
+            }
+        };
+        Ok(Source(place))
+    }
+}
+
+fn is_variable(name: &str) -> bool {
+    name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Place::Local(Local::File(path)) => write!(f, "file:{}", path.display()),
+            Place::Local(Local::Variable(name)) => write!(f, "env:{name}"),
+            Place::Vault(transit) => write!(f, "vault:{transit}"),
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! One request to Vault, on a connection of its own.
+
+use super::Transit;
+use crate::outside::{self, Environment};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use zeroize::Zeroizing;
+
+/// From looking up the name to the last byte. Vault needs milliseconds, and a volume waits.
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// An answer has a few hundred bytes.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+type Answer = (StatusCode, Bytes);
+
+/// The error is cause and remedy.
+pub(super) async fn post(
+    to: &Transit,
+    environment: &Environment,
+    verb: &str,
+    token: &str,
+    body: Zeroizing<String>,
+) -> Result<Answer, String> {
+    let mut request = Request::post(format!("/v1/{}", to.path(verb)))
+        .header("host", &to.authority)
+        .header("content-type", "application/json")
+        // Vault's agent and proxy may insist on it.
+        .header("x-vault-request", "true")
+        .header("x-vault-token", token);
+    if let Some(namespace) = environment.get("VAULT_NAMESPACE") {
+        request = request.header("x-vault-namespace", namespace.as_str());
+    }
+    let request = request
+        .body(Full::new(Bytes::from_owner(body)))
+        .map_err(|_| "the token and VAULT_NAMESPACE must be one line of text each")?;
+    tokio::time::timeout(ANSWER_TIME, send(to, environment, request)).await.map_err(|_| {
+        format!("no answer within {ANSWER_TIME:?}; see that Vault runs and this node reaches it")
+    })?
+}
+
+async fn send(
+    to: &Transit,
+    environment: &Environment,
+    request: Request<Full<Bytes>>,
+) -> Result<Answer, String> {
+    let stream = TcpStream::connect((to.host.as_str(), to.port))
+        .await
+        .map_err(|error| format!("{error}; see that Vault runs and this node reaches it"))?;
+    let answer = if to.tls {
+        let stream = secure(stream, &to.host, environment).await.map_err(|error| {
+            format!("TLS: {error}; VAULT_CACERT must name the PEM file of the server's authority")
+        })?;
+        exchange(stream, request).await
+    } else {
+        exchange(stream, request).await
+    };
+    answer.map_err(|error| format!("{error}; see that the URL is Vault's"))
+}
+
+async fn secure(
+    stream: TcpStream,
+    host: &str,
+    environment: &Environment,
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, BoxError> {
+    let authorities = match environment.get("VAULT_CACERT") {
+        Some(path) => {
+            let text = outside::read(Path::new(&*path)).await?;
+            CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect()
+        }
+        None => tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await?.certs,
+    };
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities);
+    #[allow(deprecated, reason = "it lacks post-quantum key exchange, and is the one built in")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let name = ServerName::try_from(host.to_owned())?;
+    Ok(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: Request<Full<Bytes>>,
+) -> Result<Answer, BoxError> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let answer = async {
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?;
+        Ok((status, body.to_bytes()))
+    };
+    // The connection only moves while it is polled. If it fails, so does the answer.
+    let driven = async {
+        let _ = connection.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        answer = answer => answer,
+        never = driven => never,
+    }
+}

@@ -1,0 +1,117 @@
+//! The transit engine of Vault and OpenBao, which encrypts with a key that it never gives out:
+//! <https://developer.hashicorp.com/vault/api-docs/secret/transit>.
+//!
+//! The volume's id is encrypted in front of its key. Sent as `associated_data`, it would be
+//! passed over by a server that does not know that field.
+
+mod http;
+mod url;
+
+pub(crate) use url::{Transit, is_name};
+
+use crate::KEY_BYTES;
+use crate::outside::{self, Environment};
+use crate::wrapped::Wrapped;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use hyper::StatusCode;
+use serde::Deserialize;
+use std::path::Path;
+use zeroize::Zeroizing;
+
+/// So much of what the server says of a refusal goes into our error.
+const WORDS_CHARS_MAX: usize = 200;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Answer {
+    data: Option<Data>,
+    errors: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct Data {
+    #[serde(rename = "ciphertext", alias = "plaintext")]
+    text: String,
+}
+
+/// Errors are cause and remedy.
+impl Transit {
+    pub(crate) async fn wrap(
+        &self,
+        environment: &Environment,
+        volume: u128,
+        key: &[u8; KEY_BYTES],
+    ) -> Result<String, String> {
+        let plain = Zeroizing::new([&volume.to_be_bytes()[..], key].concat());
+        let plain = Zeroizing::new(BASE64_STANDARD.encode(&plain));
+        let ciphertext = self.call(environment, "encrypt", "plaintext", &plain).await?;
+        Wrapped::from_vault(self.name(), &ciphertext).ok_or_else(|| {
+            "the ciphertext is too long or not Vault's; use a key of type aes256-gcm96".into()
+        })
+    }
+
+    /// `None` if what comes out is not a key of this volume.
+    pub(crate) async fn open(
+        &self,
+        environment: &Environment,
+        volume: u128,
+        version: u32,
+        sealed: &str,
+    ) -> Result<Option<Zeroizing<[u8; KEY_BYTES]>>, String> {
+        let ciphertext = format!("vault:v{version}:{sealed}");
+        let plain = self.call(environment, "decrypt", "ciphertext", &ciphertext).await?;
+        let plain = Zeroizing::new(BASE64_STANDARD.decode(&plain).unwrap_or_default());
+        let key = plain.strip_prefix(&volume.to_be_bytes());
+        Ok(key.and_then(|key| key.try_into().ok()).map(Zeroizing::new))
+    }
+
+    /// Sends one field, whose value needs no escapes, and returns the answer's one.
+    async fn call(
+        &self,
+        environment: &Environment,
+        verb: &str,
+        field: &str,
+        value: &str,
+    ) -> Result<Zeroizing<String>, String> {
+        let token = token(environment).await?;
+        let body = Zeroizing::new(["{\"", field, "\":\"", value, "\"}"].concat());
+        let (status, body) = http::post(self, environment, verb, token.trim(), body).await?;
+        let answer: Answer = serde_json::from_slice(&body).unwrap_or_default();
+        if let (StatusCode::OK, Some(data)) = (status, answer.data) {
+            return Ok(Zeroizing::new(data.text));
+        }
+        // A server, or a proxy before it, may repeat what it was sent.
+        let words = answer.errors.unwrap_or_default().join(" ");
+        let words = words.replace(token.trim(), "…").replace(value, "…");
+        let words = words.split_whitespace().flat_map(|word| " ".chars().chain(word.chars()));
+        let words: String = words.filter(|c| !c.is_control()).take(WORDS_CHARS_MAX).collect();
+        Err(format!("Vault answers {}{words}; {}", status.as_u16(), self.remedy(status, verb)))
+    }
+
+    fn remedy(&self, status: StatusCode, verb: &str) -> String {
+        match status.as_u16() {
+            // Not followed: the token would go wherever the answer says.
+            300..=399 => "name the active server, or let standbys forward requests".into(),
+            400 => "the key must exist, not be derived, and have the version that wrapped".into(),
+            401 | 403 => format!(
+                "the key must exist, and the token be valid and have `update` on {}",
+                self.path(verb)
+            ),
+            429 | 500..=599 => "unseal it or read its log, then try again".into(),
+            _ => "the URL and VAULT_NAMESPACE must name a transit engine".into(),
+        }
+    }
+}
+
+/// The file comes first: an agent renews what it holds.
+async fn token(environment: &Environment) -> Result<Zeroizing<String>, String> {
+    let token = match environment.get("VAULT_TOKEN_FILE") {
+        Some(path) => Some(outside::read(Path::new(&*path)).await.map_err(|error| {
+            format!("VAULT_TOKEN_FILE: {error}; name a file that the node's user may read")
+        })?),
+        None => environment.get("VAULT_TOKEN"),
+    };
+    token.filter(|token| !token.trim().is_empty()).ok_or_else(|| {
+        "there is no token; give the node one by VAULT_TOKEN_FILE or VAULT_TOKEN".into()
+    })
+}

@@ -1,0 +1,66 @@
+//! A wrapped key as text.
+//!
+//! ```text
+//! hf1:key:ID:BASE64             ID: 16 hex digits, derived from the wrapping key
+//! hf1:vault:NAME:vN:BASE64      NAME: the transit key; then what Vault wrote behind "vault:"
+//! ```
+
+use crate::vault;
+use std::fmt;
+
+/// No wrapped key is longer.
+pub const WRAPPED_BYTES_MAX: usize = 256;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Wrapped<'a> {
+    Local { id: u64, sealed: &'a str },
+    Vault { name: &'a str, version: u32, sealed: &'a str },
+}
+
+impl<'a> Wrapped<'a> {
+    /// Takes only the one spelling that `Display` writes.
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
+        if text.len() > WRAPPED_BYTES_MAX {
+            return None;
+        }
+        let (head, sealed) = text.rsplit_once(':')?;
+        let wrapped = match head.split(':').collect::<Vec<_>>()[..] {
+            ["hf1", "key", id] => Wrapped::Local { id: u64::from_str_radix(id, 16).ok()?, sealed },
+            ["hf1", "vault", name, version] if vault::is_name(name) => {
+                Wrapped::Vault { name, version: version.strip_prefix('v')?.parse().ok()?, sealed }
+            }
+            _ => return None,
+        };
+        let is_base64 = sealed.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c));
+        (is_base64 && wrapped.to_string() == text).then_some(wrapped)
+    }
+
+    /// The text for a `ciphertext` that Vault made with the key `name`, if it has Vault's form
+    /// and fits.
+    pub(crate) fn from_vault(name: &str, ciphertext: &str) -> Option<String> {
+        let text = format!("hf1:vault:{name}:{}", ciphertext.strip_prefix("vault:")?);
+        Wrapped::parse(&text).is_some().then_some(text)
+    }
+}
+
+impl fmt::Display for Wrapped<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Wrapped::Local { id, sealed } => write!(f, "hf1:key:{id:016x}:{sealed}"),
+            Wrapped::Vault { name, version, sealed } => {
+                write!(f, "hf1:vault:{name}:v{version}:{sealed}")
+            }
+        }
+    }
+}
+
+/// A name of the key that wrapped this one, fit to be shown: `key:1f0c…` for one from a file or
+/// variable, `vault:NAME:v3` for one in Vault, `unknown` for what is no wrapped key.
+#[must_use]
+pub fn wrapped_by(wrapped: &str) -> String {
+    match Wrapped::parse(wrapped) {
+        Some(Wrapped::Local { id, .. }) => format!("key:{id:016x}"),
+        Some(Wrapped::Vault { name, version, .. }) => format!("vault:{name}:v{version}"),
+        None => "unknown".into(),
+    }
+}
