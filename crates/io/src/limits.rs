@@ -1,10 +1,12 @@
-//! What this process may take of the machine: memory and open files. Containers and
+//! What this process may take of the machine: memory, open files, core files. Containers and
 //! service managers set limits below what there is, at any level above the process; the least of
 //! them is what counts.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{
+    DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
+};
 use std::{
-    fmt, fs,
+    fmt, fs, io,
     path::{Path, PathBuf},
 };
 
@@ -130,6 +132,31 @@ pub fn raise_open_files() -> u64 {
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let allowed = if raised.is_ok() { maximum } else { current };
     allowed.unwrap_or(u64::MAX)
+}
+
+/// Sees to it that a crash of this process leaves none of its memory behind; see core(5).
+///
+/// A limit of one byte is too small for a file, and is the one limit at which the kernel starts
+/// no program for a core either (fs/coredump.c). Where it cannot be set, or cores go to a socket,
+/// the process is made undumpable. That comes last because it also closes most of `/proc/PID` to
+/// the process' own user.
+///
+/// # Errors
+/// The system allows none of it.
+pub fn forbid_core_files() -> io::Result<()> {
+    let limit = Some(1);
+    let is_limited = setrlimit(Resource::Core, Rlimit { current: limit, maximum: limit }).is_ok();
+    // Holds also if limit or pattern are changed later.
+    let is_filtered = fs::write("/proc/self/coredump_filter", "0").is_ok();
+    let is_stopped = match fs::read("/proc/sys/kernel/core_pattern").as_deref() {
+        Ok([b'@', ..]) | Err(_) => false,
+        Ok([b'|', ..]) => is_limited,
+        Ok(_) => is_limited || getrlimit(Resource::Core).maximum == Some(0),
+    };
+    if !(is_stopped && is_filtered) {
+        set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,12 +5,15 @@
 //! negotiated on the control plane and then served on its volume's shard.
 
 mod address;
+mod cutter;
 mod listener;
 mod outbox;
 mod silence;
 mod stream;
+pub mod tls;
 
 pub use address::Address;
+pub use cutter::Cutter;
 pub use listener::Listener;
 pub use outbox::{Outbox, Pieces};
 pub use stream::{Detached, Hangup, Stream};

@@ -7,22 +7,37 @@
 //!
 //! Room for more bytes is watched for only once there was none. Otherwise a unix
 //! socket would wake its server each time the client has read an answer.
+//!
+//! After a TLS handshake the same calls read and write what is inside the records.
 
-use super::{Address, silence::silence};
-use crate::watch::watch;
-use rustix::event::{PollFd, PollFlags, Timespec};
+use super::{
+    Address, Cutter,
+    silence::silence,
+    tls::{self, Session},
+};
+use crate::watch::{watch, watch_shared};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec},
+    io::retry_on_intr,
+    net::{AddressFamily, RecvFlags, sockopt},
+};
+use rustls::{
+    ClientConfig, ContentType, ServerConfig,
+    pki_types::{CertificateDer, ServerName},
+};
 use std::{
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, SocketAddr},
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
     pin::Pin,
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
     time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf, unix::AsyncFd},
     net::{TcpStream, UnixStream},
+    task::coop,
 };
 
 /// A silent TCP peer is asked after this time whether it is still there: often, so that
@@ -37,19 +52,21 @@ const KEEPALIVE_PROBES: u32 = 6;
 #[derive(Debug)]
 pub struct Stream {
     /// Registered for what there is to read.
-    socket: AsyncFd<OwnedFd>,
+    socket: AsyncFd<Arc<OwnedFd>>,
     /// The same socket, registered for room since the first time that it had none.
     room: OnceLock<AsyncFd<OwnedFd>>,
+    tls: Option<Box<Session>>,
 }
 
 /// A connected socket between two runtimes: may be sent to another thread.
 #[derive(Debug)]
 pub struct Detached {
-    socket: OwnedFd,
+    socket: Arc<OwnedFd>,
+    tls: Option<Box<Session>>,
 }
 
 /// What the peer did to its side of the connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hangup {
     /// Nothing: it may still send.
     No,
@@ -95,13 +112,12 @@ impl Stream {
     /// # Errors
     /// The socket refuses its options, or the runtime's reactor the socket.
     pub fn tcp(stream: TcpStream) -> io::Result<Self> {
-        use rustix::net::sockopt;
         stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE)?;
         sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
         sockopt::set_tcp_keepcnt(&stream, KEEPALIVE_PROBES)?;
-        Detached { socket: stream.into_std()?.into() }.attach()
+        Detached { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
     }
 
     /// A unix connection.
@@ -109,13 +125,87 @@ impl Stream {
     /// # Errors
     /// The runtime's reactor refuses the socket.
     pub fn unix(stream: UnixStream) -> io::Result<Self> {
-        Detached { socket: stream.into_std()?.into() }.attach()
+        Detached { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
+    }
+
+    /// Goes on with TLS, as its client. `config` comes from [`tls::client_config`]. The caller
+    /// sets the time limit. That the server refuses our certificate shows only in the first read.
+    ///
+    /// # Errors
+    /// The socket's, or one with a [`rustls::Error`] inside, of which the peer has been told.
+    /// Then, and when the future is dropped, the socket is shut down.
+    ///
+    /// # Panics
+    /// If the stream has TLS already.
+    pub async fn connect_tls(
+        &mut self,
+        config: Arc<ClientConfig>,
+        name: ServerName<'static>,
+    ) -> io::Result<()> {
+        self.tls = Some(Box::new(tls::connect(self, config, name).await?));
+        Ok(())
+    }
+
+    /// Goes on with TLS, as its server. `config` comes from [`tls::server_config`].
+    ///
+    /// # Errors
+    /// As [`Self::connect_tls`].
+    ///
+    /// # Panics
+    /// If the stream has TLS already.
+    pub async fn accept_tls(&mut self, config: Arc<ServerConfig>) -> io::Result<()> {
+        self.tls = Some(Box::new(tls::accept(self, config).await?));
+        Ok(())
+    }
+
+    /// Waits for the peer's first byte, leaves it unread, and says whether it begins a TLS
+    /// handshake. Frames between nodes and HTTP requests begin with a letter. False at the end
+    /// of the stream.
+    ///
+    /// # Errors
+    /// Those of recv(2).
+    pub async fn begins_with_tls(&self) -> io::Result<bool> {
+        let mut first = [0];
+        let peek = |socket: &Arc<OwnedFd>| {
+            Ok(retry_on_intr(|| rustix::net::recv(socket, &mut first, RecvFlags::PEEK))?)
+        };
+        self.socket.async_io(Interest::READABLE, peek).await?;
+        Ok(ContentType::from(first[0]) == ContentType::Handshake)
+    }
+
+    /// Whether a TLS handshake has succeeded.
+    pub fn is_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// What the peer showed in the TLS handshake, its own first; none without TLS.
+    pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        self.tls.as_deref().map_or(&[], Session::certificates)
+    }
+
+    /// The user who made the other end of a unix socket; `None` for TCP.
+    pub fn peer_uid(&self) -> Option<u32> {
+        if sockopt::socket_domain(self).ok()? != AddressFamily::UNIX {
+            return None;
+        }
+        // By tokio, since rustix cannot express a peer in another namespace of processes.
+        let twin = UnixStream::from_std(self.socket().try_clone().ok()?.into()).ok()?;
+        twin.peer_cred().ok().map(|peer| peer.uid())
+    }
+
+    /// What ends this connection from elsewhere.
+    pub fn cutter(&self) -> Cutter {
+        Cutter(Arc::downgrade(self.socket()))
+    }
+
+    pub(super) fn socket(&self) -> &Arc<OwnedFd> {
+        self.socket.get_ref()
     }
 
     /// Takes the socket off this thread's runtime.
     #[must_use]
     pub fn detach(self) -> Detached {
-        Detached { socket: self.socket.into_inner() }
+        Detached { socket: self.socket.into_inner(), tls: self.tls }
     }
 
     /// Ready when reading may yield something. Spurious readiness is possible.
@@ -123,7 +213,16 @@ impl Stream {
     /// # Errors
     /// The runtime is shutting down.
     pub fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.socket.poll_read_ready(cx).map_ok(drop)
+        // The socket is asked in any case: its news wakes also who leaves records unread.
+        match self.socket.poll_read_ready(cx) {
+            Poll::Pending if self.has_more() => Poll::Ready(Ok(())),
+            polled => polled.map_ok(drop),
+        }
+    }
+
+    /// Whether TLS may have something to read that the kernel will not announce.
+    fn has_more(&self) -> bool {
+        self.tls.as_deref().is_some_and(Session::has_more)
     }
 
     /// Ready when the socket, which took less than it was given, may take more. Spurious
@@ -137,7 +236,7 @@ impl Stream {
 
     /// The next [`Self::poll_readable`] waits for news from the kernel. For who has just read
     /// less than there was room for, on the thread that drives the runtime: on another one
-    /// the news may have come in between.
+    /// the news may have come in between. What TLS has taken from the socket is not forgotten.
     pub fn forget_readable(&self) {
         forget(&self.socket, Interest::READABLE);
     }
@@ -165,17 +264,41 @@ impl Stream {
     /// One scattered read; 0 at the end of the stream.
     ///
     /// # Errors
-    /// Those of readv(2).
+    /// Those of readv(2) and of TLS.
     pub fn read_vectored(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
-        Ok(rustix::io::readv(self, bufs)?)
+        match &self.tls {
+            None => Ok(rustix::io::readv(self, bufs)?),
+            Some(tls) => tls.read(bufs),
+        }
     }
 
-    /// One gathered write.
+    /// One gathered write. With TLS, the next one must begin with what this one did not take.
     ///
     /// # Errors
-    /// Those of writev(2).
+    /// Those of writev(2) and of TLS.
     pub fn write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-        Ok(rustix::io::writev(self, bufs)?)
+        match &self.tls {
+            None => Ok(rustix::io::writev(self, bufs)?),
+            Some(tls) => tls.write(bufs),
+        }
+    }
+
+    /// Tries `send` until it would not block.
+    fn poll_send<T>(
+        &self,
+        cx: &mut Context<'_>,
+        send: impl Fn() -> io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        match send() {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            outcome => return Poll::Ready(outcome),
+        }
+        loop {
+            let mut writable = ready!(self.room()?.poll_write_ready(cx))?;
+            if let Ok(outcome) = writable.try_io(|_| send()) {
+                return Poll::Ready(outcome);
+            }
+        }
     }
 
     /// The address of this machine that the peer is connected to; `None` for a unix socket.
@@ -193,6 +316,10 @@ impl Stream {
 
     /// What the peer has done by now, unread bytes notwithstanding.
     pub fn hangup(&self) -> Hangup {
+        self.socket_hangup().max(self.tls.as_deref().map_or(Hangup::No, Session::hangup))
+    }
+
+    fn socket_hangup(&self) -> Hangup {
         let mut fds = [PollFd::new(self, PollFlags::RDHUP)];
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         if rustix::event::poll(&mut fds, Some(&now)).is_err() {
@@ -218,8 +345,8 @@ impl Detached {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn attach(self) -> io::Result<Stream> {
-        let socket = watch(self.socket, Interest::READABLE)?;
-        Ok(Stream { socket, room: OnceLock::new() })
+        let socket = watch_shared(self.socket, Interest::READABLE)?;
+        Ok(Stream { socket, room: OnceLock::new(), tls: self.tls })
     }
 }
 
@@ -229,9 +356,9 @@ impl AsFd for Stream {
     }
 }
 
-fn forget(socket: &AsyncFd<OwnedFd>, interest: Interest) {
+fn forget<T: AsRawFd>(socket: &AsyncFd<T>, interest: Interest) {
     // An operation that would block is what clears tokio's readiness.
-    let blocked = |_: &OwnedFd| io::Result::<()>::Err(io::ErrorKind::WouldBlock.into());
+    let blocked = |_: &T| io::Result::<()>::Err(io::ErrorKind::WouldBlock.into());
     let outcome = socket.try_io(interest, blocked);
     debug_assert!(outcome.is_err());
 }
@@ -242,15 +369,26 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let mut read = || {
+            let room = buf.initialize_unfilled();
+            let read = match &self.tls {
+                None => retry_on_intr(|| rustix::io::read(&*self, &mut *room))?,
+                Some(tls) => tls.read(&mut [IoSliceMut::new(room)])?,
+            };
+            buf.advance(read);
+            io::Result::Ok(())
+        };
+        if self.has_more() {
+            ready!(coop::poll_proceed(cx)).made_progress();
+            match read() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                outcome => return Poll::Ready(outcome),
+            }
+        }
         loop {
             let mut readable = ready!(self.socket.poll_read_ready(cx))?;
-            let read = |socket: &AsyncFd<OwnedFd>| {
-                Ok(rustix::io::retry_on_intr(|| {
-                    rustix::io::read(socket.get_ref(), buf.initialize_unfilled())
-                })?)
-            };
-            if let Ok(outcome) = readable.try_io(read) {
-                return Poll::Ready(outcome.map(|read| buf.advance(read)));
+            if let Ok(outcome) = readable.try_io(|_| read()) {
+                return Poll::Ready(outcome);
             }
         }
     }
@@ -262,26 +400,20 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let write = |socket: &AsyncFd<OwnedFd>| -> io::Result<usize> {
-            Ok(rustix::io::retry_on_intr(|| rustix::io::write(socket.get_ref(), buf))?)
-        };
-        match write(&self.socket) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            outcome => return Poll::Ready(outcome),
-        }
-        loop {
-            let mut writable = ready!(self.room()?.poll_write_ready(cx))?;
-            if let Ok(outcome) = writable.try_io(write) {
-                return Poll::Ready(outcome);
-            }
-        }
+        self.poll_send(cx, || match &self.tls {
+            None => Ok(retry_on_intr(|| rustix::io::write(&*self, buf))?),
+            Some(tls) => tls.write(&[IoSlice::new(buf)]),
+        })
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(tls) = &self.tls {
+            ready!(self.poll_send(cx, || tls.close()))?;
+        }
         Poll::Ready(Ok(rustix::net::shutdown(&*self, rustix::net::Shutdown::Write)?))
     }
 }
@@ -290,7 +422,6 @@ impl AsyncWrite for Stream {
 mod tests {
     use super::*;
     use crate::net::Listener;
-    use rustix::net::sockopt;
     use std::{
         io::{Read as _, Write as _},
         sync::atomic::{AtomicUsize, Ordering},

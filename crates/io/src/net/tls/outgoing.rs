@@ -1,0 +1,147 @@
+//! From the writer to the socket.
+//!
+//! A sealed record cannot be taken back, and the socket may take only a part of it. While any of
+//! it waits here, the last byte that was sealed is not counted as written. So the writer sees a
+//! short write, waits for room and comes back with that byte, as with any socket: who has written
+//! everything has nothing to flush.
+
+use super::{
+    invalid,
+    keys::Keys,
+    messages::OWN_KEY_UPDATE,
+    record::{CONTENT_BYTES_MAX, HEADER_BYTES, OVERHEAD_BYTES},
+    spool::Spool,
+};
+use rustix::{
+    io::retry_on_intr,
+    net::{SendFlags, send},
+};
+use rustls::{AlertDescription, ContentType, Error};
+use std::{
+    io::{self, IoSlice},
+    mem,
+    os::fd::OwnedFd,
+};
+
+/// The levels of alerts (RFC 8446, 6).
+const WARNING: u8 = 1;
+const FATAL: u8 = 2;
+
+#[derive(Default)]
+pub(super) struct Outgoing {
+    spool: Spool,
+    /// The byte that is sealed and not yet counted as written.
+    withheld: Option<u8>,
+    /// Nothing more is sealed.
+    is_closed: bool,
+}
+
+impl Outgoing {
+    /// As writev(2): it takes less than all only if the socket is full or broken.
+    pub(super) fn write(
+        &mut self,
+        socket: &OwnedFd,
+        keys: &mut Keys,
+        bufs: &[IoSlice<'_>],
+    ) -> io::Result<usize> {
+        if self.is_closed {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        let total = bufs.iter().map(|buf| buf.len()).sum();
+        let mut source = Source { piece: &[], pieces: bufs, bytes: total };
+        if let Some(withheld) = self.withheld.filter(|_| total > 0) {
+            let mut first = [0];
+            source.copy_to(&mut first);
+            if first != [withheld] {
+                let message = "a write was given up half way; nothing else can follow it";
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+            }
+            self.flush(socket)?;
+            self.withheld = None;
+        }
+        while source.bytes > 0 {
+            let sealed = self.seal_data(keys, &mut source);
+            let last = sealed.inspect_err(|_| self.is_closed = true).map_err(invalid)?;
+            if let Err(error) = self.flush(socket) {
+                self.withheld = Some(last);
+                let written = total - source.bytes - 1;
+                let is_short = written > 0 && error.kind() == io::ErrorKind::WouldBlock;
+                return if is_short { Ok(written) } else { Err(error) };
+            }
+        }
+        Ok(total)
+    }
+
+    /// Says the last word, once. To be called again if it would block.
+    pub(super) fn close(
+        &mut self,
+        socket: &OwnedFd,
+        keys: &mut Keys,
+        alert: AlertDescription,
+    ) -> io::Result<()> {
+        self.flush(socket)?;
+        if !mem::replace(&mut self.is_closed, true) {
+            let level = if alert == AlertDescription::CloseNotify { WARNING } else { FATAL };
+            self.seal(keys, ContentType::Alert, &[level, alert.into()]).map_err(invalid)?;
+        }
+        self.flush(socket)
+    }
+
+    /// Fills the spool, which is empty; returns the last byte that went into it.
+    fn seal_data(&mut self, keys: &mut Keys, source: &mut Source<'_>) -> Result<u8, Error> {
+        if keys.is_due() {
+            self.seal(keys, ContentType::Handshake, &OWN_KEY_UPDATE)?;
+            keys.update_sealing()?;
+        }
+        let mut last = 0;
+        while source.bytes > 0 {
+            let len = source.bytes.min(CONTENT_BYTES_MAX);
+            let Some(record) = self.spool.room().get_mut(..len + OVERHEAD_BYTES) else { break };
+            let content = &mut record[HEADER_BYTES..][..len];
+            source.copy_to(content);
+            last = content[len - 1];
+            keys.sealing.seal(ContentType::ApplicationData, record)?;
+            self.spool.filled(len + OVERHEAD_BYTES);
+        }
+        Ok(last)
+    }
+
+    fn seal(&mut self, keys: &mut Keys, kind: ContentType, content: &[u8]) -> Result<(), Error> {
+        let record = &mut self.spool.room()[..content.len() + OVERHEAD_BYTES];
+        record[HEADER_BYTES..][..content.len()].copy_from_slice(content);
+        keys.sealing.seal(kind, record)?;
+        self.spool.filled(content.len() + OVERHEAD_BYTES);
+        Ok(())
+    }
+
+    /// Would block unless the socket takes all that is sealed.
+    fn flush(&mut self, socket: &OwnedFd) -> io::Result<()> {
+        while !self.spool.is_empty() {
+            let sent = retry_on_intr(|| send(socket, self.spool.bytes(), SendFlags::NOSIGNAL))?;
+            self.spool.consume(sent);
+        }
+        self.spool.rest();
+        Ok(())
+    }
+}
+
+/// What is left of a gathered write.
+struct Source<'a> {
+    piece: &'a [u8],
+    pieces: &'a [IoSlice<'a>],
+    bytes: usize,
+}
+
+impl Source<'_> {
+    fn copy_to(&mut self, mut room: &mut [u8]) {
+        self.bytes -= room.len();
+        while !room.is_empty() {
+            if self.piece.is_empty() {
+                (self.piece, self.pieces) = (&self.pieces[0], &self.pieces[1..]);
+            }
+            let len = room.len().min(self.piece.len());
+            room[..len].copy_from_slice(&self.piece[..len]);
+            (room, self.piece) = (&mut room[len..], &self.piece[len..]);
+        }
+    }
+}

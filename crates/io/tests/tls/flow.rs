@@ -1,0 +1,114 @@
+//! What users of a stream count on holds with TLS too.
+
+use crate::peers::{pattern, secure};
+use std::{
+    future::poll_fn,
+    io::{ErrorKind, IoSlice, IoSliceMut},
+    task::{Context, Waker},
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_written_arrives_without_a_flush() {
+    for bytes in [1, 16_384, 16_385, 270_000, 8 << 20] {
+        let (mut client, mut server) = secure().await;
+        let written = tokio::spawn(async move {
+            client.write_all(&pattern(bytes)).await.unwrap();
+            client
+        });
+        let mut read = vec![0; bytes];
+        for piece in read.chunks_mut(5000) {
+            server.read_exact(piece).await.unwrap();
+        }
+        assert!(read == pattern(bytes));
+        written.await.unwrap().shutdown().await.unwrap();
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+    }
+}
+
+/// As a shard does it: after every short read or write it waits for the kernel.
+#[tokio::test]
+async fn short_reads_and_writes_lose_no_wake_up() {
+    let all = pattern(4 << 20);
+    for room_bytes in [100, 4096, 16_384, 1 << 20] {
+        let (client, server) = secure().await;
+        let send = async {
+            let mut rest = &all[..];
+            loop {
+                let pieces: Vec<_> = rest.chunks(7001).map(IoSlice::new).collect();
+                rest = &rest[client.write_vectored(&pieces).unwrap_or(0)..];
+                if rest.is_empty() {
+                    break;
+                }
+                client.forget_writable();
+                poll_fn(|cx| client.poll_writable(cx)).await.unwrap();
+            }
+        };
+        let receive = async {
+            let (mut read, mut room) = (Vec::new(), vec![0; room_bytes]);
+            while read.len() < all.len() {
+                poll_fn(|cx| server.poll_readable(cx)).await.unwrap();
+                let (head, tail) = room.split_at_mut(16);
+                let got = server.read_vectored(&mut [head, tail].map(IoSliceMut::new)).unwrap_or(0);
+                if got < room_bytes {
+                    server.forget_readable();
+                }
+                read.extend_from_slice(&room[..got]);
+            }
+            assert!(read == all);
+        };
+        tokio::join!(send, receive);
+    }
+}
+
+#[tokio::test]
+async fn what_is_decrypted_moves_to_another_thread_and_is_ready_there() {
+    let (mut client, mut server) = secure().await;
+    client.write_all(b"hello, shard").await.unwrap();
+    server.read_exact(&mut [0; 7]).await.unwrap();
+    let detached = server.detach();
+    let serve = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let _entered = runtime.enter();
+        let (server, mut room) = (detached.attach().unwrap(), [0; 9]);
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(server.poll_readable(&mut cx).is_ready());
+        let read = server.read_vectored(&mut [IoSliceMut::new(&mut room)]).unwrap();
+        assert_eq!(&room[..read], b"shard");
+        assert!(server.poll_readable(&mut cx).is_pending());
+    };
+    std::thread::spawn(serve).join().unwrap();
+}
+
+#[tokio::test]
+async fn a_write_that_waits_for_room_is_not_complete() {
+    let (client, server) = secure().await;
+    let mut written = 0;
+    while let Ok(bytes) = client.write_vectored(&[IoSlice::new(b"a")]) {
+        written += bytes;
+    }
+    let mut room = vec![0; written + 9];
+    let mut read = || server.read_vectored(&mut [IoSliceMut::new(&mut room)]).unwrap();
+    assert_eq!(read(), written);
+    let other = client.write_vectored(&[IoSlice::new(b"b")]);
+    assert_eq!(other.unwrap_err().kind(), ErrorKind::InvalidInput);
+    assert_eq!(client.write_vectored(&[IoSlice::new(b"ab")]).unwrap(), 2);
+    assert_eq!(read(), 2);
+}
+
+#[tokio::test]
+async fn connections_that_take_turns_allocate_nothing() {
+    let (first, second) = (secure().await, secure().await);
+    let (data, mut room) = (pattern(40_000), vec![0; 40_000]);
+    let mut pass = |from: &holdfast_io::net::Stream, to: &holdfast_io::net::Stream| {
+        assert_eq!(from.write_vectored(&[IoSlice::new(&data)]).unwrap(), data.len());
+        assert_eq!(to.read_vectored(&mut [IoSliceMut::new(&mut room)]).unwrap(), data.len());
+    };
+    pass(&first.0, &first.1);
+    let taken = allocation_counter::measure(|| {
+        pass(&first.1, &first.0);
+        pass(&second.0, &second.1);
+        pass(&second.1, &second.0);
+    });
+    assert_eq!(taken.count_total, 0);
+}
