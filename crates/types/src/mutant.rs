@@ -130,6 +130,18 @@ pub enum Mutant {
     ScrubTrustsRepair,
     /// A scrub counts as done although a replica did not answer. Breaks liveness.
     ScrubSkipsAbsent,
+    /// A block of which a part becomes zero is stamped, and not encrypted. Breaks I12.
+    EdgeInClear,
+    /// Engines of a volume encrypt under the same salt. Breaks I12.
+    SaltRepeated,
+    /// Every version of a block that was ever written passes for the present one. Breaks I9.
+    VersionUnchecked,
+    /// The first replica that names a block's version is believed. Breaks I9.
+    PollBelievesOne,
+    /// An engine without the key mends from the first copy that matches its checksum. Breaks I9.
+    LockedMendsFromOne,
+    /// A slot that is fetched keeps the stamps that it had. Breaks I7.
+    StampsNotFetched,
 }
 
 impl Mutant {
@@ -192,6 +204,12 @@ impl Mutant {
         Self::MovesForNothing,
         Self::ScrubTrustsRepair,
         Self::ScrubSkipsAbsent,
+        Self::EdgeInClear,
+        Self::SaltRepeated,
+        Self::VersionUnchecked,
+        Self::PollBelievesOne,
+        Self::LockedMendsFromOne,
+        Self::StampsNotFetched,
     ];
 }
 
