@@ -1,4 +1,4 @@
-//! TLS 1.3 (RFC 8446) inside a [`Stream`](super::Stream).
+//! TLS 1.3 (RFC 8446) inside a [`Stream`](super::Stream); for clients of NBD also TLS 1.2.
 //!
 //! rustls carries out the handshake and derives every key. The records behind the handshake are
 //! sealed and opened here, with ring, as a kernel with TLS would: many for one system call, and
@@ -17,7 +17,8 @@ pub(super) use handshake::{accept, connect};
 pub(super) use session::Session;
 
 use rustls::{
-    ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, WantsVerifier, WantsVersions,
+    ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, SupportedProtocolVersion, WantsVerifier,
+    WantsVersions,
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{
         CryptoProvider,
@@ -25,6 +26,7 @@ use rustls::{
     },
     server::{NoServerSessionStorage, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
+    version::{TLS12, TLS13},
 };
 use std::{io, sync::Arc};
 
@@ -35,7 +37,7 @@ pub fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     own: Option<Arc<CertifiedKey>>,
 ) -> Arc<ClientConfig> {
-    let builder = only_tls13(ClientConfig::builder_with_provider(provider()))
+    let builder = only(&[&TLS13], ClientConfig::builder_with_provider(provider()))
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match own {
@@ -53,11 +55,33 @@ pub fn server_config(
     verifier: Arc<dyn ClientCertVerifier>,
     own: Arc<CertifiedKey>,
 ) -> Arc<ServerConfig> {
-    let mut config = only_tls13(ServerConfig::builder_with_provider(provider()))
+    serving(only(&[&TLS13], ServerConfig::builder_with_provider(provider())), verifier, own)
+}
+
+/// As [`server_config`], and with TLS 1.2: NBD's specification demands it, and nbd-client 3.24
+/// knows no other. That version cannot change its keys, so it gets the one cipher whose keys do not wear out.
+#[must_use]
+pub fn nbd_server_config(
+    verifier: Arc<dyn ClientCertVerifier>,
+    own: Arc<CertifiedKey>,
+) -> Arc<ServerConfig> {
+    let mut provider = provider();
+    let suite = cipher_suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
+    Arc::make_mut(&mut provider).cipher_suites.push(suite);
+    serving(only(&[&TLS13, &TLS12], ServerConfig::builder_with_provider(provider)), verifier, own)
+}
+
+fn serving(
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    own: Arc<CertifiedKey>,
+) -> Arc<ServerConfig> {
+    let mut config = builder
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
+    config.require_ems = true;
     config.ignore_client_order = true;
     config.enable_secret_extraction = true;
     Arc::new(config)
@@ -77,12 +101,13 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites, ..ring })
 }
 
-fn only_tls13<S: ConfigSide>(
+fn only<S: ConfigSide>(
+    versions: &[&'static SupportedProtocolVersion],
     builder: ConfigBuilder<S, WantsVersions>,
 ) -> ConfigBuilder<S, WantsVerifier> {
     builder
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap_or_else(|error| unreachable!("the ciphers are those of TLS 1.3: {error}"))
+        .with_protocol_versions(versions)
+        .unwrap_or_else(|error| unreachable!("every version has a cipher: {error}"))
 }
 
 fn invalid(error: rustls::Error) -> io::Error {

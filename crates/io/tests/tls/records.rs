@@ -1,12 +1,17 @@
 //! Our records against those of rustls, and against records made by hand.
 
-use crate::peers::{Party, cause, foreign, name, pattern, unix};
-use holdfast_io::net::{Stream, tls::provider};
+use crate::peers::{Party, cause, foreign, name, pattern, plain, unix};
+use holdfast_io::net::{
+    Stream,
+    tls::{nbd_server_config, provider},
+};
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use rustls::{
-    CipherSuiteCommon, ConnectionTrafficSecrets, Error, InvalidMessage, PeerMisbehaved,
-    ServerConfig, ServerConnection, StreamOwned, SupportedCipherSuite, Tls13CipherSuite,
+    CipherSuiteCommon, ClientConfig, ConnectionTrafficSecrets, Error, InvalidMessage,
+    PeerMisbehaved, ServerConfig, ServerConnection, StreamOwned, SupportedCipherSuite,
+    Tls13CipherSuite,
     crypto::{CryptoProvider, ring::cipher_suite},
+    server::NoClientAuth,
     sign::SingleCertAndKey,
 };
 use std::{
@@ -78,6 +83,35 @@ async fn a_server_may_cut_its_messages_small_and_send_tickets() {
     ours.read_to_end(&mut read).await.unwrap();
     assert_eq!(read, pattern(500));
     server.join().unwrap();
+}
+
+#[tokio::test]
+async fn only_nbd_speaks_the_older_version() {
+    let (party, data) = (Party::new(), pattern(40_000));
+    let nbd = nbd_server_config(Arc::new(NoClientAuth), party.0.clone());
+    let mut old = ClientConfig::builder_with_provider(nbd.crypto_provider().clone())
+        .with_protocol_versions(&[&rustls::version::TLS12])
+        .unwrap()
+        .with_root_certificates(party.roots())
+        .with_no_client_auth();
+    old.enable_secret_extraction = true;
+    let (mut theirs, mut ours) = foreign(old.clone().into(), nbd).await;
+    let (mut there, mut back) = (Vec::new(), Vec::new());
+    theirs.write_all(&data).unwrap();
+    theirs.conn.send_close_notify();
+    theirs.flush().unwrap();
+    ours.read_to_end(&mut there).await.unwrap();
+    ours.write_all(&there).await.unwrap();
+    drop(ours);
+    theirs.read_to_end(&mut back).unwrap();
+    assert!(back == data);
+
+    let (mut client, mut server) = plain().await;
+    let (_, accepted) = tokio::join!(
+        client.connect_tls(old.into(), name()),
+        server.accept_tls(party.server_of(&party))
+    );
+    assert!(matches!(cause(accepted), Error::PeerIncompatible(_)));
 }
 
 /// Our server, its client's socket, and records for it with these insides: content, kind, padding.

@@ -1,13 +1,7 @@
 //! From the socket to the reader: records are opened where they landed, one at a time, and
 //! nothing of one is given out before its tag has been checked.
 
-use super::{
-    invalid,
-    keys::Keys,
-    messages::Messages,
-    record::{self, HEADER_BYTES},
-    spool::Spool,
-};
+use super::{invalid, keys::Keys, messages::Messages, record::HEADER_BYTES, spool::Spool};
 use rustix::{
     io::{Errno, retry_on_intr},
     net::{RecvFlags, recv},
@@ -149,7 +143,7 @@ impl Incoming {
     /// Whether there was a whole record.
     fn open(&mut self, keys: &mut Keys) -> Result<bool, Error> {
         let bytes = self.spool.bytes();
-        let Some(len) = record::whole(bytes)? else { return Ok(false) };
+        let Some(len) = keys.opening.whole(bytes)? else { return Ok(false) };
         match keys.opening.open(&mut bytes[..len])? {
             (ContentType::Handshake, content) => self.messages.take(content, keys)?,
             _ if self.messages.is_amid() => {

@@ -1,9 +1,9 @@
 //! The keys of both directions, and when they change (RFC 8446, 4.6.3 and 5.5).
 
-use super::record::Cipher;
+use super::record::{Cipher, Version};
 use rustls::{
-    Error, ExtractedSecrets, client::ClientConnectionData, kernel::KernelConnection,
-    server::ServerConnectionData,
+    Error, ExtractedSecrets, SupportedCipherSuite, client::ClientConnectionData,
+    kernel::KernelConnection, server::ServerConnectionData,
 };
 
 /// What is left of rustls after the handshake: it derives the next keys.
@@ -28,12 +28,15 @@ impl Keys {
             Schedule::Client(client) => client.negotiated_cipher_suite(),
             Schedule::Server(server) => server.negotiated_cipher_suite(),
         };
-        let suite = suite.tls13().ok_or_else(|| Error::General("TLS 1.3 is needed".to_owned()))?;
+        let (version, common) = match suite {
+            SupportedCipherSuite::Tls12(suite) => (Version::Tls12, &suite.common),
+            SupportedCipherSuite::Tls13(suite) => (Version::Tls13, &suite.common),
+        };
         Ok(Self {
-            sealing: Cipher::new(secrets.tx)?,
-            opening: Cipher::new(secrets.rx)?,
+            sealing: Cipher::new(version, secrets.tx)?,
+            opening: Cipher::new(version, secrets.rx)?,
             schedule,
-            records_max: suite.common.confidentiality_limit / 2,
+            records_max: common.confidentiality_limit / 2,
             is_asked: false,
         })
     }
@@ -49,20 +52,22 @@ impl Keys {
 
     /// Our `KeyUpdate` has been sealed.
     pub(super) fn update_sealing(&mut self) -> Result<(), Error> {
-        self.sealing = Cipher::new(match &mut self.schedule {
+        let next = match &mut self.schedule {
             Schedule::Client(client) => client.update_tx_secret()?,
             Schedule::Server(server) => server.update_tx_secret()?,
-        })?;
+        };
+        self.sealing = Cipher::new(Version::Tls13, next)?;
         self.is_asked = false;
         Ok(())
     }
 
     /// The peer's `KeyUpdate` has been opened; it `asks` for ours, or not.
     pub(super) fn update_opening(&mut self, asks: bool) -> Result<(), Error> {
-        self.opening = Cipher::new(match &mut self.schedule {
+        let next = match &mut self.schedule {
             Schedule::Client(client) => client.update_rx_secret()?,
             Schedule::Server(server) => server.update_rx_secret()?,
-        })?;
+        };
+        self.opening = Cipher::new(Version::Tls13, next)?;
         self.is_asked |= asks;
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::{
     invalid,
     keys::Keys,
     messages::OWN_KEY_UPDATE,
-    record::{CONTENT_BYTES_MAX, HEADER_BYTES, OVERHEAD_BYTES},
+    record::{CONTENT_BYTES_MAX, HEADER_BYTES},
     spool::Spool,
 };
 use rustix::{
@@ -96,21 +96,23 @@ impl Outgoing {
         let mut last = 0;
         while source.bytes > 0 {
             let len = source.bytes.min(CONTENT_BYTES_MAX);
-            let Some(record) = self.spool.room().get_mut(..len + OVERHEAD_BYTES) else { break };
+            let record_bytes = keys.sealing.record_bytes(len);
+            let Some(record) = self.spool.room().get_mut(..record_bytes) else { break };
             let content = &mut record[HEADER_BYTES..][..len];
             source.copy_to(content);
             last = content[len - 1];
             keys.sealing.seal(ContentType::ApplicationData, record)?;
-            self.spool.filled(len + OVERHEAD_BYTES);
+            self.spool.filled(record_bytes);
         }
         Ok(last)
     }
 
     fn seal(&mut self, keys: &mut Keys, kind: ContentType, content: &[u8]) -> Result<(), Error> {
-        let record = &mut self.spool.room()[..content.len() + OVERHEAD_BYTES];
+        let record_bytes = keys.sealing.record_bytes(content.len());
+        let record = &mut self.spool.room()[..record_bytes];
         record[HEADER_BYTES..][..content.len()].copy_from_slice(content);
         keys.sealing.seal(kind, record)?;
-        self.spool.filled(content.len() + OVERHEAD_BYTES);
+        self.spool.filled(record_bytes);
         Ok(())
     }
 
