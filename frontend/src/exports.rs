@@ -30,6 +30,13 @@ pub trait Exports: Send + Sync {
         all.into_iter().find(|export| export.name == name)
     }
 
+    /// Whether this client of NBD may ask about the export that it calls `name`, or the reason why
+    /// not, for people. Asked before all else, so a refusal does not tell whether there is one.
+    fn permit(&self, name: &str) -> Result<(), String> {
+        let _ = name;
+        Ok(())
+    }
+
     /// Whether there may be an export of this name that this server has not heard of yet:
     /// [`Self::hear`] has to find that out first.
     fn is_unheard(&self, name: &str) -> bool {
@@ -50,7 +57,8 @@ pub trait Exports: Send + Sync {
     }
 
     /// Whether a client may begin with an export: the export as it is now, or the reason why not,
-    /// for people. `None`: [`Self::decide`] has to find that out first.
+    /// for people. `None`: [`Self::decide`] has to find that out first. If it is called read-only
+    /// here, it is so for this client of NBD, whatever others may do.
     fn admit(&self, export: &Export) -> Option<Result<Export, String>> {
         Some(Ok(export.clone()))
     }

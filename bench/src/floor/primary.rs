@@ -340,6 +340,7 @@ fn shake_hands(stream: &mut UnixStream, served: &Served) -> Result<Negotiated, H
                 }
                 negotiation.received(&chunk[..got]);
             }
+            Some(Progress::StartTls) => unreachable!("no TLS is offered"),
             Some(Progress::Undecided(_)) => unreachable!("whoever comes is served"),
             Some(Progress::Done(negotiated)) => return Ok(negotiated),
             Some(Progress::End(end)) => return Err(end),

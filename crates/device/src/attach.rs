@@ -69,7 +69,7 @@ pub fn attach(order: &Order) -> Result<Attached, Error> {
         }
         // The kernel's own client waits without its helper; a new one takes it up.
         let goes_on = known.record.kind == Kind::Nbd && !known.helper_lives && !is_over;
-        if !(goes_on && of.source == order.source) {
+        if !(goes_on && of.source.is_same(&order.source)) {
             clear(&known, true)?;
         }
     }
@@ -101,7 +101,7 @@ pub fn take_up() -> ! {
     }
 }
 
-fn start(order: &Order) -> Result<(), Error> {
+pub(crate) fn start(order: &Order) -> Result<(), Error> {
     match keeper::is_there() {
         true => keeper::ask(&Request::Start(order.clone())),
         false => spawn(order),

@@ -3,6 +3,7 @@
 use crate::{
     Error, Kind, Link, Listed,
     attach::needs_root,
+    attach::start,
     filesystem::unmount,
     keeper::{self, Request},
     luks,
@@ -73,7 +74,8 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
         _ if device.helper_lives => false,
         Kind::Fuse => true,
         Kind::Nbd => match connect_directly(device) {
-            Ok(()) => false,
+            Ok(true) => false,
+            Ok(false) => return clear(&with_new_helper(device)?, false),
             Err(NoLink::Over(_)) => true,
             Err(NoLink::Away(why)) => {
                 return Err(in_use(&format!("it waits for its volume: {why}")));
@@ -124,6 +126,13 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
     Ok(())
 }
 
+fn with_new_helper(device: &Listed) -> Result<Listed, Error> {
+    let order = &device.record.order;
+    start(order)?;
+    let taken_up = registry::find(&order.source.volume).filter(|device| device.helper_lives);
+    taken_up.ok_or_else(|| Error::Helper("the process of the device ended at once".to_owned()))
+}
+
 fn end_without_helper(device: &Listed) {
     let path = &device.record.device;
     let gone = match index_of(path) {
@@ -137,16 +146,20 @@ fn end_without_helper(device: &Listed) {
 }
 
 /// Connects the kernel's NBD client to the node, so that what it still has is written without a helper.
-fn connect_directly(device: &Listed) -> Result<(), NoLink> {
+/// False if the node serves the volume through TLS, which that client does not speak.
+fn connect_directly(device: &Listed) -> Result<bool, NoLink> {
     let record = &device.record;
     let connect = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| NoLink::Away(error.to_string()))?.block_on(async {
             let (stream, _) = record.order.source.connect(Format::Simple).await?;
+            if stream.is_tls() {
+                return Ok(false);
+            }
             let taken = Nbd::open().and_then(|nbd| {
                 nbd.reconnect(index_of(&record.device).ok_or(Errno::NODEV)?, stream.as_fd())
             });
-            taken.map_err(|error| NoLink::Over(error.to_string()))
+            taken.map(|()| true).map_err(|error| NoLink::Over(error.to_string()))
         })
     };
     // The caller's thread may have a runtime already.

@@ -17,6 +17,7 @@
 
 mod attach;
 mod bind;
+mod certificates;
 mod contents;
 mod detach;
 mod error;

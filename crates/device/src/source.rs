@@ -1,5 +1,6 @@
 //! Where the volume is served, and how it is asked for there.
 
+use crate::certificates::start_tls;
 use holdfast_frontend::nbd::{Agreed, Greeting, Mode, proto::option_reply};
 use holdfast_io::net::{Address, Stream};
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,10 @@ pub struct Source {
     pub volume: String,
     /// Counts the attachments of the volume; 0 where nobody counted.
     pub attachment: u64,
+    /// The absolute path of a directory with `ca-cert.pem`, `client-cert.pem` and `client-key.pem`. With one, the
+    /// volume is asked for through TLS or not at all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificates: Option<PathBuf>,
 }
 
 /// Why there is no connection.
@@ -47,7 +52,7 @@ impl Source {
                 format!("unix:{}", std::path::absolute(path).ok()?.to_str()?)
             }
         };
-        Some(Self { address, volume: volume.to_owned(), attachment })
+        Some(Self { address, volume: volume.to_owned(), attachment, certificates: None })
     }
 
     /// From the address that a node on another machine gives for NBD. When it names no machine, it is the
@@ -58,7 +63,12 @@ impl Source {
         let ip = named.trim_matches(['[', ']']).parse::<IpAddr>();
         let here = ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_loopback());
         let address = if here { format!("{host}:{port}") } else { address.to_owned() };
-        Some(Self { address, volume: volume.to_owned(), attachment })
+        Some(Self { address, volume: volume.to_owned(), attachment, certificates: None })
+    }
+
+    /// Whether it is the same export at the same place, with whichever certificates.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.address == other.address && self.export() == other.export()
     }
 
     /// What the export is called.
@@ -101,7 +111,13 @@ impl Source {
         mode: Mode,
     ) -> Result<Result<Agreed, NoLink>, String> {
         let mut said = Vec::new();
-        let mut greeting = Greeting::new(&self.export(), mode, &mut said);
+        let mut greeting = match &self.certificates {
+            None => Greeting::new(&self.export(), mode, &mut said),
+            Some(dir) => {
+                start_tls(stream, dir).await?;
+                Greeting::within_tls(&self.export(), mode, &mut said)
+            }
+        };
         stream.write_all(&said).await.map_err(|error| error.to_string())?;
         let mut heard = [0; 1024];
         loop {
@@ -178,7 +194,7 @@ mod tests {
     async fn refused(kind: u32, reason: &str) -> NoLink {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let source = Source { address, volume: "db".to_owned(), attachment: 7 };
+        let source = Source { address, volume: "db".to_owned(), attachment: 7, certificates: None };
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             // "Fixed newstyle negotiation": greeting, then a reply to NBD_OPT_GO.

@@ -48,7 +48,9 @@ impl FromStr for Source {
             Some(("env", name)) if is_variable(name) => Place::Local(Local::Variable(name.into())),
             Some(("vault", url)) => Place::Vault(url.parse()?),
             _ => {
-                return Err("say where the wrapping key is: file:PATH, env:NAME or vault:URL".into());
+                return Err(
+                    "say where the wrapping key is: file:PATH, env:NAME or vault:URL".into()
+                );
             }
         };
         Ok(Source(place))

@@ -19,6 +19,9 @@ const DATA_BYTES_MAX: usize = 16 << 10;
 /// An error's bit in the type of an option reply.
 const ERROR: u32 = 1 << 31;
 
+/// What both sides say of themselves.
+const FLAGS: u16 = handshake_flag::FIXED_NEWSTYLE | handshake_flag::NO_ZEROES;
+
 /// A handshake under way.
 #[derive(Debug)]
 pub struct Greeting {
@@ -67,9 +70,34 @@ pub struct Refusal {
 }
 
 impl Greeting {
+    /// What a server says to [`Self::ask_for_tls`] before TLS begins, in bytes.
+    pub const BEFORE_TLS_BYTES: usize = GREETING_BYTES + HEADER_BYTES;
+
+    /// The first words of a client that wants TLS.
+    #[must_use]
+    pub fn ask_for_tls() -> Vec<u8> {
+        let (flags, option) = (u32::from(FLAGS).to_be_bytes(), option::STARTTLS.to_be_bytes());
+        [&flags[..], &OPTION_MAGIC.to_be_bytes(), &option, &[0; 4]].concat()
+    }
+
+    /// Whether the server's answer to them is that TLS begins.
+    #[must_use]
+    pub fn grants_tls(heard: &[u8; Self::BEFORE_TLS_BYTES]) -> bool {
+        let reply = &heard[GREETING_BYTES..];
+        (u64_at(reply, 0), u32_at(reply, 8), u32_at(reply, 12), u32_at(reply, 16))
+            == (OPTION_REPLY_MAGIC, option::STARTTLS, option_reply::ACK, 0)
+    }
+
     /// Asks for the export `name` and for `mode`; what it says goes to `out`.
     #[must_use]
     pub fn new(name: &str, mode: Mode, out: &mut Vec<u8>) -> Self {
+        out.extend(u32::from(FLAGS).to_be_bytes());
+        Self { greeted: false, ..Self::within_tls(name, mode, out) }
+    }
+
+    /// As [`Self::new`], on a connection on which TLS has begun.
+    #[must_use]
+    pub fn within_tls(name: &str, mode: Mode, out: &mut Vec<u8>) -> Self {
         let mut asked = VecDeque::new();
         let mut ask = |option: u32, data: &[u8]| {
             out.extend(OPTION_MAGIC.to_be_bytes());
@@ -79,8 +107,6 @@ impl Greeting {
             asked.push_back(option);
         };
         let text = |text: &str| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat();
-        let flags = u32::from(handshake_flag::FIXED_NEWSTYLE | handshake_flag::NO_ZEROES);
-        let mut first = flags.to_be_bytes().to_vec();
         match mode {
             Mode::Simple => {}
             Mode::Structured => ask(option::STRUCTURED_REPLY, &[]),
@@ -91,9 +117,7 @@ impl Greeting {
             ask(option::SET_META_CONTEXT, &query);
         }
         ask(option::GO, &[text(name), 0_u16.to_be_bytes().to_vec()].concat());
-        first.append(out);
-        *out = first;
-        Self { mode, input: Vec::new(), greeted: false, asked, said: Said::default() }
+        Self { mode, input: Vec::new(), greeted: true, asked, said: Said::default() }
     }
 
     /// The server sent these bytes.
@@ -145,8 +169,7 @@ impl Greeting {
 
     fn greet(&mut self) -> Result<(), String> {
         let words = (u64_at(&self.input, 0), u64_at(&self.input, 8), u16_at(&self.input, 16));
-        let flags = handshake_flag::FIXED_NEWSTYLE | handshake_flag::NO_ZEROES;
-        if words != (INIT_MAGIC, OPTION_MAGIC, flags) {
+        if words != (INIT_MAGIC, OPTION_MAGIC, FLAGS) {
             return Err(format!("the server greets with {words:x?}"));
         }
         self.input.drain(..GREETING_BYTES);

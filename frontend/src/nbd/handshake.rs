@@ -5,6 +5,7 @@ use super::{
     constraints::Constraints,
     option::{BASE_ALLOCATION, InfoRequest, Malformed, MetaRequest, named, text},
     proto::{self, OPTION_HEADER_BYTES, handshake_flag, info, option, option_reply as reply},
+    starttls::{self, Tls},
 };
 use crate::{Export, Exports};
 use smallvec::SmallVec;
@@ -46,6 +47,12 @@ pub enum HandshakeEnd {
     /// `NBD_OPT_EXPORT_NAME` for what the client may not have; the option has no error reply.
     #[error("the client could not be told why it is refused: {0}")]
     Refused(String),
+    /// The client had to begin with TLS, and asked for something else.
+    #[error("the client did not use TLS, which is required")]
+    TlsRequired,
+    /// The TLS handshake failed; if it is for a certificate, a [`rustls::Error`] is inside.
+    #[error("the TLS handshake failed: {0}")]
+    Tls(io::Error),
     /// The client broke the protocol.
     #[error("the client broke the protocol: {0}")]
     Violation(&'static str),
@@ -74,6 +81,8 @@ pub enum Step {
     NeedMore,
     /// Send the output, await the answer to this, then call again.
     Undecided(Question),
+    /// Send the output, carry out a TLS handshake, then read what comes through TLS.
+    StartTls,
     /// Send the output, then begin the transmission with the unused input.
     Chosen(Chosen),
     /// Send the output, then close.
@@ -94,6 +103,7 @@ pub enum Question {
 pub struct Handshake {
     state: State,
     options_left: u32,
+    tls: Tls,
     padding: bool,
     mode: Mode,
     /// The export that contexts were selected for (its canonical name), and which.
@@ -124,13 +134,25 @@ impl Handshake {
     /// A handshake that takes at most `options_max` options.
     #[must_use]
     pub fn new(options_max: u32) -> Self {
+        Self::with_tls(options_max, Tls::Absent)
+    }
+
+    /// As [`Self::new`], where TLS is offered or required.
+    #[must_use]
+    pub fn with_tls(options_max: u32, tls: Tls) -> Self {
         Self {
             state: State::Flags,
             options_left: options_max,
+            tls,
             padding: true,
             mode: Mode::Simple,
             selected: None,
         }
+    }
+
+    /// Options that the client may still send.
+    pub(super) fn options_left(&self) -> u32 {
+        self.options_left
     }
 
     /// The server's first words.
@@ -159,7 +181,12 @@ impl Handshake {
                     return (used, Step::NeedMore);
                 }
                 self.state = State::Option;
-                refuse(out, option, error, "the option is too long or unknown");
+                match self.tls {
+                    Tls::Required if option != option::STARTTLS => {
+                        refuse(out, option, reply::ERR_TLS_REQD, starttls::REQUIRED)
+                    }
+                    _ => refuse(out, option, error, "the option is too long or unknown"),
+                }
                 (used, Step::Again)
             }
         }
@@ -172,6 +199,13 @@ impl Handshake {
         let flags = u32::from_be_bytes(*flags);
         if flags & !u32::from(SERVER_FLAGS) != 0 {
             return (4, Step::End(HandshakeEnd::Violation("unknown client flags")));
+        }
+        // "TLS requires fixed newstyle negotiation".
+        if flags & u32::from(handshake_flag::FIXED_NEWSTYLE) == 0 {
+            if self.tls == Tls::Required {
+                return (4, Step::End(HandshakeEnd::TlsRequired));
+            }
+            self.tls = Tls::Absent;
         }
         self.padding = flags & u32::from(handshake_flag::NO_ZEROES) == 0;
         self.state = State::Option;
@@ -211,10 +245,12 @@ impl Handshake {
         let Some(data) = rest.get(..len as usize) else {
             return (0, Step::NeedMore);
         };
-        if let Some(name) = named(option, data).filter(|name| exports.is_unheard(name)) {
-            return (0, Step::Undecided(Question::Hear(name.to_owned())));
+        let answered = self.tls.answer(option, data, rest.len() > data.len(), out);
+        if matches!(answered, Some(Step::StartTls)) {
+            // What was agreed in the clear may be the work of somebody on the way.
+            (self.tls, self.mode, self.selected) = (Tls::Begun, Mode::Simple, None);
         }
-        match self.act(option, data, exports, out) {
+        match answered.unwrap_or_else(|| self.act(option, data, exports, out)) {
             // The option is looked at again.
             undecided @ Step::Undecided(_) => (0, undecided),
             step => {
@@ -225,6 +261,20 @@ impl Handshake {
     }
 
     fn act(&mut self, option: u32, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) -> Step {
+        if let Some(name) = named(option, data) {
+            if let Err(reason) = exports.permit(name) {
+                match option {
+                    option::EXPORT_NAME => return Step::End(HandshakeEnd::Refused(reason)),
+                    option::SET_META_CONTEXT => self.selected = None,
+                    _ => {}
+                }
+                refuse(out, option, reply::ERR_POLICY, &reason);
+                return Step::Again;
+            }
+            if exports.is_unheard(name) {
+                return Step::Undecided(Question::Hear(name.to_owned()));
+            }
+        }
         let takes_no_data =
             matches!(option, option::LIST | option::STRUCTURED_REPLY | option::EXTENDED_HEADERS);
         if takes_no_data && !data.is_empty() {
@@ -414,7 +464,7 @@ const SERVER_FLAGS: u16 = handshake_flag::FIXED_NEWSTYLE | handshake_flag::NO_ZE
 
 fn is_known(option: u32) -> bool {
     matches!(option, option::EXPORT_NAME..=option::LIST)
-        || matches!(option, option::INFO..=option::EXTENDED_HEADERS)
+        || matches!(option, option::STARTTLS..=option::EXTENDED_HEADERS)
 }
 
 /// "NBD_OPT_LIST".
@@ -452,12 +502,12 @@ fn send_context(out: &mut Vec<u8>, option: u32, id: u32) {
     send(out, option, reply::META_CONTEXT, &data);
 }
 
-fn acknowledge(out: &mut Vec<u8>, option: u32) {
+pub(super) fn acknowledge(out: &mut Vec<u8>, option: u32) {
     send(out, option, reply::ACK, &[]);
 }
 
 /// "This string is limited to 4096 bytes"; what is cut off is the end of a long list.
-fn refuse(out: &mut Vec<u8>, option: u32, error: u32, why: &str) {
+pub(super) fn refuse(out: &mut Vec<u8>, option: u32, error: u32, why: &str) {
     let end = why.floor_char_boundary(proto::STRING_BYTES_MAX);
     send(out, option, error, &[&why.as_bytes()[..end]]);
 }

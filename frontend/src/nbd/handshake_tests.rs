@@ -435,6 +435,7 @@ fn run(input: &[u8], rng: &mut ChaCha8Rng) -> (Vec<u8>, String) {
         at += used;
         assert!(at <= seen);
         match step {
+            Step::StartTls => unreachable!("no TLS is offered"),
             Step::Again => {}
             Step::NeedMore if seen == input.len() => return (out, "starved".into()),
             Step::NeedMore => {

@@ -32,6 +32,7 @@ pub mod proto;
 pub mod reply;
 pub mod request;
 mod serve;
+mod starttls;
 mod transmission;
 
 pub use crate::clients::{
@@ -41,7 +42,10 @@ pub use constraints::Constraints;
 pub use greeting::{Agreed, Greeting, Refusal};
 pub use handshake::{Contexts, HandshakeEnd, Mode, Question};
 pub use inflight::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX};
-pub use negotiate::{Limits, Negotiated, Negotiation, Progress, negotiate};
+pub use negotiate::{
+    Limits, Negotiated, Negotiation, Progress, StartTls, negotiate, negotiate_tls,
+};
 pub use proto::PAYLOAD_BYTES_MAX;
 pub use serve::serve;
+pub use starttls::Tls;
 pub use transmission::{End, Transmission};

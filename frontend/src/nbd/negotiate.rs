@@ -1,9 +1,14 @@
 //! The handshake with its buffers, and over a stream.
 
-use super::handshake::{Contexts, Handshake, HandshakeEnd, Mode, Question, Step};
+use super::{
+    Tls,
+    handshake::{Contexts, Handshake, HandshakeEnd, Mode, Question, Step},
+};
 use crate::Exports;
 use holdfast_block::{Arrival, Geometry};
-use std::time::Duration;
+use holdfast_io::net::Stream;
+use rustls::ServerConfig;
+use std::{sync::Arc, time::Duration};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Time that a client has for the whole handshake. Clients take milliseconds; a
@@ -26,6 +31,17 @@ impl Default for Limits {
     fn default() -> Self {
         Self { handshake_timeout: HANDSHAKE_TIMEOUT, options_max: OPTIONS_MAX }
     }
+}
+
+/// The TLS that a client may ask for.
+pub struct StartTls<'a> {
+    /// From [`nbd_server_config`](holdfast_io::net::tls::nbd_server_config).
+    pub config: Arc<ServerConfig>,
+    /// Without TLS the client is told nothing.
+    pub required: bool,
+    /// Called after the TLS handshake and before the next option, so that the exports can go by
+    /// the client's certificate.
+    pub upgraded: &'a (dyn Fn(&Stream) + Sync),
 }
 
 /// What client and server have agreed on. May be sent to another thread.
@@ -69,6 +85,8 @@ pub enum Progress {
     NeedMore,
     /// After the answer to this.
     Undecided(Question),
+    /// After a TLS handshake, with what comes through TLS. Only by [`Negotiation::with_tls`], once.
+    StartTls,
     /// With the transmission.
     Done(Negotiated),
     /// Not at all.
@@ -79,7 +97,13 @@ impl Negotiation {
     /// A negotiation that takes at most `options_max` options.
     #[must_use]
     pub fn new(options_max: u32) -> Self {
-        let handshake = Handshake::new(options_max);
+        Self::with_tls(options_max, Tls::Absent)
+    }
+
+    /// As [`Self::new`], where TLS is offered or required.
+    #[must_use]
+    pub fn with_tls(options_max: u32, tls: Tls) -> Self {
+        let handshake = Handshake::with_tls(options_max, tls);
         let mut output = Vec::new();
         handshake.greet(&mut output);
         Self { arrival: Arrival::next(), handshake, input: Vec::new(), output }
@@ -110,6 +134,7 @@ impl Negotiation {
             Step::Again => None,
             Step::NeedMore => Some(Progress::NeedMore),
             Step::Undecided(question) => Some(Progress::Undecided(question)),
+            Step::StartTls => Some(Progress::StartTls),
             Step::Chosen(chosen) => Some(Progress::Done(Negotiated {
                 export: chosen.export.name,
                 geometry: chosen.export.geometry,
@@ -135,21 +160,68 @@ pub async fn negotiate<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    match tokio::time::timeout(limits.handshake_timeout, haggle(stream, exports, limits)).await {
-        Ok(result) => result,
-        Err(_) => Err(HandshakeEnd::TimedOut),
-    }
+    in_time(limits, conclude(stream, exports, &mut Negotiation::new(limits.options_max))).await
 }
 
-async fn haggle<S>(
-    stream: &mut S,
+/// As [`negotiate`], and with `tls` the client may go on with TLS.
+pub async fn negotiate_tls(
+    stream: &mut Stream,
     exports: &dyn Exports,
     limits: &Limits,
+    tls: Option<StartTls<'_>>,
+) -> Result<Negotiated, HandshakeEnd> {
+    let Some(tls) = tls else { return negotiate(stream, exports, limits).await };
+    let offer = if tls.required { Tls::Required } else { Tls::Offered };
+    let mut negotiation = Negotiation::with_tls(limits.options_max, offer);
+    in_time(limits, async {
+        match haggle(stream, exports, &mut negotiation).await {
+            Ok(None) => {}
+            Ok(Some(negotiated)) => return Ok(negotiated),
+            // It asked for something, was told to use TLS, and left.
+            Err(HandshakeEnd::Aborted | HandshakeEnd::Closed | HandshakeEnd::Io(_))
+                if tls.required && negotiation.handshake.options_left() < limits.options_max =>
+            {
+                return Err(HandshakeEnd::TlsRequired);
+            }
+            Err(end) => return Err(end),
+        }
+        stream.accept_tls(tls.config).await.map_err(HandshakeEnd::Tls)?;
+        (tls.upgraded)(stream);
+        conclude(stream, exports, &mut negotiation).await
+    })
+    .await
+}
+
+async fn in_time(
+    limits: &Limits,
+    handshake: impl Future<Output = Result<Negotiated, HandshakeEnd>>,
+) -> Result<Negotiated, HandshakeEnd> {
+    let ended = tokio::time::timeout(limits.handshake_timeout, handshake).await;
+    ended.unwrap_or(Err(HandshakeEnd::TimedOut))
+}
+
+/// To the end of a negotiation in which TLS is absent or has begun.
+async fn conclude<S>(
+    stream: &mut S,
+    exports: &dyn Exports,
+    negotiation: &mut Negotiation,
 ) -> Result<Negotiated, HandshakeEnd>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    let mut negotiation = Negotiation::new(limits.options_max);
+    let negotiated = haggle(stream, exports, negotiation).await?;
+    Ok(negotiated.unwrap_or_else(|| unreachable!("TLS begins only where it is offered")))
+}
+
+/// `None`: TLS begins.
+async fn haggle<S>(
+    stream: &mut S,
+    exports: &dyn Exports,
+    negotiation: &mut Negotiation,
+) -> Result<Option<Negotiated>, HandshakeEnd>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send,
+{
     loop {
         let progress = negotiation.step(exports);
         // What was decided is said before anything else happens, an end included.
@@ -158,7 +230,7 @@ where
         negotiation.sent();
         match progress {
             None => {}
-            Some(Progress::NeedMore) => receive(stream, &mut negotiation).await?,
+            Some(Progress::NeedMore) => receive(stream, negotiation).await?,
             Some(Progress::Undecided(question)) => {
                 let mut answered = match &question {
                     Question::Hear(name) => exports.hear(name),
@@ -170,11 +242,12 @@ where
                     tokio::select! {
                         biased;
                         () = &mut answered => break,
-                        received = receive(stream, &mut negotiation), if listens => received?,
+                        received = receive(stream, negotiation), if listens => received?,
                     }
                 }
             }
-            Some(Progress::Done(negotiated)) => return Ok(negotiated),
+            Some(Progress::StartTls) => return Ok(None),
+            Some(Progress::Done(negotiated)) => return Ok(Some(negotiated)),
             Some(Progress::End(end)) => return Err(end),
         }
     }

@@ -51,6 +51,8 @@ pub mod option {
     pub const ABORT: u32 = 2;
     /// Lists the exports.
     pub const LIST: u32 = 3;
+    /// Goes on with TLS.
+    pub const STARTTLS: u32 = 5;
     /// Describes an export.
     pub const INFO: u32 = 6;
     /// Describes an export and chooses it.
@@ -81,6 +83,8 @@ pub mod option_reply {
     pub const ERR_POLICY: u32 = (1 << 31) + 2;
     /// Malformed option.
     pub const ERR_INVALID: u32 = (1 << 31) + 3;
+    /// Not before TLS.
+    pub const ERR_TLS_REQD: u32 = (1 << 31) + 5;
     /// No such export.
     pub const ERR_UNKNOWN: u32 = (1 << 31) + 6;
     /// Request or reply too large.

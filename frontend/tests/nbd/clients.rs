@@ -8,7 +8,7 @@ use crate::{
 use std::process::Command;
 
 /// Runs a program to its end; what it printed. It must succeed.
-fn run(program: &str, args: &[&str]) -> String {
+pub fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new("timeout")
         .arg("60")
         .arg(program)
@@ -23,7 +23,7 @@ fn run(program: &str, args: &[&str]) -> String {
 
 /// A script with `h` connected to the server. libnbd's own checks are off: the
 /// server is to answer what it would not send.
-fn nbdsh(uri: &str, setup: &str, script: &str) -> String {
+pub fn nbdsh(uri: &str, setup: &str, script: &str) -> String {
     let connect = format!(
         "import nbd, errno\n\
          def fails(error, call, *args, **kwargs):\n\
@@ -41,7 +41,7 @@ fn nbdsh(uri: &str, setup: &str, script: &str) -> String {
     run("/usr/bin/python3", &["-c", &format!("{connect}\n{script}\nh.shutdown()\n")])
 }
 
-const STRUCTURED: &str = "h.add_meta_context(nbd.CONTEXT_BASE_ALLOCATION)";
+pub const STRUCTURED: &str = "h.add_meta_context(nbd.CONTEXT_BASE_ALLOCATION)";
 const SIMPLE: &str = "h.set_request_structured_replies(False)";
 
 /// One script for both transports and both formats that libnbd speaks.

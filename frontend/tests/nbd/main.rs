@@ -11,3 +11,5 @@ mod ends;
 mod flow;
 mod late;
 mod server;
+mod starttls;
+mod tls;

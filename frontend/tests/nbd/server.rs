@@ -1,11 +1,11 @@
 //! A server as the node builds it: handshakes on one runtime, transmission on
 //! the thread of the device.
 
-use crate::device::MemoryDevice;
+use crate::{device::MemoryDevice, tls::Guard};
 use holdfast_block::{BlockDevice, Geometry};
 use holdfast_frontend::{
     Export, Exports,
-    nbd::{Connections, End, HandshakeEnd, Limits, Negotiated, negotiate, serve},
+    nbd::{Connections, End, HandshakeEnd, Limits, Negotiated, StartTls, negotiate_tls, serve},
 };
 use holdfast_io::{
     BufPool,
@@ -44,11 +44,11 @@ pub fn geometry() -> Geometry {
     }
 }
 
-struct One(Export);
+struct One(Mutex<Export>);
 
 impl Exports for One {
     fn list(&self) -> Vec<Export> {
-        vec![self.0.clone()]
+        vec![self.0.lock().unwrap().clone()]
     }
 }
 
@@ -77,6 +77,10 @@ impl Server {
     }
 
     pub fn with(geometry: Geometry, limits: Limits) -> Self {
+        Self::guarded(geometry, limits, None)
+    }
+
+    pub fn guarded(geometry: Geometry, limits: Limits, guard: Option<Guard>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("nbd.sock");
         let (events, queue) = mpsc::unbounded_channel();
@@ -88,11 +92,8 @@ impl Server {
         };
         let control =
             runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let exports = Arc::new(One(Export {
-            name: "demo".into(),
-            description: "a volume in memory".into(),
-            geometry,
-        }));
+        let export =
+            Export { name: "demo".into(), description: "a volume in memory".into(), geometry };
         let tcp = control.block_on(async {
             let unix = UnixListener::bind(&path).unwrap();
             let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -105,9 +106,19 @@ impl Server {
                         tcp = tcp.accept() => Stream::tcp(tcp.unwrap().0).unwrap(),
                     };
                     let (events, refusals) = (events.clone(), refusals.clone());
-                    let exports = exports.clone();
+                    let (exports, guard) = (One(export.clone().into()), guard.clone());
                     tokio::spawn(async move {
-                        match negotiate(&mut stream, &*exports, &limits).await {
+                        let upgraded = |stream: &Stream| {
+                            let reader = guard.as_ref().map(|guard| &guard.reader);
+                            exports.0.lock().unwrap().geometry.read_only =
+                                stream.peer_certificates().first() == reader;
+                        };
+                        let tls = guard.clone().map(|Guard { config, .. }| StartTls {
+                            config,
+                            required: true,
+                            upgraded: &upgraded,
+                        });
+                        match negotiate_tls(&mut stream, &exports, &limits, tls).await {
                             Ok(negotiated) => {
                                 let detached = stream.detach();
                                 let _ = events.send(Event::Client(detached, negotiated));

@@ -201,5 +201,5 @@ fn geometry_of(index: u32) -> io::Result<Geometry> {
 fn left_over(helper: &Helper) -> Option<u32> {
     let record = registry::find(&helper.source().volume)?.record;
     let index = index_of(&record.device)?;
-    (record.order.source == helper.order.source && maker_of(index).is_some()).then_some(index)
+    (record.order.source.is_same(helper.source()) && maker_of(index).is_some()).then_some(index)
 }

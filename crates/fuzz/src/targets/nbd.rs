@@ -165,6 +165,7 @@ fn shake_hands(
                 }
                 None => break Err(HandshakeEnd::Closed),
             },
+            Some(Progress::StartTls) => unreachable!("no TLS is offered"),
             Some(Progress::Undecided(_)) => unreachable!("these exports admit everyone"),
             Some(Progress::Done(negotiated)) => break Ok(negotiated),
             Some(Progress::End(end)) => break Err(end),

@@ -285,6 +285,7 @@ impl World {
             self.send(EndId { conn, dialled: false }, Packet::Bytes(said));
         }
         match progress {
+            Progress::StartTls => unreachable!("no TLS is offered"),
             Progress::NeedMore if any => Look::Moved,
             Progress::NeedMore => Look::Nothing,
             Progress::Done(_) | Progress::End(_) | Progress::Undecided(_) => Look::Over,

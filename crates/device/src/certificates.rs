@@ -1,0 +1,135 @@
+//! STARTTLS to a node of a secure cluster, with the files that `holdfast client create` wrote.
+
+use holdfast_frontend::nbd::Greeting;
+use holdfast_io::net::{Stream, tls};
+use rustls::{
+    ClientConfig, RootCertStore,
+    client::WebPkiServerVerifier,
+    pki_types::{
+        CertificateDer, PrivateKeyDer, ServerName,
+        pem::{self, PemObject},
+    },
+    sign::CertifiedKey,
+};
+use std::{fmt::Display, path::Path, sync::Arc};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// A name that the certificate of every node has.
+const NODE_NAME: &str = "holdfast";
+const AUTHORITY_FILE: &str = "ca-cert.pem";
+const CERTIFICATE_FILE: &str = "client-cert.pem";
+const KEY_FILE: &str = "client-key.pem";
+
+/// Takes a new connection as far as [`Greeting::within_tls`]. The files are read each time, so that they can be
+/// replaced under a device.
+pub(crate) async fn start_tls(stream: &mut Stream, dir: &Path) -> Result<(), String> {
+    let config = config(dir)?;
+    let mut heard = [0; Greeting::BEFORE_TLS_BYTES];
+    stream.write_all(&Greeting::ask_for_tls()).await.map_err(|error| error.to_string())?;
+    stream.read_exact(&mut heard).await.map_err(|error| error.to_string())?;
+    if !Greeting::grants_tls(&heard) {
+        return Err(
+            "it offers no TLS: a cluster that is not secure needs no certificates".to_owned()
+        );
+    }
+    let name = ServerName::try_from(NODE_NAME).map_err(|error| error.to_string())?;
+    let connected = stream.connect_tls(config, name).await;
+    connected.map_err(|error| format!("no TLS with the certificates in {}: {error}", dir.display()))
+}
+
+fn config(dir: &Path) -> Result<Arc<ClientConfig>, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(read::<CertificateDer<'_>>(dir, AUTHORITY_FILE)?);
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), tls::provider())
+        .build()
+        .map_err(|error| unusable(dir, AUTHORITY_FILE, error))?;
+    let key = read::<PrivateKeyDer<'_>>(dir, KEY_FILE)?.swap_remove(0);
+    let own = CertifiedKey::from_der(read(dir, CERTIFICATE_FILE)?, key, &tls::provider())
+        .map_err(|error| unusable(dir, KEY_FILE, error))?;
+    Ok(tls::client_config(verifier, Some(own.into())))
+}
+
+/// One at least.
+fn read<T: PemObject>(dir: &Path, file: &str) -> Result<Vec<T>, String> {
+    match T::pem_file_iter(dir.join(file)).and_then(Iterator::collect::<Result<Vec<T>, _>>) {
+        Ok(all) if !all.is_empty() => Ok(all),
+        Err(pem::Error::Io(error)) => Err(unusable(dir, file, error)),
+        // The parser's errors quote the file.
+        _ => Err(unusable(dir, file, "it does not hold what its name says, as PEM")),
+    }
+}
+
+fn unusable(dir: &Path, file: &str, why: impl Display) -> String {
+    format!("cannot use {}: {why}; `holdfast client create` writes it", dir.join(file).display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::{NoLink, Source};
+    use holdfast_frontend::{
+        Export, Exports,
+        nbd::{Limits, Mode, StartTls, negotiate_tls},
+    };
+    use holdfast_io::net::Listener;
+    use rustls::server::WebPkiClientVerifier;
+    use std::fs;
+    use tempfile::{TempDir, tempdir};
+
+    /// Says "inside" to who gets as far as asking for a volume.
+    struct Inside;
+
+    impl Exports for Inside {
+        fn list(&self) -> Vec<Export> {
+            Vec::new()
+        }
+
+        fn absent(&self, name: &str) -> String {
+            format!("inside, for {name}")
+        }
+    }
+
+    /// One certificate is authority, node and client.
+    fn cluster() -> TempDir {
+        let made = rcgen::generate_simple_self_signed([NODE_NAME.to_owned()]).unwrap();
+        let dir = tempdir().unwrap();
+        fs::write(dir.path().join(AUTHORITY_FILE), made.cert.pem()).unwrap();
+        fs::write(dir.path().join(CERTIFICATE_FILE), made.cert.pem()).unwrap();
+        fs::write(dir.path().join(KEY_FILE), made.signing_key.serialize_pem()).unwrap();
+        dir
+    }
+
+    fn offer(dir: &TempDir) -> StartTls<'static> {
+        let chain: Vec<CertificateDer<'_>> = read(dir.path(), CERTIFICATE_FILE).unwrap();
+        let key = read(dir.path(), KEY_FILE).unwrap().remove(0);
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(chain.clone());
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider());
+        let own = CertifiedKey::from_der(chain, key, &tls::provider()).unwrap();
+        let config = tls::nbd_server_config(verifier.build().unwrap(), own.into());
+        StartTls { config, required: true, upgraded: &|_| {} }
+    }
+
+    #[tokio::test]
+    async fn a_device_gets_into_its_own_cluster_only_and_says_why_not() {
+        let (ours, other, empty) = (cluster(), cluster(), tempdir().unwrap());
+        for (device, node, told) in [
+            (Some(&ours), Some(&ours), "inside, for db@7"),
+            (Some(&ours), Some(&other), "invalid peer certificate"),
+            (Some(&ours), None, "it offers no TLS"),
+            (None, Some(&ours), "TLS is required"),
+            (Some(&empty), Some(&ours), "ca-cert.pem: No such file"),
+        ] {
+            let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
+            let address = listener.local_addr().to_string();
+            let certificates = device.map(|dir| dir.path().to_owned());
+            let source = Source { address, volume: "db".to_owned(), attachment: 7, certificates };
+            let serve = async {
+                let mut stream = listener.accept().await.unwrap().0;
+                negotiate_tls(&mut stream, &Inside, &Limits::default(), node.map(offer)).await
+            };
+            let why = tokio::join!(source.connect(Mode::Extended), serve).0.unwrap_err();
+            assert!(matches!(&why, NoLink::Away(why) if why.contains(told)), "{why:?}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The rules of STARTTLS and of permits, option by option.
+
+use crate::server::geometry;
+use holdfast_frontend::{
+    Export, Exports,
+    nbd::{
+        Contexts, HandshakeEnd, Mode, Negotiation, Progress, Tls,
+        proto::{option::*, option_reply as reply},
+    },
+};
+
+const DEMO: &[u8] = b"\0\0\0\x04demo\0\0";
+
+/// Has two exports, and permits one.
+struct Two;
+
+impl Exports for Two {
+    fn list(&self) -> Vec<Export> {
+        let export = |name: &str| Export {
+            name: name.into(),
+            description: String::new(),
+            geometry: geometry(),
+        };
+        vec![export("demo"), export("mine")]
+    }
+
+    fn permit(&self, name: &str) -> Result<(), String> {
+        if name == "demo" { Ok(()) } else { Err("not yours".to_owned()) }
+    }
+}
+
+fn bytes(option: u32, data: &[u8]) -> Vec<u8> {
+    [&b"IHAVEOPT"[..], &option.to_be_bytes(), &(data.len() as u32).to_be_bytes(), data].concat()
+}
+
+struct Talk(Negotiation);
+
+impl Talk {
+    fn new(tls: Tls) -> Self {
+        let mut talk = Self(Negotiation::with_tls(100, tls));
+        talk.say(&[0, 0, 0, 3]);
+        talk
+    }
+
+    fn say(&mut self, bytes: &[u8]) -> Progress {
+        self.0.sent();
+        self.0.received(bytes);
+        std::iter::repeat_with(|| self.0.step(&Two)).flatten().next().unwrap()
+    }
+
+    /// The type of the first reply.
+    fn ask(&mut self, option: u32, data: &[u8]) -> u32 {
+        self.say(&bytes(option, data));
+        u32::from_be_bytes(self.0.output()[12..16].try_into().unwrap())
+    }
+}
+
+#[test]
+fn where_tls_is_required_nothing_is_told_before_it() {
+    let mut talk = Talk::new(Tls::Required);
+    for option in (LIST..20).filter(|option| *option != STARTTLS) {
+        for data in [&[], DEMO, &[0; 70_000]] {
+            assert_eq!(talk.ask(option, data), reply::ERR_TLS_REQD);
+        }
+    }
+    assert_eq!(talk.ask(STARTTLS, b"data"), reply::ERR_INVALID);
+    assert!(matches!(talk.say(&bytes(STARTTLS, &[])), Progress::StartTls));
+    assert_eq!(talk.ask(STARTTLS, &[]), reply::ERR_INVALID);
+    assert!(matches!(talk.say(&bytes(EXPORT_NAME, b"demo")), Progress::Done(_)));
+
+    assert_eq!(Talk::new(Tls::Required).ask(ABORT, &[]), reply::ACK);
+    let end = Talk::new(Tls::Required).say(&bytes(EXPORT_NAME, b"demo"));
+    assert!(matches!(end, Progress::End(HandshakeEnd::TlsRequired)));
+}
+
+#[test]
+fn a_client_without_fixed_newstyle_gets_no_tls_and_no_way_around_it() {
+    let end = Talk(Negotiation::with_tls(100, Tls::Required)).say(&[0; 4]);
+    assert!(matches!(end, Progress::End(HandshakeEnd::TlsRequired)));
+    let mut talk = Talk(Negotiation::with_tls(100, Tls::Offered));
+    talk.say(&[0; 4]);
+    assert_eq!(talk.ask(STARTTLS, &[]), reply::ERR_UNSUP);
+}
+
+#[test]
+fn what_was_agreed_in_the_clear_is_forgotten() {
+    let mut talk = Talk::new(Tls::Offered);
+    assert_eq!(talk.ask(EXTENDED_HEADERS, &[]), reply::ACK);
+    let query = b"\0\0\0\x04demo\0\0\0\x01\0\0\0\x0fbase:allocation";
+    assert_eq!(talk.ask(SET_META_CONTEXT, query), reply::META_CONTEXT);
+    assert_eq!(talk.ask(STARTTLS, &[]), reply::ACK);
+    let Progress::Done(agreed) = talk.say(&bytes(GO, DEMO)) else { panic!() };
+    assert_eq!((agreed.mode, agreed.contexts), (Mode::Simple, Contexts::default()));
+}
+
+#[test]
+fn nothing_may_follow_starttls_in_the_clear() {
+    let end = Talk::new(Tls::Required).say(&[bytes(STARTTLS, &[]), bytes(GO, DEMO)].concat());
+    assert!(matches!(end, Progress::End(HandshakeEnd::Violation(_))));
+}
+
+#[test]
+fn without_a_permit_a_client_learns_not_even_whether_an_export_exists() {
+    for name in [b"mine", b"none"] {
+        let mut talk = Talk::new(Tls::Begun);
+        talk.ask(STRUCTURED_REPLY, &[]);
+        for (option, rest) in [(INFO, 2), (GO, 2), (LIST_META_CONTEXT, 4), (SET_META_CONTEXT, 4)] {
+            let data = [&[0, 0, 0, 4][..], name, &vec![0; rest]].concat();
+            assert_eq!(talk.ask(option, &data), reply::ERR_POLICY);
+            assert_eq!(&talk.0.output()[20..], b"not yours");
+        }
+        let end = talk.say(&bytes(EXPORT_NAME, name));
+        assert!(matches!(end, Progress::End(HandshakeEnd::Refused(_))));
+    }
+}
