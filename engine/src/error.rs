@@ -56,6 +56,9 @@ pub enum AttachError {
     /// The shard serves as many volumes as it can.
     #[error("the shard already serves {0} volumes; use another shard")]
     TooMany(usize),
+    /// The engine cannot have a salt.
+    #[error("the kernel gives no random numbers; allow the system call getrandom")]
+    NoRandomness,
     /// The engine stopped before it served.
     #[error("volume {volume} cannot be served: {reason}")]
     Stopped {

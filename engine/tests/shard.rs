@@ -84,6 +84,7 @@ fn replica(n: u128) -> NewVolume {
         replica: ReplicaId::from_u128(n + 100),
         history: HistoryId::from_u128(7),
         blocks: BLOCKS,
+        encrypted: false,
     }
 }
 
@@ -94,6 +95,7 @@ fn attach(disk: DiskId, n: u128, epoch: u64) -> AttachVolume {
         epoch: Epoch::new(epoch),
         size_blocks: BLOCKS,
         logical_block_bytes: 512,
+        encryption: holdfast_engine::Encryption::Plain,
         read_only: false,
         replicas: Replicas {
             generation: Generation::new(1),

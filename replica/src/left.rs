@@ -76,7 +76,7 @@ pub fn left_on(disk: &mut dyn Disk) -> Result<LeftDisk, InspectError> {
 
 /// One entry of the log, in order.
 fn take(all: &mut BTreeMap<ReplicaId, LeftReplica>, replica: ReplicaId, body: Body, damaged: bool) {
-    if let Body::Create { volume, history, blocks } = body {
+    if let Body::Create { volume, history, blocks, .. } = body {
         let (promised, last_epoch, last, memo) = Default::default();
         let doubtful = damaged;
         all.entry(replica).or_insert(LeftReplica {

@@ -86,7 +86,8 @@ impl Node {
 
     fn fence(&mut self, epoch: u64) {
         let (epoch_asked, node) = (Epoch::new(epoch), NodeId::from_u128(1));
-        let fence = Fence { volume: VOLUME, history: HISTORY, epoch: epoch_asked, node };
+        let fence =
+            Fence { volume: VOLUME, history: HISTORY, epoch: epoch_asked, node, encrypted: false };
         self.shelf.fence(Tag(1), &fence);
         self.until(|event| match event {
             Event::Promised { result, .. } => Some(result.clone().unwrap()),
@@ -110,6 +111,7 @@ fn restart_with_full_log(blocks: u64) {
         replica: ReplicaId::random(),
         history: HISTORY,
         blocks: 1 << 20,
+        encrypted: false,
     };
     node.shelf.create_volume(Tag(0), &new);
     node.until(|event| matches!(event, Event::VolumeChanged { .. }).then_some(()));

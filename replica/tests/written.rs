@@ -66,12 +66,22 @@ impl Rig {
             written: BTreeMap::new(),
             rng: 1,
         };
-        let new =
-            NewVolume { volume: VOLUME, replica: ReplicaId::random(), history: HISTORY, blocks };
+        let new = NewVolume {
+            volume: VOLUME,
+            replica: ReplicaId::random(),
+            history: HISTORY,
+            blocks,
+            encrypted: false,
+        };
         rig.shelf.create_volume(Tag(0), &new);
         rig.until(|event| matches!(event, Event::VolumeChanged { .. }));
-        let fence =
-            Fence { volume: VOLUME, history: HISTORY, epoch: EPOCH, node: NodeId::from_u128(1) };
+        let fence = Fence {
+            volume: VOLUME,
+            history: HISTORY,
+            epoch: EPOCH,
+            node: NodeId::from_u128(1),
+            encrypted: false,
+        };
         rig.shelf.fence(Tag(1), &fence);
         rig.until(|event| matches!(event, Event::Promised { .. }));
         rig.append(vec![RecordOp::EpochStart]);

@@ -122,7 +122,10 @@ impl Rig {
     pub(crate) fn create(&mut self, volume: VolumeId, blocks: u64) {
         let tag = self.tag();
         let replica = ReplicaId::from_u128(u128::from_be_bytes(volume.to_bytes()) ^ 0xff00);
-        self.shelf.create_volume(tag, &NewVolume { volume, replica, history: history(), blocks });
+        self.shelf.create_volume(
+            tag,
+            &NewVolume { volume, replica, history: history(), blocks, encrypted: false },
+        );
         self.settle();
     }
 
@@ -133,7 +136,7 @@ impl Rig {
     ) -> Option<Result<Promise, Refusal>> {
         let tag = self.tag();
         let (epoch, node) = (Epoch::new(epoch), NodeId::from_u128(1));
-        self.shelf.fence(tag, &Fence { volume, history: history(), epoch, node });
+        self.shelf.fence(tag, &Fence { volume, history: history(), epoch, node, encrypted: false });
         self.wait(|event| match event {
             Event::Promised { tag: of, result } if *of == tag => Some(result.clone()),
             _ => None,

@@ -85,6 +85,7 @@ pub(crate) fn spec(volume: &Volume, catalogue: &Catalogue, access: Access) -> At
         epoch: volume.epoch,
         size_blocks: volume.size_bytes / BLOCK_BYTES as u64,
         logical_block_bytes: volume.logical_block_bytes,
+        encryption: holdfast_engine::Encryption::Plain,
         read_only: !matches!(access, Access::Clients { read_only: false, .. }),
         replicas: replicas(volume, catalogue),
     }

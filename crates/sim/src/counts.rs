@@ -172,6 +172,14 @@ counts! {
     blocks_scrubbed,
     /// Copies of blocks that went bad where only a scrub finds them.
     blocks_rotted,
+    /// Blocks that engines have encrypted.
+    blocks_encrypted,
+    /// Questions to members for the versions of blocks.
+    polls,
+    /// Copies of encrypted blocks that were forged, checksums included.
+    blocks_forged,
+    /// Times that an engine has noticed one.
+    forgeries_noticed,
     /// Disks that another node has taken over.
     disks_taken_over,
     /// Volumes that went on from one replica.

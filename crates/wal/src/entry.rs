@@ -7,8 +7,8 @@ use holdfast_types::{BLOCK_BYTES, RECORD_BLOCKS_MAX, RECORD_BYTES_MAX};
 use std::fmt;
 
 /// Meta bytes of an entry at most: a record's header with the slots it went to
-/// takes about 100; one epoch history fits too.
-pub const META_BYTES_MAX: usize = 1024;
+/// takes about 100, and 36 more for each block that is encrypted.
+pub const META_BYTES_MAX: usize = 2560;
 /// Block checksums of an entry at most: those of one record.
 pub const CRCS_MAX: usize = RECORD_BLOCKS_MAX;
 

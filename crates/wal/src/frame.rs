@@ -10,8 +10,11 @@ use holdfast_types::BLOCK_BYTES;
 
 /// First bytes of every frame.
 const MAGIC: [u8; 8] = *b"HFwalfrm";
-/// The format that this version writes, and the newest that it reads.
-pub const VERSION: u32 = 1;
+/// The newest format that this version reads. It writes the oldest that holds a frame's entries.
+pub const VERSION: u32 = 2;
+/// Meta bytes of an entry in format 1 at most. Whoever knows only that format would take a frame
+/// with more for a torn one.
+const FIRST_META_BYTES_MAX: usize = 1024;
 /// Bytes before the first entry header.
 pub(crate) const FIXED_BYTES: usize = 128;
 /// Bytes of a frame's header blocks at most: bounds what has to be intact
@@ -125,6 +128,14 @@ impl Header {
         }
     }
 
+    /// The oldest format that holds the entries in these header blocks.
+    fn version(&self, bytes: &[u8]) -> u32 {
+        let first = EntryHeader::decode(&bytes[FIXED_BYTES..]);
+        let entries = std::iter::successors(first, |(_, rest)| EntryHeader::decode(rest));
+        let mut metas = entries.take(self.entries as usize).map(|(entry, _)| entry.meta.len());
+        if metas.any(|bytes| bytes > FIRST_META_BYTES_MAX) { VERSION } else { 1 }
+    }
+
     /// Writes the fields into `bytes` (the header blocks, entry headers already
     /// behind [`FIXED_BYTES`]) and seals them; returns the checksum.
     pub(crate) fn seal(&self, ring: &Ring, bytes: &mut [u8]) -> u32 {
@@ -132,7 +143,7 @@ impl Header {
         let life = ring.config.life(self.position);
         bytes[..FIXED_BYTES].fill(0);
         bytes[..VERSION_AT].copy_from_slice(&MAGIC);
-        put32(bytes, VERSION_AT, VERSION);
+        put32(bytes, VERSION_AT, self.version(bytes));
         bytes[STREAM_AT..POSITION_AT].copy_from_slice(&ring.stream.to_bytes());
         put64(bytes, POSITION_AT, self.position.get());
         put64(bytes, LIFE_AT, life);
@@ -198,7 +209,7 @@ pub(crate) fn judge(ring: &Ring, position: Position, bytes: &[u8]) -> Judgement 
         return Judgement::Bad(Finding::StaleLife);
     }
     match get32(bytes, VERSION_AT) {
-        VERSION => match fields(ring, position, bytes) {
+        1..=VERSION => match fields(ring, position, bytes) {
             Some(header) if header.mark <= position => Judgement::Sound(header),
             _ => Judgement::Bad(Finding::NotAFrame),
         },

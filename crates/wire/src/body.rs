@@ -29,6 +29,10 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
+    pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], Wrong> {
+        self.rest.split_off(..count).ok_or_else(|| "it is cut short".to_owned())
+    }
+
     pub(crate) fn u8(&mut self) -> Result<u8, Wrong> {
         Ok(self.take::<1>()?[0])
     }

@@ -1,6 +1,7 @@
 //! The checksums of a record's blocks. A few stand in the record itself; more are shared by
 //! all of its clones (one for each member of a replica set), in lists that are used again.
 
+use crate::Stamps;
 use holdfast_types::RECORD_BLOCKS_MAX;
 use std::{cell::RefCell, fmt, ops::Deref, rc::Rc};
 
@@ -22,9 +23,9 @@ thread_local! {
     static SPARE: RefCell<Vec<Rc<List>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Checksums of a record's blocks, in address order.
+/// Checksums of a record's blocks, in address order. Those of encrypted blocks bring the stamps along.
 #[derive(Clone)]
-pub struct BlockCrcs(Repr);
+pub struct BlockCrcs(Repr, Stamps);
 
 #[derive(Clone)]
 enum Repr {
@@ -36,7 +37,26 @@ impl BlockCrcs {
     /// None yet.
     #[must_use]
     pub const fn new() -> Self {
-        Self(Repr::Inline(0, [0; INLINE]))
+        Self(Repr::Inline(0, [0; INLINE]), Stamps::NONE)
+    }
+
+    /// The same, of blocks with these stamps.
+    #[must_use]
+    pub fn with_stamps(mut self, stamps: Stamps) -> Self {
+        self.1 = stamps;
+        self
+    }
+
+    /// One for each block, or none.
+    #[must_use]
+    pub fn stamps(&self) -> &Stamps {
+        &self.1
+    }
+
+    /// Whether the stamps are those that blocks of such a volume have.
+    #[must_use]
+    pub fn suit(&self, encrypted: bool) -> bool {
+        self.1.len() == if encrypted { self.len() } else { 0 }
     }
 
     /// `count` times the same.
@@ -116,7 +136,7 @@ impl FromIterator<u32> for BlockCrcs {
 
 impl PartialEq for BlockCrcs {
     fn eq(&self, other: &Self) -> bool {
-        **self == **other
+        **self == **other && self.1 == other.1
     }
 }
 
@@ -124,7 +144,7 @@ impl Eq for BlockCrcs {}
 
 impl fmt::Debug for BlockCrcs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.iter()).finish()
+        f.debug_list().entries(self.iter()).entries(self.1.iter()).finish()
     }
 }
 

@@ -36,8 +36,8 @@ const RECORDS_BODY_MAX: u32 = 2 << 20;
 const RECORDS_PAYLOAD_MAX: u32 = 16 << 20;
 /// Payload of an answer to a read: the largest request, and its first and last block in full.
 const READ_PAYLOAD_MAX: u32 = (32 << 20) + 2 * BLOCK_BYTES as u32;
-/// A checksum for each block of the largest read, and its pieces.
-const READ_BODY_MAX: u32 = 256 << 10;
+/// A checksum and a stamp for each block of the largest read, and its pieces.
+const READ_BODY_MAX: u32 = 512 << 10;
 /// A message of the metadata group: a snapshot of the catalogue is the longest.
 const META_BODY_MAX: u32 = 32 << 20;
 
@@ -133,6 +133,10 @@ kinds! {
     Records = 51, RECORDS_BODY_MAX, RECORDS_PAYLOAD_MAX;
     /// [`catchup::Answer::Failed`].
     Failed = 52, CONTROL_BODY_MAX, 0;
+    /// [`ToReplica::Fence`] of an encrypted volume.
+    EncryptedFence = 26, CONTROL_BODY_MAX, 0;
+    /// [`ToReplica::Stamps`].
+    Stamps = 27, FIXED_BODY_MAX, 0;
 }
 
 /// A set of kinds: what one side of a connection takes.
@@ -162,6 +166,8 @@ impl Kinds {
         Kind::Unreserve,
         Kind::CatchUp,
         Kind::Release,
+        Kind::EncryptedFence,
+        Kind::Stamps,
     ]);
     /// What an engine takes.
     pub const FROM_REPLICA: Self = Self::of(&[
@@ -280,11 +286,13 @@ impl Frame {
             Self::Renew(_) => Kind::Renew,
             Self::Grant(_) => Kind::Grant,
             Self::ToReplica(message) => match message {
+                ToReplica::Fence(fence, _) if fence.encrypted => Kind::EncryptedFence,
                 ToReplica::Fence(..) => Kind::Fence,
                 ToReplica::Truncate(_) => Kind::Truncate,
                 ToReplica::Append(_) => Kind::Append,
                 ToReplica::Commit(_) => Kind::Commit,
                 ToReplica::Read { .. } => Kind::Read,
+                ToReplica::Stamps { .. } => Kind::Stamps,
                 ToReplica::Status { .. } => Kind::Status,
                 ToReplica::Reserve { .. } => Kind::Reserve,
                 ToReplica::Unreserve { .. } => Kind::Unreserve,

@@ -20,6 +20,7 @@ pub mod plain;
 mod receive;
 mod records;
 mod send;
+mod stamps;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,8 @@ pub use credits::Credits;
 pub use frame::{FRAME_VERSION, Frame, FrameError, HEADER_BYTES, Kind, Kinds};
 pub use receive::{Decoder, RECEIVE_BYTES, Room};
 pub use send::SendQueue;
-pub use stream::{FromReplica, ReadFailure, StreamTag, ToReplica};
+pub use stamps::{ENCRYPTED_DISCARD_SLOTS_MAX, STAMP_BYTES, STAMPS_MAX, Stamp, Stamps};
+pub use stream::{FromReplica, ReadFailure, ReadSegments, StreamTag, ToReplica};
 
 use holdfast_io::Buf;
 use holdfast_types::{BlockRange, Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, VolumeId};
@@ -61,7 +63,7 @@ pub enum RecordOp {
         range: BlockRange,
         /// What: one buffer, 4096-aligned.
         data: Buf,
-        /// `block_crc` of each block.
+        /// `block_crc` of each block, and its stamp if it is encrypted.
         crcs: BlockCrcs,
     },
     /// Makes whole blocks read as zeroes and frees what space it can. At most
@@ -168,6 +170,9 @@ pub enum Refusal {
         /// What the read needs.
         wanted: Lsn,
     },
+    /// One of engine and replica takes the volume for encrypted, the other for plain.
+    #[error("engine and replica disagree on whether the volume is encrypted")]
+    Encryption,
 }
 
 /// Engine to replica: promise `epoch` to me.
@@ -181,6 +186,9 @@ pub struct Fence {
     pub epoch: Epoch,
     /// The engine's node: whom the replica owes the lease from now on.
     pub node: NodeId,
+    /// Whether the volume is encrypted. Between nodes the kind of the frame says it.
+    #[serde(skip)]
+    pub encrypted: bool,
 }
 
 /// Replica to engine, after the promise is on stable storage.

@@ -5,7 +5,7 @@
 //! ```text
 //! Append     volume 16 │ history 16 │ epoch │ generation │ session │ prev epoch │ prev LSN │ commit │ records
 //! Commit     LSN
-//! Read       tag │ epoch │ at │ start │ blocks            Status: the same
+//! Read       tag │ epoch │ at │ start │ blocks            Status, Stamps: the same
 //! Reserve    tag │ start │ blocks                         Unreserve: the same
 //! Release    epoch
 //! Ack        volume 16 │ epoch │ session │ durable LSN
@@ -13,14 +13,17 @@
 //! Credits    as of │ slots │ WAL bytes
 //! ReadDone   tag │ 0 u8 │ pieces u32 │ per piece: blocks u16 (bit 15: a hole, no payload) │ CRC-32 of each block
 //!            tag │ 1 u8 │ the failure (serde)
+//!            tag │ 2 u8 │ blocks u16 │ per run: blocks u16 (bit 15: holes) │ stamp of each block │ pieces, as above
 //! Slots      applied │ more u8 │ next slot │ count u32 │ per slot: number │ LSN │ mask u16 │ CRC-32 of each block
+//!            with bit 1 of "more" set, each slot ends with the stamp of each block
 //! Records    LSN before the first │ its epoch │ commit │ records
 //! ```
 //!
 //! Numbers without a width are u64.
 
 use crate::{
-    Ack, Append, BlockCrcs, FromReplica, Record, StreamSession, StreamTag, ToReplica,
+    Ack, Append, BlockCrcs, Fence, FromReplica, ReadSegments, Record, Stamps, StreamSession,
+    StreamTag, ToReplica,
     body::{BLOCKS_MAX, COUNTER_MAX, Put as _, Reader, Wrong},
     catchup::{Answer, CatchUp, CatchUpError, Opened, Question, SlotCopy},
     frame::{Frame, Kind},
@@ -37,6 +40,8 @@ use smallvec::SmallVec;
 
 /// Marks a piece that has no payload and reads as zeroes.
 const HOLE: u16 = 1 << 15;
+/// Added to a yes or no: stamps are in the body.
+const STAMPED: u8 = 2;
 /// The shortest slot.
 const SLOT_BYTES_MIN: usize = 18;
 /// What a serde value may take in memory: a list of extents takes eight times its bytes.
@@ -57,7 +62,8 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
         Frame::Answer(Answer::Failed(why)) => serde(why, into),
         Frame::Answer(Answer::Slots { slots, next, applied }) => {
             into.number(applied.get());
-            into.push(u8::from(next.is_some()));
+            let stamped = slots.iter().any(|copy| !copy.crcs.stamps().is_empty());
+            into.push(u8::from(next.is_some()) | if stamped { STAMPED } else { 0 });
             into.number(next.map_or(0, SlotNo::get));
             into.bytes(&(slots.len() as u32).to_le_bytes());
             for copy in slots {
@@ -66,6 +72,8 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
                 into.bytes(&copy.mask.to_le_bytes());
                 assert_eq!(copy.crcs.len() as u32, copy.mask.count_ones(), "a slot's shape");
                 copy.crcs.iter().for_each(|crc| into.bytes(&crc.to_le_bytes()));
+                assert!(copy.crcs.suit(stamped), "a slot's stamps");
+                copy.crcs.stamps().put(into);
                 let bytes: usize = copy.data.iter().map(|piece| piece.len()).sum();
                 assert_eq!(bytes, copy.crcs.len() * BLOCK_BYTES, "a slot's data");
                 copy.data.iter().for_each(&mut payload);
@@ -99,7 +107,9 @@ fn put_to_replica(message: &ToReplica, into: &mut Vec<u8>, payload: impl FnMut(&
             records::data(&append.records).for_each(payload);
         }
         ToReplica::Commit(lsn) => into.number(lsn.get()),
-        ToReplica::Read { tag, epoch, at, range } | ToReplica::Status { tag, epoch, at, range } => {
+        ToReplica::Read { tag, epoch, at, range }
+        | ToReplica::Stamps { tag, epoch, at, range }
+        | ToReplica::Status { tag, epoch, at, range } => {
             into.number(tag.0);
             into.number(epoch.get());
             into.number(at.get());
@@ -127,7 +137,12 @@ fn put_from_replica(message: &FromReplica, into: &mut Vec<u8>, payload: impl FnM
         FromReplica::Refused(session, refusal) => serde(&(session, refusal), into),
         FromReplica::ReadDone { tag, result: Ok(segments) } => {
             into.number(tag.0);
-            into.push(0);
+            if segments.stamps.is_empty() {
+                into.push(0);
+            } else {
+                into.push(STAMPED);
+                segments.stamps.put_runs(into);
+            }
             put_segments(segments, into, payload);
         }
         FromReplica::ReadDone { tag, result: Err(failure) } => {
@@ -198,8 +213,9 @@ pub(crate) fn take(
         Kind::Meta => return Ok(Frame::Meta(body.to_vec())),
         Kind::Renew => return value(body).map(Frame::Renew),
         Kind::Grant => return value(body).map(Frame::Grant),
-        Kind::Fence => {
+        Kind::Fence | Kind::EncryptedFence => {
             let (fence, session) = value(body)?;
+            let fence = Fence { encrypted: kind == Kind::EncryptedFence, ..fence };
             return Ok(Frame::ToReplica(ToReplica::Fence(fence, session)));
         }
         Kind::Truncate => return Ok(Frame::ToReplica(ToReplica::Truncate(value(body)?))),
@@ -243,6 +259,12 @@ pub(crate) fn take(
             at: read.lsn()?,
             range: read.range()?,
         }),
+        Kind::Stamps => Frame::ToReplica(ToReplica::Stamps {
+            tag: StreamTag(read.u64()?),
+            epoch: read.epoch()?,
+            at: read.lsn()?,
+            range: read.range()?,
+        }),
         Kind::Status => Frame::ToReplica(ToReplica::Status {
             tag: StreamTag(read.u64()?),
             epoch: read.epoch()?,
@@ -266,12 +288,14 @@ pub(crate) fn take(
         })),
         Kind::ReadDone => {
             let tag = StreamTag(read.u64()?);
-            match flag(read)? {
-                false => {
-                    let result = Ok(take_segments(read, payload)?);
+            match stamped_flag(read)? {
+                (false, stamped) => {
+                    let stamps = if stamped { Stamps::take_runs(read)? } else { Stamps::NONE };
+                    let result = Ok(ReadSegments { data: take_segments(read, payload)?, stamps });
                     Frame::FromReplica(FromReplica::ReadDone { tag, result })
                 }
-                true => {
+                (true, true) => return Err("a failure with stamps".to_owned()),
+                (true, false) => {
                     let result = Err(value(reader.rest())?);
                     return Ok(Frame::FromReplica(FromReplica::ReadDone { tag, result }));
                 }
@@ -288,9 +312,9 @@ pub(crate) fn take(
         }),
         Kind::Slots => {
             let applied = read.lsn()?;
-            let more = flag(read)?;
+            let (more, stamped) = stamped_flag(read)?;
             let next = SlotNo::new(read.u64()?);
-            let slots = take_slots(read, payload)?;
+            let slots = take_slots(read, stamped, payload)?;
             Frame::Answer(Answer::Slots { slots, next: more.then_some(next), applied })
         }
         Kind::Records => {
@@ -309,6 +333,14 @@ fn flag(reader: &mut Reader<'_>) -> Result<bool, Wrong> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
+        other => Err(format!("neither yes nor no: {other}")),
+    }
+}
+
+/// A yes or no, and whether stamps are in the body.
+fn stamped_flag(reader: &mut Reader<'_>) -> Result<(bool, bool), Wrong> {
+    match reader.u8()? {
+        flags @ 0..=3 => Ok((flags & 1 != 0, flags & STAMPED != 0)),
         other => Err(format!("neither yes nor no: {other}")),
     }
 }
@@ -337,7 +369,11 @@ fn take_segments(
     Ok(segments)
 }
 
-fn take_slots(reader: &mut Reader<'_>, payload: &mut Payload) -> Result<Vec<SlotCopy>, Wrong> {
+fn take_slots(
+    reader: &mut Reader<'_>,
+    stamped: bool,
+    payload: &mut Payload,
+) -> Result<Vec<SlotCopy>, Wrong> {
     let count = reader.count(SLOT_BYTES_MIN)?;
     let mut slots = Vec::with_capacity(count);
     for _ in 0..count {
@@ -349,6 +385,9 @@ fn take_slots(reader: &mut Reader<'_>, payload: &mut Payload) -> Result<Vec<Slot
         let mut crcs = BlockCrcs::new();
         for _ in 0..mask.count_ones() {
             crcs.push(reader.u32()?);
+        }
+        if stamped {
+            crcs = crcs.with_stamps(Stamps::take(reader, mask.count_ones() as usize)?);
         }
         let mut data = SmallVec::new();
         if mask != 0 {
@@ -364,7 +403,7 @@ pub(crate) fn place(frame: &mut Frame, payload: &mut Payload) {
     match frame {
         Frame::ToReplica(ToReplica::Append(append)) => records::place(&mut append.records, payload),
         Frame::FromReplica(FromReplica::ReadDone { result: Ok(segments), .. }) => {
-            for segment in segments.iter_mut().filter(|segment| segment.is_empty()) {
+            for segment in segments.data.iter_mut().filter(|segment| segment.is_empty()) {
                 *segment = payload.next();
             }
         }

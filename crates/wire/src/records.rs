@@ -6,12 +6,13 @@
 //!   2 discard      start u64 │ blocks u64
 //!   3 epoch start
 //!   4 resize       blocks u64
+//!   5 encrypted    as a write │ stamp of each block
 //! ```
 //!
 //! A record's LSN is not sent: it is that of its predecessor and one.
 
 use crate::{
-    BlockCrcs, Record, RecordOp,
+    BlockCrcs, Record, RecordOp, Stamps,
     body::{BLOCKS_MAX, COUNTER_MAX, Put as _, Reader, Wrong, check_range},
     payload::Payload,
 };
@@ -22,6 +23,7 @@ const WRITE: u8 = 1;
 const DISCARD: u8 = 2;
 const EPOCH_START: u8 = 3;
 const RESIZE: u8 = 4;
+const ENCRYPTED_WRITE: u8 = 5;
 
 /// The shortest record.
 const RECORD_BYTES_MIN: usize = 9;
@@ -35,7 +37,8 @@ pub(crate) fn put(records: &[Record], into: &mut Vec<u8>) {
     into.bytes(&(records.len() as u32).to_le_bytes());
     for record in records {
         let op = match &record.op {
-            RecordOp::Write { .. } => WRITE,
+            RecordOp::Write { crcs, .. } if crcs.stamps().is_empty() => WRITE,
+            RecordOp::Write { .. } => ENCRYPTED_WRITE,
             RecordOp::Discard { .. } => DISCARD,
             RecordOp::EpochStart => EPOCH_START,
             RecordOp::Resize { .. } => RESIZE,
@@ -50,6 +53,7 @@ pub(crate) fn put(records: &[Record], into: &mut Vec<u8>) {
                 into.number(range.start.get());
                 into.bytes(&(range.count as u16).to_le_bytes());
                 crcs.iter().for_each(|crc| into.bytes(&crc.to_le_bytes()));
+                crcs.stamps().put(into);
             }
             RecordOp::Discard { range } => into.range(*range),
             RecordOp::EpochStart => {}
@@ -85,7 +89,7 @@ pub(crate) fn take(
         let op = reader.u8()?;
         let epoch = reader.epoch()?;
         let op = match op {
-            WRITE => {
+            WRITE | ENCRYPTED_WRITE => {
                 let range = BlockRange::new(BlockNo::new(reader.u64()?), reader.u16()?.into());
                 check_range(range)?;
                 if range.count > RECORD_BLOCKS_MAX as u64 {
@@ -94,6 +98,9 @@ pub(crate) fn take(
                 let mut crcs = BlockCrcs::new();
                 for _ in 0..range.count {
                     crcs.push(reader.u32()?);
+                }
+                if op == ENCRYPTED_WRITE {
+                    crcs = crcs.with_stamps(Stamps::take(reader, range.count as usize)?);
                 }
                 let data = payload.expect(&crcs);
                 RecordOp::Write { range, data, crcs }

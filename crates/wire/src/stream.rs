@@ -1,6 +1,8 @@
 //! What passes on the one ordered stream between an engine and a remote replica.
 
-use crate::{Ack, Append, Fence, Promise, Refusal, StreamSession, Truncate, catchup::CatchUp};
+use crate::{
+    Ack, Append, Fence, Promise, Refusal, Stamps, StreamSession, Truncate, catchup::CatchUp,
+};
 use holdfast_io::Buf;
 use holdfast_types::{BlockRange, Epoch, Lsn};
 use serde::{Deserialize, Serialize};
@@ -23,6 +25,17 @@ pub enum ToReplica {
     Commit(Lsn),
     /// Read blocks. Answered by [`FromReplica::ReadDone`].
     Read {
+        /// The question.
+        tag: StreamTag,
+        /// The reader's epoch.
+        epoch: Epoch,
+        /// Newest version at or below this.
+        at: Lsn,
+        /// Which.
+        range: BlockRange,
+    },
+    /// The stamps of an encrypted volume's blocks. Answered by [`FromReplica::ReadDone`], without data.
+    Stamps {
         /// The question.
         tag: StreamTag,
         /// The reader's epoch.
@@ -63,6 +76,29 @@ pub enum ToReplica {
     Release(Epoch),
 }
 
+/// What was read.
+#[derive(Clone, Debug, Default)]
+pub struct ReadSegments {
+    /// Whole blocks in address order.
+    pub data: SmallVec<[Buf; 2]>,
+    /// Of an encrypted volume: one for each block that was asked for.
+    pub stamps: Stamps,
+}
+
+impl std::ops::Deref for ReadSegments {
+    type Target = [Buf];
+
+    fn deref(&self) -> &[Buf] {
+        &self.data
+    }
+}
+
+impl FromIterator<Buf> for ReadSegments {
+    fn from_iter<I: IntoIterator<Item = Buf>>(data: I) -> Self {
+        Self { data: data.into_iter().collect(), stamps: Stamps::NONE }
+    }
+}
+
 /// Why a remote read failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadFailure {
@@ -93,7 +129,7 @@ pub enum FromReplica {
         /// The question.
         tag: StreamTag,
         /// The data, or why there is none.
-        result: Result<SmallVec<[Buf; 2]>, ReadFailure>,
+        result: Result<ReadSegments, ReadFailure>,
     },
     /// Runs of blocks, and whether they hold data.
     StatusDone {

@@ -121,8 +121,13 @@ fn samples() -> Vec<Frame> {
         ]),
     ];
     let volume = VolumeId::from_u128(1);
-    let fence =
-        Fence { volume, history: HistoryId::from_u128(2), epoch, node: NodeId::from_u128(7) };
+    let fence = Fence {
+        volume,
+        history: HistoryId::from_u128(2),
+        epoch,
+        node: NodeId::from_u128(7),
+        encrypted: false,
+    };
     let catch_up = CatchUp {
         session: StreamSession(5),
         epoch,

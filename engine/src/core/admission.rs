@@ -6,6 +6,7 @@ use super::ops::{Body, Compare, Fetch, Kind, OPS_MAX, Op, OpId, Reserve, Stage, 
 use super::{Command, EngineCore, StateName, ops};
 use holdfast_block::{BlockError, Op as Ask, Payload, Reply, Request, Segments, SessionId};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, IdMap, Lsn};
+use holdfast_wire::Stamps;
 use std::{collections::VecDeque, time::Duration};
 
 /// Largest read or write, in bytes: what NBD clients may assume when nothing
@@ -258,6 +259,9 @@ impl EngineCore {
 
     /// Whether the request is one that this volume takes.
     fn check(&self, op: &Ask) -> Result<(), BlockError> {
+        if self.secrecy.is_locked() {
+            return Err(BlockError::Io);
+        }
         let (offset, len, largest, writes) = match op {
             Ask::Flush => return Ok(()),
             Ask::Read { offset, len } => {
@@ -315,6 +319,7 @@ fn partial_write(offset: u64, len: u64, body: Body) -> Write {
         head: if head_partial { edge(range.start) } else { None },
         tail: if tail_partial { edge(BlockNo::new(range.end().get() - 1)) } else { None },
         compare: None,
+        stamps: Stamps::NONE,
         reading: 0,
         stage: Stage::Ready,
         reserve: Reserve::default(),

@@ -6,12 +6,12 @@ use super::{
     ops::{Body, Compare, OpId},
 };
 use holdfast_block::BlockError;
-use holdfast_replica::ReadSegments;
+use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 
 impl EngineCore {
     /// The write goes on if `there`, which are all the blocks that it touches, is what was named.
-    pub(super) fn compare(&mut self, id: OpId, there: &ReadSegments) {
+    pub(super) fn compare(&mut self, id: OpId, there: &[Buf]) {
         let Some(write) = self.ops.write_mut(id) else { return };
         let Some(compare) = write.compare.as_deref() else { return };
         let lead = (write.offset - write.range.start.offset()) as usize;
@@ -46,7 +46,7 @@ impl EngineCore {
 }
 
 /// The first byte that differs, counted from the write's first, which is `skip` bytes into `there`.
-fn difference(compare: &Compare, there: &ReadSegments, mut skip: usize) -> Option<u32> {
+fn difference(compare: &Compare, there: &[Buf], mut skip: usize) -> Option<u32> {
     let mut with = compare.with.iter().map(|piece| &piece[..]).filter(|piece| !piece.is_empty());
     let mut wanted: &[u8] = with.next()?;
     let mut at = 0;

@@ -5,7 +5,7 @@
 //! blocks behind them: a replica stores records of whole slots without writing
 //! them twice.
 
-use holdfast_types::{BlockNo, BlockRange, DISCARD_SLOTS_MAX, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
+use holdfast_types::{BlockNo, BlockRange, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
 
 const SLOT: u64 = SLOT_BLOCKS as u64;
 const PIECE: u64 = RECORD_BLOCKS_MAX as u64;
@@ -35,11 +35,11 @@ pub(super) fn within(next: BlockNo, end: BlockNo, blocks: u64) -> BlockNo {
     BlockNo::new(if furthest < end.get() { furthest / PIECE * PIECE } else { end.get() })
 }
 
-/// The first record's range of a discard of `next .. end`.
-pub(super) fn discard(next: BlockNo, end: BlockNo) -> BlockRange {
+/// The first record's range of a discard of `next .. end`, within so many slots.
+pub(super) fn discard(next: BlockNo, end: BlockNo, slots: u64) -> BlockRange {
     let (next, end) = (next.get(), end.get());
     assert!(next < end, "nothing left to cut");
-    let cut = ((next / SLOT + DISCARD_SLOTS_MAX) * SLOT).min(end);
+    let cut = ((next / SLOT + slots) * SLOT).min(end);
     BlockRange::new(BlockNo::new(next), cut - next)
 }
 
@@ -109,6 +109,8 @@ mod tests {
 
     #[test]
     fn discards_are_cut_at_slots() {
+        use holdfast_types::DISCARD_SLOTS_MAX;
+        let discard = |next, end| discard(next, end, DISCARD_SLOTS_MAX);
         let limit = DISCARD_SLOTS_MAX * SLOT;
         assert_eq!(all(5, 9, discard), [(5, 4)]);
         assert_eq!(all(5, 2 * limit, discard), [(5, limit - 5), (limit, limit)]);

@@ -91,6 +91,8 @@ pub(super) struct Member {
     pub(super) has_limit: bool,
     /// Reservations that it has not answered.
     pub(super) reserving: u32,
+    /// Polls that it has not answered.
+    pub(super) polled: u32,
     /// Its node's lease is over then, on the boot clock.
     pub(super) lease_until_ms: u64,
     /// How it keeps up with the others.
@@ -125,6 +127,7 @@ impl Member {
             limit: Credits::NONE,
             has_limit: false,
             reserving: 0,
+            polled: 0,
             lease_until_ms: 0,
             pace: Pace::default(),
             absent_since: Some(now),
@@ -181,6 +184,7 @@ impl Member {
                 self.promise = None;
                 self.matched = Lsn::ZERO;
                 self.reserving = 0;
+                self.polled = 0;
                 self.introduced = false;
             }
             Link::Streaming => {

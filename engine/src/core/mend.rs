@@ -7,6 +7,7 @@ use super::{Command, EngineCore};
 use holdfast_block::{Context, Priority, SessionId};
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Lsn};
+use holdfast_wire::Stamps;
 use std::collections::VecDeque;
 
 /// Blocks that wait to be written anew. Reading finds the others again.
@@ -63,6 +64,7 @@ impl EngineCore {
                 head: Some(good).filter(|_| !active(Mutant::MendedBlind)),
                 tail: None,
                 compare: None,
+                stamps: Stamps::NONE,
                 reading: 0,
                 stage: Stage::Ready,
                 reserve: Reserve::default(),

@@ -1,6 +1,7 @@
 //! What goes into an engine and what comes out of it.
 
 use super::{Aim, MemberId, MemberSet, OpTag, Roster, StopReason};
+use crate::cipher::{Encryption, Salt};
 use holdfast_block::{BlockError, Reply, Request, SessionId};
 use holdfast_io::BufPool;
 use holdfast_replica::{Extents, ReadError, ReadSegments};
@@ -10,7 +11,6 @@ use holdfast_wire::{Ack, Append, Credits, Fence, Promise, Refusal, StreamSession
 use std::time::Instant;
 
 /// What an engine is made for.
-#[derive(Clone)]
 pub struct Config {
     /// The volume.
     pub volume: VolumeId,
@@ -25,6 +25,10 @@ pub struct Config {
     pub logical_block_bytes: u32,
     /// Refuse writes.
     pub read_only: bool,
+    /// Whether blocks are encrypted.
+    pub encryption: Encryption,
+    /// This engine's alone.
+    pub salt: Salt,
     /// What the replica set is to become.
     pub aim: Aim,
     /// A member that has not streamed for so long is proposed out of the set.
@@ -108,7 +112,7 @@ pub enum Event {
         /// What.
         request: Request,
     },
-    /// Answer to [`Command::Read`].
+    /// Answer to [`Command::Read`] and [`Command::Stamps`].
     ReadDone {
         /// From.
         member: MemberId,
@@ -270,6 +274,19 @@ pub enum Command {
         /// Which.
         range: BlockRange,
     },
+    /// Ask for the stamps of blocks. Answered by [`Event::ReadDone`], without data.
+    Stamps {
+        /// From.
+        member: MemberId,
+        /// The call.
+        tag: OpTag,
+        /// The reader's epoch.
+        epoch: Epoch,
+        /// Newest version at or below this.
+        at: Lsn,
+        /// Which.
+        range: BlockRange,
+    },
     /// Ask what is allocated. Answered by [`Event::StatusDone`].
     Status {
         /// From.
@@ -331,6 +348,13 @@ pub enum Command {
     },
     /// A block of which a member has a bad copy is written anew, for whoever keeps books.
     Mends {
+        /// Which.
+        block: BlockNo,
+    },
+    /// A copy of a block matches its checksum and is not what was written, for whoever keeps books.
+    Forged {
+        /// Whose; `None` if copies differ and nothing says which is right.
+        member: Option<MemberId>,
         /// Which.
         block: BlockNo,
     },

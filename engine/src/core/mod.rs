@@ -16,6 +16,7 @@
 //! written anew (`mend`). `recovery` leads from an epoch granted
 //! to a volume served; `catchup` brings members back that were away; `sets` takes members
 //! out of the replica set and in again, `roster` brings new ones and forgets old ones; `size` lets the volume grow.
+//! `encrypted` has all that is different for a volume with a key.
 
 mod admission;
 mod catchup;
@@ -23,6 +24,7 @@ mod compare;
 mod conflict;
 mod credits;
 mod cut;
+mod encrypted;
 mod latency;
 mod lease;
 mod log;
@@ -64,6 +66,7 @@ pub use status::MemberView;
 pub use write::{RESERVE_BLOCKS_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RECORDS_MAX};
 
 use admission::Sessions;
+use encrypted::Secrecy;
 use holdfast_block::{BlockError, Reply, SessionId};
 use holdfast_io::BufPool;
 use holdfast_types::{
@@ -116,6 +119,9 @@ pub struct VolumeCounters {
     /// Reads that a replica failed because of a bad block or its disk; another replica
     /// answers them, if there is one.
     pub failed_reads: u64,
+    /// Copies of an encrypted volume's blocks that matched their checksums, and were of another version
+    /// than the present one, or did not decrypt.
+    pub forged_blocks: u64,
 }
 
 /// The engine of one volume, for one epoch.
@@ -128,6 +134,7 @@ pub struct EngineCore {
     read_only: bool,
     pool: BufPool,
     zero_crc: u32,
+    secrecy: Secrecy,
 
     state: State,
     epoch: Epoch,
@@ -167,6 +174,7 @@ impl EngineCore {
             read_only: config.read_only,
             pool: config.pool,
             zero_crc: block_crc(&[0; BLOCK_BYTES]),
+            secrecy: Secrecy::new(config.encryption, config.volume, config.salt),
             state: State::new(),
             epoch: Epoch::ZERO,
             set: ReplicaSet::new(config.aim, config.shrink_after_ms),
@@ -204,6 +212,9 @@ impl EngineCore {
             Event::Ack { member, ack } => self.ack(member, ack),
             Event::Refused { member, session, refusal } => self.refused(member, session, refusal),
             Event::Request { session, request } => self.request(session, request),
+            Event::ReadDone { member, tag, result } if tag.is_poll() => {
+                self.poll_answered(member, tag, result)
+            }
             Event::ReadDone { member, tag, result } => self.read_done(member, tag, result),
             Event::StatusDone { member, tag, result } => self.status_done(member, tag, result),
             Event::Reserved { member, tag, granted } => self.reserved(member, tag, granted),
@@ -233,6 +244,7 @@ impl EngineCore {
         if matches!(self.state.name(), StateName::Idle | StateName::Stopped) {
             return;
         }
+        self.count_polls();
         self.start_waiting();
         if !self.mends.is_empty() {
             self.mend();
@@ -245,6 +257,7 @@ impl EngineCore {
         self.drive_catch_up();
         self.begin_to_serve();
         self.change_set();
+        self.ask_polls();
         let drained = self.ops.is_empty() && self.sessions.backlog_is_empty();
         if self.state.name() == StateName::Draining && drained && self.all_is_committed() {
             self.release();

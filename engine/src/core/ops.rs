@@ -1,10 +1,11 @@
 //! The requests under way: a slab whose places carry a generation, so that a
 //! late answer to a request that is gone finds nothing.
 
-use super::{MemberId, MemberSet, patience::Wait};
+use super::{MemberId, MemberSet, encrypted::Expected, patience::Wait};
 use holdfast_block::{BlockError, Segments, SessionId};
 use holdfast_io::{Buf, BufMut};
 use holdfast_types::{BlockNo, BlockRange, Lsn};
+use holdfast_wire::Stamps;
 use smallvec::SmallVec;
 
 /// Requests under way at a time in one volume; further ones wait in their
@@ -13,6 +14,8 @@ pub const OPS_MAX: usize = 4096;
 
 const INDEX_BITS: u32 = 16;
 const PART_BITS: u32 = 2;
+/// In place of a part: the call is of a poll, and of no request.
+const POLL: u64 = 3 << INDEX_BITS;
 const GENERATION_BITS: u32 = OpTag::BITS - INDEX_BITS - PART_BITS;
 
 /// Names a call that belongs to a request. Below 2^[`OpTag::BITS`], so that a
@@ -23,6 +26,16 @@ pub struct OpTag(pub u64);
 impl OpTag {
     /// Bits in use.
     pub const BITS: u32 = 48;
+
+    /// That of an engine's `nth` poll.
+    pub(super) fn of_poll(nth: u64) -> Self {
+        Self(POLL | (nth % (1 << GENERATION_BITS)) << (INDEX_BITS + PART_BITS))
+    }
+
+    /// Whether it names a [`Command::Stamps`](super::Command::Stamps).
+    pub(crate) fn is_poll(self) -> bool {
+        self.0 & POLL == POLL
+    }
 
     pub(super) fn id(self) -> OpId {
         OpId {
@@ -89,6 +102,7 @@ pub(super) struct Op {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would be an allocation for each write")]
 pub(super) enum Kind {
     Read(Fetch),
     Status {
@@ -111,11 +125,19 @@ pub(super) struct Fetch {
     pub(super) tried: MemberSet,
     /// A block of which one of them has a bad copy.
     pub(super) bad: Option<BlockNo>,
+    pub(super) expected: Expected,
 }
 
 impl Fetch {
     pub(super) fn new(offset: u64, len: u64) -> Self {
-        Self { offset, len, on: None, tried: MemberSet::EMPTY, bad: None }
+        Self {
+            offset,
+            len,
+            on: None,
+            tried: MemberSet::EMPTY,
+            bad: None,
+            expected: Expected::default(),
+        }
     }
 
     pub(super) fn blocks(&self) -> BlockRange {
@@ -127,6 +149,8 @@ impl Fetch {
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) body: Body,
+    /// Of the buffer that was encrypted last, or of the copy that a mend without the key has read.
+    pub(super) stamps: Stamps,
     /// First byte.
     pub(super) offset: u64,
     /// Bytes.
@@ -205,6 +229,11 @@ pub(super) struct Reserve {
 impl Write {
     pub(super) fn end(&self) -> BlockNo {
         self.range.end()
+    }
+
+    /// Whether it writes a block anew: a client's write of nothing never gets under way.
+    pub(super) fn is_mend(&self) -> bool {
+        self.len == 0
     }
 
     /// Whether it depends on what is there.

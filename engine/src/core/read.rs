@@ -21,6 +21,9 @@ impl EngineCore {
         // The reads of a sub-block write need no lease: if another engine took over,
         // the write is not committed.
         let waits = part == Part::Whole && !self.is_leased(self.time.boot_ms);
+        if !waits && !self.expect_versions(id, part) {
+            return;
+        }
         let voters = self.set.quorums.voters();
         let Some(op) = self.ops.get_mut(id) else { return };
         if waits {
@@ -45,6 +48,8 @@ impl EngineCore {
             };
             if self.members.iter().any(hope) {
                 self.queues.stalled.push_back((id, part));
+            } else if self.secrecy.is_locked() {
+                self.write_copy(id);
             } else {
                 self.fail(id, BlockError::Io);
             }
@@ -71,17 +76,23 @@ impl EngineCore {
         &mut self,
         member: MemberId,
         tag: OpTag,
-        result: Result<ReadSegments, ReadError>,
+        mut result: Result<ReadSegments, ReadError>,
     ) {
         let (id, part) = (tag.id(), tag.part());
         let Some(fetch) = self.answered(member, id, part) else { return };
         let (offset, len, range, bad) = (fetch.offset, fetch.len, fetch.blocks(), fetch.bad);
+        if let Ok(read) = &mut result
+            && bytes(read) == range.bytes()
+            && !self.open_answer(member, (id, part), read)
+        {
+            return;
+        }
         match result {
             Ok(segments) if bytes(&segments) == range.bytes() => match part {
                 Part::Whole if self.ops.write(id).is_some() => self.compare(id, &segments),
                 Part::Whole => {
                     let lead = (offset - range.start.offset()) as usize;
-                    let data = trim(segments, lead, len as usize);
+                    let data = trim(segments.data, lead, len as usize);
                     self.finish(id, Ok(Reply::Data(data)));
                     // Another member has it, as is known now. A write of a part heals it by itself.
                     bad.into_iter().for_each(|block| self.mend_later(block));
@@ -134,7 +145,13 @@ impl EngineCore {
         Some(fetch)
     }
 
-    fn try_another(&mut self, member: MemberId, id: OpId, part: Part, error: Option<&ReadError>) {
+    pub(super) fn try_another(
+        &mut self,
+        member: MemberId,
+        id: OpId,
+        part: Part,
+        error: Option<&ReadError>,
+    ) {
         if let Some(ReadError::Refused(Refusal::Fenced { promised })) = error
             && *promised > self.epoch
         {
@@ -189,7 +206,7 @@ fn peek(kind: &Kind, part: Part) -> Option<&Fetch> {
     }
 }
 
-fn fetch_of(kind: &mut Kind, part: Part) -> Option<&mut Fetch> {
+pub(super) fn fetch_of(kind: &mut Kind, part: Part) -> Option<&mut Fetch> {
     match (kind, part) {
         (Kind::Read(fetch) | Kind::Status { fetch, .. }, Part::Whole) => Some(fetch),
         (Kind::Write(Write { compare: Some(compare), .. }), Part::Whole) => {
@@ -206,7 +223,7 @@ fn bytes(segments: &ReadSegments) -> u64 {
 }
 
 /// The `len` bytes from `skip` on of what the segments hold.
-fn trim(mut segments: ReadSegments, mut skip: usize, mut len: usize) -> Segments {
+fn trim(mut segments: Segments, mut skip: usize, mut len: usize) -> Segments {
     segments.retain(|segment| {
         let start = skip.min(segment.len());
         let take = len.min(segment.len() - start);
@@ -222,7 +239,7 @@ fn trim(mut segments: ReadSegments, mut skip: usize, mut len: usize) -> Segments
 
 /// Extents of the `len` bytes that begin `skip` bytes into `blocks`, neighbours
 /// of the same state merged; only the first when `one`.
-fn clip(blocks: &Extents, mut skip: u64, mut len: u64, one: bool) -> Vec<Extent> {
+pub(super) fn clip(blocks: &Extents, mut skip: u64, mut len: u64, one: bool) -> Vec<Extent> {
     let mut out: Vec<Extent> = Vec::new();
     for (count, allocated) in blocks.iter().copied() {
         let run = count.saturating_mul(BLOCK_BYTES as u64);
@@ -250,7 +267,7 @@ mod tests {
     #[test]
     fn segments_are_trimmed_to_the_bytes_asked_for() {
         let pool = BufPool::new(0);
-        let mut segments = ReadSegments::new();
+        let mut segments = Segments::new();
         for fill in 1..=3 {
             let mut buf = pool.alloc(BLOCK_BYTES);
             buf.fill(fill);

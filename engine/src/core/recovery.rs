@@ -37,7 +37,7 @@ impl EngineCore {
         member.session = StreamSession(self.streams);
         let session = member.session;
         let (volume, history, epoch, node) = (self.volume, self.history, self.epoch, self.node);
-        let fence = Fence { volume, history, epoch, node };
+        let fence = Fence { volume, history, epoch, node, encrypted: self.secrecy.is_encrypted() };
         self.out.push(Command::Fence { member: id, fence, session });
     }
 
@@ -74,6 +74,7 @@ impl EngineCore {
             return;
         }
         member.step(to, now);
+        self.polls_left_by(id);
         self.fetches_left_by(id);
         self.reserves_left_by(id);
         self.choose_again();
@@ -83,7 +84,9 @@ impl EngineCore {
     pub(super) fn member_refused(&mut self, id: MemberId, refusal: Refusal) {
         match refusal {
             Refusal::Fenced { promised } if promised > self.epoch => self.member_lost(id, refusal),
-            Refusal::History { .. } | Refusal::DiskFailed => self.member_lost(id, refusal),
+            Refusal::History { .. } | Refusal::DiskFailed | Refusal::Encryption => {
+                self.member_lost(id, refusal)
+            }
             // What it was asked for may become possible: it is asked again.
             Refusal::Fenced { .. }
             | Refusal::Mismatch { .. }

@@ -69,6 +69,7 @@ impl EngineCore {
         let records = self.log.from(from).take(count);
         let bytes: usize = records.map(|(record, _)| payload_bytes(record)).sum();
         self.uncommitted_bytes -= bytes;
+        self.secrecy.committed(self.log.from(from).take(count).map(|(record, _)| record));
         self.commit = held;
         self.time.moved = self.time.now;
         self.await_the_others();

@@ -48,13 +48,15 @@ enum Source {
 }
 
 impl Cut {
-    fn next(write: &Write) -> Self {
+    fn next(write: &Write, discard_slots: u64) -> Self {
         let (next, end) = (write.next, write.end());
         let one = BlockRange::new(next, 1);
         match &write.body {
             Body::Filling(_) => unreachable!("frozen before it is ready"),
             Body::Data(_) => Self { range: cut::write(next, end), data: Source::Payload },
-            Body::Discard => Self { range: cut::discard(next, end), data: Source::None },
+            Body::Discard => {
+                Self { range: cut::discard(next, end, discard_slots), data: Source::None }
+            }
             Body::Zero { head: Some(_), .. } if next == write.range.start => {
                 Self { range: one, data: Source::HeadEdge }
             }
@@ -63,7 +65,9 @@ impl Cut {
                 match (next < end, keep_allocated) {
                     (false, _) => Self { range: one, data: Source::TailEdge },
                     (true, true) => Self { range: cut::write(next, end), data: Source::Zeroes },
-                    (true, false) => Self { range: cut::discard(next, end), data: Source::None },
+                    (true, false) => {
+                        Self { range: cut::discard(next, end, discard_slots), data: Source::None }
+                    }
                 }
             }
         }
@@ -168,7 +172,7 @@ impl EngineCore {
                 self.sequenced(id);
                 return Progress::Done;
             }
-            let cut = Cut::next(write);
+            let cut = Cut::next(write, self.secrecy.discard_slots());
             let cost = cut.cost();
             if !self.window_takes(cost.wal_bytes) {
                 return Progress::Stalled;
@@ -227,6 +231,12 @@ impl EngineCore {
         let Some(write) = self.ops.write_mut(id) else { return };
         let range = cut.range;
         let op = match cut.payload(write) {
+            Some(data) if self.secrecy.is_encrypted() => {
+                let (data, stamps) = self.secrecy.encrypt(&self.pool, write, range, data);
+                let crcs: BlockCrcs = data.chunks_exact(BLOCK_BYTES).map(block_crc).collect();
+                self.uncommitted_bytes += data.len();
+                RecordOp::Write { range, data, crcs: crcs.with_stamps(stamps) }
+            }
             Some(data) => {
                 let crcs = match cut.data {
                     Source::Zeroes => BlockCrcs::from_elem(self.zero_crc, range.count as usize),

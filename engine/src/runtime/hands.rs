@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     core::{EngineCore, MemberId, StopReason},
-    shard::{Outlet, PlaceNo, SeatNo, Witness},
+    shard::{MemberSpec, Outlet, PlaceNo, SeatNo, Witness},
 };
 use holdfast_io::{DiskError, IoQueue};
 use holdfast_replica::{ConnId, Event, PullId, ReadError, Tag};
@@ -129,6 +129,20 @@ impl Outlet for Hands<'_> {
     fn mends(&mut self, seat: SeatNo, block: BlockNo) {
         if let Some(attached) = self.inner.attached.borrow().get(&seat) {
             tracing::warn!(volume = %attached.id(), block = block.get(), "a replica had a bad copy of a block; it is written anew from another one");
+        }
+    }
+
+    fn forged(&mut self, volume: VolumeId, member: Option<MemberSpec>, block: BlockNo) {
+        let block = block.get();
+        match member {
+            Some(MemberSpec { replica, node, .. }) => tracing::error!(
+                %volume, block, %replica, %node,
+                "a copy of an encrypted block matches its checksum and is not what was written; find out who can write to that node's disks"
+            ),
+            None => tracing::error!(
+                %volume, block,
+                "replicas hold different copies of an encrypted block, and nothing says which is right; remove the replica that was tampered with, or write the block"
+            ),
         }
     }
 

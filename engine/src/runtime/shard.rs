@@ -139,8 +139,9 @@ impl Shard {
             self.retire(&old);
         }
         let epoch = attach.epoch;
+        let salt = crate::cipher::Salt::random().ok_or(AttachError::NoRandomness)?;
         let mut core = inner.core.borrow_mut();
-        let seat = core.attach(attach, inner.now(), &mut Nobody)?;
+        let seat = core.attach(attach, salt, inner.now(), &mut Nobody)?;
         let remotes: Vec<_> = core.remotes(seat).collect();
         let Some(desk) = core.desk(seat) else { unreachable!("it was attached just now") };
         let attached = Rc::new(Attached::new(desk.clone(), epoch));

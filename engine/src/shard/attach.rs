@@ -2,6 +2,7 @@
 
 use super::{Desk, Now, SeatNo, ShardCore, Witness, seat::Seat, seats::SEATS_MAX};
 use crate::{
+    cipher::{Encryption, Salt},
     core::{EngineCore, Event, MemberId},
     error::AttachError,
 };
@@ -53,6 +54,8 @@ pub struct AttachVolume {
     pub logical_block_bytes: u32,
     /// Refuse writes.
     pub read_only: bool,
+    /// Whether its blocks are encrypted; as its replicas were told when they were created.
+    pub encryption: Encryption,
     /// Its replicas.
     pub replicas: Replicas,
 }
@@ -65,6 +68,7 @@ impl ShardCore {
     pub fn attach(
         &mut self,
         attach: AttachVolume,
+        salt: Salt,
         now: Now,
         witness: &mut impl Witness,
     ) -> Result<SeatNo, AttachError> {
@@ -75,7 +79,7 @@ impl ShardCore {
         let Some(no) = self.seats.free_no() else {
             return Err(AttachError::TooMany(SEATS_MAX));
         };
-        let seat = Seat::new(attach, no, self.means(), now, witness)
+        let seat = Seat::new(attach, salt, no, self.means(), now, witness)
             .map_err(|why| AttachError::Members { volume, why })?;
         self.check_only_copy(&seat, blocks)?;
         self.seats.insert(seat);

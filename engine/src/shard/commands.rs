@@ -28,6 +28,7 @@ pub(super) fn member_of(command: &Command) -> Option<MemberId> {
         | Command::Append { member, .. }
         | Command::Commit { member, .. }
         | Command::Read { member, .. }
+        | Command::Stamps { member, .. }
         | Command::Status { member, .. }
         | Command::Reserve { member, .. }
         | Command::Unreserve { member, .. }
@@ -36,6 +37,7 @@ pub(super) fn member_of(command: &Command) -> Option<MemberId> {
         Command::ProposeSet { .. }
         | Command::Dropped { .. }
         | Command::Mends { .. }
+        | Command::Forged { .. }
         | Command::Resized { .. }
         | Command::Reply { .. }
         | Command::Serving
@@ -59,6 +61,9 @@ impl Seat {
             Command::Read { tag, epoch, at, range, .. } => {
                 shelf.read(tag_of(no, tag), volume, epoch, at, range);
             }
+            Command::Stamps { tag, epoch, at, range, .. } => {
+                shelf.stamps(tag_of(no, tag), volume, epoch, at, range);
+            }
             Command::Status { tag, epoch, at, range, .. } => {
                 shelf.status(tag_of(no, tag), volume, epoch, at, range);
             }
@@ -79,6 +84,7 @@ impl Seat {
             Command::ProposeSet { .. }
             | Command::Dropped { .. }
             | Command::Mends { .. }
+            | Command::Forged { .. }
             | Command::Resized { .. }
             | Command::Reply { .. }
             | Command::Serving
@@ -109,6 +115,9 @@ impl Seat {
             Command::Read { tag, epoch, at, range, .. } => {
                 ToReplica::Read { tag: stream.asks(tag, range), epoch, at, range }
             }
+            Command::Stamps { tag, epoch, at, range, .. } => {
+                ToReplica::Stamps { tag: stream.asks(tag, range), epoch, at, range }
+            }
             Command::Status { tag, epoch, at, range, .. } => {
                 ToReplica::Status { tag: stream.asks(tag, range), epoch, at, range }
             }
@@ -128,6 +137,7 @@ impl Seat {
             Command::ProposeSet { .. }
             | Command::Dropped { .. }
             | Command::Mends { .. }
+            | Command::Forged { .. }
             | Command::Resized { .. }
             | Command::Reply { .. }
             | Command::Serving
@@ -153,6 +163,10 @@ impl Seat {
                 outlet.dropped(no, member);
             }
             Command::Mends { block } => outlet.mends(no, block),
+            Command::Forged { member, block } => {
+                let spec = member.and_then(|member| self.spec(member));
+                outlet.forged(self.desk.volume(), spec, block);
+            }
             Command::Resized { blocks } => {
                 self.desk.resized(blocks);
                 outlet.resized(no);

@@ -1,7 +1,7 @@
 //! What a shard's turn needs others for: disks, connections, the metadata group; and who
 //! may look on.
 
-use super::{PlaceNo, SeatNo};
+use super::{MemberSpec, PlaceNo, SeatNo};
 use crate::core::{Command, EngineCore, Event, MemberId, StopReason};
 use holdfast_io::{DiskError, IoQueue};
 use holdfast_replica::{self as replica, ConnId, PullId, ReadError, Shelf, Tag};
@@ -82,6 +82,9 @@ pub trait Outlet: Witness {
 
     /// A member had a bad copy of this block, which is being written anew.
     fn mends(&mut self, seat: SeatNo, block: BlockNo);
+
+    /// See [`Command::Forged`].
+    fn forged(&mut self, volume: VolumeId, member: Option<MemberSpec>, block: BlockNo);
 
     /// The volume is served from now on.
     fn serving(&mut self, seat: SeatNo, engine: &EngineCore);

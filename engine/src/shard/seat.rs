@@ -4,6 +4,7 @@ use super::{
     AttachVolume, MemberSpec, Now, PlaceNo, Replicas, SeatNo, Witness, agenda::Agenda, desk::Desk,
     stream::MemberStream,
 };
+use crate::cipher::Salt;
 use crate::core::{
     Aim, Attach, CatchUp, Config, EngineCore, Event, MEMBERS_MAX, MemberId, MemberSet, StateName,
 };
@@ -70,6 +71,7 @@ impl Seat {
     /// What is wrong with the list of members.
     pub(super) fn new(
         attach: AttachVolume,
+        salt: Salt,
         no: SeatNo,
         means: Means,
         now: Now,
@@ -87,6 +89,8 @@ impl Seat {
             blocks: attach.size_blocks,
             logical_block_bytes: attach.logical_block_bytes,
             read_only: attach.read_only,
+            encryption: attach.encryption,
+            salt,
             aim,
             shrink_after_ms,
             pool,

@@ -70,7 +70,9 @@ impl MemberStream {
             FromReplica::Refused(session, refusal) => Event::Refused { member, session, refusal },
             FromReplica::ReadDone { tag, result } => {
                 let blocks = self.answered(tag)?;
-                if let Ok(segments) = &result {
+                if let Ok(segments) = &result
+                    && !OpTag(tag.0).is_poll()
+                {
                     let bytes: usize = segments.iter().map(|segment| segment.len()).sum();
                     if bytes as u64 != blocks * BLOCK_BYTES as u64 {
                         return Err(format!("it answered {bytes} bytes for {blocks} blocks"));

@@ -41,6 +41,7 @@ impl Outlet for Hands {
         self.disks[place.0].submit(queue);
     }
     fn dropped(&mut self, _: SeatNo, _: MemberId) {}
+    fn forged(&mut self, _: VolumeId, _: Option<MemberSpec>, _: holdfast_types::BlockNo) {}
     fn mends(&mut self, _: SeatNo, _: BlockNo) {}
     fn room(&mut self, _: PlaceNo) -> Option<u64> {
         None
@@ -99,6 +100,7 @@ impl Rig {
             epoch: Epoch::new(3),
             size_blocks: 64,
             logical_block_bytes: 4096,
+            encryption: crate::Encryption::Plain,
             read_only: false,
             replicas: Replicas {
                 generation: Generation::new(1),
@@ -109,7 +111,7 @@ impl Rig {
         };
         let start = Instant::now();
         let now = Now { instant: start, boot_ms: 0 };
-        let seat = core.attach(attach, now, &mut Nobody).unwrap();
+        let seat = core.attach(attach, crate::cipher::Salt([0; 12]), now, &mut Nobody).unwrap();
         Self { core, hands: Hands::default(), seat, start }
     }
 

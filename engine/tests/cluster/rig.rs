@@ -196,7 +196,8 @@ impl Cluster {
         for n in 0..self.nodes.len() {
             self.shard(n).set_peers(self.peers()).await.unwrap();
             let (volume, replica) = (VOLUME, replica_id(n));
-            let new = NewVolume { volume, replica, history: HISTORY, blocks: BLOCKS };
+            let new =
+                NewVolume { volume, replica, history: HISTORY, blocks: BLOCKS, encrypted: false };
             self.shard(n).create_replica(self.node(n).disk, new).await.unwrap();
             self.apply(&Command::ReplicaReady { volume, replica }).unwrap();
         }
@@ -234,6 +235,7 @@ impl Cluster {
             epoch: volume.epoch,
             size_blocks: BLOCKS,
             logical_block_bytes: 512,
+            encryption: holdfast_engine::Encryption::Plain,
             read_only: false,
             replicas: Replicas {
                 generation: volume.set.generation,

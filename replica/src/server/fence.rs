@@ -31,6 +31,7 @@ impl Server {
         };
         let accepts = shelf.failure().is_none()
             && report.floored
+            && report.encrypted == fence.encrypted
             && is_of(report.history, fence.history)
             && report.promised <= fence.epoch;
         if accepts {
@@ -67,6 +68,7 @@ impl Server {
         let Some(report) = shelf.volume_report(fence.volume) else { return };
         let accepts = shelf.failure().is_none()
             && report.floored
+            && report.encrypted == fence.encrypted
             && is_of(report.history, fence.history)
             && report.promised <= fence.epoch
             && self.leases.may_promise(fence.volume, fence.epoch, self.node);

@@ -7,8 +7,8 @@ use super::{
 use crate::shelf::{Extents, ReadError, ReadSegments, Shelf, Tag};
 use holdfast_types::{BLOCK_BYTES, BlockRange, VolumeId};
 use holdfast_wire::{
-    Append, Credits, FromReplica, ReadFailure, RecordOp, Refusal, StreamSession, StreamTag,
-    ToReplica,
+    Append, Credits, FromReplica, ReadFailure, RecordOp, Refusal, STAMPS_MAX, StreamSession,
+    StreamTag, ToReplica,
 };
 
 /// Blocks of one read or reservation at most: the largest request of a client is 32 MiB, and
@@ -54,8 +54,11 @@ impl Server {
                 let tag = self.calls.add(Call::Truncate { conn, session });
                 shelf.truncate(tag, &truncate);
             }
-            ToReplica::Read { tag, epoch: of, at, range } => {
-                if of != epoch || !is_askable(range, ASK_BLOCKS_MAX) {
+            ToReplica::Read { tag, epoch: of, at, range }
+            | ToReplica::Stamps { tag, epoch: of, at, range } => {
+                let only_stamps = matches!(message, ToReplica::Stamps { .. });
+                let most = if only_stamps { STAMPS_MAX as u64 } else { ASK_BLOCKS_MAX };
+                if of != epoch || !is_askable(range, most) {
                     return self.violation(conn, "a read that no engine sends", shelf, now_ms);
                 }
                 if !stream.has(range, || size_of(shelf, volume)) {
@@ -64,7 +67,7 @@ impl Server {
                 }
                 if self.ask(conn, Asked::Read(tag), shelf, now_ms) {
                     if let Some(stream) = self.stream(conn) {
-                        stream.reads.push_back(WaitingRead { tag, at, range });
+                        stream.reads.push_back(WaitingRead { only_stamps, tag, at, range });
                     }
                     self.start_reads(conn, shelf);
                 }
@@ -161,7 +164,8 @@ impl Server {
     fn start_reads(&mut self, conn: ConnId, shelf: &mut Shelf) {
         loop {
             let Some(stream) = self.stream(conn) else { return };
-            let Some(WaitingRead { tag, at, range }) = stream.reads.front().copied() else {
+            let Some(WaitingRead { only_stamps, tag, at, range }) = stream.reads.front().copied()
+            else {
                 return;
             };
             let bytes = range.bytes();
@@ -172,7 +176,10 @@ impl Server {
             stream.read_bytes += bytes;
             let (volume, epoch) = (stream.volume, stream.epoch);
             let call = self.call(conn, Asked::Read(tag), Call::Read { conn, tag, bytes });
-            shelf.read(call, volume, epoch, at, range);
+            match only_stamps {
+                true => shelf.stamps(call, volume, epoch, at, range),
+                false => shelf.read(call, volume, epoch, at, range),
+            }
         }
     }
 

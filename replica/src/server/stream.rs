@@ -42,6 +42,8 @@ pub(super) enum Asked {
 /// A read that waits for its turn.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingRead {
+    /// No data is wanted.
+    pub(super) only_stamps: bool,
     pub(super) tag: StreamTag,
     pub(super) at: Lsn,
     pub(super) range: BlockRange,

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::store::Lookup;
 use holdfast_types::{BlockRange, DISCARD_SLOTS_MAX, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
-use holdfast_wire::{Record, RecordOp, Refusal};
+use holdfast_wire::{ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal};
 use std::collections::BTreeSet;
 
 /// What may be unapplied beyond twice the limit: memory, for what several engines sent on
@@ -38,6 +38,9 @@ impl Shelf {
         new: &[Record],
     ) -> Result<(), Refusal> {
         let Some(first) = new.first() else { return Ok(()) };
+        if !new.iter().all(|record| suits(record, volume.encrypted)) {
+            return Err(Refusal::Encryption);
+        }
         // The store is about to say that the log goes on elsewhere.
         if self.fills.is_jumping(at) {
             return Err(volume.log.mismatch());
@@ -131,6 +134,17 @@ pub(super) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
             *blocks = (*blocks).max(*new);
             grows
         }
+    }
+}
+
+/// Whether a record is one of an encrypted volume, or of a plain one.
+fn suits(record: &Record, encrypted: bool) -> bool {
+    match &record.op {
+        RecordOp::Write { crcs, .. } => crcs.suit(encrypted),
+        RecordOp::Discard { range } => {
+            !encrypted || range.count <= ENCRYPTED_DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64
+        }
+        RecordOp::EpochStart | RecordOp::Resize { .. } => true,
     }
 }
 

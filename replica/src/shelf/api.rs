@@ -4,21 +4,19 @@ use super::{
     copy::COPY_BYTES_MAX,
     peer::{FillError, SlotDigest},
 };
-use holdfast_io::{Buf, DiskError, signature::Fingerprint};
+use holdfast_io::{DiskError, signature::Fingerprint};
 use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
 use holdfast_wire::{
     Ack, Promise, Record, Refusal, StreamSession,
     catchup::{Opened, SlotCopy},
 };
-use smallvec::SmallVec;
 use std::sync::Arc;
+
+pub use holdfast_wire::ReadSegments;
 
 /// The caller's number for a call that is answered by an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tag(pub u64);
-
-/// Data read, whole blocks in address order.
-pub type ReadSegments = SmallVec<[Buf; 2]>;
 
 /// Allocation state in address order: blocks, and whether they hold data.
 pub type Extents = Vec<(u64, bool)>;
@@ -85,6 +83,8 @@ pub struct NewVolume {
     pub history: HistoryId,
     /// Size in blocks, until a record of the log says another; 0 where the log is to say it.
     pub blocks: u64,
+    /// Its engines encrypt: each block comes with a stamp.
+    pub encrypted: bool,
 }
 
 /// What the shelf has to say.
@@ -358,6 +358,8 @@ pub struct VolumeReport {
     pub history: HistoryId,
     /// Size in blocks.
     pub blocks: u64,
+    /// Its engines encrypt: each block comes with a stamp.
+    pub encrypted: bool,
     /// Highest epoch promised.
     pub promised: Epoch,
     /// Last record held.

@@ -27,7 +27,7 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 use holdfast_wal::{AppendError, Entry, EntryId, Position};
-use holdfast_wire::{Append, BlockCrcs, Record, RecordOp, Refusal, StreamSession};
+use holdfast_wire::{Append, BlockCrcs, Record, RecordOp, Refusal, Stamps, StreamSession};
 
 /// Something that waits to go into the WAL.
 #[derive(Debug)]
@@ -289,7 +289,7 @@ impl Shelf {
                 Outgoing::Control(control) => {
                     let meta = self.control_meta(control);
                     meta.map_or(Ok(None), |meta| {
-                        let (meta, crcs) = (&meta.encode(), &[]);
+                        let (meta, crcs) = (meta.encode(&mut self.intake.meta), &[]);
                         let entry = Entry { meta, crcs, payload: None, external: false };
                         self.wal.append_reserved(entry).map(Some)
                     })
@@ -349,9 +349,9 @@ impl Shelf {
             _ => None,
         };
         let meta = record_meta(replica, lsn, settled, record, false);
-        let meta = meta.encode();
+        let meta = meta.encode(&mut self.intake.meta);
         let entry = Entry {
-            meta: &meta,
+            meta,
             crcs: record_crcs(record),
             payload: record_payload(record),
             // What is on stable storage already needs no release, and no look at recovery.
@@ -501,9 +501,14 @@ pub(super) fn record_meta(
         LogOp::EpochStart => MetaOp::EpochStart,
         LogOp::Resize { blocks } => MetaOp::Resize { blocks: *blocks },
     };
+    let stamps = match &record.op {
+        LogOp::Write { crcs, .. } | LogOp::Fresh { crcs, .. } => crcs.stamps().clone(),
+        LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } => Stamps::NONE,
+    };
     Meta {
         replica,
         carried,
+        stamps,
         body: Body::Record { lsn, epoch: record.epoch, committed: settled, op },
     }
 }

@@ -272,6 +272,7 @@ impl Shelf {
     fn slot_applied(&mut self, number: u32) {
         let Some(task) = self.round.tasks.remove(number) else { return };
         let (at, slot) = (task.volume, task.slot);
+        let stamps = self.is_encrypted(at).then(|| self.slot_stamps(at, task.target, slot));
         let Some(volume) = self.replicas.get_mut(at) else {
             unreachable!("no volume is forgotten while a piece is applied")
         };
@@ -279,6 +280,9 @@ impl Shelf {
             Outcome::Stays(has_place) => has_place,
             Outcome::Becomes(record) => {
                 self.store.update(volume.id, slot, Some(record));
+                if let Some(stamps) = &stamps {
+                    self.store.set_stamps(volume.id, slot, stamps);
+                }
                 record.phys.is_some()
             }
         };
@@ -377,7 +381,7 @@ impl Merge {
     }
 }
 
-fn bits(mask: BlockMask) -> impl Iterator<Item = usize> {
+pub(super) fn bits(mask: BlockMask) -> impl Iterator<Item = usize> {
     (0..SLOT_BLOCKS).filter(move |i| mask & (1 << i) != 0)
 }
 

@@ -174,7 +174,7 @@ impl Shelf {
         let committed = volume.log.settled();
         let meta = record_meta(volume.replica, lsn, committed, record, true);
         // Data in fresh slots is durable since the original is.
-        let (meta, crcs) = (&meta.encode(), record_crcs(record));
+        let (meta, crcs) = (meta.encode(&mut self.intake.meta), record_crcs(record));
         let copy = Entry { meta, crcs, payload, external: false };
         let bytes =
             Entry::ring_bytes(copy.payload.as_ref().map_or(0, |payload| payload.len()) as u64);

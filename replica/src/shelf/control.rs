@@ -79,6 +79,9 @@ impl Shelf {
         if !is_of(volume.history, fence.history) {
             return Err(Refusal::History { held: volume.history });
         }
+        if fence.encrypted != volume.encrypted {
+            return Err(Refusal::Encryption);
+        }
         if !volume.floored {
             return Err(Refusal::Suspect);
         }
@@ -142,8 +145,8 @@ impl Shelf {
         if !self.store.add_volume(state) {
             return Err(ShelfError::TooManyVolumes);
         }
-        let volume =
-            self.replicas.add(Replica::new(new.volume, new.replica, new.history, log, false));
+        let replica = Replica::new(new.volume, new.replica, new.history, log, false);
+        let volume = self.replicas.add(Replica { encrypted: new.encrypted, ..replica });
         self.send(Control { tag, volume, id: new.volume, what: What::Create });
         Ok(())
     }
@@ -196,10 +199,11 @@ impl Shelf {
                 volume: volume.id,
                 history: volume.history,
                 blocks: volume.log.blocks(),
+                encrypted: volume.encrypted,
             },
             What::Delete => Body::Delete { volume: volume.id },
         };
-        Some(Meta { replica: volume.replica, carried: false, body })
+        Some(Meta::new(volume.replica, body))
     }
 
     /// The control's entry is in the WAL, in order with the records: from here on
@@ -359,6 +363,7 @@ pub(super) fn blank_state(new: &NewVolume) -> VolumeState {
         replica: new.replica,
         history: new.history,
         blocks: new.blocks,
+        encrypted: new.encrypted,
         applied: Lsn::ZERO,
         fetched: Lsn::ZERO,
         applied_epoch: Epoch::ZERO,

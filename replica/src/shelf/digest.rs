@@ -36,11 +36,12 @@ impl DigestTask {
     /// Takes a wave in that was read, and matches.
     pub(super) fn take_wave(&mut self, runs: &[Run]) {
         let mut read = runs.iter().flat_map(|run| run.crcs.iter().copied());
-        for SlotItem { slot, mask, .. } in self.items.drain(..) {
+        for SlotItem { slot, mask, stamps, .. } in self.items.drain(..) {
+            let mut stamps = stamps.iter();
             let mut crcs = [0; SLOT_BLOCKS];
             for (i, crc) in crcs.iter_mut().enumerate().filter(|(i, _)| mask & (1 << i) != 0) {
                 let Some(found) = read.next() else { unreachable!("every block was read ({i})") };
-                *crc = found;
+                *crc = stamps.next().map_or(found, |stamp| stamp.digest(found));
             }
             self.found.push(SlotDigest { slot, mask, crcs });
         }

@@ -15,17 +15,22 @@
 
 use super::{
     Event, FillError, Kind, ReadError, Shelf, Tag,
+    apply::bits,
     jump::{LSN_MAX, PendingJump},
     replica::VolIx,
     round::Phase,
     space::RESERVE_CHECKPOINTS,
+    stamps::SlotStamps,
     token,
     waiters::Waiter,
 };
 use crate::store::{Lookup, MAP_SLOTS_MAX, MapRecord, PhysSlot};
 use holdfast_io::{Buf, DiskError, Op, OpResult};
-use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, VolumeId, bound_crc};
-use holdfast_wire::{Refusal, catchup::SlotCopy};
+use holdfast_types::{
+    BLOCK_BYTES, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, VolumeId, bound_crc,
+    mutant::{self, Mutant},
+};
+use holdfast_wire::{Refusal, Stamp, catchup::SlotCopy};
 
 /// Calls that are open at most: a source's answer each, 4 MiB of data.
 const FILLS_MAX: usize = 16;
@@ -102,7 +107,7 @@ impl Fills {
 impl Shelf {
     pub(super) fn take_fill(&mut self, tag: Tag, id: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
         let taken = self.may_fill(id).and_then(|at| {
-            match slots.iter().find_map(|slot| fault_of(slot, applied)) {
+            match slots.iter().find_map(|slot| fault_of(slot, applied, self.is_encrypted(at))) {
                 Some(fault) => Err(FillError::Malformed(fault)),
                 None if slots.len() > FILL_SLOTS_MAX => {
                     Err(FillError::Malformed("more slots than an answer holds"))
@@ -356,6 +361,9 @@ impl Shelf {
             }
             let record = record_of(volume.id, copy, place);
             self.store.update(volume.id, copy.slot, Some(record));
+            if volume.encrypted && !mutant::active(Mutant::StampsNotFetched) {
+                self.store.set_stamps(volume.id, copy.slot, &stamps_of(copy));
+            }
             self.fills.unsaved = true;
             let (at, slot) = (task.volume, copy.slot);
             self.settle_space(at, slot, place.is_some());
@@ -374,8 +382,16 @@ fn record_of(volume: VolumeId, copy: &SlotCopy, phys: Option<PhysSlot>) -> MapRe
     MapRecord { phys, lsn: copy.lsn, mask: copy.mask, flags: 0, crcs }
 }
 
+fn stamps_of(copy: &SlotCopy) -> SlotStamps {
+    let mut stamps = [Stamp::HOLE; SLOT_BLOCKS];
+    for (i, stamp) in bits(copy.mask).zip(copy.crcs.stamps().iter()) {
+        stamps[i] = *stamp;
+    }
+    stamps
+}
+
 /// What is wrong with a slot that a source has sent.
-fn fault_of(copy: &SlotCopy, applied: Lsn) -> Option<&'static str> {
+fn fault_of(copy: &SlotCopy, applied: Lsn, encrypted: bool) -> Option<&'static str> {
     let blocks = copy.mask.count_ones() as usize;
     let bytes: usize = copy.data.iter().map(|data| data.len()).sum();
     let whole = copy.data.iter().all(|data| data.len().is_multiple_of(BLOCK_BYTES));
@@ -385,6 +401,7 @@ fn fault_of(copy: &SlotCopy, applied: Lsn) -> Option<&'static str> {
         (applied > LSN_MAX, "more records than there can be"),
         (*lsn == Lsn::ZERO || *lsn > applied, "a slot that is newer than its source"),
         (crcs.len() != blocks, "not one checksum a block"),
+        (!crcs.suit(encrypted), "stamps that do not suit the volume"),
         (bytes != blocks * BLOCK_BYTES || !whole, "not the data of the blocks present"),
     ];
     faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))

@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
 pub(super) struct Intake {
+    /// The meta of the entry that is being logged.
+    pub(super) meta: Vec<u8>,
     pub(super) outbox: VecDeque<Outgoing>,
     /// In the log, but not durable yet.
     pub(super) pending: VecDeque<(EntryId, Pending)>,

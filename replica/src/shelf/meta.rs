@@ -5,7 +5,8 @@
 //! byte  0      version of this encoding (1)
 //!       1      kind, see KIND_*
 //!       2      flags: bit 0 carried (a copy of an earlier entry that a checkpoint moved forward)
-//!       3      transform of the payload: 0 stored as it is
+//!       3      transform of the payload: 0 stored as it is, 1 encrypted (kinds 1 and 2, which
+//!              then end with the stamp of each block, and 18)
 //!       4..20  replica id
 //! records (kinds 1 to 5):
 //!      20..28  LSN
@@ -36,6 +37,7 @@ use holdfast_types::{
     BlockNo, BlockRange, DISCARD_SLOTS_MAX, Epoch, HistoryId, Lsn, RECORD_BLOCKS_MAX, ReplicaId,
     SLOT_BLOCKS, VolumeId,
 };
+use holdfast_wire::{STAMP_BYTES, Stamp, Stamps};
 use smallvec::SmallVec;
 use std::fmt;
 
@@ -55,15 +57,13 @@ const KIND_NOTE: u8 = 20;
 const KIND_HISTORY: u8 = 21;
 
 const FLAG_CARRIED: u8 = 1;
+const TRANSFORM_ENCRYPTED: u8 = 1;
 
 /// Slots that one record writes at most.
 pub(super) const RECORD_SLOTS_MAX: usize = RECORD_BLOCKS_MAX / SLOT_BLOCKS;
 
 /// Physical slots of a fresh write, in address order.
 pub type FreshSlots = SmallVec<[u64; RECORD_SLOTS_MAX]>;
-
-/// An encoded meta: the longest has 92 bytes.
-pub(super) type MetaBytes = SmallVec<[u8; 96]>;
 
 /// A decoded meta.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +74,8 @@ pub struct Meta {
     pub carried: bool,
     /// What it says.
     pub body: Body,
+    /// Of the blocks of an encrypted write.
+    pub stamps: Stamps,
 }
 
 /// What an entry says.
@@ -110,6 +112,8 @@ pub enum Body {
         history: HistoryId,
         /// Size in blocks.
         blocks: u64,
+        /// Its blocks are encrypted.
+        encrypted: bool,
     },
     /// The replica goes.
     Delete {
@@ -180,8 +184,18 @@ pub enum MetaError {
 }
 
 impl Meta {
-    /// The stored form.
-    pub(super) fn encode(&self) -> MetaBytes {
+    /// Of an entry that is no copy and has no stamps.
+    pub(super) fn new(replica: ReplicaId, body: Body) -> Self {
+        Self { replica, carried: false, body, stamps: Stamps::NONE }
+    }
+
+    fn transform(&self) -> u8 {
+        let creates = matches!(self.body, Body::Create { encrypted: true, .. });
+        if creates || !self.stamps.is_empty() { TRANSFORM_ENCRYPTED } else { 0 }
+    }
+
+    /// The stored form, in place of what `out` held.
+    pub(super) fn encode<'a>(&self, out: &'a mut Vec<u8>) -> &'a [u8] {
         let kind = match &self.body {
             Body::Record { op: MetaOp::Write { .. }, .. } => KIND_WRITE,
             Body::Record { op: MetaOp::Fresh { .. }, .. } => KIND_FRESH,
@@ -196,48 +210,49 @@ impl Meta {
             Body::History { .. } => KIND_HISTORY,
         };
         let flags = if self.carried { FLAG_CARRIED } else { 0 };
-        let mut out = MetaBytes::new();
-        out.extend_from_slice(&[META_VERSION, kind, flags, 0]);
+        out.clear();
+        out.extend_from_slice(&[META_VERSION, kind, flags, self.transform()]);
         out.extend_from_slice(&self.replica.to_bytes());
-        let number = |out: &mut MetaBytes, n: u64| out.extend_from_slice(&n.to_le_bytes());
+        let number = |out: &mut Vec<u8>, n: u64| out.extend_from_slice(&n.to_le_bytes());
         match &self.body {
             Body::Record { lsn, epoch, committed, op } => {
-                number(&mut out, lsn.get());
-                number(&mut out, epoch.get());
-                number(&mut out, committed.get());
+                number(out, lsn.get());
+                number(out, epoch.get());
+                number(out, committed.get());
                 match op {
                     MetaOp::Write { range } | MetaOp::Discard { range } => {
-                        number(&mut out, range.start.get());
-                        number(&mut out, range.count);
+                        number(out, range.start.get());
+                        number(out, range.count);
                     }
                     MetaOp::Fresh { range, slots } => {
-                        number(&mut out, range.start.get());
-                        number(&mut out, range.count);
+                        number(out, range.start.get());
+                        number(out, range.count);
                         for slot in slots {
-                            number(&mut out, *slot);
+                            number(out, *slot);
                         }
                     }
                     MetaOp::EpochStart => {}
-                    MetaOp::Resize { blocks } => number(&mut out, *blocks),
+                    MetaOp::Resize { blocks } => number(out, *blocks),
                 }
             }
-            Body::Promise { epoch } => number(&mut out, epoch.get()),
+            Body::Promise { epoch } => number(out, epoch.get()),
             Body::Truncate { epoch, last } => {
-                number(&mut out, epoch.get());
-                number(&mut out, last.get());
+                number(out, epoch.get());
+                number(out, last.get());
             }
-            Body::Create { volume, history, blocks } => {
+            Body::Create { volume, history, blocks, .. } => {
                 out.extend_from_slice(&volume.to_bytes());
                 out.extend_from_slice(&history.to_bytes());
-                number(&mut out, *blocks);
+                number(out, *blocks);
             }
             Body::Delete { volume } => out.extend_from_slice(&volume.to_bytes()),
-            Body::Note { committed } => number(&mut out, committed.get()),
+            Body::Note { committed } => number(out, committed.get()),
             Body::History { epoch, history } => {
-                number(&mut out, epoch.get());
+                number(out, epoch.get());
                 out.extend_from_slice(&history.to_bytes());
             }
         }
+        self.stamps.put(out);
         out
     }
 
@@ -248,9 +263,11 @@ impl Meta {
         if version != META_VERSION {
             return Err(MetaError::Version(version));
         }
-        if transform != 0 {
-            return Err(MetaError::Transform(transform));
-        }
+        let encrypted = match (transform, kind) {
+            (0, _) => false,
+            (TRANSFORM_ENCRYPTED, KIND_WRITE | KIND_FRESH | KIND_CREATE) => true,
+            _ => return Err(MetaError::Transform(transform)),
+        };
         let replica = ReplicaId::from_bytes(from.take()?);
         let body = match kind {
             KIND_WRITE..=KIND_RESIZE => Body::Record {
@@ -267,6 +284,7 @@ impl Meta {
                 volume: VolumeId::from_bytes(from.take()?),
                 history: HistoryId::from_bytes(from.take()?),
                 blocks: from.number()?,
+                encrypted,
             },
             KIND_DELETE => Body::Delete { volume: VolumeId::from_bytes(from.take()?) },
             KIND_NOTE => Body::Note { committed: Lsn::new(from.number()?) },
@@ -276,10 +294,19 @@ impl Meta {
             },
             other => return Err(MetaError::Kind(other)),
         };
-        if from.at != bytes.len() {
+        let stamped =
+            match &body {
+                Body::Record {
+                    op: MetaOp::Write { range } | MetaOp::Fresh { range, .. }, ..
+                } if encrypted => range.count as usize,
+                _ => 0,
+            };
+        if from.at + stamped * STAMP_BYTES != bytes.len() {
             return Err(MetaError::Length(bytes.len()));
         }
-        Ok(Self { replica, carried: flags & FLAG_CARRIED != 0, body })
+        let stamps =
+            if stamped > 0 { Stamp::all_in(&bytes[from.at..]).collect() } else { Stamps::NONE };
+        Ok(Self { replica, carried: flags & FLAG_CARRIED != 0, body, stamps })
     }
 }
 
@@ -338,6 +365,9 @@ impl fmt::Display for Meta {
         if self.carried {
             write!(f, "carried ")?;
         }
+        if self.transform() == TRANSFORM_ENCRYPTED {
+            write!(f, "encrypted ")?;
+        }
         let run = |r: &BlockRange| format!("blocks {}+{}", r.start, r.count);
         match &self.body {
             Body::Record { lsn, epoch, committed, op } => {
@@ -354,7 +384,7 @@ impl fmt::Display for Meta {
             }
             Body::Promise { epoch } => write!(f, "promise epoch {epoch}"),
             Body::Truncate { epoch, last } => write!(f, "epoch {epoch} truncate above {last}"),
-            Body::Create { volume, history, blocks } => {
+            Body::Create { volume, history, blocks, .. } => {
                 write!(f, "create volume {volume} history {history} of {blocks} blocks")
             }
             Body::Delete { volume } => write!(f, "delete volume {volume}"),
@@ -379,7 +409,7 @@ mod tests {
             op,
         };
         let run = |start, count| BlockRange::new(BlockNo::new(start), count);
-        let meta = |body| Meta { replica, carried: false, body };
+        let meta = |body| Meta::new(replica, body);
         vec![
             (
                 meta(record(MetaOp::Write { range: run(5, 2) })),
@@ -430,6 +460,7 @@ mod tests {
                     volume: VolumeId::from_u128(0xb2),
                     history: HistoryId::from_u128(0xc3),
                     blocks: 1024,
+                    encrypted: false,
                 }),
                 "01120000000000000000000000000000000000a1\
                  000000000000000000000000000000b2000000000000000000000000000000c3\
@@ -449,6 +480,27 @@ mod tests {
                 "01150000000000000000000000000000000000a1\
                  0700000000000000000000000000000000000000000000c3",
             ),
+            (
+                meta(Body::Create {
+                    volume: VolumeId::from_u128(0xb2),
+                    history: HistoryId::from_u128(0xc3),
+                    blocks: 1024,
+                    encrypted: true,
+                }),
+                "01120001000000000000000000000000000000a1\
+                 000000000000000000000000000000b2000000000000000000000000000000c3\
+                 0004000000000000",
+            ),
+            (
+                Meta {
+                    stamps: Stamps::from_iter([Stamp(std::array::from_fn(|i| i as u8))]),
+                    ..meta(record(MetaOp::Write { range: run(5, 1) }))
+                },
+                "01010001000000000000000000000000000000a1\
+                 020100000000000003000000000000000101000000000000\
+                 05000000000000000100000000000000\
+                 000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f20212223",
+            ),
         ]
     }
 
@@ -459,7 +511,7 @@ mod tests {
     #[test]
     fn the_stored_form_is_pinned() {
         for (meta, golden) in samples() {
-            let bytes = meta.encode();
+            let bytes = meta.encode(&mut Vec::new()).to_vec();
             assert_eq!(hex(&bytes), golden, "{meta}");
             assert_eq!(Meta::decode(&bytes), Ok(meta));
         }
@@ -468,7 +520,7 @@ mod tests {
     #[test]
     fn every_cut_and_every_excess_is_refused() {
         for (meta, _) in samples() {
-            let bytes = meta.encode();
+            let bytes = meta.encode(&mut Vec::new()).to_vec();
             for len in 0..bytes.len() {
                 assert!(Meta::decode(&bytes[..len]).is_err(), "{meta} cut to {len}");
             }
@@ -480,7 +532,7 @@ mod tests {
 
     #[test]
     fn what_is_not_known_is_refused() {
-        let bytes = samples()[0].0.encode();
+        let bytes = samples()[0].0.encode(&mut Vec::new()).to_vec();
         let with = |at: usize, value: u8| {
             let mut changed = bytes.clone();
             changed[at] = value;
@@ -488,10 +540,11 @@ mod tests {
         };
         assert_eq!(with(0, 2), Err(MetaError::Version(2)));
         assert_eq!(with(1, 99), Err(MetaError::Kind(99)));
-        assert_eq!(with(3, 1), Err(MetaError::Transform(1)));
+        assert_eq!(with(3, 2), Err(MetaError::Transform(2)));
+        assert_eq!(with(3, 1), Err(MetaError::Length(60)), "encrypted, and without stamps");
         assert_eq!(with(52, 0), Err(MetaError::Range), "an empty range");
         assert_eq!(with(52, 65), Err(MetaError::Range), "more than a record holds");
-        let mut fresh = samples()[1].0.encode();
+        let mut fresh = samples()[1].0.encode(&mut Vec::new()).to_vec();
         fresh[44] = 33;
         assert_eq!(Meta::decode(&fresh), Err(MetaError::Range), "not on a slot's boundary");
     }

@@ -45,6 +45,7 @@ mod round;
 mod slab;
 mod source;
 mod space;
+mod stamps;
 mod status;
 mod taken;
 mod waiters;
@@ -316,7 +317,12 @@ impl Shelf {
     /// Answered by [`Event::Read`].
     pub fn read(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
         self.clients.call();
-        self.take_read(tag, volume, epoch, at, range);
+        self.take_read(tag, volume, epoch, at, range, read::Wanted::Blocks);
+    }
+
+    /// As [`Self::read`], for the stamps alone: no data is read.
+    pub fn stamps(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
+        self.take_read(tag, volume, epoch, at, range, read::Wanted::Stamps);
     }
 
     /// What of `range` is allocated at `at`. Answered by [`Event::Status`].

@@ -51,8 +51,8 @@ impl Shelf {
                 continue;
             }
             let committed = log.settled();
-            let meta = Meta { replica, carried: false, body: Body::Note { committed } };
-            let (meta, crcs) = (&meta.encode(), &[]);
+            let meta = Meta::new(replica, Body::Note { committed });
+            let (meta, crcs) = (meta.encode(&mut self.intake.meta), &[]);
             let entry = Entry { meta, crcs, payload: None, external: false };
             if let Ok(entry) = self.wal.append_reserved(entry) {
                 let note = Pending::Note { volume: at, committed };

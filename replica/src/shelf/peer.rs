@@ -26,7 +26,7 @@ pub struct SlotDigest {
     pub slot: SlotNo,
     /// Blocks present.
     pub mask: BlockMask,
-    /// `block_crc` of what was read for each present block; zero for the others.
+    /// `block_crc` of what was read for each present block, with its stamp mixed in; zero for the others.
     pub crcs: [u32; SLOT_BLOCKS],
 }
 

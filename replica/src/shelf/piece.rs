@@ -10,7 +10,7 @@ use super::{
     log::{Step, VolumeLog},
     replica::{VolIx, is_logged_upto},
 };
-use crate::store::LeafNo;
+use crate::store::{LeafForm, LeafNo};
 use holdfast_types::{BLOCK_BYTES, IdMap, Lsn, SlotNo};
 use holdfast_wal::EntryId;
 
@@ -26,6 +26,7 @@ const IN_TURN_MAX: usize = 8192;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Leaf {
     volume: VolIx,
+    form: LeafForm,
     leaf: LeafNo,
     /// A bit for each, in address order.
     slots: u64,
@@ -38,7 +39,7 @@ pub(super) struct Piece {
     volume: u32,
     chosen: Lsn,
     /// Chosen slots by map leaf.
-    leaves: IdMap<(VolIx, LeafNo), u64>,
+    leaves: IdMap<(VolIx, LeafForm, LeafNo), u64>,
     slots: usize,
     /// The same in address order, once all is chosen.
     order: Vec<Leaf>,
@@ -71,7 +72,7 @@ impl Piece {
         let leaf = self.order.get_mut(self.next)?;
         let nth = leaf.slots.trailing_zeros();
         leaf.slots &= leaf.slots - 1;
-        let found = (leaf.volume, leaf.leaf.slot(nth));
+        let found = (leaf.volume, leaf.form.slot(leaf.leaf, nth));
         self.next += usize::from(leaf.slots == 0);
         Some(found)
     }
@@ -111,7 +112,7 @@ impl Shelf {
         'volumes: while self.replicas.has_had(VolIx(piece.volume)) {
             let at = VolIx(piece.volume);
             if let Some(volume) = self.replicas.get(at) {
-                let log = &volume.log;
+                let (log, form) = (&volume.log, LeafForm::of(volume.encrypted));
                 let end = log.appliable().min(log.known());
                 let mut chosen = piece.chosen.max(log.applied());
                 while chosen < end {
@@ -135,8 +136,8 @@ impl Shelf {
                     chosen = chosen.next();
                     looked += 1;
                     for (slot, _) in record.op.range().iter().flat_map(|range| range.slots()) {
-                        let (leaf, nth) = LeafNo::place_of(slot);
-                        let slots = piece.leaves.entry((at, leaf)).or_default();
+                        let (leaf, nth) = form.place_of(slot);
+                        let slots = piece.leaves.entry((at, form, leaf)).or_default();
                         piece.slots += usize::from(*slots & 1 << nth == 0);
                         *slots |= 1 << nth;
                         looked += 1;
@@ -150,7 +151,12 @@ impl Shelf {
             piece.chosen = Lsn::ZERO;
         }
         let leaves = piece.leaves.drain();
-        piece.order.extend(leaves.map(|((volume, leaf), slots)| Leaf { volume, leaf, slots }));
+        piece.order.extend(leaves.map(|((volume, form, leaf), slots)| Leaf {
+            volume,
+            form,
+            leaf,
+            slots,
+        }));
         piece.order.sort_unstable();
         for (at, chosen) in &piece.targets {
             let Some(volume) = self.replicas.get_mut(*at) else {

@@ -24,7 +24,8 @@ use holdfast_types::{
     mutant::{self, Mutant},
     unbind_crc,
 };
-use holdfast_wire::Refusal;
+use holdfast_wire::{Refusal, Stamps};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 
 /// Disk reads in flight at most, for all reads of the shelf; others wait in
@@ -36,6 +37,14 @@ const READ_BLOCKS_MAX: u32 = 64;
 /// round or a checkpoint that ends within the read, so a few are already rare.
 const READ_RETRIES_MAX: u8 = 16;
 
+/// What a read is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wanted {
+    /// Data, and stamps where it has some.
+    Blocks,
+    Stamps,
+}
+
 /// A read.
 #[derive(Debug)]
 pub(super) struct ReadTask {
@@ -44,11 +53,13 @@ pub(super) struct ReadTask {
     epoch: Epoch,
     at: Lsn,
     range: BlockRange,
+    wanted: Wanted,
     /// Blocks of the range that are looked up.
     resolved: u64,
     pieces: Vec<Piece>,
     /// For blocks that come from the disk: the checksum of the payload.
     crcs: Vec<u32>,
+    stamps: Stamps,
     /// Pieces queued or in flight.
     waiting: u32,
     retries: u8,
@@ -125,6 +136,7 @@ impl Shelf {
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,
+        wanted: Wanted,
     ) {
         match self.may_read(volume, epoch, at) {
             Err(refusal) => {
@@ -133,7 +145,7 @@ impl Shelf {
             Ok(volume) => {
                 let mut task = self.reads.spare.pop().unwrap_or_else(ReadTask::empty);
                 (task.tag, task.volume, task.epoch) = (tag, volume, epoch);
-                (task.at, task.range) = (at, range);
+                (task.at, task.range, task.wanted) = (at, range, wanted);
                 let task = self.reads.tasks.insert(task);
                 self.resolve_read(task);
             }
@@ -164,6 +176,11 @@ impl Shelf {
     pub(super) fn resolve_read(&mut self, number: u32) {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
         let mut task = std::mem::replace(task, ReadTask::empty());
+        let encrypted = self.volume(task.volume).filter(|volume| volume.encrypted);
+        let stamps_at = encrypted.map(|volume| volume.seen(task.at));
+        if stamps_at.is_some() && task.resolved == 0 {
+            task.stamps = Stamps::with_capacity(task.range.count as usize);
+        }
         while task.resolved < task.range.count {
             let block = BlockNo::new(task.range.start.get() + task.resolved);
             let first = block.index_in_slot();
@@ -178,6 +195,16 @@ impl Shelf {
                     return;
                 }
                 Ok(found) => {
+                    if let Some(seen) = stamps_at {
+                        let stamps =
+                            self.find_stamps(task.volume, (Lsn::ZERO, seen), block.slot(), mask);
+                        task.stamps.extend(stamps[first..first + count].iter().copied());
+                    }
+                    if task.wanted == Wanted::Stamps {
+                        task.resolved += count as u64;
+                        continue;
+                    }
+
                     for found in &found[first..first + count] {
                         self.add_block(&mut task, *found);
                     }
@@ -218,10 +245,7 @@ impl Shelf {
         let Some(volume) = self.replicas.get(at) else {
             return Err(Refusal::Unknown);
         };
-        let seen = match mutant::active(Mutant::UncommittedRead) {
-            true => volume.log.last(),
-            false => lsn.max(volume.log.floor()),
-        };
+        let seen = volume.seen(lsn);
         let mut wanted = mask;
         for (lsn, covers) in volume.index.chain(&self.nodes, slot, seen) {
             let take = wanted & covers;
@@ -437,9 +461,11 @@ impl ReadTask {
             epoch: Epoch::ZERO,
             at: Lsn::ZERO,
             range: BlockRange::new(BlockNo::new(0), 0),
+            wanted: Wanted::Blocks,
             resolved: 0,
             pieces: Vec::new(),
             crcs: Vec::new(),
+            stamps: Stamps::NONE,
             waiting: 0,
             retries: 0,
             mismatches: Vec::new(),
@@ -452,6 +478,7 @@ impl ReadTask {
         self.resolved = 0;
         self.pieces.clear();
         self.crcs.clear();
+        self.stamps = Stamps::NONE;
         self.waiting = 0;
         self.retries = 0;
         self.mismatches.clear();
@@ -490,7 +517,7 @@ impl ReadTask {
 
     /// The data in address order.
     fn segments(&mut self) -> ReadSegments {
-        let mut out = ReadSegments::with_capacity(self.pieces.len());
+        let mut out = SmallVec::with_capacity(self.pieces.len());
         for piece in self.pieces.drain(..) {
             match piece.from {
                 Source::Memory { data, .. } | Source::Disk { data: Some(data), .. } => {
@@ -507,7 +534,7 @@ impl ReadTask {
                 }
             }
         }
-        out
+        ReadSegments { data: out, stamps: std::mem::take(&mut self.stamps) }
     }
 }
 

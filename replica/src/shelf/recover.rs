@@ -29,6 +29,7 @@ use crate::store::{PhysSlot, Store, StoreError, VolumeState};
 use holdfast_io::{BufPool, Disk, DiskError, IoQueue, Op, OpResult};
 use holdfast_types::{BLOCK_BYTES, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, block_crc};
 use holdfast_wal::{EntryId, RecoverError, RecoveredEntry, Visitor, Wal};
+use holdfast_wire::{BlockCrcs, Stamps};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// A log without indexes is read whole at a restart: there the unapplied limit is this part of
@@ -166,6 +167,7 @@ impl Shelf {
         let volume = Replica {
             suspect: state.suspect || state.map_lost,
             map_lost: state.map_lost,
+            encrypted: state.encrypted,
             floored: !state.suspect,
             fetched: state.fetched,
             memo: state.memo,
@@ -289,7 +291,11 @@ impl<'a> Replay<'a> {
                         ));
                     }
                     None => {
-                        let op = log_op(op, entry)?;
+                        let is_stamped = !meta.stamps.is_empty();
+                        let op = log_op(op, entry, &meta.stamps)?;
+                        if op.stores_data() && is_stamped != replica.state.encrypted {
+                            return Err(format!("record {lsn} is not encrypted as its volume is"));
+                        }
                         replica.records.insert(lsn, LogRecord { epoch, op, logged });
                     }
                 }
@@ -317,9 +323,9 @@ impl<'a> Replay<'a> {
 
     fn take_stranger(&mut self, entry: &RecoveredEntry<'_>, meta: Meta) {
         match meta.body {
-            Body::Create { volume, history, blocks } => {
+            Body::Create { volume, history, blocks, encrypted } => {
                 let replica = meta.replica;
-                let new = super::NewVolume { volume, replica, history, blocks };
+                let new = super::NewVolume { volume, replica, history, blocks, encrypted };
                 let found = FoundReplica {
                     state: blank_state(&new),
                     records: BTreeMap::new(),
@@ -467,8 +473,8 @@ fn settle_store(
     Ok(live)
 }
 
-fn log_op(op: MetaOp, entry: &RecoveredEntry<'_>) -> Result<LogOp, String> {
-    let crcs = || entry.crcs.iter().copied().collect();
+fn log_op(op: MetaOp, entry: &RecoveredEntry<'_>, stamps: &Stamps) -> Result<LogOp, String> {
+    let crcs = || entry.crcs.iter().copied().collect::<BlockCrcs>().with_stamps(stamps.clone());
     let fits = |blocks: u64| {
         if entry.crcs.len() as u64 == blocks {
             Ok(())

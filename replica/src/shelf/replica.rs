@@ -5,7 +5,10 @@ use super::{
     index::SlotIndex,
     log::{LogRecord, Step, VolumeLog},
 };
-use holdfast_types::{Epoch, HistoryId, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{
+    Epoch, HistoryId, Lsn, ReplicaId, VolumeId,
+    mutant::{self, Mutant},
+};
 use holdfast_wal::EntryId;
 use holdfast_wire::Ack;
 use std::sync::Arc;
@@ -21,6 +24,8 @@ pub(super) struct Replica {
     pub(super) id: VolumeId,
     pub(super) replica: ReplicaId,
     pub(super) history: HistoryId,
+    /// Its blocks have stamps.
+    pub(super) encrypted: bool,
     pub(super) log: VolumeLog,
     pub(super) index: SlotIndex,
     pub(super) suspect: bool,
@@ -63,6 +68,7 @@ impl Replica {
             id,
             replica,
             history,
+            encrypted: false,
             log,
             index: SlotIndex::default(),
             suspect: false,
@@ -88,6 +94,14 @@ impl Replica {
         self.fetched <= at || self.fetched <= self.log.applied()
     }
 
+    /// The newest record that a reader at `at` is shown.
+    pub(super) fn seen(&self, at: Lsn) -> Lsn {
+        match mutant::active(Mutant::UncommittedRead) {
+            true => self.log.last(),
+            false => at.max(self.log.floor()),
+        }
+    }
+
     pub(super) fn end_hold(&mut self) {
         self.log.step(Step::Hold(None));
         self.held_until_ms = None;
@@ -99,6 +113,7 @@ impl Replica {
             replica: self.replica,
             history: self.history,
             blocks: self.log.blocks(),
+            encrypted: self.encrypted,
             promised: self.log.promised(),
             last_lsn: self.log.last(),
             durable_lsn: self.log.durable(),

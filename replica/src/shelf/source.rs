@@ -7,6 +7,7 @@
 
 use super::{
     Event, ReadError, Shelf, Tag,
+    apply::bits,
     copy::{COPY_BYTES_MAX, Run, SLOTS_BYTES_BESIDE_CLIENTS, What, add_block},
     log::LogOp,
     replica::VolIx,
@@ -19,7 +20,7 @@ use holdfast_types::{
     VolumeId, unbind_crc,
 };
 use holdfast_wire::{
-    BlockCrcs, Record, RecordOp, Refusal,
+    BlockCrcs, Record, RecordOp, Refusal, Stamps,
     catchup::{Opened, SlotCopy},
 };
 use std::iter::Peekable;
@@ -55,6 +56,8 @@ pub(super) struct SlotItem {
     pub(super) slot: SlotNo,
     lsn: Lsn,
     pub(super) mask: BlockMask,
+    /// Of the blocks present.
+    pub(super) stamps: Stamps,
 }
 
 /// A slot as of some LSN.
@@ -63,6 +66,7 @@ pub(super) struct SlotView {
     mask: BlockMask,
     /// Place and checksum of each present block.
     at: [(FileId, u64, u32); SLOT_BLOCKS],
+    stamps: Stamps,
 }
 
 impl SlotView {
@@ -73,7 +77,7 @@ impl SlotView {
             let block = slot.first_block().get() + i as u64;
             add_block(runs, number, block, (file, offset), crc);
         }
-        SlotItem { slot, lsn: self.lsn, mask: self.mask }
+        SlotItem { slot, lsn: self.lsn, mask: self.mask, stamps: self.stamps.clone() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -98,12 +102,13 @@ impl SlotsTask {
 
     pub(super) fn take_answer(&mut self, runs: Vec<Run>) -> (Vec<SlotCopy>, Option<SlotNo>) {
         let mut runs = runs.into_iter().peekable();
-        let copies = self.items.drain(..).zip(0..).map(|(SlotItem { slot, lsn, mask }, number)| {
+        let copies = self.items.drain(..).zip(0..).map(|(item, number)| {
+            let SlotItem { slot, lsn, mask, stamps } = item;
             let mut copy = SlotCopy {
                 slot,
                 lsn,
                 mask,
-                crcs: BlockCrcs::new(),
+                crcs: BlockCrcs::new().with_stamps(stamps),
                 data: smallvec::SmallVec::new(),
             };
             while let Some(run) = next_of(&mut runs, number) {
@@ -371,7 +376,8 @@ impl Shelf {
             Lookup::Record(map) => Some(map),
         };
         let none = (FileId(0), 0, 0);
-        let mut view = SlotView { lsn: Lsn::ZERO, mask: 0, at: [none; SLOT_BLOCKS] };
+        let mut view =
+            SlotView { lsn: Lsn::ZERO, mask: 0, at: [none; SLOT_BLOCKS], stamps: Stamps::NONE };
         let mut wanted = BlockMask::MAX;
         for (lsn, covers) in volume.index.chain(&self.nodes, slot, seen) {
             // A fetched slot has what records at or below its LSN did.
@@ -418,6 +424,10 @@ impl Shelf {
                 view.at[i] = (file, base + (i * BLOCK_BYTES) as u64, crc);
                 view.mask |= 1 << i;
             }
+        }
+        if volume.encrypted {
+            let stamps = self.slot_stamps(at, seen, slot);
+            view.stamps = bits(view.mask).map(|i| stamps[i]).collect();
         }
         Ok((view.lsn > Lsn::ZERO).then_some(view))
     }

@@ -1,7 +1,7 @@
 //! Who waits for a map leaf, and waking them when it is there or cannot be had.
 
 use super::{Shelf, replica::VolIx};
-use crate::store::{LeafNo, StoreEvent};
+use crate::store::{LeafForm, LeafNo, StoreEvent};
 use holdfast_io::DiskError;
 use holdfast_types::{SlotNo, VolumeId};
 
@@ -38,7 +38,8 @@ impl Shelf {
             unreachable!("the volume was looked at just now")
         };
         self.store.load(volume, slot);
-        self.answers.waiting.push(Waiting { volume, leaf: LeafNo::of(slot), slot, waiter });
+        let (leaf, _) = LeafForm::of(self.is_encrypted(at)).place_of(slot);
+        self.answers.waiting.push(Waiting { volume, leaf, slot, waiter });
     }
 
     /// Takes up what the store has said.

@@ -1,14 +1,8 @@
 //! Map leaves in memory, up to a limit. Clean ones give way to others (clock);
 //! dirty, pinned and just loaded ones stay.
 
-use super::{
-    page::{Page, blank},
-    record::RECORD_BYTES,
-};
+use super::page::{Page, blank};
 use holdfast_types::IdMap;
-
-/// Records in a map leaf: as many as fit behind the header.
-pub(super) const LEAF_RECORDS: u64 = (super::page::BODY_BYTES / RECORD_BYTES) as u64;
 
 /// Which leaf: index of the volume in the catalogue, leaf in its map.
 pub(super) type Key = (u32, u64);

@@ -5,9 +5,8 @@
 pub use super::image::Fault;
 
 use super::{
-    PhysSlot, StoreError,
+    LeafForm, PhysSlot, StoreError,
     image::{Image, Wanted},
-    map::leaf_records,
     page::TreeKind,
     record::MapRecord,
     slots::Use,
@@ -49,6 +48,8 @@ pub struct VolumeSummary {
     pub history: HistoryId,
     /// Size in blocks.
     pub blocks: u64,
+    /// Its blocks are encrypted.
+    pub encrypted: bool,
     /// All up to here is in the store.
     pub applied: Lsn,
     /// Slots may be as of up to here: fetched from another replica. Above `applied`
@@ -168,6 +169,7 @@ impl Check<'_> {
             replica: state.replica,
             history: state.history,
             blocks: state.blocks,
+            encrypted: state.encrypted,
             applied: state.applied,
             fetched: state.fetched,
             applied_epoch: state.applied_epoch,
@@ -188,7 +190,7 @@ impl Check<'_> {
             let pool = self.pool.clone();
             self.image.read_pages(disk, &pool, &tree, batch, |_, leaf, page| {
                 summary.map_leaves += 1;
-                records.extend(leaf_records(leaf, page));
+                records.extend(LeafForm::of(summary.encrypted).decode(leaf, page));
             })?;
             for (slot, record) in records.drain(..) {
                 let lsn = record.lsn;
@@ -312,7 +314,8 @@ impl fmt::Display for FsckReport {
 
 impl fmt::Display for VolumeSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "volume {} ({} blocks)", self.volume, self.blocks)?;
+        let encrypted = if self.encrypted { ", encrypted" } else { "" };
+        writeln!(f, "volume {} ({} blocks{encrypted})", self.volume, self.blocks)?;
         writeln!(f, "  replica {}, history {}", self.replica, self.history)?;
         writeln!(
             f,

@@ -1,17 +1,17 @@
 //! Looking slots up in the maps, and changing them.
 
 use super::{
-    MapRecord, PhysSlot, Store, StoreEvent, Work,
-    cache::{Key, LEAF_RECORDS},
+    LeafForm, LeafNo, MapRecord, PhysSlot, Store, StoreEvent, Work,
+    cache::Key,
     key_detail,
-    page::{HEADER_BYTES, PAGE_BYTES, check},
+    page::{PAGE_BYTES, check},
     read_result,
-    record::RECORD_BYTES,
     slots::Use,
     token,
 };
 use holdfast_io::{DiskError, IoQueue, Op, OpResult};
-use holdfast_types::{SlotNo, VolumeId};
+use holdfast_types::{SLOT_BLOCKS, SlotNo, VolumeId};
+use holdfast_wire::Stamp;
 
 /// What the store knows about a slot of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,55 +25,17 @@ pub(crate) enum Lookup {
     Miss,
 }
 
-/// Number of a map leaf within a volume's map; see [`LeafNo::of`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct LeafNo(pub(crate) u64);
-
-/// Slots that a map can have: what its leaves are numbered by.
-pub(crate) const MAP_SLOTS_MAX: u64 = LEAF_RECORDS << super::LEAF_BITS;
-
-const _: () = assert!(LEAF_RECORDS <= 64);
-
-impl LeafNo {
-    /// The leaf that holds the record of `slot`.
-    #[must_use]
-    pub(crate) fn of(slot: SlotNo) -> Self {
-        Self::place_of(slot).0
-    }
-
-    /// The leaf that holds the record of `slot`, and the record's number in it: below 64.
-    #[must_use]
-    pub(crate) fn place_of(slot: SlotNo) -> (Self, u32) {
-        (Self(slot.get() / LEAF_RECORDS), (slot.get() % LEAF_RECORDS) as u32)
-    }
-
-    /// The slot of record `nth`.
-    #[must_use]
-    pub(crate) fn slot(self, nth: u32) -> SlotNo {
-        SlotNo::new(self.0 * LEAF_RECORDS + u64::from(nth))
-    }
-}
-
-/// Where in its page the record of `slot` is.
-fn record_at(slot: SlotNo) -> std::ops::Range<usize> {
-    let at = HEADER_BYTES + (slot.get() % LEAF_RECORDS) as usize * RECORD_BYTES;
-    at..at + RECORD_BYTES
-}
-
-/// The records of a leaf page, with the slots they belong to.
-pub(super) fn leaf_records(leaf: u64, page: &[u8]) -> impl Iterator<Item = (SlotNo, MapRecord)> {
-    let first = leaf * LEAF_RECORDS;
-    (first..first + LEAF_RECORDS)
-        .map(SlotNo::new)
-        .filter_map(move |slot| Some((slot, MapRecord::decode(&page[record_at(slot)])?)))
-}
-
 impl Store {
+    /// The form of the map of the volume with this index.
+    pub(super) fn form(&self, index: u32) -> LeafForm {
+        LeafForm::of(self.volumes.get(index).is_some_and(|volume| volume.state.encrypted))
+    }
+
     fn key(&self, volume: VolumeId, slot: SlotNo) -> Key {
         let Some(index) = self.volumes.index(volume) else {
             unreachable!("volume {volume} is not on this disk");
         };
-        (index, LeafNo::of(slot).0)
+        (index, self.form(index).place_of(slot).0.0)
     }
 
     fn has_leaf(&self, (volume, leaf): Key) -> bool {
@@ -86,11 +48,35 @@ impl Store {
     /// If the volume is not here.
     pub(crate) fn lookup(&mut self, volume: VolumeId, slot: SlotNo) -> Lookup {
         let key = self.key(volume, slot);
+        let at = self.form(key.0).record_at(slot);
         if let Some(page) = self.cache.get(key) {
-            return MapRecord::decode(&page[record_at(slot)])
-                .map_or(Lookup::Absent, Lookup::Record);
+            return MapRecord::decode(&page[at]).map_or(Lookup::Absent, Lookup::Record);
         }
         if self.has_leaf(key) { Lookup::Miss } else { Lookup::Absent }
+    }
+
+    /// The stamps of a slot of an encrypted volume, by block; none if its leaf does not exist.
+    ///
+    /// # Panics
+    /// If [`Self::lookup`] would say [`Lookup::Miss`].
+    pub(crate) fn stamps(&self, volume: VolumeId, slot: SlotNo) -> impl Iterator<Item = Stamp> {
+        let key = self.key(volume, slot);
+        let page = self.cache.peek(key);
+        assert!(page.is_some() || !self.has_leaf(key), "leaf {key:?} is not in memory");
+        Stamp::all_in(page.map_or(&[], |page| &page[self.form(key.0).stamps_at(slot)]))
+    }
+
+    /// Replaces them, right behind the [`Self::update`] of the slot.
+    pub(crate) fn set_stamps(
+        &mut self,
+        volume: VolumeId,
+        slot: SlotNo,
+        stamps: &[Stamp; SLOT_BLOCKS],
+    ) {
+        let key = self.key(volume, slot);
+        let at = self.form(key.0).stamps_at(slot);
+        let Some(page) = self.cache.get_mut(key) else { unreachable!("it was just updated") };
+        page[at].copy_from_slice(stamps.map(|stamp| stamp.0).as_flattened());
     }
 
     /// The lowest slot at or above `from` whose map leaf exists, be it mapped or not.
@@ -100,7 +86,7 @@ impl Store {
     pub(crate) fn next_leaf(&self, volume: VolumeId, from: SlotNo) -> Option<SlotNo> {
         let (index, leaf) = self.key(volume, from);
         let next = self.volumes.get(index)?.map.next_leaf(leaf)?;
-        Some(from.max(SlotNo::new(next * LEAF_RECORDS)))
+        Some(from.max(self.form(index).slot(LeafNo(next), 0)))
     }
 
     /// Fetches the leaf of `slot` into memory; queued by the next [`Self::flush`].
@@ -167,7 +153,7 @@ impl Store {
             }
             _ => return Err("the volume was removed while its map was read".to_owned()),
         }
-        let mut places = leaf_records(key.1, page).filter_map(|(_, record)| record.phys);
+        let mut places = self.form(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
         match places.find(|phys| self.slots.get(*phys) != Some(Use::Data)) {
             Some(phys) => Err(format!("the map names slot {}, which holds no data", phys.0)),
             None => Ok(()),
@@ -206,8 +192,9 @@ impl Store {
         assert!(self.checkpoint.is_none(), "a checkpoint runs");
         let key = self.key(volume, slot);
         self.make_resident(key);
+        let at = self.form(key.0).record_at(slot);
         let Some(page) = self.cache.get_mut(key) else { unreachable!("just made resident") };
-        let at = &mut page[record_at(slot)];
+        let at = &mut page[at];
         let old = MapRecord::decode(at).and_then(|old| old.phys);
         match &record {
             Some(record) => record.encode(at),

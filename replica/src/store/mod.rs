@@ -21,6 +21,7 @@ mod fsck;
 mod give_back;
 mod hollow;
 mod image;
+mod leaf;
 mod log_place;
 mod map;
 mod page;
@@ -40,7 +41,8 @@ mod tests;
 
 pub use error::StoreError;
 pub use fsck::{Fault, FsckOptions, FsckReport, VolumeSummary, fsck};
-pub(crate) use map::{LeafNo, Lookup, MAP_SLOTS_MAX};
+pub(crate) use leaf::{LeafForm, LeafNo, MAP_SLOTS_MAX};
+pub(crate) use map::Lookup;
 pub(crate) use record::MapRecord;
 pub use record::PhysSlot;
 pub(crate) use space::PhysRun;

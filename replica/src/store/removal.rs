@@ -4,8 +4,7 @@
 //! last checkpoint left off; when no leaf is left, the page goes too.
 
 use super::{
-    PhysSlot, Store, Work, cache::Key, map::leaf_records, page::PAGE_BYTES, read_result,
-    slots::Use, volume::Volumes,
+    PhysSlot, Store, Work, cache::Key, page::PAGE_BYTES, read_result, slots::Use, volume::Volumes,
 };
 use holdfast_io::{BufMut, DiskError, IoQueue, OpResult};
 use std::collections::BTreeMap;
@@ -207,7 +206,7 @@ impl Store {
     }
 
     fn free_leaf(&mut self, key: Key, page: &[u8]) {
-        let places = leaf_records(key.1, page).filter_map(|(_, record)| record.phys);
+        let places = self.form(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
         for place in places {
             self.free_mapped(place);
         }

@@ -2,8 +2,7 @@
 //! metadata, and the growth of the data file.
 
 use super::{
-    PhysSlot, Store, Work,
-    cache::LEAF_RECORDS,
+    LeafForm, PhysSlot, Store, Work,
     page::{PAGE_BYTES, SLOT_PAGES},
     slots::Use,
     superblock::Superblock,
@@ -15,13 +14,16 @@ use holdfast_types::{
     DISCARD_SLOTS_MAX, ReplicaId, SLOT_BYTES,
     mutant::{self, Mutant},
 };
+use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
 
 /// Free pages that a checkpoint may need beyond those counted as dirty: upper
 /// levels, and the slot-state pages that describe the slots it takes.
 const PAGES_SLACK: u64 = 64;
 /// Map leaves that one record changes at most: that of the largest discard, which
 /// is applied whole, however much is dirty already.
-const RECORD_PAGES_MAX: u64 = DISCARD_SLOTS_MAX.div_ceil(LEAF_RECORDS) + 1;
+const RECORD_PAGES_MAX: u64 = DISCARD_SLOTS_MAX.div_ceil(LeafForm::Plain.records()) + 1;
+const _: () =
+    assert!(ENCRYPTED_DISCARD_SLOTS_MAX.div_ceil(LeafForm::Stamped.records()) < RECORD_PAGES_MAX);
 /// Dirty pages at most, as a part of the slots: a small disk must not keep more
 /// room for checkpoints than it has for data.
 const DIRTY_LIMIT_DIVISOR: u64 = 8;
@@ -187,10 +189,15 @@ impl Store {
         self.growth.capacity.saturating_sub(self.slots.count()) + self.hollow.count()
     }
 
-    /// The replicas that stay, and how many leaves the map of each has on disk.
+    /// The replicas that stay, and for how many slots the map of each has leaves on disk.
     pub(crate) fn map_leaves(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
         let stay = self.volumes.iter().filter(|(_, replica)| !replica.removing);
-        stay.map(|(_, replica)| (replica.state.replica, replica.map.leaves()))
+        stay.map(|(_, replica)| {
+            (
+                replica.state.replica,
+                replica.map.leaves() * LeafForm::of(replica.state.encrypted).records(),
+            )
+        })
     }
 
     /// Slots freed that the checkpoint that runs and the next will make allocatable.

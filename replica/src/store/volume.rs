@@ -10,7 +10,7 @@
 //!  88  applied LSN           8
 //!  96  applied epoch         8
 //! 104  promised epoch        8
-//! 112  flags                 4   1 suspect, 2 being removed, 4 a part of the map is lost
+//! 112  flags                 4   1 suspect, 2 being removed, 4 a part of the map is lost, 8 encrypted
 //! 116  map height            4   levels of interior pages
 //! 120  map root             20   page 8, generation 8, crc 4
 //! 140  spans                 4   how many follow, at most 160
@@ -49,6 +49,7 @@ pub const MEMO_BYTES_MAX: usize = PAGE_BYTES - MEMO_TEXT_AT;
 const FLAG_SUSPECT: u32 = 1;
 const FLAG_REMOVING: u32 = 2;
 const FLAG_MAP_LOST: u32 = 4;
+const FLAG_ENCRYPTED: u32 = 8;
 
 /// A replica, as of its applied LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +62,8 @@ pub(crate) struct VolumeState {
     pub(crate) history: HistoryId,
     /// Size in blocks.
     pub(crate) blocks: u64,
+    /// Its blocks have stamps. Never changes.
+    pub(crate) encrypted: bool,
     /// Every record up to here is in map and data, and none above but through
     /// slots that were fetched whole.
     pub(crate) applied: Lsn,
@@ -124,6 +127,9 @@ impl StoredReplica {
         if state.map_lost {
             flags |= FLAG_MAP_LOST;
         }
+        if state.encrypted {
+            flags |= FLAG_ENCRYPTED;
+        }
         put(page, 112, &u32::to_le_bytes(flags));
         let spans = state.stored_epochs();
         put(page, 140, &(spans.len() as u32).to_le_bytes());
@@ -153,7 +159,7 @@ impl StoredReplica {
         if spans > EPOCH_SPANS_MAX
             || memo > MEMO_BYTES_MAX
             || !(1..=HEIGHT_MAX).contains(&height)
-            || flags & !(FLAG_SUSPECT | FLAG_REMOVING | FLAG_MAP_LOST) != 0
+            || flags & !(FLAG_SUSPECT | FLAG_REMOVING | FLAG_MAP_LOST | FLAG_ENCRYPTED) != 0
             || [80, 88, 96, 104, FETCHED_AT].iter().any(|at| u64_at(page, *at) >= COUNTER_MAX)
             || page[SPANS_AT..][..spans * SPAN_BYTES]
                 .chunks_exact(8)
@@ -176,6 +182,7 @@ impl StoredReplica {
                 replica: ReplicaId::from_bytes(bytes_at(page, 48)),
                 history: HistoryId::from_bytes(bytes_at(page, 64)),
                 blocks: u64_at(page, 80),
+                encrypted: flags & FLAG_ENCRYPTED != 0,
                 applied: Lsn::new(u64_at(page, 88)),
                 fetched: Lsn::new(u64_at(page, FETCHED_AT)),
                 applied_epoch: Epoch::new(u64_at(page, 96)),

@@ -86,7 +86,7 @@ impl Filler {
             durable: last,
             crcs,
         };
-        let fence = Fence { volume, history, epoch, node: NodeId::from_u128(1) };
+        let fence = Fence { volume, history, epoch, node: NodeId::from_u128(1), encrypted: false };
         filler.shelf.fence(Tag(0), &fence);
         while !filler.turn()?.iter().any(|event| matches!(event, Event::Promised { .. })) {}
         Ok(filler)
@@ -194,9 +194,12 @@ mod tests {
         let replica = ReplicaId::random();
         shelf.create_volume(
             Tag(0),
-            &NewVolume { volume: VOLUME, replica, history: HISTORY, blocks },
+            &NewVolume { volume: VOLUME, replica, history: HISTORY, blocks, encrypted: false },
         );
-        shelf.fence(Tag(0), &Fence { volume: VOLUME, history: HISTORY, epoch, node });
+        shelf.fence(
+            Tag(0),
+            &Fence { volume: VOLUME, history: HISTORY, epoch, node, encrypted: false },
+        );
         shelf.append(Append {
             volume: VOLUME,
             history: HISTORY,

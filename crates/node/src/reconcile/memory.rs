@@ -123,6 +123,7 @@ mod tests {
             floored: true,
             heard: Epoch::ZERO,
             memo: Arc::default(),
+            encrypted: false,
         }
     }
 

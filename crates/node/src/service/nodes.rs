@@ -276,6 +276,7 @@ mod tests {
             floored: true,
             heard: Epoch::ZERO,
             memo: std::sync::Arc::default(),
+            encrypted: false,
         }
     }
 

@@ -69,7 +69,13 @@ impl Cluster {
             shard.set_peers(peers.clone()).await.unwrap();
             let disk = shard.status().await.unwrap().disks[0].disk;
             let blocks = SIZE_BYTES / BLOCK_BYTES as u64;
-            let new = NewVolume { volume: VOLUME, replica: replica(n), history: HISTORY, blocks };
+            let new = NewVolume {
+                volume: VOLUME,
+                replica: replica(n),
+                history: HISTORY,
+                blocks,
+                encrypted: false,
+            };
             shard.create_replica(disk, new).await.unwrap();
             members.push(member(n, disk));
         }
@@ -148,6 +154,7 @@ fn attach(members: Vec<MemberSpec>) -> AttachVolume {
         epoch: Epoch::new(1),
         size_blocks: SIZE_BYTES / BLOCK_BYTES as u64,
         logical_block_bytes: 512,
+        encryption: holdfast_engine::Encryption::Plain,
         read_only: false,
         replicas: Replicas { generation: Generation::new(1), members, wanted: 7, least: 1 },
     }

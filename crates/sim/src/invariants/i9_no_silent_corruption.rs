@@ -22,6 +22,13 @@ pub fn check_digest(
     })
 }
 
+/// An engine takes a copy of an encrypted block for forged only if it is.
+pub fn check_accused(block: BlockNo, is_forged: bool) -> Result<(), Violation> {
+    ensure(I9NoSilentCorruption, is_forged, || {
+        format!("a copy of block {block} is taken for forged, and nobody has touched it")
+    })
+}
+
 /// A block reported as a hole must read as zeroes.
 pub fn check_hole(
     volume: &VolumeModel,

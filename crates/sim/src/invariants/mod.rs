@@ -3,6 +3,7 @@
 
 pub mod i10_bounded;
 pub mod i11_moves_keep_copies;
+pub mod i12_only_ciphertext;
 pub mod i1_one_writer;
 pub mod i2_log_matching;
 pub mod i3_commit_is_forever;
@@ -41,6 +42,8 @@ pub enum Invariant {
     I10Bounded,
     /// A replica that moves counts until others do in its place.
     I11MovesKeepCopies,
+    /// Replicas of an encrypted volume get ciphertext only, each block under a nonce of its own.
+    I12OnlyCiphertext,
     /// Once nothing goes wrong any more, every volume is served and whole.
     Liveness,
 }
@@ -59,6 +62,7 @@ impl fmt::Display for Invariant {
             Self::I9NoSilentCorruption => "I9 No silent corruption",
             Self::I10Bounded => "I10 Bounded",
             Self::I11MovesKeepCopies => "I11 Moves keep copies",
+            Self::I12OnlyCiphertext => "I12 Only ciphertext",
             Self::Liveness => "Liveness",
         })
     }

@@ -26,8 +26,13 @@ pub enum Made {
 impl Made {
     fn of(record: &Record) -> Self {
         match &record.op {
-            RecordOp::Write { range, data, .. } => {
-                Self::Write(range.start, data.chunks(BLOCK_BYTES).map(block_crc).collect())
+            RecordOp::Write { range, data, crcs } => {
+                let mut stamps = crcs.stamps().iter();
+                let digest = |crc| stamps.next().map_or(crc, |stamp| stamp.digest(crc));
+                Self::Write(
+                    range.start,
+                    data.chunks(BLOCK_BYTES).map(block_crc).map(digest).collect(),
+                )
             }
             RecordOp::Discard { range } => Self::Discard(*range),
             RecordOp::EpochStart => Self::EpochStart,
@@ -122,7 +127,9 @@ impl Lineage {
         let next = reign.first.get() + reign.records.len() as u64;
         if lsn.get() == next {
             reign.records.push(made);
-            if let RecordOp::Write { data, .. } = &record.op {
+            if let RecordOp::Write { data, crcs, .. } = &record.op
+                && crcs.stamps().is_empty()
+            {
                 for block in data.chunks(BLOCK_BYTES) {
                     self.note_writes(block, Point { lsn, epoch });
                 }
@@ -136,8 +143,8 @@ impl Lineage {
     }
 
     /// Which writes a record's block is of. A block of several is a part written into what
-    /// was there, so the others were recorded before.
-    fn note_writes(&mut self, block: &[u8], at: Point) {
+    /// was there, so the others were recorded before. Whoever has the key says it of encrypted ones.
+    pub fn note_writes(&mut self, block: &[u8], at: Point) {
         let first = WriteId::named_in(block).0;
         let ids = || block.chunks(SECTOR_BYTES).map(|sector| WriteId::named_in(sector).0);
         match ids().all(|id| id == first) {

@@ -3,10 +3,12 @@
 
 mod content;
 mod lineage;
+mod secrets;
 mod volume;
 
 pub use content::{BLOCK_SECTORS, SECTOR_BYTES, WriteId};
 pub use lineage::{Lineage, Made, Point};
+pub use secrets::Secrets;
 pub use volume::{Existence, LogEntry, Sent, VolumeModel};
 
 use holdfast_types::VolumeId;

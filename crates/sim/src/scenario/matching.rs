@@ -102,7 +102,13 @@ impl World {
         let mut shelf = self.open(&mut disk)?;
         let tag = self.tag();
         let replica = ReplicaId::from_u128(u128::from(self.rng.bits()));
-        let new = NewVolume { volume: VOLUME, replica, history: HISTORY, blocks: BLOCKS };
+        let new = NewVolume {
+            volume: VOLUME,
+            replica,
+            history: HISTORY,
+            blocks: BLOCKS,
+            encrypted: false,
+        };
         shelf.create_volume(tag, &new);
         pump(&mut shelf, &mut disk, "a creation", |_, _, events| {
             events.iter().any(|event| matches!(event, Event::VolumeChanged { .. }))
@@ -185,7 +191,10 @@ impl World {
     ) -> Result<(), Violation> {
         let (fence_tag, truncate_tag) = (self.tag(), self.tag());
         let (disk, shelf) = &mut self.replicas[replica];
-        shelf.fence(fence_tag, &Fence { volume: VOLUME, history: HISTORY, epoch, node: NODE });
+        shelf.fence(
+            fence_tag,
+            &Fence { volume: VOLUME, history: HISTORY, epoch, node: NODE, encrypted: false },
+        );
         pump(shelf, disk, "a promise", |_, _, events| {
             events.iter().any(|event| matches!(event, Event::Promised { .. }))
         })?;

@@ -221,6 +221,8 @@ fn a_joint_set_commits_with_both_majorities() {
         history: holdfast_types::HistoryId::from_u128(2),
         blocks: 1024,
         logical_block_bytes: 512,
+        encryption: crate::Encryption::Plain,
+        salt: crate::cipher::Salt([0; 12]),
         read_only: false,
         node: holdfast_types::NodeId::from_u128(3),
         aim: crate::core::Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },

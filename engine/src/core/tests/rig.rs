@@ -59,6 +59,8 @@ impl Rig {
     pub(super) fn down(members: u8, voters: u8, change: impl FnOnce(&mut Config)) -> Self {
         let pool = BufPool::new(0);
         let mut config = Config {
+            encryption: crate::Encryption::Plain,
+            salt: crate::cipher::Salt([0; 12]),
             volume: VolumeId::from_u128(1),
             history: HistoryId::from_u128(2),
             node: NodeId::from_u128(3),
@@ -327,6 +329,7 @@ impl Rig {
                 self.calls.push((member, tag));
                 format!("read {member} {}+{} at {at}", range.start, range.count)
             }
+            Command::Stamps { .. } | Command::Forged { .. } => unreachable!("the volume is plain"),
             Command::Status { member, tag, at, range, .. } => {
                 self.calls.push((member, tag));
                 format!("status {member} {}+{} at {at}", range.start, range.count)

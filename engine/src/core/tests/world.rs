@@ -93,6 +93,8 @@ fn core(pool: &BufPool) -> EngineCore {
         node: NodeId::from_u128(3),
         blocks: BLOCKS,
         logical_block_bytes: 512,
+        encryption: crate::Encryption::Plain,
+        salt: crate::cipher::Salt([0; 12]),
         read_only: false,
         aim: crate::core::Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
         shrink_after_ms: SHRINK_AFTER_MS,
@@ -223,6 +225,7 @@ impl World {
                 | Command::Append { member, .. }
                 | Command::Commit { member, .. }
                 | Command::Read { member, .. }
+                | Command::Stamps { member, .. }
                 | Command::Status { member, .. }
                 | Command::Reserve { member, .. }
                 | Command::Unreserve { member, .. }
@@ -244,7 +247,7 @@ impl World {
                     self.stopped(at, reason);
                     continue;
                 }
-                Command::Mends { .. } => continue,
+                Command::Mends { .. } | Command::Forged { .. } => continue,
                 Command::Dropped { member } => panic!("nobody dropped {member}"),
                 Command::Resized { blocks } => panic!("nobody asked for {blocks} blocks"),
             };

@@ -47,7 +47,7 @@ fn the_promise_of_the_copy_that_stays_outlives_the_other_copy() {
     let history = HistoryId::from_u128(2);
     for (disk, copy) in disks.into_iter().zip(1..) {
         let replica = ReplicaId::from_u128(copy);
-        let new = NewVolume { volume: SHARED, replica, history, blocks: 64 };
+        let new = NewVolume { volume: SHARED, replica, history, blocks: 64, encrypted: false };
         let tag = rig.core.create_replica(disk, &new).unwrap();
         wait(&mut rig, tag);
     }

@@ -435,7 +435,13 @@ fn so_many_pulls_run_on_a_disk_and_the_others_wait_their_turn() {
     for number in 0..count {
         let volume = VolumeId::from_u128(50 + u128::from(number));
         let tag = rig.tag();
-        let new = NewVolume { volume, replica: replica(volume), history: HISTORY, blocks: 64 };
+        let new = NewVolume {
+            volume,
+            replica: replica(volume),
+            history: HISTORY,
+            blocks: 64,
+            encrypted: false,
+        };
         rig.shelf.create_volume(tag, &new);
         rig.settle();
         let conn = ConnId(number);

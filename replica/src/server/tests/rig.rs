@@ -33,7 +33,7 @@ pub(crate) fn range(start: u64, count: u64) -> BlockRange {
 }
 
 pub(crate) fn fence(epoch: u64, node: NodeId) -> Fence {
-    Fence { volume: VOLUME, history: HISTORY, epoch: Epoch::new(epoch), node }
+    Fence { volume: VOLUME, history: HISTORY, epoch: Epoch::new(epoch), node, encrypted: false }
 }
 
 /// A write of blocks that each say `value`.
@@ -95,7 +95,13 @@ impl Rig {
     }
 
     pub(crate) fn create(&mut self, volume: VolumeId) {
-        let new = NewVolume { volume, replica: replica(volume), history: HISTORY, blocks: BLOCKS };
+        let new = NewVolume {
+            volume,
+            replica: replica(volume),
+            history: HISTORY,
+            blocks: BLOCKS,
+            encrypted: false,
+        };
         let tag = self.tag();
         self.shelf.create_volume(tag, &new);
         self.settle();

@@ -210,7 +210,13 @@ fn records_that_no_engine_makes_are_refused() {
 fn a_promise_fences_at_once_and_survives_a_restart() {
     let (mut rig, mut writer) = start();
     let tag = rig.tag();
-    let fence = Fence { volume: VOLUME, history: history(), epoch: Epoch::new(4), node: node() };
+    let fence = Fence {
+        volume: VOLUME,
+        history: history(),
+        epoch: Epoch::new(4),
+        node: node(),
+        encrypted: false,
+    };
     rig.shelf.fence(tag, &fence);
     writer.write(&mut rig, 0, 1, 1);
     assert_eq!(rig.refused(), Refusal::Fenced { promised: Epoch::new(4) });
@@ -529,7 +535,10 @@ fn what_comes_in_the_same_turn_as_a_cut_lies_above_it_and_is_left_to_the_next() 
     rig.drain();
     let tag = rig.tag();
     let epoch = Epoch::new(7);
-    rig.shelf.fence(tag, &Fence { volume: VOLUME, history: history(), epoch, node: node() });
+    rig.shelf.fence(
+        tag,
+        &Fence { volume: VOLUME, history: history(), epoch, node: node(), encrypted: false },
+    );
     rig.drain();
     rig.crash();
     assert_eq!(rig.shelf.intake.entries_since_cut, 0, "the log was left empty");

@@ -334,9 +334,16 @@ impl Test {
             1 | 2 => {
                 volume.writer.epoch += 1;
                 let epoch = Epoch::new(volume.writer.epoch);
-                self.rig
-                    .shelf
-                    .fence(tag, &Fence { volume: id, history: history(), epoch, node: node() });
+                self.rig.shelf.fence(
+                    tag,
+                    &Fence {
+                        volume: id,
+                        history: history(),
+                        epoch,
+                        node: node(),
+                        encrypted: false,
+                    },
+                );
             }
             3 | 4 => {
                 volume.writer.epoch += 1;

@@ -185,7 +185,10 @@ impl Rig {
     pub(super) fn create(&mut self, volume: VolumeId, blocks: u64) {
         let tag = self.tag();
         let replica = ReplicaId::random();
-        self.shelf.create_volume(tag, &NewVolume { volume, replica, history: history(), blocks });
+        self.shelf.create_volume(
+            tag,
+            &NewVolume { volume, replica, history: history(), blocks, encrypted: false },
+        );
         self.changed(tag).unwrap();
     }
 
@@ -201,7 +204,7 @@ impl Rig {
     pub(super) fn fence(&mut self, volume: VolumeId, epoch: u64) -> Result<Promise, Refusal> {
         let tag = self.tag();
         let (epoch, history) = (Epoch::new(epoch), self.history);
-        self.shelf.fence(tag, &Fence { volume, history, epoch, node: node() });
+        self.shelf.fence(tag, &Fence { volume, history, epoch, node: node(), encrypted: false });
         self.wait(|event| match event {
             Event::Promised { tag: t, result } if *t == tag => Some(result.clone()),
             _ => None,

@@ -105,7 +105,8 @@ fn map_leaf() {
     };
     let crc = seal(&mut page[..], &identity, 12);
     pinned("map leaf", &page[..], include_str!("golden/map-leaf.txt"));
-    let found: Vec<_> = map::leaf_records(3, &page[..]).map(|(at, r)| (at.get(), r)).collect();
+    let found: Vec<_> =
+        crate::store::LeafForm::Plain.decode(3, &page[..]).map(|(at, r)| (at.get(), r)).collect();
     assert_eq!(found, [(3 * 46, record), (3 * 46 + 45, tombstone)]);
     let child = Child { page: 0, generation: 12, crc };
     assert_eq!(check(&page[..], &identity, child), Ok(()));
@@ -138,6 +139,7 @@ fn interior_page() {
 
 fn a_volume(fetched: u64) -> (StoredReplica, Box<Page>) {
     let mut volume = StoredReplica::new(VolumeState {
+        encrypted: false,
         applied: Lsn::new(0x300),
         fetched: Lsn::new(fetched),
         applied_epoch: Epoch::new(7),

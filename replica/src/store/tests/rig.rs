@@ -29,6 +29,7 @@ pub(super) fn volume_state(id: u128) -> VolumeState {
         map_lost: false,
         epochs: Vec::new(),
         memo: std::sync::Arc::default(),
+        encrypted: false,
     }
 }
 

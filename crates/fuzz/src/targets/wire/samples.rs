@@ -138,7 +138,7 @@ fn to_replica() -> Vec<ToReplica> {
     let history = HistoryId::from_u128(2);
     vec![
         ToReplica::Fence(
-            Fence { volume, history, epoch, node: NodeId::from_u128(7) },
+            Fence { volume, history, epoch, node: NodeId::from_u128(7), encrypted: false },
             StreamSession(5),
         ),
         ToReplica::Truncate(Truncate { volume, epoch, last: at }),

@@ -396,7 +396,13 @@ impl World {
             let volume = &self.volumes[index];
             let (epoch, committed) = (report.promised.next(), volume.lineage.committed());
             let node = self.machines[volume.home].id;
-            let fence = Fence { volume: volume.id, history: report.history, epoch, node };
+            let fence = Fence {
+                volume: volume.id,
+                history: report.history,
+                epoch,
+                node,
+                encrypted: report.encrypted,
+            };
             shelf.fence(Tag(1), &fence);
             pump(shelf, disk, "a promise", |_, _, events| {
                 events.iter().any(|event| matches!(event, Event::Promised { .. }))

@@ -8,15 +8,18 @@ use super::{
     shape::MS,
 };
 use crate::{
-    invariants::{Violation, i7_applied_is_committed, i10_bounded},
+    invariants::{
+        Violation, i7_applied_is_committed, i9_no_silent_corruption, i10_bounded,
+        i12_only_ciphertext,
+    },
     net::{ConnId as NetConn, EndId},
     scenario::observe::Observer,
 };
 use holdfast_engine::{
     core::{Command, EngineCore, Event as ToEngine, MemberId, StopReason},
-    shard::{Outlet, PlaceNo, SeatNo, ShardCore, Witness},
+    shard::{MemberSpec, Outlet, PlaceNo, SeatNo, ShardCore, Witness},
 };
-use holdfast_io::{Disk, DiskError, IoQueue};
+use holdfast_io::{Disk, DiskError, IoQueue, Op};
 use holdfast_replica::{ConnId, Event, PullId, ReadError, Shelf, Tag};
 use holdfast_types::{BlockNo, Generation, ReplicaId, VolumeId};
 use holdfast_wire::{
@@ -159,12 +162,17 @@ impl Witness for Hands<'_> {
 
 impl Outlet for Hands<'_> {
     fn submit(&mut self, place: PlaceNo, queue: &mut IoQueue) {
-        let World { machines, counts, .. } = &mut *self.world;
+        let World { machines, counts, shape, .. } = &mut *self.world;
         let machine = &mut machines[self.node];
         let (disk, observer) = (&mut machine.drives[place.0].disk, &mut self.observers[place.0]);
         let mut observed = IoQueue::new();
         for (token, op) in queue.drain() {
             observer.submitted(disk, token, &op, counts);
+            if let (Some(_), Op::Write { bufs, .. }) = (shape.encrypted, &op)
+                && let Err(violation) = i12_only_ciphertext::check_hidden("a disk", bufs)
+            {
+                self.violation.get_or_insert(violation);
+            }
             observed.push(token, op);
         }
         disk.submit(&mut observed);
@@ -239,6 +247,10 @@ impl Outlet for Hands<'_> {
 
     fn mends(&mut self, _seat: SeatNo, _block: BlockNo) {
         self.world.counts.blocks_mended += 1;
+    }
+
+    fn forged(&mut self, _volume: VolumeId, _member: Option<MemberSpec>, block: BlockNo) {
+        self.check(i9_no_silent_corruption::check_accused(block, false));
     }
 
     fn serving(&mut self, _seat: SeatNo, engine: &EngineCore) {

@@ -56,7 +56,7 @@ use crate::{
     history::History,
     invariants::Violation,
     metadata::{Metadata, QuestionId},
-    model::{Lineage, WriteId},
+    model::{Lineage, Secrets, WriteId},
     net::Network,
     plan::{Plan, Trim},
     sched::Schedule,
@@ -129,6 +129,8 @@ struct Question {
 struct VolumeFacts {
     id: VolumeId,
     lineage: Lineage,
+    /// If it is encrypted.
+    secrets: Option<Secrets>,
     /// The node that was given each epoch.
     granted: BTreeMap<holdfast_types::Epoch, usize>,
     /// The highest epoch under which something was committed.

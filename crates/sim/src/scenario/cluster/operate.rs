@@ -190,6 +190,10 @@ impl World {
         self.volumes.push(super::VolumeFacts {
             id,
             lineage: Lineage::new(blocks),
+            secrets: self
+                .shape
+                .encrypted
+                .map(|seed| crate::model::Secrets::new(id, SimRng::nth(seed, "secrets", index))),
             granted: BTreeMap::new(),
             ruling: Epoch::ZERO,
             clients: History::default(),

@@ -8,6 +8,7 @@ use super::{
     post::Link,
     shape::MS,
 };
+use crate::invariants::i12_only_ciphertext::check_hidden;
 use crate::net::{ConnId as NetConn, EndId};
 use holdfast_engine::{lease::RENEWALS_PER_LEASE, shard::Arrival};
 use holdfast_replica::PullId;
@@ -33,6 +34,11 @@ impl World {
             };
             format!("net: {way} on {}: {}", end.conn.0, packet.text())
         });
+        if self.shape.encrypted.is_some()
+            && let Err(violation) = check_hidden("the wire", packet.payload())
+        {
+            self.garbled.get_or_insert(violation);
+        }
         let packet = match &mut self.codec {
             Some(codec) => match codec.pass(packet) {
                 Ok(Some(packet)) => packet,

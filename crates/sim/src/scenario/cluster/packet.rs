@@ -4,9 +4,10 @@ use crate::{
     history::Place,
     model::{SECTOR_BYTES, WriteId},
 };
+use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange};
 use holdfast_wire::{
-    FromReplica, ToReplica,
+    FromReplica, Record, RecordOp, ToReplica,
     catchup::{Answer, Question},
     peer::{Grant, Hello, Renew, Welcome},
 };
@@ -91,6 +92,28 @@ impl Ask {
 }
 
 impl Packet {
+    /// The blocks that it carries to or from a replica.
+    pub(super) fn payload(&self) -> Vec<&Buf> {
+        fn data(record: &Record) -> Option<&Buf> {
+            if let RecordOp::Write { data, .. } = &record.op { Some(data) } else { None }
+        }
+        match self {
+            Self::ToReplica(ToReplica::Append(append)) => {
+                append.records.iter().filter_map(data).collect()
+            }
+            Self::FromReplica(FromReplica::ReadDone { result: Ok(read), .. }) => {
+                read.iter().collect()
+            }
+            Self::Answer(Answer::Records { records, .. }) => {
+                records.iter().filter_map(data).collect()
+            }
+            Self::Answer(Answer::Slots { slots, .. }) => {
+                slots.iter().flat_map(|slot| &slot.data).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// A word for the trace.
     pub(super) fn word(&self) -> u64 {
         match self {
@@ -104,6 +127,7 @@ impl Packet {
                 }
                 ToReplica::Commit(lsn) => 6 | lsn.get() << 8,
                 ToReplica::Read { tag, at, .. } => 7 | at.get() << 8 | tag.0 << 32,
+                ToReplica::Stamps { at, .. } => 13 | at.get() << 8,
                 ToReplica::Status { at, .. } => 8 | at.get() << 8,
                 ToReplica::Reserve { tag, .. } => 9 | tag.0 << 32,
                 ToReplica::Unreserve { tag, .. } => 10 | tag.0 << 32,

@@ -11,8 +11,11 @@ use super::{
 use crate::{
     invariants::{Violation, i11_moves_keep_copies},
     metadata::{Answer, QuestionId},
+    model::Secrets,
 };
 use holdfast_engine::{
+    Encryption,
+    cipher::Salt,
     core::{EngineCore, Link as Stage, MemberId, MemberView, StopReason},
     shard::{AttachVolume, MemberSpec, Replicas, SeatNo, SetAnswer},
 };
@@ -271,12 +274,16 @@ impl World {
         if process.core.seat_of(volume.id).is_some() {
             return Ok(());
         }
+        let secrets = self.volume_of(volume.id).and_then(|at| self.volumes[at].secrets.as_mut());
+        let (encryption, salt) =
+            secrets.map_or((Encryption::Plain, Salt([0; 12])), Secrets::for_engine);
         let attach = AttachVolume {
             volume: volume.id,
             history: volume.history,
             epoch: volume.epoch,
             size_blocks: volume.size_bytes / BLOCK_BYTES as u64,
             logical_block_bytes: volume.logical_block_bytes,
+            encryption,
             read_only: false,
             replicas: replicas(volume, &process.view),
         };
@@ -285,7 +292,7 @@ impl World {
         });
         let now = self.time_at(node);
         let attached =
-            self.with_core(node, process, |core, hands| core.attach(attach, now, hands))?;
+            self.with_core(node, process, |core, hands| core.attach(attach, salt, now, hands))?;
         let seat = match attached {
             Ok(seat) => seat,
             Err(error) => {
@@ -403,7 +410,13 @@ impl World {
             return;
         }
         // Its size is in the log, from its first epoch on.
-        let new = NewVolume { volume: id, replica, history: volume.history, blocks: 0 };
+        let new = NewVolume {
+            volume: id,
+            replica,
+            history: volume.history,
+            blocks: 0,
+            encrypted: self.shape.encrypted.is_some(),
+        };
         // A disk that has failed is told again after a restart.
         if let Ok(tag) = process.core.create_replica(member.disk, &new) {
             process.creating.insert(tag, (id, replica));

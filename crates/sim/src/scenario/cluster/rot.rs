@@ -81,8 +81,11 @@ impl World {
             let disk = &mut self.machines[*node].drives[*at].disk;
             for page in 0..disk.file_bytes("data") / BLOCK_BYTES as u64 {
                 let Some(bytes) = disk.content("data", page) else { continue };
-                let block = WriteId::named_in(&bytes).1.get() as usize;
-                if bad.contains(&block) && crcs[block] == Some(block_crc(&bytes)) {
+                let crc = block_crc(&bytes);
+                let encrypted = volume.secrets.as_ref().and_then(|secrets| secrets.named_by(crc));
+                let (block, digest) = encrypted.unwrap_or((WriteId::named_in(&bytes).1, crc));
+                let block = block.get() as usize;
+                if bad.contains(&block) && crcs[block] == Some(digest) {
                     disk.flip_bit("data", page, rng.within(0..8 * BLOCK_BYTES as u64) as usize);
                     self.counts.blocks_rotted += 1;
                 }

@@ -16,6 +16,8 @@ const TIGHT_BLOCKS: std::ops::Range<u64> = 1150..1450;
 const TWO_DISKS_PERCENT: u32 = 60;
 /// Clusters in which nodes relay volumes, among a hundred.
 const RELAYS_PERCENT: u32 = 25;
+/// Of so many seeds, one has encrypted volumes.
+const ENCRYPTED_EVERY: u64 = 4;
 /// A millisecond in simulated time.
 pub(super) const MS: u64 = 1_000_000;
 /// A second in simulated time.
@@ -56,6 +58,8 @@ pub(super) struct Shape {
     /// clients of *several* nodes write at the same time to the same block may come back in another order when
     /// an engine is lost.
     pub(super) relays: bool,
+    /// All volumes are encrypted, with keys and salts from this seed.
+    pub(super) encrypted: Option<u64>,
     pub(super) disk: DiskOptions,
     pub(super) format: FormatOptions,
     pub(super) shelf: ShelfOptions,
@@ -70,6 +74,7 @@ impl Shape {
         shape.shelf.slots_bytes_max = slots * SLOT_BYTES;
         // Fewer clients write then, which would fill no disks.
         shape.relays = room == Room::Drawn && SimRng::of(seed, "relays").percent(RELAYS_PERCENT);
+        shape.encrypted = (seed % ENCRYPTED_EVERY == 1).then_some(seed);
         shape.trimmed(trim)
     }
 
@@ -127,6 +132,7 @@ impl Shape {
             replace_after_ms: None,
             disks: 1,
             relays: false,
+            encrypted: None,
         };
         // A volume for each, or both on one; what is tight is so for both volumes together.
         if shape.volumes > 1 && shape.tight_slots.is_none() && rng.percent(TWO_DISKS_PERCENT) {

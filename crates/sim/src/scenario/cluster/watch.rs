@@ -11,15 +11,15 @@ use crate::{
     invariants::{
         Invariant::I8PersistBeforePromise, Violation, ensure, i1_one_writer, i2_log_matching,
         i3_commit_is_forever, i4_acked_means_committed, i7_applied_is_committed,
-        i8_persist_before_promise, i10_bounded,
+        i8_persist_before_promise, i10_bounded, i12_only_ciphertext,
     },
     model::{Point, SECTOR_BYTES, WriteId},
 };
 use holdfast_block::{BlockError, Op, SessionId};
 use holdfast_engine::core::{Command, EngineCore, Event as ToEngine, MemberId};
 use holdfast_replica::{Event, Shelf, VolumeReport};
-use holdfast_types::{Epoch, Lsn, VolumeId};
-use holdfast_wire::FromReplica;
+use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, VolumeId};
+use holdfast_wire::{FromReplica, Record};
 use std::collections::BTreeMap;
 
 /// One in so many acknowledgements is held against the disks themselves.
@@ -149,9 +149,11 @@ impl World {
                     // Committed before this member gets it: it was away or is slow.
                     let late = append.prev_lsn.get() + count <= known.get();
                     self.counts.sent_from_window += u64::from(count > 0 && late);
+                    self.watch_encrypted(index, &append.records)?;
                     let sent = self.volumes[index].lineage.sent(append);
                     i2_log_matching::check_sent(engine.volume(), sent)?;
                 }
+                Command::Stamps { .. } => self.counts.polls += 1,
                 Command::CatchUp { .. } => self.counts.catch_ups += 1,
                 Command::Serving => self.watch_serving(index, engine.epoch()),
                 Command::Read { .. } => {
@@ -181,6 +183,25 @@ impl World {
                     }
                 }
                 _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks into the records of an encrypted volume that are sent for the first time.
+    fn watch_encrypted(&mut self, index: usize, records: &[Record]) -> Result<(), Violation> {
+        let VolumeFacts { lineage, secrets: Some(secrets), .. } = &mut self.volumes[index] else {
+            return Ok(());
+        };
+        for record in records {
+            let at = Point { lsn: record.lsn, epoch: record.epoch };
+            if lineage.knows(at) {
+                continue;
+            }
+            for block in i12_only_ciphertext::check_sent(secrets.sent(record))?.chunks(BLOCK_BYTES)
+            {
+                lineage.note_writes(block, at);
+                self.counts.blocks_encrypted += 1;
             }
         }
         Ok(())

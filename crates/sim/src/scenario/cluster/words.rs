@@ -88,6 +88,8 @@ fn command_words(command: &Command) -> [u64; 2] {
             11,
             members.iter().fold(generation.get(), |word, member| word << 8 | u64::from(member.0)),
         ],
+        Command::Stamps { member, tag, at, .. } => of(17, *member, tag.0 ^ at.get() << 32),
+        Command::Forged { block, .. } => [18, block.get()],
         Command::Mends { block } => [14, block.get()],
         Command::Dropped { member } => of(13, *member, 0),
         Command::Resized { blocks } => [12, *blocks],

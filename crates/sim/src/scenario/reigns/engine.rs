@@ -104,6 +104,8 @@ impl World {
             node,
             blocks: super::BLOCKS,
             logical_block_bytes: 4096,
+            encryption: holdfast_engine::Encryption::Plain,
+            salt: holdfast_engine::cipher::Salt([0; 12]),
             read_only: false,
             aim: Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
             shrink_after_ms: SHRINK_AFTER_MS,
@@ -236,7 +238,10 @@ impl World {
             Command::Resized { .. } | Command::Dropped { .. } | Command::Mends { .. } => {
                 return Ok(());
             }
-            Command::Read { .. } | Command::Status { .. } => unreachable!("nobody reads"),
+            Command::Read { .. }
+            | Command::Status { .. }
+            | Command::Stamps { .. }
+            | Command::Forged { .. } => unreachable!("nobody reads"),
         };
         let line = &mut self.reigns[number].members[usize::from(member.0)];
         if line.conn.is_some() {

@@ -46,6 +46,7 @@ impl Replica {
             replica: id,
             history: super::HISTORY,
             blocks: super::BLOCKS,
+            encrypted: false,
         };
         shelf.create_volume(Tag(u64::MAX - 1), &new);
         pump(&mut shelf, &mut disk, "a creation", |_, _, events| {

@@ -132,7 +132,10 @@ impl World {
         self.trace.note(&[40, blocks], || format!("engine: create {id}, {blocks} blocks"));
         let node = self.node();
         let tag = node.call(Call::Create(id));
-        node.shelf.create_volume(tag, &NewVolume { volume: id, replica, history, blocks });
+        node.shelf.create_volume(
+            tag,
+            &NewVolume { volume: id, replica, history, blocks, encrypted: false },
+        );
     }
 
     fn delete_volume(&mut self, id: VolumeId) {
@@ -181,7 +184,7 @@ impl World {
             reserved: None,
         };
         let tag = node.call(Call::Fence { volume: id, epoch });
-        node.shelf.fence(tag, &Fence { volume: id, history, epoch, node: NODE });
+        node.shelf.fence(tag, &Fence { volume: id, history, epoch, node: NODE, encrypted: false });
     }
 
     /// Where clients like to write: most of it small and near the start.

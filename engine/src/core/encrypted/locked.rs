@@ -1,0 +1,44 @@
+//! Mending without the key: a block is written anew as it is, with its stamp. A forged copy cannot be
+//! told from a good one then. So every member is read, and all copies that match their checksums
+//! have to be the same.
+
+use crate::core::{
+    EngineCore, MemberId,
+    ops::{Body, OpId, Part},
+};
+use holdfast_block::BlockError;
+use holdfast_replica::ReadSegments;
+use holdfast_types::mutant::{Mutant, active};
+
+impl EngineCore {
+    /// Keeps the first copy, compares others with it, and asks the next member.
+    pub(super) fn compare_copy(&mut self, member: MemberId, id: OpId, read: &ReadSegments) {
+        let Some(write) = self.ops.write_mut(id) else { return };
+        let (Body::Filling(kept), [copy], [_]) = (&mut write.body, &read[..], &read.stamps[..])
+        else {
+            return self.finish(id, Err(BlockError::Io));
+        };
+        if write.stamps.is_empty() {
+            kept[0].copy_from_slice(copy);
+            write.stamps = read.stamps.clone();
+        }
+        if write.stamps == read.stamps && kept[0][..] == copy[..]
+            || active(Mutant::LockedMendsFromOne)
+        {
+            return self.try_another(member, id, Part::Head, None);
+        }
+        let block = write.range.start;
+        self.forged(None, block);
+        self.finish(id, Err(BlockError::Io));
+    }
+
+    /// Every member was asked.
+    pub(in crate::core) fn write_copy(&mut self, id: OpId) {
+        let Some(stamps) = self.ops.write(id).map(|write| write.stamps.clone()) else { return };
+        if stamps.is_empty() {
+            self.finish(id, Err(BlockError::Io));
+        } else if !self.mend_hole(id, &stamps) {
+            self.make_ready(id);
+        }
+    }
+}

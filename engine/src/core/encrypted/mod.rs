@@ -1,0 +1,77 @@
+//! What an engine does for an encrypted volume (ADR 0034). It encrypts blocks as they get their LSNs
+//! (`write`), and takes a block from a member only if that is the present version and decrypts (`read`).
+//! Which version is the present one it knows (`ledger`) from its own writes, or from a quorum (`poll`).
+//! Without the key it can still mend (`locked`).
+
+mod ledger;
+mod locked;
+mod poll;
+mod read;
+mod write;
+
+pub(super) use read::Expected;
+
+use crate::cipher::{Cipher, Encryption, Salt};
+use holdfast_io::{Buf, BufMut, BufPool};
+use holdfast_types::{DISCARD_SLOTS_MAX, VolumeId};
+use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
+use ledger::Ledger;
+use poll::Polls;
+
+/// [`Encryption`] in an engine.
+pub(super) enum Secrecy {
+    Plain,
+    Keyed(Box<Keyed>),
+    Locked,
+}
+
+/// What an engine with a key has.
+pub(super) struct Keyed {
+    cipher: Cipher,
+    ledger: Ledger,
+    polls: Polls,
+}
+
+impl Secrecy {
+    pub(super) fn new(encryption: Encryption, volume: VolumeId, salt: Salt) -> Self {
+        match encryption {
+            Encryption::Plain => Self::Plain,
+            Encryption::Locked => Self::Locked,
+            Encryption::Key(key) => {
+                let cipher = Cipher::new(key, volume, salt);
+                let ledger = Ledger::new(std::array::from_fn(|nth| cipher.secret(nth as u8)));
+                Self::Keyed(Box::new(Keyed { cipher, ledger, polls: Polls::default() }))
+            }
+        }
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        !matches!(self, Self::Plain)
+    }
+
+    pub(super) fn is_locked(&self) -> bool {
+        matches!(self, Self::Locked)
+    }
+
+    /// Slots that one discard covers at most.
+    pub(super) fn discard_slots(&self) -> u64 {
+        if self.is_encrypted() { ENCRYPTED_DISCARD_SLOTS_MAX } else { DISCARD_SLOTS_MAX }
+    }
+}
+
+/// Changes the bytes of `buf`: where they are, unless others have them too.
+fn change<T>(pool: &BufPool, buf: &mut Buf, how: impl FnOnce(&mut [u8]) -> T) -> T {
+    let (address, len) = (buf.as_ptr().addr(), buf.len());
+    let (at, mut whole): (usize, BufMut) =
+        match std::mem::replace(buf, Buf::zeroes(0)).try_into_mut() {
+            Ok(whole) => (address - whole.as_ptr().addr(), whole),
+            Err(shared) => {
+                let mut copy = pool.alloc(len);
+                copy[..len].copy_from_slice(&shared);
+                (0, copy)
+            }
+        };
+    let result = how(&mut whole[at..at + len]);
+    *buf = whole.freeze().slice(at..at + len);
+    result
+}

@@ -1,0 +1,165 @@
+//! What a member answers is taken if every block is of the version that was the present one when it was
+//! asked, or is now, and decrypts. Anything else is a bad copy.
+
+use super::{Keyed, Secrecy, change, ledger::HOLE};
+use crate::core::{
+    Command, EngineCore, MemberId, REQUEST_BYTES_MAX,
+    ops::{Fetch, Kind, OpId, Part},
+    read::{clip, fetch_of},
+};
+use holdfast_block::Reply;
+use holdfast_io::{Buf, BufPool};
+use holdfast_replica::{Extents, ReadError, ReadSegments};
+use holdfast_types::{
+    BLOCK_BYTES, BlockNo, BlockRange, RECORD_BYTES_MAX,
+    mutant::{Mutant, active},
+};
+use holdfast_wire::Stamp;
+
+/// Answers of one member that cannot be judged, before another is asked. For each, an honest member
+/// has to apply a write to these very blocks within the read, and another has to be committed.
+const UNCLEAR_MAX: u8 = 16;
+/// Forged copies that are reported one by one; of further ones, ever fewer are.
+const REPORTED_MAX: u64 = 128;
+
+/// What the ledger said when a member was asked.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::core) struct Expected {
+    sum: u64,
+    discards: u32,
+    unclear: u8,
+}
+
+/// Why an answer is not taken.
+enum Doubt {
+    /// This block of it is not what was written.
+    Forged(usize),
+    /// The blocks have changed meanwhile: it may be of a moment between then and now.
+    Unclear,
+}
+
+impl Keyed {
+    fn check_versions(&self, fetch: &Fetch, stamps: &[Stamp]) -> Result<(), Doubt> {
+        let (ledger, range, then) = (&self.ledger, fetch.blocks(), fetch.expected);
+        if stamps.len() as u64 != range.count {
+            return Err(Doubt::Forged(0));
+        }
+        let said = || stamps.iter().map(|stamp| ledger.mark_of(stamp));
+        if ledger.sum(said()) == Some(then.sum) || active(Mutant::VersionUnchecked) {
+            return Ok(());
+        }
+        let Some(nth) = said().zip(ledger.marks(range)).position(|(said, now)| said != now) else {
+            return Ok(());
+        };
+        let may_have_returned =
+            ledger.discards != then.discards && ledger.get(range.start.get() + nth as u64) == HOLE;
+        let unchanged = ledger.sum(ledger.marks(range)) == Some(then.sum) && !may_have_returned;
+        Err(if unchanged { Doubt::Forged(nth) } else { Doubt::Unclear })
+    }
+
+    fn decrypt(
+        &mut self,
+        pool: &BufPool,
+        range: BlockRange,
+        read: &mut ReadSegments,
+    ) -> Result<(), Doubt> {
+        let mut first = 0;
+        for segment in &mut read.data {
+            let stamps = &read.stamps[first..first + segment.len() / BLOCK_BYTES];
+            // What a member sends for a hole is not looked at.
+            if segment.len() <= RECORD_BYTES_MAX && stamps.iter().all(|stamp| *stamp == Stamp::HOLE)
+            {
+                *segment = Buf::zeroes(segment.len());
+            } else {
+                change(pool, segment, |bytes| {
+                    let blocks = bytes.chunks_exact_mut(BLOCK_BYTES).zip(stamps);
+                    for (nth, (data, stamp)) in (first..).zip(blocks) {
+                        let block = BlockNo::new(range.start.get() + nth as u64);
+                        if *stamp == Stamp::HOLE {
+                            data.fill(0);
+                        } else if !self.cipher.decrypt(block, stamp, data) {
+                            return Err(Doubt::Forged(nth));
+                        }
+                    }
+                    Ok(())
+                })?;
+            }
+            first += stamps.len();
+        }
+        Ok(())
+    }
+}
+
+impl EngineCore {
+    /// Notes what a member will have to answer; `false` if none is to be asked now. What is allocated
+    /// is answered here: one member could call data a hole.
+    pub(in crate::core) fn expect_versions(&mut self, id: OpId, part: Part) -> bool {
+        let Secrecy::Keyed(keyed) = &self.secrecy else { return true };
+        let Some(op) = self.ops.get_mut(id) else { return false };
+        let status = if let Kind::Status { one, .. } = op.kind { Some(one) } else { None };
+        let Some(fetch) = fetch_of(&mut op.kind, part) else { return false };
+        // A status says how far it got.
+        fetch.len = fetch.len.min(REQUEST_BYTES_MAX.into());
+        let (ledger, range) = (&keyed.ledger, fetch.blocks());
+        let Some(sum) = ledger.sum(ledger.marks(range)) else {
+            self.poll((id, part), range);
+            return false;
+        };
+        (fetch.expected.sum, fetch.expected.discards) = (sum, ledger.discards);
+        let Some(one) = status else { return true };
+        let mut runs = Extents::new();
+        for allocated in ledger.marks(range).map(|mark| mark != HOLE) {
+            match runs.last_mut() {
+                Some((blocks, last)) if *last == allocated => *blocks += 1,
+                _ => runs.push((1, allocated)),
+            }
+        }
+        let extents = clip(&runs, fetch.offset - range.start.offset(), fetch.len, one);
+        self.finish(id, Ok(Reply::Status(extents)));
+        false
+    }
+
+    /// Makes plain text of an answer of the right length; `false` if the request has gone another way.
+    pub(in crate::core) fn open_answer(
+        &mut self,
+        member: MemberId,
+        (id, part): (OpId, Part),
+        read: &mut ReadSegments,
+    ) -> bool {
+        let keyed = match &mut self.secrecy {
+            Secrecy::Plain => return true,
+            Secrecy::Keyed(keyed) => keyed,
+            Secrecy::Locked => {
+                self.compare_copy(member, id, read);
+                return false;
+            }
+        };
+        let fetch = self.ops.get_mut(id).and_then(|op| fetch_of(&mut op.kind, part));
+        let Some(fetch) = fetch else { return false };
+        let range = fetch.blocks();
+        let versions = keyed.check_versions(fetch, &read.stamps);
+        let unclear = std::mem::take(&mut fetch.expected.unclear);
+        match versions.and_then(|()| keyed.decrypt(&self.pool, range, read)) {
+            Ok(()) => return !self.mend_hole(id, &read.stamps),
+            Err(Doubt::Unclear) if unclear < UNCLEAR_MAX => {
+                fetch.expected.unclear = unclear + 1;
+                self.fetch(id, part);
+            }
+            Err(Doubt::Unclear) => self.try_another(member, id, part, None),
+            Err(Doubt::Forged(nth)) => {
+                let block = range.start.get() + nth as u64;
+                self.forged(Some(member), BlockNo::new(block));
+                self.try_another(member, id, part, Some(&ReadError::Corrupt { block }));
+            }
+        }
+        false
+    }
+
+    pub(super) fn forged(&mut self, member: Option<MemberId>, block: BlockNo) {
+        self.counters.forged_blocks += 1;
+        let count = self.counters.forged_blocks;
+        if count <= REPORTED_MAX || count.is_power_of_two() {
+            self.out.push(Command::Forged { member, block });
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Blocks are encrypted in the buffers that they came in, just before their checksums are computed.
+
+use super::{Secrecy, change};
+use crate::core::{
+    EngineCore, cut,
+    ops::{Body, OpId, Write},
+};
+use holdfast_io::{Buf, BufPool};
+use holdfast_types::{
+    BLOCK_BYTES, BlockNo, BlockRange,
+    mutant::{Mutant, active},
+};
+use holdfast_wire::{Record, Stamp, Stamps};
+
+impl Secrecy {
+    /// The data and the stamps of a write's next record, of which `data` is the plain text.
+    pub(in crate::core) fn encrypt(
+        &mut self,
+        pool: &BufPool,
+        write: &mut Write,
+        range: BlockRange,
+        mut data: Buf,
+    ) -> (Buf, Stamps) {
+        let Self::Keyed(keyed) = self else {
+            assert!(self.is_locked() && write.is_mend(), "without a key, only copies are written");
+            return (data, write.stamps.clone());
+        };
+        let encrypt = |bytes: &mut [u8]| -> Stamps {
+            let blocks = (range.start.get()..).zip(bytes.chunks_exact_mut(BLOCK_BYTES));
+            blocks.map(|(block, data)| keyed.cipher.encrypt(BlockNo::new(block), data)).collect()
+        };
+        let Body::Data(pieces) = &mut write.body else {
+            let clear = active(Mutant::EdgeInClear).then(|| data.clone());
+            let stamps = change(pool, &mut data, encrypt);
+            return (clear.unwrap_or(data), stamps);
+        };
+        // A buffer becomes up to three records. All of it is encrypted with the first, while nobody
+        // else has it.
+        drop(data);
+        let (piece, at) = cut::place(write.range.start, range.start);
+        if at == 0 {
+            write.stamps = change(pool, &mut pieces[piece], encrypt);
+        }
+        let stamps = match &write.stamps[at / BLOCK_BYTES..][..range.count as usize] {
+            all if all.len() == write.stamps.len() => std::mem::take(&mut write.stamps),
+            some => some.iter().copied().collect(),
+        };
+        (pieces[piece].slice(at..at + range.bytes() as usize), stamps)
+    }
+
+    /// These records are committed.
+    pub(in crate::core) fn committed<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
+        if let Self::Keyed(keyed) = self {
+            records.for_each(|record| keyed.ledger.note(record));
+        }
+    }
+}
+
+impl EngineCore {
+    /// If this is a mend that has found a hole, it goes on as a discard: a hole proves no key.
+    pub(super) fn mend_hole(&mut self, id: OpId, found: &[Stamp]) -> bool {
+        let write =
+            self.ops.write_mut(id).filter(|write| write.is_mend() && found == [Stamp::HOLE]);
+        let Some(write) = write else { return false };
+        write.body = Body::Discard;
+        self.make_ready(id);
+        true
+    }
+}

@@ -1,0 +1,86 @@
+//! Where in which leaf of its map a slot's record is. Behind each record of an encrypted volume
+//! stand the stamps of its blocks, so a leaf holds fewer of those.
+
+use super::{
+    MapRecord,
+    page::{BODY_BYTES, HEADER_BYTES},
+    record::RECORD_BYTES,
+};
+use holdfast_types::{SLOT_BLOCKS, SlotNo};
+use holdfast_wire::STAMP_BYTES;
+use std::ops::Range;
+
+/// Number of a map leaf within a volume's map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct LeafNo(pub(crate) u64);
+
+/// What a map's leaves hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum LeafForm {
+    Plain,
+    Stamped,
+}
+
+/// Slots that a map of either form can have: what its leaves are numbered by.
+pub(crate) const MAP_SLOTS_MAX: u64 = STAMPED_RECORDS << super::LEAF_BITS;
+
+const STAMPED_BYTES: usize = RECORD_BYTES + SLOT_BLOCKS * STAMP_BYTES;
+const PLAIN_RECORDS: u64 = (BODY_BYTES / RECORD_BYTES) as u64;
+const STAMPED_RECORDS: u64 = (BODY_BYTES / STAMPED_BYTES) as u64;
+const _: () = assert!(PLAIN_RECORDS <= 64);
+
+impl LeafForm {
+    pub(crate) fn of(encrypted: bool) -> Self {
+        if encrypted { Self::Stamped } else { Self::Plain }
+    }
+
+    /// Records in a leaf: as many as fit behind the header.
+    pub(super) const fn records(self) -> u64 {
+        match self {
+            Self::Plain => PLAIN_RECORDS,
+            Self::Stamped => STAMPED_RECORDS,
+        }
+    }
+
+    /// The leaf that holds the record of `slot`, and the record's number in it: below 64.
+    pub(crate) fn place_of(self, slot: SlotNo) -> (LeafNo, u32) {
+        // A division by a constant is a multiplication.
+        let leaf = match self {
+            Self::Plain => slot.get() / PLAIN_RECORDS,
+            Self::Stamped => slot.get() / STAMPED_RECORDS,
+        };
+        (LeafNo(leaf), (slot.get() - leaf * self.records()) as u32)
+    }
+
+    /// The slot of record `nth` of a leaf.
+    pub(crate) fn slot(self, leaf: LeafNo, nth: u32) -> SlotNo {
+        SlotNo::new(leaf.0 * self.records() + u64::from(nth))
+    }
+
+    /// Where in its page the record of `slot` is, with its stamps.
+    pub(super) fn record_at(self, slot: SlotNo) -> Range<usize> {
+        let bytes = match self {
+            Self::Plain => RECORD_BYTES,
+            Self::Stamped => STAMPED_BYTES,
+        };
+        let at = HEADER_BYTES + self.place_of(slot).1 as usize * bytes;
+        at..at + bytes
+    }
+
+    /// Where the stamps alone are.
+    pub(super) fn stamps_at(self, slot: SlotNo) -> Range<usize> {
+        let record = self.record_at(slot);
+        record.start + RECORD_BYTES..record.end
+    }
+
+    /// The records of a leaf page, with the slots they belong to.
+    pub(super) fn decode(
+        self,
+        leaf: u64,
+        page: &[u8],
+    ) -> impl Iterator<Item = (SlotNo, MapRecord)> {
+        (0..self.records() as u32)
+            .map(move |nth| self.slot(LeafNo(leaf), nth))
+            .filter_map(move |slot| Some((slot, MapRecord::decode(&page[self.record_at(slot)])?)))
+    }
+}
