@@ -2,6 +2,7 @@
 
 mod expecting;
 mod places;
+mod security;
 mod uses;
 
 use crate::types::{
@@ -10,6 +11,7 @@ use crate::types::{
     ResizeVolume, SetDuty, SetReplicas, Status, StrayVolume, VerifyReport, Version, VolumeStatus,
 };
 use holdfast_io::net::{Address, Stream};
+use holdfast_trust::Token;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, StatusCode, body::Bytes, client::conn::http1};
 use hyper_util::rt::TokioIo;
@@ -97,13 +99,14 @@ pub enum ClientError {
 pub struct Client {
     target: Target,
     expect: Expect,
+    token: Option<Token>,
 }
 
 impl Client {
     /// Asks the node at `target`.
     #[must_use]
     pub fn new(target: Target) -> Self {
-        Self { target, expect: Expect::default() }
+        Self { target, expect: Expect::default(), token: None }
     }
 
     /// Asks the node that runs on the data directory `data_dir`.
@@ -298,18 +301,19 @@ impl Client {
         body: Option<&B>,
         within: Duration,
     ) -> Result<T, ClientError> {
-        let no_answer =
-            |reason: String| ClientError::NoAnswer { target: self.target.clone(), reason };
+        let no_answer = |reason| self.no_answer(reason);
         let body = match body.map(serde_json::to_vec).transpose() {
             Ok(body) => body.unwrap_or_default(),
             Err(error) => return Err(no_answer(error.to_string())),
         };
-        let stream = self.connect().await?;
-        let (status, answer) = match timeout(within, exchange(stream, method, path, body)).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => return Err(no_answer(error.to_string())),
-            Err(_) => return Err(no_answer(format!("nothing within {} s", within.as_secs()))),
-        };
+        let mut stream = self.connect().await?;
+        let token = self.protect(&mut stream).await?;
+        let (status, answer) =
+            match timeout(within, exchange(stream, token, method, path, body)).await {
+                Ok(Ok(answer)) => answer,
+                Ok(Err(error)) => return Err(no_answer(error.to_string())),
+                Err(_) => return Err(no_answer(format!("nothing within {} s", within.as_secs()))),
+            };
         if !status.is_success() {
             return Err(match serde_json::from_slice(&answer) {
                 Ok(error) => ClientError::Refused(error),
@@ -319,6 +323,10 @@ impl Client {
         // Nothing is an answer too: it is JSON's null.
         let answer: &[u8] = if answer.is_empty() { b"null" } else { &answer };
         serde_json::from_slice(answer).map_err(|error| no_answer(error.to_string()))
+    }
+
+    fn no_answer(&self, reason: String) -> ClientError {
+        ClientError::NoAnswer { target: self.target.clone(), reason }
     }
 
     async fn connect(&self) -> Result<Stream, ClientError> {
@@ -359,12 +367,17 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 async fn exchange(
     stream: Stream,
+    token: Option<&Token>,
     method: Method,
     path: &str,
     body: Vec<u8>,
 ) -> Result<(StatusCode, Bytes), BoxError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let request = Request::builder()
+    let mut request = Request::builder();
+    if let Some(token) = token {
+        request = request.header("authorization", format!("Bearer {}", token.reveal()));
+    }
+    let request = request
         .method(method)
         .uri(path)
         .header("host", "holdfast")

@@ -1,15 +1,20 @@
 //! `/openapi.json`: the API in OpenAPI 3.1, from the handlers and the types themselves.
 
 use crate::routes;
-use utoipa::OpenApi;
+use utoipa::{
+    Modify, OpenApi,
+    openapi::security::{Http, HttpAuthScheme, SecurityScheme},
+};
 
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "Holdfast",
-        description = "Manages a Holdfast cluster. Any node answers. There is no authentication: \
-                       whoever reaches the address may do everything."
+        description = "Manages a Holdfast cluster. Any node answers. In a secure cluster, requests over TCP \
+                       need TLS and a token; in another, whoever reaches the address may do everything."
     ),
+    modifiers(&Bearer),
+    security((), ("token" = [])),
     paths(
         routes::healthz,
         routes::readyz,
@@ -49,9 +54,28 @@ use utoipa::OpenApi;
         routes::places::tag_disk,
         routes::places::set_disk_limits,
         routes::remove_disk,
+        routes::security::secure_cluster,
+        routes::security::rotate_keys,
+        routes::security::rewrap,
+        routes::security::list_tokens,
+        routes::security::create_token,
+        routes::security::revoke_token,
+        routes::security::list_clients,
+        routes::security::create_client,
+        routes::security::revoke_client,
+        routes::security::audit,
     )
 )]
 struct Document;
+
+struct Bearer;
+
+impl Modify for Bearer {
+    fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
+        let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+        document.components.get_or_insert_default().add_security_scheme("token", scheme);
+    }
+}
 
 /// The OpenAPI document.
 #[must_use]

@@ -1,27 +1,31 @@
 //! The handlers: each takes a request apart and passes it to the [`Service`]. What
 //! stands in front of them is what `/openapi.json` says.
 
+mod access;
 pub(crate) mod places;
 mod query;
+pub(crate) mod security;
 pub(crate) mod uses;
 
 use crate::{
-    Service,
+    Caller, Service,
     types::{
         AddDisk, AttachVolume, Changed, ClusterExport, CreateVolume, DiskStatus, ErrorBody,
         ErrorCode, Event, Expect, JoinCluster, MoveVolume, NodeStatus, Reason, RecoverVolume,
-        Recovery, RelayVolume, ResizeVolume, SetDuty, SetReplicas, Status, StrayVolume,
-        VerifyReport, Version, VolumeStatus,
+        Recovery, RelayVolume, ResizeVolume, Role, SetDuty, SetReplicas, Status, StrayVolume,
+        VerifyReport, Version, VolumePhase, VolumeStatus,
     },
 };
 use axum::{
-    Json, Router,
+    Extension, Json, Router,
     body::Bytes,
     extract::{Path, RawQuery, State},
-    http::{StatusCode, Uri, header},
+    http::{HeaderValue, StatusCode, Uri, header},
+    middleware,
     response::{IntoResponse, Response},
     routing::{delete, get, post},
 };
+use holdfast_trust::{FAILURES_SPAN_S, redact};
 use query::{Listed, Page, Since, query};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -67,6 +71,14 @@ pub fn router(service: Arc<dyn Service>) -> Router {
         .route("/v1/disks/{disk}", delete(remove_disk))
         .route("/v1/disks/{disk}/tags", post(places::tag_disk))
         .route("/v1/disks/{disk}/limits", post(places::set_disk_limits))
+        .route("/v1/cluster/secure", post(security::secure_cluster))
+        .route("/v1/cluster/rotate-keys", post(security::rotate_keys))
+        .route("/v1/cluster/rewrap", post(security::rewrap))
+        .route("/v1/tokens", get(security::list_tokens).post(security::create_token))
+        .route("/v1/tokens/{name}", delete(security::revoke_token))
+        .route("/v1/clients", get(security::list_clients).post(security::create_client))
+        .route("/v1/clients/{name}", delete(security::revoke_client))
+        .route("/v1/audit", get(security::audit))
         .fallback(async || {
             let remedy = "see /openapi.json for what there is";
             ErrorBody::new(ErrorCode::NotFound, "there is no such path", remedy)
@@ -76,13 +88,24 @@ pub fn router(service: Arc<dyn Service>) -> Router {
             let remedy = "see /openapi.json for what there is";
             ErrorBody::new(ErrorCode::Invalid, "the path does not take this method", remedy)
         })
+        .layer(middleware::from_fn_with_state(service.clone(), access::check))
         .with_state(service)
 }
 
 impl IntoResponse for ErrorBody {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.code.http_status());
-        (status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), Json(self)).into_response()
+        let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let body = Self { message: redact(&self.message), remedy: redact(&self.remedy), ..self };
+        // RFC 9110 §15.5.2, RFC 6585 §4.
+        let more = match body.code {
+            ErrorCode::Unauthorized => {
+                Some([(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))])
+            }
+            ErrorCode::TooManyTries => Some([(header::RETRY_AFTER, FAILURES_SPAN_S.into())]),
+            _ => None,
+        };
+        (status, more, Extension(body.clone()), Json(body)).into_response()
     }
 }
 
@@ -94,16 +117,6 @@ fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ErrorBody> {
         let message = format!("the request's body cannot be understood: {error}");
         ErrorBody::new(ErrorCode::Invalid, message, "see /openapi.json for what it is to hold")
     })
-}
-
-/// Carries a change out to its end, also when the one who asked for it has left.
-async fn see_through<T: Send + 'static>(
-    change: impl Future<Output = Result<T, ErrorBody>> + Send + 'static,
-) -> Said<T> {
-    match tokio::spawn(change).await {
-        Ok(changed) => changed.map(Json),
-        Err(failed) => Err(ErrorBody::new(ErrorCode::Internal, failed.to_string(), "")),
-    }
 }
 
 /// What there may be in the query of a change of a volume.
@@ -136,11 +149,22 @@ pub(crate) async fn version(State(daemon): Daemon) -> Json<Version> {
     Json(daemon.version())
 }
 
-/// Cluster, nodes, disks and volumes, as the node that is asked sees them.
+/// Cluster, nodes, disks and volumes, as the node that is asked sees them. A user sees nodes and its own volume.
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
     responses((status = 200, body = Status), (status = "default", body = ErrorBody)))]
-pub(crate) async fn status(State(daemon): Daemon) -> Said<Status> {
-    daemon.status().await.map(Json)
+pub(crate) async fn status(
+    State(daemon): Daemon,
+    Extension(caller): Extension<Caller>,
+) -> Said<Status> {
+    let mut status = daemon.status().await?;
+    if caller.role == Role::User {
+        status.volumes.retain(|it| {
+            it.phase == VolumePhase::Active && caller.volume.as_ref() == Some(&it.name)
+        });
+        status.disks.clear();
+        status.security.warnings.clear();
+    }
+    Ok(Json(status))
 }
 
 /// What has happened, the latest last; at most a thousand events of each node.
@@ -178,7 +202,7 @@ pub(crate) async fn list_volumes(State(daemon): Daemon, uri: Uri) -> Listed<Volu
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn create_volume(State(daemon): Daemon, body: Bytes) -> Said<Changed> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.create_volume(asked).await }).await
+    daemon.create_volume(asked).await.map(Json)
 }
 
 /// One volume.
@@ -200,7 +224,7 @@ pub(crate) async fn delete_volume(
     uri: Uri,
 ) -> Said<()> {
     let expect = query(&uri, EXPECT)?;
-    see_through(async move { daemon.delete_volume(name, expect).await }).await
+    daemon.delete_volume(name, expect).await.map(Json)
 }
 
 /// Makes a volume larger. Clients see it when they connect again.
@@ -215,7 +239,7 @@ pub(crate) async fn resize_volume(
 ) -> Said<Changed> {
     let expect = query(&uri, EXPECT)?;
     let asked = parse(&body)?;
-    see_through(async move { daemon.resize_volume(name, expect, asked).await }).await
+    daemon.resize_volume(name, expect, asked).await.map(Json)
 }
 
 /// Attaches a volume to a node, from another one if need be. Answers when it is served.
@@ -230,7 +254,7 @@ pub(crate) async fn attach_volume(
 ) -> Said<Changed> {
     let expect = query(&uri, EXPECT)?;
     let asked = parse(&body)?;
-    see_through(async move { daemon.attach_volume(name, expect, asked).await }).await
+    daemon.attach_volume(name, expect, asked).await.map(Json)
 }
 
 /// Detaches a volume. Answers when its engine has stopped.
@@ -243,7 +267,7 @@ pub(crate) async fn detach_volume(
     uri: Uri,
 ) -> Said<Changed> {
     let expect = query(&uri, EXPECT)?;
-    see_through(async move { daemon.detach_volume(name, expect).await }).await
+    daemon.detach_volume(name, expect).await.map(Json)
 }
 
 /// Has a volume's engine go to another node while clients stay connected. Answers when it serves there.
@@ -256,7 +280,7 @@ pub(crate) async fn move_volume(
     body: Bytes,
 ) -> Said<Changed> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.move_volume(name, asked).await }).await
+    daemon.move_volume(name, asked).await.map(Json)
 }
 
 /// Has a node serve an attached volume, too, by passing I/O on to its engine; or not any more.
@@ -269,7 +293,7 @@ pub(crate) async fn relay_volume(
     body: Bytes,
 ) -> Said<Changed> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.relay_volume(name, asked).await }).await
+    daemon.relay_volume(name, asked).await.map(Json)
 }
 
 /// Says how many replicas a volume is to have. They come and go while it is in use.
@@ -282,7 +306,7 @@ pub(crate) async fn set_replicas(
     body: Bytes,
 ) -> Said<Changed> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.set_replicas(name, asked).await }).await
+    daemon.set_replicas(name, asked).await.map(Json)
 }
 
 /// What there is in each replica of a volume, and what would be lost if it went on from that one alone.
@@ -307,7 +331,7 @@ pub(crate) async fn recover_volume(
     body: Bytes,
 ) -> Said<Changed> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.recover_volume(name, asked).await }).await
+    daemon.recover_volume(name, asked).await.map(Json)
 }
 
 /// Volumes of which disks have replicas, and which the catalogue does not know since it was brought back.
@@ -329,7 +353,7 @@ pub(crate) async fn adopt_volume(
     State(daemon): Daemon,
     Path(volume): Path<String>,
 ) -> Said<Changed> {
-    see_through(async move { daemon.adopt_volume(volume).await }).await
+    daemon.adopt_volume(volume).await.map(Json)
 }
 
 /// Has the replicas of an attached volume read and compared in the background next. Blocks that a disk has lost
@@ -338,7 +362,7 @@ pub(crate) async fn adopt_volume(
     params(("name" = String, Path)),
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn scrub_volume(State(daemon): Daemon, Path(name): Path<String>) -> Said<Changed> {
-    see_through(async move { daemon.scrub_volume(name).await }).await
+    daemon.scrub_volume(name).await.map(Json)
 }
 
 /// Compares all replicas of a volume, presence and checksums, at one LSN. Answers when
@@ -369,7 +393,7 @@ pub(crate) async fn list_nodes(State(daemon): Daemon, uri: Uri) -> Listed<NodeSt
     responses((status = 200, body = Vec<NodeStatus>), (status = "default", body = ErrorBody)))]
 pub(crate) async fn join_cluster(State(daemon): Daemon, body: Bytes) -> Said<Vec<NodeStatus>> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.join(asked).await }).await
+    daemon.join(asked).await.map(Json)
 }
 
 /// Says what a node is used for: everything, what it has, or nothing soon.
@@ -382,7 +406,7 @@ pub(crate) async fn set_duty(
     body: Bytes,
 ) -> Said<NodeStatus> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.set_duty(node, asked).await }).await
+    daemon.set_duty(node, asked).await.map(Json)
 }
 
 /// Removes a node from the cluster, by name or id.
@@ -402,7 +426,7 @@ pub(crate) async fn remove_node(
             return Err(ErrorBody::new(ErrorCode::Invalid, message, "give force=true or nothing"));
         }
     };
-    see_through(async move { daemon.remove_node(node, force).await }).await
+    daemon.remove_node(node, force).await.map(Json)
 }
 
 /// All disks.
@@ -421,12 +445,12 @@ pub(crate) async fn list_disks(State(daemon): Daemon, uri: Uri) -> Listed<DiskSt
     responses((status = 200, body = DiskStatus), (status = "default", body = ErrorBody)))]
 pub(crate) async fn add_disk(State(daemon): Daemon, body: Bytes) -> Said<DiskStatus> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.add_disk(asked).await }).await
+    daemon.add_disk(asked).await.map(Json)
 }
 
 /// Takes a disk that holds no replica out of use.
 #[utoipa::path(delete, path = "/v1/disks/{disk}", tag = "disks", params(("disk" = String, Path)),
     responses((status = 200), (status = "default", body = ErrorBody)))]
 pub(crate) async fn remove_disk(State(daemon): Daemon, Path(disk): Path<String>) -> Said<()> {
-    see_through(async move { daemon.remove_disk(disk).await }).await
+    daemon.remove_disk(disk).await.map(Json)
 }

@@ -1,14 +1,31 @@
-//! Serves the API.
+//! Serves the API, plain and by TLS on one port, and bounds what a connection may take.
 
-use crate::{Service, routes};
+use crate::{
+    Origin, Service, routes,
+    types::{ErrorBody, ErrorCode},
+};
 use axum::Router;
-use holdfast_io::net::Listener;
-use hyper::server::conn::http1;
-use hyper_util::{rt::TokioIo, service::TowerToHyperService};
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use holdfast_io::net::{Address, Listener, Stream};
+use holdfast_link::handshakes::{Aside, Handshakes, Ticket};
+use hyper::{
+    Request,
+    body::Incoming,
+    server::conn::http1,
+    service::{Service as _, service_fn},
+};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use std::{
+    io,
+    pin::pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::watch,
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
     time::{sleep, timeout},
 };
 
@@ -17,6 +34,49 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Longest wait, at a stop, for requests under way: a client that sent a part of one
 /// would hold the stop up for ever.
 const FINISH_MAX: Duration = Duration::from_secs(2);
+/// For the handshake, and for the header of each request.
+const HEADER_WAIT: Duration = Duration::from_secs(10);
+/// Many times what any client sends.
+const HEADER_BYTES_MAX: usize = 32 << 10;
+/// Connections of a listener that have asked for something that they may. Others count as [`Handshakes`], and take
+/// no place from these.
+const CONNECTIONS_MAX: usize = 512;
+
+/// A connection, as its requests know it.
+#[derive(Clone, Debug)]
+pub struct Visit {
+    pub(crate) origin: Origin,
+    seat: Option<Arc<Seat>>,
+}
+
+#[derive(Debug)]
+struct Seat {
+    stranger: Ticket,
+    all: Arc<Semaphore>,
+    taken: OnceLock<(Aside, OwnedSemaphorePermit)>,
+}
+
+/// One that no listener counts.
+impl From<Origin> for Visit {
+    fn from(origin: Origin) -> Self {
+        Self { origin, seat: None }
+    }
+}
+
+impl Visit {
+    /// Its client is a stranger no more.
+    pub(crate) fn settle(&self) -> Result<(), ErrorBody> {
+        if let Some(seat) = self.seat.as_ref().filter(|seat| seat.taken.get().is_none()) {
+            let permit = seat.all.clone().try_acquire_owned().map_err(|_| {
+                let message =
+                    format!("the API has {CONNECTIONS_MAX} connections, and takes no more");
+                ErrorBody::new(ErrorCode::Unavailable, message, "try again")
+            })?;
+            seat.taken.get_or_init(|| (seat.stranger.step_aside(), permit));
+        }
+        Ok(())
+    }
+}
 
 /// Serves until `stop` resolves, then lets requests under way finish, if they do soon.
 pub async fn serve(
@@ -24,7 +84,8 @@ pub async fn serve(
     service: Arc<dyn Service>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let router = routes::router(service);
+    let router = routes::router(service.clone());
+    let (strangers, all) = (Handshakes::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     let stopping = watch::Sender::new(());
     let mut stop = pin!(stop);
     loop {
@@ -32,12 +93,35 @@ pub async fn serve(
             accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
-        let Ok((stream, _)) = accepted else {
+        let Ok((mut stream, from)) = accepted else {
             sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let (router, mut stopped) = (router.clone(), stopping.subscribe());
-        tokio::spawn(async move { connection(stream, router, stopped.changed()).await });
+        let mut place = strangers.enter();
+        let seat = Some(Arc::new(Seat {
+            stranger: place.ticket(),
+            all: all.clone(),
+            taken: OnceLock::new(),
+        }));
+        let (service, router, mut stopped) =
+            (service.clone(), router.clone(), stopping.subscribe());
+        let served = async move {
+            let opened = tokio::select! {
+                opened = timeout(HEADER_WAIT, open(&mut stream, from, &*service)) => opened,
+                _ = stopped.changed() => return,
+            };
+            if let Ok(Ok(origin)) = opened {
+                connection(stream, Visit { origin, seat }, router, stopped.changed()).await;
+            }
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                () = served => {}
+                () = place.lost() => {}
+            }
+        });
+        // Of many that come at once, each is heard before the next ones can take its place.
+        tokio::task::yield_now().await;
     }
     drop(listener);
     stopping.send_replace(());
@@ -46,15 +130,31 @@ pub async fn serve(
     Ok(())
 }
 
+async fn open(stream: &mut Stream, from: Address, service: &dyn Service) -> io::Result<Origin> {
+    let Address::Tcp(from) = from else { return Ok(Origin::Socket(stream.peer_uid())) };
+    if !stream.begins_with_tls().await? {
+        return Ok(Origin::Plain(from));
+    }
+    stream.accept_tls(service.tls().ok_or(io::ErrorKind::Unsupported)?).await?;
+    Ok(Origin::Tls(from))
+}
+
 /// Answers one client until it leaves, or until `stop` and the end of its request. HTTP/1 only: `axum::serve` would
 /// speak HTTP/2 as well, because the CSI driver has that compiled in.
 pub async fn connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
+    visit: Visit,
     router: Router,
     stop: impl Future,
 ) {
-    let service = TowerToHyperService::new(router);
-    let mut served = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(visit.clone());
+        router.call(request)
+    });
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_WAIT).max_buf_size(HEADER_BYTES_MAX);
+    let mut served = pin!(http.serve_connection(TokioIo::new(stream), service));
     // What goes wrong with a connection is its client's to notice.
     tokio::select! {
         _ = &mut served => return,

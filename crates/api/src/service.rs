@@ -12,7 +12,7 @@ use std::{future::Future, pin::Pin};
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, ErrorBody>> + Send + 'a>>;
 
 /// The daemon behind the API. What changes something goes on when its caller has left, and may be asked for again. Volumes are addressed by name; nodes and disks by name or id.
-pub trait Service: Send + Sync + 'static {
+pub trait Service: crate::Guard {
     /// Whether the node is part of a cluster and serves; the error says what it waits for.
     fn ready(&self) -> Answer<'_, ()>;
     /// Which program this is.

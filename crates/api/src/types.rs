@@ -11,6 +11,7 @@ mod expect;
 mod health;
 mod place;
 mod recovery;
+mod security;
 mod stray;
 mod verify;
 mod volume;
@@ -30,6 +31,10 @@ pub use place::{
     SetDiskLimits, SetPlacement, StuckReplica, ZoneRule,
 };
 pub use recovery::{RecoverVolume, Recovery, RemainingReplica};
+pub use security::{
+    AuditEntry, CreateClient, CreateToken, GrantStatus, NewClient, NewToken, Rewrapped, Role,
+    Secret, Secured, SecurityStatus,
+};
 pub use stray::StrayVolume;
 pub use verify::{Difference, Verdict, VerifiedReplica, VerifyReport};
 pub use volume::{Attachment, ClientStatus, Counters, ReplicaStatus, VolumePhase, VolumeStatus};

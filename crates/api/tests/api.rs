@@ -45,6 +45,7 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
         tags: Vec::new(),
         zones: None,
         near: None,
+        encrypted: false,
     };
     assert_eq!(client.create_volume(&create).await.unwrap().volume.name, "pg");
     assert_eq!(code(client.delete_volume("pg").await), ErrorCode::Conflict);
@@ -145,7 +146,7 @@ async fn the_document_and_the_server_agree() {
             assert!(operation["summary"].is_string(), "{method} {path} says what it does");
         }
     }
-    assert_eq!(operations, 38, "one for each handler");
+    assert_eq!(operations, 48, "one for each handler");
     let schemas = document["components"]["schemas"].as_object().unwrap();
     for part in text.split("#/components/schemas/").skip(1) {
         let name = part.split('"').next().unwrap();

@@ -15,13 +15,16 @@ mod kubernetes;
 mod node;
 mod places;
 mod quick_start;
+mod security;
 mod store;
 mod values;
 mod volume_size;
 
-pub(crate) use client::{ApiArgs, DiskCommand, RecoverArgs, ReplicaCommand, VolumeCommand};
+pub(crate) use client::{
+    ApiArgs, DiskCommand, RecoverArgs, ReplicaCommand, TokenArg, VolumeCommand,
+};
 pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};
-pub(crate) use cluster::ClusterCommand;
+pub(crate) use cluster::{ClusterCommand, KeysCommand};
 pub(crate) use csi::{CsiArgs, CsiPart};
 pub(crate) use device::{DeviceAttachArgs, DeviceCommand};
 pub(crate) use expect::ExpectArgs;
@@ -31,8 +34,9 @@ pub(crate) use places::{
     DiskLimitsArgs, PlaceArgs, PlaceVolumeArgs, RebalanceArgs, Wanted, ZonesArg,
 };
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};
+pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};
 pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
-pub(crate) use values::{Listen, Output};
+pub(crate) use values::{Listen, Output, Span};
 pub(crate) use volume_size::VolumeSize;
 
 use clap::{Args, Parser, Subcommand};
@@ -106,7 +110,30 @@ pub(crate) enum Command {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Keep a copy of what the cluster knows of its nodes and volumes, for when most of it is lost.
+    /// Show who did what, when and from where, and who was refused.
+    Audit {
+        /// So many entries, the latest.
+        #[arg(long, value_name = "N", default_value_t = 50)]
+        last: usize,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Write state, events and audit to one JSON file for whoever helps. It holds no data, and no key or token.
+    SupportBundle {
+        /// Where to [default: standard output]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Tokens of a secure cluster: for nodes that join, and for the management API.
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Certificates of a secure cluster: who may open which volume over NBD.
+    #[command(subcommand)]
+    Client(ClientCommand),
+    /// Secure the cluster and change its keys; keep a copy of what it knows, for when most of it is lost.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Serve volumes to containers: the driver for Kubernetes and other orchestrators (CSI).

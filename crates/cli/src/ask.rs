@@ -1,9 +1,13 @@
 //! Commands that ask a running node: one question, one answer printed.
 
+mod audit;
+mod bundle;
 mod cluster;
 mod device;
 mod disk;
 mod events;
+mod grants;
+mod keys;
 mod node;
 mod places;
 mod recover;
@@ -12,10 +16,14 @@ mod verify;
 mod version;
 mod volume;
 
+pub(crate) use audit::run as audit;
+pub(crate) use bundle::run as bundle;
 pub(crate) use cluster::export;
 pub(crate) use device::run as device;
 pub(crate) use disk::run as disk;
 pub(crate) use events::run as events;
+pub(crate) use grants::{client, token};
+pub(crate) use keys::run as keys;
 pub(crate) use node::run as node;
 pub(crate) use status::run as status;
 pub(crate) use verify::run as verify;

@@ -1,6 +1,9 @@
 //! Which node a command asks.
 
-use crate::args::ApiArgs;
+use crate::{
+    args::{ApiArgs, TokenArg},
+    secrets,
+};
 use holdfast_api::{
     SOCKET_NAME,
     client::{Client, ClientError, Target},
@@ -15,14 +18,19 @@ use std::{
 /// What `--api` names. A node that runs in the same environment reads `HOLDFAST_API` as well,
 /// where `none` turns TCP off: then its socket is asked, as when nothing is said.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Endpoint(Option<Target>);
+pub(crate) struct Endpoint {
+    target: Option<Target>,
+    /// `https://` was said.
+    needs_tls: bool,
+}
 
 impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let of = |target| Self { target, needs_tls: text.starts_with("https://") };
         if text == "none" {
-            return Ok(Self(None));
+            return Ok(of(None));
         }
         let path = text.strip_prefix("unix:").unwrap_or(text);
         if text.starts_with("unix:") || (path.contains('/') && !text.contains("://")) {
@@ -30,11 +38,12 @@ impl FromStr for Endpoint {
             if path.is_empty() {
                 return Err("unix: wants a path, such as unix:/run/holdfast/api.sock".to_owned());
             }
-            return Ok(Self(Some(Target::Unix(path.into()))));
+            return Ok(of(Some(Target::Unix(path.into()))));
         }
-        let address = text.strip_prefix("http://").unwrap_or(text);
+        let address =
+            text.strip_prefix("http://").or(text.strip_prefix("https://")).unwrap_or(text);
         let target = if address.contains("://") { Err(String::new()) } else { address.parse() };
-        target.map(|target| Self(Some(target))).map_err(|_| {
+        target.map(|target| of(Some(target))).map_err(|_| {
             format!("{text:?} is no API address; give http://HOST:PORT or the path of a socket")
         })
     }
@@ -42,8 +51,14 @@ impl FromStr for Endpoint {
 
 impl Endpoint {
     /// A client of it; `None` for `none`.
-    pub(crate) fn client(self) -> Option<Client> {
-        self.0.map(Client::new)
+    pub(crate) fn client(self, token: &TokenArg) -> Result<Option<Client>, String> {
+        let Some(target @ Target::Tcp(_)) = self.target else {
+            return Ok(self.target.map(Client::new));
+        };
+        match secrets::token(token.token_file.as_deref(), "HOLDFAST_TOKEN")? {
+None if self.needs_tls => Err("https needs a token, which says whom to trust: give HOLDFAST_TOKEN or --token-file".to_owned()),
+token => Ok(Some(Client::new(target).with_token(token))),
+}
     }
 }
 
@@ -60,7 +75,7 @@ fn sockets(data_dir: &Path) -> Vec<PathBuf> {
 impl ApiArgs {
     /// A client of the first node found that answers.
     pub(crate) async fn client(&self) -> Result<Client, String> {
-        if let Some(given) = self.given() {
+        if let Some(given) = self.given()? {
             return Ok(given);
         }
         let dir = &self.dir.data_dir;
@@ -84,15 +99,15 @@ impl ApiArgs {
 
     /// A client for a long time: a node that someone named may start later.
     pub(crate) async fn given_or_found(&self) -> Result<Client, String> {
-        match self.given() {
+        match self.given()? {
             Some(given) => Ok(given),
             None => self.client().await,
         }
     }
 
     /// A client of the node that someone named, whether it answers or not.
-    pub(crate) fn given(&self) -> Option<Client> {
-        self.api.clone()?.client()
+    pub(crate) fn given(&self) -> Result<Option<Client>, String> {
+        self.api.clone().map_or(Ok(None), |api| api.client(&self.token))
     }
 }
 
@@ -115,16 +130,16 @@ mod tests {
 
     #[test]
     fn urls_and_paths_are_told_apart() {
-        let parsed = |text: &str| text.parse::<Endpoint>().map(|endpoint| endpoint.0);
+        let parsed = |text: &str| text.parse::<Endpoint>().map(|endpoint| endpoint.target);
         for path in ["/run/x.sock", "unix:/run/x.sock", "unix:///run/x.sock"] {
             assert_eq!(parsed(path), Ok(Some(Target::Unix("/run/x.sock".into()))), "{path}");
         }
         assert_eq!(parsed("data/api.sock"), Ok(Some(Target::Unix("data/api.sock".into()))));
         assert_eq!(parsed("none"), Ok(None));
-        for tcp in ["n1:10829", "http://n1:10829", "http://n1:10829/"] {
+        for tcp in ["n1:10829", "http://n1:10829", "http://n1:10829/", "https://n1:10829"] {
             assert_eq!(parsed(tcp), Ok(Some(Target::Tcp("n1:10829".into()))), "{tcp}");
         }
-        for bad in ["", "unix:", "n1", "https://n1:1", "ftp://x", ":1"] {
+        for bad in ["", "unix:", "n1", "ftp://x", ":1"] {
             assert!(parsed(bad).is_err(), "{bad}: {:?}", parsed(bad));
         }
     }

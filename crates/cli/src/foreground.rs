@@ -6,12 +6,13 @@ use crate::{
     fitting_log,
     greeting::{self, Served},
     layout::Layout,
+    secrets,
     stop::StopSignals,
 };
 use holdfast_io::{net::Address, signature::Fingerprint};
 use holdfast_node::{
-    Config, DiskConfig, IscsiConfig, LogShape, PlaceConfig, Ready, ScrubConfig, StoreConfig,
-    TimingConfig, VolumeConfig, uri,
+    Config, DiskConfig, IscsiConfig, LogShape, PlaceConfig, Ready, ScrubConfig, SecurityConfig,
+    StoreConfig, TimingConfig, VolumeConfig, uri,
 };
 use std::{
     io::Write,
@@ -38,7 +39,8 @@ pub(crate) async fn single(mut args: QuickStartArgs) -> Result<ExitCode, Failure
     greeting::begin(1, &args.dir.data_dir);
     let fitting = fitting_log::segment_mib(&args.store, args.size);
     args.store.wal_segment_mib = args.store.wal_segment_mib.or(fitting);
-    run(single_config(args), announce_volume).await
+    let security = secrets::of_single(&args.clients).map_err(Failure::usage)?;
+    run(Config { security, ..single_config(args) }, announce_volume).await
 }
 
 /// `holdfast node`
@@ -112,6 +114,7 @@ fn single_config(args: QuickStartArgs) -> Config {
         client_bytes: client_bytes(&args.clients),
         socket_group: args.clients.socket_group,
         api: None,
+        security: SecurityConfig::default(),
         api_advertise: None,
         disks: disks(&args.dir.data_dir, &disk, &args.store),
         data_dir: args.dir.data_dir,
@@ -146,6 +149,8 @@ fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
         ));
     }
     Ok(Config {
+        security: secrets::of_node(&settings.security, &settings.clients)
+            .map_err(Failure::usage)?,
         name: settings.name,
         zone: settings.zone.unwrap_or_default(),
         listen: Some(network.listen),

@@ -24,6 +24,7 @@ mod print;
 mod quick_start;
 mod recover;
 mod room;
+mod secrets;
 mod shell;
 mod size;
 mod stop;
@@ -50,11 +51,19 @@ const LOG_DEFAULT: &str = "info,openraft=off";
 
 fn main() -> ExitCode {
     panics_end_the_process();
+    if let Err(error) = holdfast_io::limits::forbid_core_files() {
+        print::remark(&format!("a core file may hold keys, tokens and data: {error}"));
+    }
     let (cli, matches) = match config_file::parse(std::env::args_os()) {
         Ok(parsed) => parsed,
         Err(NotParsed::Usage { error, variable }) => {
-            // Who closed our standard error does not want to be told.
-            let _ = error.print();
+            let text = error.render().to_string();
+            if holdfast_trust::redact(&text) == text {
+                // Who closed our standard error does not want to be told.
+                let _ = error.print();
+            } else {
+                print::remark(&text);
+            }
             if let Some(variable) = variable {
                 print::remark(&format!("the value is that of the variable {variable}"));
             }
@@ -134,6 +143,11 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Events { last, follow, output, api } => {
             ask::events(last, follow, &api, output).await
         }
+        Command::Audit { last, output, api } => ask::audit(last, &api, output.output).await,
+        Command::SupportBundle { file, api } => ask::bundle(file.as_deref(), &api).await,
+        Command::Token(command) => ask::token(command).await,
+        Command::Client(command) => ask::client(command).await,
+        Command::Cluster(ClusterCommand::Keys(command)) => ask::keys(command).await,
         Command::Cluster(ClusterCommand::Export { file, api }) => {
             ask::export(file.as_deref(), &api).await
         }

@@ -24,5 +24,5 @@ pub(crate) fn print_more(
 
 /// One line beside what is shown. Whoever closed standard error does not want to be told.
 pub(crate) fn remark(text: &str) {
-    let _ = writeln!(io::stderr(), "holdfast: {text}");
+    let _ = writeln!(io::stderr(), "holdfast: {}", holdfast_trust::redact(text));
 }

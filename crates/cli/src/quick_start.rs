@@ -188,10 +188,8 @@ fn handed_on(matches: &ArgMatches) -> Vec<(String, OsString)> {
         let id = arg.get_id().as_str();
         let source = matches.value_source(id);
         let said = matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable));
-        if let (true, Some(long), Some(mut values)) = (said, arg.get_long(), matches.get_raw(id))
-            && let Some(value) = values.next()
-        {
-            given.push((format!("--{long}"), value.to_owned()));
+        if let (true, Some(long), Some(values)) = (said, arg.get_long(), matches.get_raw(id)) {
+            given.extend(values.map(|value| (format!("--{long}"), value.to_owned())));
         }
     }
     given
@@ -200,7 +198,8 @@ fn handed_on(matches: &ArgMatches) -> Vec<(String, OsString)> {
 /// Variables that would tell every node the same, where each is told its own.
 fn settings_env() -> Vec<OsString> {
     let command = NodeSettings::augment_args(Command::new("node"));
-    command.get_arguments().filter_map(|arg| arg.get_env()).map(ToOwned::to_owned).collect()
+    let settings = command.get_arguments().filter_map(|arg| arg.get_env()).map(ToOwned::to_owned);
+    settings.chain([crate::secrets::JOIN_TOKEN.into()]).collect()
 }
 
 #[cfg(test)]

@@ -5,10 +5,19 @@ use holdfast_node::{
     DataDir,
     recover::{Places, Survey, Voter, survey},
 };
-use std::{fmt::Write, path::Path, process::ExitCode};
+use std::{fmt::Write, os::unix::fs::MetadataExt as _, path::Path, process::ExitCode};
 
 /// Says what is there; with `go`, makes a new group of it.
 pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<ExitCode, String> {
+    // What is written here only its writer can read.
+    let owner =
+        dir.join(holdfast_node::MARKER).metadata().or_else(|_| dir.metadata()).map(|it| it.uid());
+    if let Some(uid) = owner.ok().filter(|uid| go && *uid != rustix::process::geteuid().as_raw()) {
+        return Err(format!(
+            "{} is another user's; run this as the node does (sudo -u '#{uid}')",
+            dir.display()
+        ));
+    }
     let data = match dir.exists() || places.disks.is_empty() {
         true => offline::open_dir(dir)?,
         // Nothing is left of it but the disks.

@@ -16,12 +16,14 @@ pub(crate) fn of_api(error: &ClientError) -> Status {
             (Reason::NoPlace, _) => Code::ResourceExhausted,
             (Reason::WouldShrink, _) => Code::OutOfRange,
             (Reason::Overtaken | Reason::Deleting, _) => Code::Aborted,
-            (_, ErrorCode::Invalid) => Code::InvalidArgument,
+            (_, ErrorCode::Invalid | ErrorCode::TooLarge) => Code::InvalidArgument,
             (_, ErrorCode::NotFound) => Code::NotFound,
             (_, ErrorCode::Conflict) => Code::FailedPrecondition,
             (_, ErrorCode::Unavailable) => Code::Unavailable,
             (_, ErrorCode::Timeout) => Code::DeadlineExceeded,
             (_, ErrorCode::Internal) => Code::Internal,
+            (_, ErrorCode::Unauthorized | ErrorCode::TooManyTries) => Code::Unauthenticated,
+            (_, ErrorCode::Forbidden) => Code::PermissionDenied,
         },
     };
     Status::new(code, error.to_string())

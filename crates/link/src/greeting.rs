@@ -76,7 +76,7 @@ pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<()
     }
 }
 
-/// Connects to `address` (`host:port`) and greets. The stream carries what `hello` says from
+/// Connects to `address` (`host:port`) by plain TCP and greets. The stream carries what `hello` says from
 /// here on; also says who answered.
 ///
 /// # Errors
@@ -84,18 +84,24 @@ pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<()
 pub async fn dial(address: &str, hello: &Hello) -> Result<(Stream, NodeId), GreetingError> {
     let greeted = async {
         let mut stream = Stream::dial(address).await?;
-        let sent = send(&mut stream, &Frame::Hello(hello.clone()));
-        sent.await?;
-        match receive(&mut stream, Kinds::WELCOME).await? {
-            Frame::Welcome(Welcome::Accepted { node }) => match hello.to {
-                Some(wanted) if wanted != node => Err(GreetingError::Other { wanted, found: node }),
-                _ => Ok((stream, node)),
-            },
-            Frame::Welcome(Welcome::Refused { reason }) => Err(GreetingError::Refused(reason)),
-            _ => unreachable!("no other kind was asked for"),
-        }
+        let node = greet(&mut stream, hello).await?;
+        Ok((stream, node))
     };
     timeout(GREETING_MAX, greeted).await.unwrap_or(Err(GreetingError::TimedOut))
+}
+
+/// Greets, and says who answered.
+pub(crate) async fn greet(stream: &mut Stream, hello: &Hello) -> Result<NodeId, GreetingError> {
+    let sent = send(stream, &Frame::Hello(hello.clone()));
+    sent.await?;
+    match receive(stream, Kinds::WELCOME).await? {
+        Frame::Welcome(Welcome::Accepted { node }) => match hello.to {
+            Some(wanted) if wanted != node => Err(GreetingError::Other { wanted, found: node }),
+            _ => Ok(node),
+        },
+        Frame::Welcome(Welcome::Refused { reason }) => Err(GreetingError::Refused(reason)),
+        _ => unreachable!("no other kind was asked for"),
+    }
 }
 
 /// Receives the greeting of whoever connected.

@@ -1,15 +1,15 @@
-//! Commands to the catalogue, and their answers.
+//! Commands to the catalogue.
 //!
 //! They are stored in the Raft log and sent between nodes: variants and fields
 //! are appended, never reordered or removed.
 
 use crate::{
-    Carrier, Disk, Duty, Expected, FillLimits, Fullness, Member, Node, PlaceRules, Reminder, Tags,
-    Volume, VolumeChange, VolumeName,
+    Carrier, Disk, Duty, Expected, FillLimits, Fullness, Member, Node, PlaceRules, Reminder,
+    SecurityChange, Tags, Volume, VolumeChange, VolumeName,
 };
-use holdfast_types::reservations::{Change, Claimant, Refused};
+use holdfast_types::reservations::{Change, Claimant};
 use holdfast_types::{
-    AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
+    ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -347,169 +347,6 @@ pub enum Command {
         /// Whether.
         local: bool,
     },
-}
-
-/// What an accepted command did.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The cluster has this id.
-    Cluster(ClusterId),
-    /// The node as it is now.
-    Node(Node),
-    /// The disk as it is now.
-    Disk(Disk),
-    /// The volume as it is now.
-    Volume(Volume),
-    /// What the command removed is no longer there.
-    Gone,
-    /// The reservations are changed. This is their fence now.
-    Reserved {
-        /// It is in force when the engine enforces that.
-        fence: u64,
-    },
-    /// It is so.
-    Done,
-}
-
-/// Why a command changed nothing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Rejected {
-    /// The name is taken by another volume.
-    #[error("a volume named {0} exists; choose another name")]
-    NameTaken(VolumeName),
-    /// The id is taken.
-    #[error("volume {0} exists")]
-    Exists(VolumeId),
-    /// No such volume.
-    #[error("there is no volume {0}")]
-    NoVolume(VolumeId),
-    /// Size or block size is out of range.
-    #[error("{0}")]
-    Geometry(String),
-    /// Another engine was granted an epoch meanwhile.
-    #[error("epoch {held} is in force, not {expected}; read the catalogue again")]
-    EpochMoved {
-        /// In force.
-        held: Epoch,
-        /// Expected by the proposer.
-        expected: Epoch,
-    },
-    /// The volume is to be served by that node.
-    #[error("the volume is attached on node {0}; detach it first")]
-    Attached(NodeId),
-    /// The members make no replica set.
-    #[error("no replica set: {0}")]
-    Members(String),
-    /// The cluster has an id already.
-    #[error("this is cluster {0}; a cluster's id never changes")]
-    Cluster(ClusterId),
-    /// No such node.
-    #[error("there is no node {0}; see `holdfast node list`")]
-    NoNode(NodeId),
-    /// Another node, at another address, has the name.
-    #[error("node {holder} is called {name}; give this node another name, or remove the other one")]
-    NodeNameTaken {
-        /// The name.
-        name: String,
-        /// Who has it.
-        holder: NodeId,
-    },
-    /// A name, label, address or path that cannot be.
-    #[error("{0}")]
-    Text(String),
-    /// No such disk.
-    #[error("there is no disk {0}; see `holdfast disk list`")]
-    NoDisk(DiskId),
-    /// The disk is another node's.
-    #[error("disk {disk} belongs to node {node}; remove it there first")]
-    DiskElsewhere {
-        /// Which.
-        disk: DiskId,
-        /// Whose.
-        node: NodeId,
-    },
-    /// What is to be removed holds replicas.
-    #[error(
-        "it holds replicas of {0}; delete these volumes first, or, when it is gone for good, wait until they are served without it (holdfast volume show)"
-    )]
-    HoldsReplicas(String),
-    /// The node serves a volume.
-    #[error("volume {0} is attached there; attach it elsewhere or detach it first")]
-    HoldsAttachment(VolumeName),
-    /// No such replica of that volume.
-    #[error("volume {volume} has no replica {replica}")]
-    NoReplica {
-        /// The volume.
-        volume: VolumeId,
-        /// The replica.
-        replica: ReplicaId,
-    },
-    /// The volume was given up.
-    #[error("volume {0} is being deleted")]
-    Deleting(VolumeId),
-    /// The volume was not given up.
-    #[error("volume {0} is in use; its replicas are not given up")]
-    InUse(VolumeId),
-    /// The asking node is not the one that shall serve the volume.
-    #[error("the volume is attached {}", match .0 { Some(node) => format!("on node {node}"), None => "nowhere".to_owned() })]
-    NotAttached(Option<NodeId>),
-    /// The replica set changed meanwhile.
-    #[error(
-        "generation {held} of the replica set is in force, not {expected}; read the catalogue again"
-    )]
-    GenerationMoved {
-        /// In force.
-        held: Generation,
-        /// Expected by the proposer.
-        expected: Generation,
-    },
-    /// Volumes only grow.
-    #[error("the volume has {held_bytes} bytes; a volume never shrinks")]
-    Shrinks {
-        /// Its size.
-        held_bytes: u64,
-    },
-    /// Not enough nodes with a disk.
-    #[error(
-        "{wanted} replicas need {wanted} nodes with a disk, there are {have}; add nodes or ask for fewer replicas"
-    )]
-    TooFewNodes {
-        /// How many could be used.
-        have: usize,
-        /// How many are needed.
-        wanted: usize,
-    },
-    /// The node was taken out of the cluster.
-    #[error(
-        "node {0} was removed from the cluster; to come back it needs an empty data directory, and so a new id"
-    )]
-    Removed(NodeId),
-    /// A list of the catalogue is full.
-    #[error("the catalogue has {0} at most")]
-    Full(String),
-    /// The volume's reservations do not allow it.
-    #[error("{0}")]
-    Reservation(Refused),
-    /// The volume is in doubt ([`Doubt`](crate::Doubt)).
-    #[error(
-        "the catalogue was brought back and may be older than the volume: so far {heard} of its {of} replicas \
-         were asked, and a majority is needed"
-    )]
-    InDoubt {
-        /// So many members have said what they remember.
-        heard: usize,
-        /// Of so many.
-        of: usize,
-    },
-    /// The rules of a volume leave too few places for its replicas.
-    #[error("{0}")]
-    NoPlace(String),
-    /// The volume was taken over meanwhile, or never had that attachment.
-    #[error("the volume is attached by attachment {held}, not {expected}")]
-    AttachmentMoved {
-        /// That which it has.
-        held: AttachmentNo,
-        /// Expected by the proposer.
-        expected: AttachmentNo,
-    },
+    /// Changes who is let in, or the key of a volume.
+    Security(SecurityChange),
 }

@@ -8,6 +8,7 @@
 //! It also forms the cluster in the first place, takes in nodes that come later, and keeps the
 //! number of voters. [`placement`] chooses disks for new volumes, [`caretaker`] keeps them whole.
 
+mod answer;
 pub mod caretaker;
 mod catalogue;
 mod command;
@@ -23,12 +24,13 @@ pub mod recover;
 mod store;
 mod tag;
 
+pub use answer::{Outcome, Rejected};
 pub use catalogue::{
     Attachment, Carrier, Catalogue, Disk, Doubt, Dropped, Duty, Expected, FillLimits, Fullness,
-    Member, Node, Phase, PlaceRules, Rebalance, ReplicaMove, ReplicaSet, Tenure, Volume,
-    VolumeChange, Zones,
+    Member, Node, Phase, PlaceRules, Rebalance, ReplicaMove, ReplicaSet, SecurityChange, Tenure,
+    Volume, VolumeChange, Zones,
 };
-pub use command::{Command, Outcome, Rejected};
+pub use command::Command;
 pub use export::{Export, ExportError};
 pub use group::{
     BoxFuture, Forms, Lineage, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus,

@@ -13,6 +13,7 @@ use crate::{
     Catalogue, Command, Disk, Export, Lineage, Member, MetaError, Node, Rejected, Reminder,
     Transport,
 };
+use holdfast_trust::{Grants, Roll};
 use holdfast_types::{ClusterId, DiskId, Epoch, NodeId};
 use openraft::{BasicNode, LeaderId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,17 @@ pub fn look(dir: &Path, node: NodeId) -> Result<Option<Remains>, MetaError> {
 }
 
 impl Export {
+    /// With this roll in place of its own. Tokens and clients stay only where they `know` its authority.
+    #[must_use]
+    pub fn with_roll(mut self, roll: Roll, know: bool) -> Self {
+        let security = &mut Arc::make_mut(&mut self.state.catalogue).security;
+        security.roll = roll;
+        if !know {
+            security.grants = Grants::default();
+        }
+        self
+    }
+
     /// Who votes, and where each is; while that was changing, who did before or after.
     #[must_use]
     pub fn voters(&self) -> BTreeMap<NodeId, String> {

@@ -6,17 +6,19 @@ use crate::{
     capacity::Capacity,
     clients::{Machine, Presence},
     exports,
-    handshakes::Ticket,
     member::Member,
     node::name_of,
     obstacle,
+    security::clients::Certificate,
 };
+use holdfast_api::Deed;
 use holdfast_frontend::{Export, Exports};
+use holdfast_link::handshakes::Ticket;
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{AttachmentNo, VolumeId};
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 use tokio::{
@@ -92,6 +94,8 @@ pub(crate) struct Admission {
     ticket: Ticket,
     peer: Peer,
     decided: Mutex<Decided>,
+    /// Once it has begun TLS.
+    pub(crate) certificate: OnceLock<Certificate>,
 }
 
 #[derive(Debug, Default)]
@@ -110,7 +114,14 @@ impl Admission {
         ticket: Ticket,
         peer: Peer,
     ) -> Self {
-        Self { member, connections, ticket, peer, decided: Mutex::default() }
+        Self {
+            member,
+            connections,
+            ticket,
+            peer,
+            decided: Mutex::default(),
+            certificate: OnceLock::new(),
+        }
     }
 
     /// That of a client that was admitted.
@@ -120,6 +131,21 @@ impl Admission {
 
     fn decided(&self) -> MutexGuard<'_, Decided> {
         self.decided.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What this client does, for the audit.
+    pub(crate) fn deed(&self, what: String) -> Deed {
+        let who = self.certificate.get().map(|it| it.owner(self.member.catalogue().grants()));
+        Deed {
+            who: who.unwrap_or_else(|| "anybody".to_owned()),
+            from: self.peer.address.clone(),
+            what,
+        }
+    }
+
+    /// See [`Certificate::only_reads`].
+    fn only_reads(&self, catalogue: &Catalogue, volume: Option<VolumeId>) -> Result<bool, String> {
+        self.certificate.get().map_or(Ok(false), |it| it.only_reads(catalogue.grants(), volume))
     }
 
     async fn judge(&self, export: &Export) -> Result<(Export, Pass), String> {
@@ -137,6 +163,13 @@ impl Admission {
                  made for that is damaged when two of them mount it"
             );
         }
+        if self.member.security.gate.is_secure() {
+            let how = if export.geometry.read_only { ", read-only" } else { "" };
+            self.member
+                .security
+                .audit
+                .opened(self.deed(format!("open volume {}{how}", export.name)));
+        }
         Ok((export, Pass { volume, by, _slot: slot, _presence: presence }))
     }
 
@@ -150,7 +183,9 @@ impl Admission {
             let volume = here.volume.id;
             let obstacle = obstacle::of(&self.member, volume).await;
             let obstacle = match (obstacle, self.member.exports.get(volume, here.attachment)) {
-                (None, Some(export)) => {
+                (None, Some(mut export)) => {
+                    export.geometry.read_only |=
+                        self.only_reads(&self.member.catalogue(), Some(volume))?;
                     let by = here.asked.by.map_or(AttachmentNo::ZERO, |_| here.attachment);
                     return Ok((volume, by, Export { name: name.to_owned(), ..export }));
                 }
@@ -217,11 +252,11 @@ impl Admission {
         format!("attachment {by} of volume {name} is over: {now}")
     }
 
-    /// Whether clients here may only read a volume; `None` if it is not to be served here.
+    /// Whether this client may only read a volume; `None` if it is not to have it here.
     fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
         let (attached, me) = (volume.attached?, self.member.me.id);
         let here = attached.node == me || catalogue.relays(volume.id).any(|node| node == me);
-        here.then_some(attached.read_only)
+        here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || attached.read_only)
     }
 }
 
@@ -245,6 +280,18 @@ impl Exports for Admission {
         let here = self.here(name)?;
         // A client that comes again by this name is let in for as long.
         Some(Export { name: name.to_owned(), ..exports::export(&here.volume, here.read_only) })
+    }
+
+    fn permit(&self, name: &str) -> Result<(), String> {
+        if name.is_empty() && !self.list().is_empty() {
+            return Ok(());
+        }
+        let catalogue = self.member.catalogue();
+        let volume = Asked::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
+        let refused = |why: &String| {
+            self.member.security.audit.refused(self.deed(format!("open volume {name}")), why)
+        };
+        self.only_reads(&catalogue, volume.map(|it| it.id)).map(drop).inspect_err(refused)
     }
 
     fn is_unheard(&self, name: &str) -> bool {

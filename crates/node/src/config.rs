@@ -39,6 +39,8 @@ pub struct Config {
     /// Whose members may use the unix sockets for NBD and for the management API, beside the node's
     /// own user; a name or a number.
     pub socket_group: Option<String>,
+    /// Who is let in.
+    pub security: SecurityConfig,
     /// Bytes for clients' requests; `None` follows what the process may use.
     pub client_bytes: Option<u64>,
     /// Its disks; none stands for `disk` in the data directory.
@@ -68,6 +70,19 @@ pub struct IscsiConfig {
     pub removable: bool,
     /// A file with names and secrets for CHAP; `None`: everybody may log in.
     pub secrets: Option<PathBuf>,
+}
+
+/// Who is let in.
+#[derive(Clone, Debug, Default)]
+pub struct SecurityConfig {
+    /// A cluster that this node forms is secure from its first moment.
+    pub secure: bool,
+    /// By which it joins one that is; or why that cannot be read, which counts only if it has not joined.
+    pub join_token: Option<Result<holdfast_trust::Token, String>>,
+    /// Plain NBD is served beyond loopback even so.
+    pub nbd_plain: bool,
+    /// What wraps the keys of volumes.
+    pub wrapping_keys: Vec<holdfast_keys::Source>,
 }
 
 /// A disk.

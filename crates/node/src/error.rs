@@ -71,6 +71,9 @@ pub enum NodeError {
         /// The file, and what is wrong with it; none of the secrets.
         reason: String,
     },
+    /// The node has no key that its cluster takes.
+    #[error("{0}")]
+    Security(String),
     /// The system knows no such group.
     #[error(
         "there is no group {group} on this machine; create it (groupadd {group}), or name another (--socket-group)"

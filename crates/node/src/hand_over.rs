@@ -37,6 +37,7 @@ pub(crate) async fn hand_over(
     if !status.peers.iter().any(|peer| peer.node == to && peer.alive) {
         return Err("the node does not answer".to_owned());
     }
+    crate::security::volume_keys::can_serve(member, to, volume).await?;
     // Nothing stands still for a metadata group that cannot agree.
     member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| error.to_string())?;
     let handed = match pause(member, volume).await {

@@ -5,8 +5,8 @@ use crate::{
     admission::{Admission, Peer},
     claims,
     clients::Machine,
-    handshakes::Place,
     portals,
+    security::clients::is_near,
     serve::{Acceptor, until_stopped},
     served,
 };
@@ -17,6 +17,7 @@ use holdfast_frontend::{
     scsi::{Identity, Unit},
 };
 use holdfast_io::net::{Address, Detached, Stream};
+use holdfast_link::handshakes::Place;
 use holdfast_types::VolumeId;
 use std::{
     net::{IpAddr, SocketAddr},
@@ -45,6 +46,8 @@ struct Asking {
     here: Vec<(String, String)>,
     group: u16,
     secrets: Option<PathBuf>,
+    /// The cluster is secure, and it comes from beyond loopback.
+    needs_secret: bool,
 }
 
 impl Exports for Asking {
@@ -80,6 +83,11 @@ impl Targets for Asking {
     }
 
     fn credentials(&self) -> Result<Option<Credentials>, String> {
+        if self.needs_secret && self.secrets.is_none() {
+            return Err(
+                "the cluster is secure: initiators beyond loopback need --iscsi-secrets".to_owned()
+            );
+        }
         self.secrets.as_deref().map(credentials).transpose()
     }
 }
@@ -89,12 +97,13 @@ impl Acceptor {
     pub(crate) async fn initiator(self, mut stream: Stream, peer: Address, mut place: Place) {
         let machine = Machine::of(&stream, &peer);
         let came_by = stream.local_ip();
+        let needs_secret = self.member.security.gate.is_secure() && !is_near(&peer);
         let peer = peer.to_string();
         let asks = Peer { address: peer.clone(), machine };
         let (member, connections) = (self.member.clone(), self.connections.clone());
         let admission = Admission::new(member, connections, place.ticket(), asks);
         let login = async {
-            let asking = self.asking(admission, came_by).await;
+            let asking = self.asking(admission, came_by, needs_secret).await;
             let negotiated = iscsi::negotiate(&mut stream, &asking).await;
             (negotiated, asking.admission)
         };
@@ -131,7 +140,12 @@ impl Acceptor {
         }
     }
 
-    async fn asking(&self, admission: Admission, came_by: Option<IpAddr>) -> Asking {
+    async fn asking(
+        &self,
+        admission: Admission,
+        came_by: Option<IpAddr>,
+        needs_secret: bool,
+    ) -> Asking {
         portals::refresh(&self.member).await;
         let (member, catalogue) = (&self.member, self.member.catalogue());
         let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
@@ -150,6 +164,7 @@ impl Acceptor {
             Some((portals::target_name(&catalogue, volume), export.name))
         };
         Asking {
+            needs_secret,
             here: admission.list().into_iter().filter_map(name).collect(),
             targets,
             group,

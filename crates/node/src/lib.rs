@@ -40,7 +40,6 @@ mod events;
 mod exports;
 mod formatting;
 mod hand_over;
-mod handshakes;
 mod initiators;
 mod listeners;
 mod log_size;
@@ -63,6 +62,7 @@ mod register;
 mod relay;
 mod report;
 mod scrub;
+mod security;
 mod serve;
 mod served;
 mod service;
@@ -73,8 +73,8 @@ mod wanted;
 
 pub use capacity::client_bytes_default;
 pub use config::{
-    Config, DiskConfig, IscsiConfig, LogDisk, LogShape, PlaceConfig, StoreConfig, TimingConfig,
-    VolumeConfig,
+    Config, DiskConfig, IscsiConfig, LogDisk, LogShape, PlaceConfig, SecurityConfig, StoreConfig,
+    TimingConfig, VolumeConfig,
 };
 pub use data_dir::{DataDir, FORMAT_VERSION, MARKER, check_mounted};
 pub use error::NodeError;

@@ -61,28 +61,6 @@ impl Listeners {
         Ok(Self { nbd, api, peer, iscsi })
     }
 
-    /// Says once who could do harm.
-    pub(crate) fn warn(&self, config: &Config) {
-        let exposed = |listeners: &[Listener]| {
-            let mut all = listeners.iter().map(Listener::local_addr);
-            all.find(|address| !address.is_local()).cloned()
-        };
-        if let Some(address) = exposed(&self.nbd) {
-            tracing::warn!(%address, "NBD has no authentication: whoever reaches this address can read and write every volume");
-        }
-        if let Some(address) =
-            exposed(self.iscsi.as_slice()).filter(|_| config.iscsi.secrets.is_none())
-        {
-            tracing::warn!(%address, "iSCSI has no authentication without --iscsi-secrets: whoever reaches this address can read and write every volume");
-        }
-        if let Some(address) = exposed(&self.api) {
-            tracing::warn!(%address, "the management API has no authentication: whoever reaches this address can delete every volume");
-        }
-        if let Some(address) = exposed(self.peer.as_slice()) {
-            tracing::warn!(%address, "connections between nodes have no authentication and no encryption: only nodes of the cluster should reach this address");
-        }
-    }
-
     fn portal(&self, config: &Config, peer: &str) -> OwnPortal {
         let Some(bound) = tcp(self.iscsi.as_slice()) else { return OwnPortal::default() };
         let told = &config.iscsi.advertise;

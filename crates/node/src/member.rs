@@ -15,6 +15,7 @@ use crate::{
     portals::Portals,
     report,
     scrub::{Scrubbed, Scrubs},
+    security::Security,
     space::LocalSpace,
 };
 use holdfast_engine::runtime::{ShardGone, ShardHandle};
@@ -27,7 +28,7 @@ use tokio::task::JoinSet;
 /// Longest wait for the metadata group to agree on one command: an election or two.
 pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for another node's report; one that is alive answers in milliseconds.
-const REPORT_MAX: Duration = Duration::from_millis(1500);
+pub(crate) const REPORT_MAX: Duration = Duration::from_millis(1500);
 /// The same for a node that has been silent for [`SILENT_MS`]. One without power refuses no connection, and would hold
 /// up every step that moves its volumes elsewhere.
 const SILENT_REPORT_MAX: Duration = Duration::from_millis(200);
@@ -47,6 +48,7 @@ pub(crate) struct Inner {
     pub(crate) meta: MetaGroup,
     pub(crate) shard: ShardHandle,
     pub(crate) links: Links,
+    pub(crate) security: Security,
     pub(crate) exports: ExportList,
     pub(crate) portals: Portals,
     pub(crate) clients: Clients,
@@ -124,6 +126,22 @@ impl Member {
             answer = self.links.ask(node, &address, &question, within) => answer,
             Some(ms) = silent, if within <= REPORT_MAX => Err(format!("no answer for {} s", ms / 1000)),
         }
+    }
+
+    /// Asks every node at once.
+    pub(crate) async fn ask_all(
+        &self,
+        question: Ask,
+        within: Duration,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
+        let others = self.catalogue();
+        let others = others.nodes().map(|node| node.id).filter(|node| *node != self.me.id);
+        let ask = |node| {
+            let (member, question) = (self.clone(), question.clone());
+            async move { (node, member.ask(node, question, within).await) }
+        };
+        let asked: JoinSet<_> = others.chain([self.me.id]).map(ask).collect();
+        asked.join_all().await.into_iter().collect()
     }
 
     /// For how long nothing was heard of another node, at least; `None` while it is there.

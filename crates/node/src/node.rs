@@ -18,21 +18,21 @@ use crate::{
     member::{Inner, Member},
     opened::{self, OpenedDisks},
     partitions::Misfits,
-    peer::{Answer, Answers, Ask, Identity, Links, PeerListener},
+    peer::{FromPeers, Identity, Links, PeerListener},
     portals::Portals,
     proposals::{self, PROPOSALS_MAX},
     quick_start,
     reconcile::Reconciler,
-    relay, report,
     scrub::{self, Scrubs},
+    security::{self, Security, enrol, exposure::Exposure, renewal},
     serve::{Acceptor, Protocol, until_stopped},
     service::ApiService,
     uri, voters,
 };
 use holdfast_engine::runtime::{SetProposal, Shard, SpawnError};
-use holdfast_io::net::{Address, Stream};
-use holdfast_meta::{BoxFuture, Memo, MetaConfig, MetaError, MetaGroup, Node};
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_io::net::Address;
+use holdfast_meta::{BoxFuture, Forms, Memo, MetaConfig, MetaError, MetaGroup, Node};
+use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
@@ -138,7 +138,6 @@ impl Running {
         let mut data = DataDir::open_or_create(&config.data_dir)?;
         let listeners = Listeners::bind(config, &data).await?;
         let advertised = listeners.advertised(config)?;
-        listeners.warn(config);
         if let Some(file) = &config.iscsi.secrets {
             // What is wrong with it is said now, and not to the first initiator.
             initiators::credentials(file).map_err(|reason| NodeError::Secrets { reason })?;
@@ -182,16 +181,31 @@ impl Running {
             SpawnError::Build(error) => error,
         })?;
 
-        let identity = Identity::new(data.node());
+        let me = Node {
+            id: data.node(),
+            name: config.name.clone().map_or_else(host_name, Ok)?,
+            zone: config.zone.clone(),
+            peer: advertised.peer,
+            api: advertised.api,
+            nbd: advertised.nbd,
+        };
+        let security =
+            Security::open(&config.security, &data, &me, Exposure::of(&listeners, config))?;
+        let gate = security.gate.clone();
+        let identity = Identity::new(data.node(), gate.clone());
+        shard
+            .run(move |shard| async move { shard.set_gate(gate) })
+            .await
+            .map_err(|_| NodeError::shard_gone())?;
         let links = Links::new(identity.clone());
         let status = shard.status().await.map_err(|_| NodeError::shard_gone())?;
         let mut replicas = status.disks.iter().flat_map(|disk| &disk.replicas);
         let meta = MetaConfig {
             only_joins: replicas.any(|held| Memo::from_bytes(&held.memo).is_some()),
-            forms: config.forms,
+            forms: if config.security.join_token.is_some() { Forms::Never } else { config.forms },
             dir: data.meta(),
             node: data.node(),
-            advertise: advertised.peer.clone(),
+            advertise: me.peer.clone(),
             seeds: config.seeds.clone(),
             heartbeat_ms: config.timing.heartbeat_ms,
             election_ms: config.timing.election_ms,
@@ -212,14 +226,8 @@ impl Running {
         quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
 
         let member = Member::new(Inner {
-            me: Node {
-                id: data.node(),
-                name: config.name.clone().map_or_else(host_name, Ok)?,
-                zone: config.zone.clone(),
-                peer: advertised.peer,
-                api: advertised.api,
-                nbd: advertised.nbd,
-            },
+            me,
+            security,
             meta,
             shard,
             links,
@@ -236,6 +244,7 @@ impl Running {
             rules: caretaker::rules(config),
             places: config.places.clone(),
         });
+        security::start(&member, config).await?;
         let (stopping, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let events = member.events.clone();
@@ -315,31 +324,19 @@ impl Running {
 
     /// Becomes part of a cluster and begins to do what it wants of this node.
     async fn come_up(&mut self, config: &Config) -> Result<Ready, NodeError> {
+        self.beside(security::run(self.member.clone(), config.seeds.clone()));
+        if let Some(token) = &config.security.join_token {
+            enrol::join(&self.member, token, &config.seeds).await?;
+        }
         self.join().await?;
         let looks = self.acceptor.look_after_clients().await;
         looks.map_err(|_| NodeError::shard_gone())?;
         let reconciler = Reconciler::new(self.member.clone(), self.registered.clone());
         self.reconciling.spawn(reconciler.run());
-        let caretaker = Caretaker::new(self.member.clone());
-        self.reconciling.spawn(async move {
-            caretaker.run().await;
-            Ok(())
-        });
-        let scrubbing = scrub::run(self.member.clone(), config.timing.scrub);
-        self.reconciling.spawn(async move {
-            scrubbing.await;
-            Ok(())
-        });
-        let voting = voters::run(self.member.clone());
-        self.reconciling.spawn(async move {
-            voting.await;
-            Ok(())
-        });
-        let copying = copies::run(self.member.clone(), copies::dir(&self.data));
-        self.reconciling.spawn(async move {
-            copying.await;
-            Ok(())
-        });
+        self.beside(Caretaker::new(self.member.clone()).run());
+        self.beside(scrub::run(self.member.clone(), config.timing.scrub));
+        self.beside(voters::run(self.member.clone()));
+        self.beside(copies::run(self.member.clone(), copies::dir(&self.data)));
         let meta = self.member.meta.clone();
         self.reconciling.spawn(async move {
             tokio::select! {
@@ -369,6 +366,9 @@ impl Running {
                 failed = first_failure(&mut self.reconciling) => return Err(failed),
             }
         };
+        if config.security.secure {
+            renewal::renew(&self.member, 0).await.map_err(NodeError::Security)?;
+        }
         let Ok(shard) = self.member.shard.status().await else {
             return Err(NodeError::shard_gone());
         };
@@ -384,6 +384,14 @@ impl Running {
             backend: shard.disks.first().map(|disk| disk.backend.clone()).unwrap_or_default(),
             volume,
         })
+    }
+
+    /// Runs something that acts by itself, and cannot fail.
+    fn beside(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        self.reconciling.spawn(async {
+            work.await;
+            Ok(())
+        });
     }
 
     /// Forms a cluster or joins one, by the seeds that it was started with or by those that
@@ -460,27 +468,6 @@ async fn first_failure(tasks: &mut JoinSet<Result<(), NodeError>>) -> NodeError 
             }
             None => std::future::pending().await,
         }
-    }
-}
-
-/// What other nodes ask.
-struct FromPeers {
-    member: Member,
-    /// Those of relays are among them.
-    connections: Connections,
-}
-
-impl Answers for FromPeers {
-    fn meta(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
-        Box::pin(self.member.meta.handle(request))
-    }
-
-    fn ask(&self, question: Ask) -> BoxFuture<'_, Answer> {
-        Box::pin(report::answer(&self.member, question))
-    }
-
-    fn serve(&self, stream: Stream, from: relay::Passer, volume: VolumeId) -> BoxFuture<'_, ()> {
-        Box::pin(relay::serve(&self.member, &self.connections, stream, from, volume))
     }
 }
 

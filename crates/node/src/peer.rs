@@ -2,12 +2,14 @@
 //! a connection is for. The metadata group's, and what nodes ask each other for
 //! the management API, stay on the control plane; the data plane's move to the shard.
 
+mod answers;
 mod ask;
 mod links;
 mod listen;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use answers::FromPeers;
 pub(crate) use ask::{
     Answer, Ask, LocalClient, LocalDisk, LocalEngine, LocalFill, LocalMember, LocalReplica,
     LocalUsage, LogEnd, Remains, Report, SlotSum, Stray,
@@ -15,6 +17,7 @@ pub(crate) use ask::{
 pub(crate) use links::Links;
 pub(crate) use listen::{Answers, PeerListener};
 
+use holdfast_link::gate::Gate;
 use holdfast_types::{ClusterId, NodeId};
 use std::sync::{Arc, OnceLock};
 
@@ -22,13 +25,14 @@ use std::sync::{Arc, OnceLock};
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
+    gate: Gate,
     cluster: Arc<OnceLock<ClusterId>>,
 }
 
 impl Identity {
     /// A node that is in no cluster, as far as is known yet.
-    pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, cluster: Arc::default() }
+    pub(crate) fn new(node: NodeId, gate: Gate) -> Self {
+        Self { node, gate, cluster: Arc::default() }
     }
 
     /// Its cluster.

@@ -53,6 +53,7 @@ pub(crate) async fn come_up(
             tags: Vec::new(),
             zones: None,
             near: None,
+            encrypted: false,
         };
         service::volumes::create(member, create).await.map_err(failed)?;
     }

@@ -7,8 +7,11 @@ use crate::{
     DataDir, NodeError, copies,
     peer::{Identity, Links},
     scrub::now,
+    security,
 };
+use holdfast_link::gate::Gate;
 use holdfast_meta::{Export, Lineage, MetaError, recover};
+use holdfast_trust::Wallet;
 use holdfast_types::NodeId;
 use std::{
     collections::BTreeMap,
@@ -92,7 +95,13 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
             causes.into_iter().chain(unread).collect::<Vec<_>>().join("; ")
         ));
     };
-    let identity = Identity::new(node);
+    let wallet = security::load(data).map_err(|error| error.to_string())?;
+    if wallet.is_enrolled(node) {
+        uncertain.push("tokens and clients that were revoked later are good again: see `holdfast token list` and `holdfast client list`".to_owned());
+    } else if wallet.roll().is_secure() || export.catalogue().roll().is_secure() {
+        uncertain.push("this node has no key of the cluster, so it cannot ask whether others are there; the cluster gets a new authority, no token or client is good any more, and nodes that are left join with a new token once their file `keys` is deleted".to_owned());
+    }
+    let identity = Identity::new(node, Gate::new(wallet, Vec::new(), false));
     identity.set_cluster(export.cluster);
     let answer = recover::who_answers(Arc::new(Links::new(identity)), node, export).await;
     let state = |id: &NodeId| match answer.get(id) {
@@ -159,7 +168,21 @@ impl Survey {
         if let Some(refusal) = self.refusal() {
             return Err(MetaError::Config(refusal).into());
         }
-        Ok(recover::rebuild(&data.meta(), self.node, self.export(), now())?)
+        // A cluster that was secure stays so, however old the catalogue is.
+        let (mut export, mut wallet) = (self.export().clone(), security::load(data)?);
+        let is_own = wallet.roll().version() >= export.catalogue().roll().version();
+        if !is_own {
+            wallet.follow(self.node, export.catalogue().roll());
+        }
+        if wallet.roll().is_secure() && !wallet.is_enrolled(self.node) {
+            wallet = Wallet::anew(wallet.roll(), self.node)
+                .map_err(|cause| NodeError::Security(cause.0))?;
+            security::store(data, &wallet)?;
+            export = export.with_roll(wallet.roll().clone(), false);
+        } else if is_own {
+            export = export.with_roll(wallet.roll().clone(), true);
+        }
+        Ok(recover::rebuild(&data.meta(), self.node, &export, now())?)
     }
 }
 

@@ -9,6 +9,7 @@ use crate::{
         LocalUsage, LogEnd, Remains, Report, SlotSum, Stray,
     },
     reconcile::reminder,
+    security::{self, volume_keys},
     space,
 };
 use holdfast_api::types::{Counters, RecoveryStatus};
@@ -38,6 +39,18 @@ pub(crate) async fn answer(member: &Member, question: Ask) -> Answer {
         Ask::Ailing => Ok(Answer::Ailing(member.meta.status().failed)),
         Ask::Portal => Ok(Answer::Portal(member.portals.own.address.clone())),
         Ask::Space => space::of_disks(member).await.map(Answer::Space),
+        Ask::CatchUp => security::catch_up(member).await.map(|()| Answer::Done),
+        Ask::Exposure => Ok(Answer::Exposure(
+            member.security.exposure.warnings(member.security.gate.is_secure()),
+        )),
+        Ask::Audit { since_ms } => {
+            let entries = member.security.audit.since(since_ms).await;
+            entries.map(Answer::Audit).map_err(|error| error.to_string())
+        }
+        Ask::Unwraps { volume, wrapped } => {
+            let key = volume_keys::unwrap(member, volume, &wrapped).await;
+            key.map(|_| Answer::Done).map_err(|error| error.to_string())
+        }
         Ask::Scrub { volume, begin } => {
             if begin {
                 member.scrubs.ask(volume);

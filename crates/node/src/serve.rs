@@ -6,18 +6,19 @@ use crate::{
     IscsiConfig,
     admission::{self, Admission, Pass, Peer},
     clients::Machine,
-    handshakes::{Handshakes, Place},
     member::Member,
     partitions::Misfits,
+    security::clients::{self, Certificate},
     served::{self, Place as Seat},
 };
 use holdfast_block::BlockDevice;
 use holdfast_engine::runtime::{Shard, ShardGone};
 use holdfast_frontend::{
     Exports as _,
-    nbd::{self, Connections, End, HandshakeEnd, Limits, Memory, Negotiated},
+    nbd::{self, Connections, End, HandshakeEnd, Limits, Memory, Negotiated, StartTls},
 };
 use holdfast_io::net::{Address, Detached, Listener, Stream};
+use holdfast_link::handshakes::{Handshakes, Place};
 use std::{rc::Rc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
@@ -100,13 +101,19 @@ impl Acceptor {
         let limits = Limits::default();
         let (member, connections) = (self.member.clone(), self.connections.clone());
         let machine = Machine::of(&stream, &peer);
+        let (gate, required) = (&self.member.security.gate, clients::needs_tls(&member, &peer));
         let peer = peer.to_string();
         let asks = Peer { address: peer.clone(), machine };
         let admission = Admission::new(member, connections, place.ticket(), asks);
+        let upgraded = |stream: &Stream| drop(admission.certificate.set(Certificate::of(stream)));
+        let tls = match gate.is_secure().then(|| gate.nbd_config()).transpose() {
+            Ok(config) => config.map(|config| StartTls { config, required, upgraded: &upgraded }),
+            Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
+        };
         let negotiated = tokio::select! {
             () = until_stopped(self.stopped.clone()) => return,
             () = place.lost() => return tracing::debug!(peer, "too slow a handshake, others wait"),
-            negotiated = nbd::negotiate(&mut stream, &admission, &limits) => negotiated,
+            negotiated = nbd::negotiate_tls(&mut stream, &admission, &limits, tls) => negotiated,
         };
         drop(place);
         let negotiated = match negotiated {
@@ -116,9 +123,14 @@ impl Acceptor {
                 let reason = admission.absent(&name);
                 return tracing::info!(peer, reason, "a client is refused");
             }
+            Err(end @ (HandshakeEnd::Tls(_) | HandshakeEnd::TlsRequired)) => {
+                let deed = admission.deed("connect by NBD".to_owned());
+                return self.member.security.audit.refused(deed, &end.to_string());
+            }
             Err(end) => return tracing::debug!(peer, %end, "no transmission"),
         };
         let Some(pass) = admission.into_pass() else { return };
+        clients::watch(&self.member, &stream);
         let socket = stream.detach();
         let misfits = self.member.misfits.clone();
         let serving = self.member.shard.spawn(move |shard| async move {
@@ -169,7 +181,7 @@ async fn serve_here(
         return tracing::debug!(peer, %volume, "volume was detached during a handshake");
     };
     let (told, now) = (&negotiated.geometry, device.geometry());
-    if told.size_bytes > now.size_bytes || told.read_only != now.read_only {
+    if told.size_bytes > now.size_bytes || now.read_only && !told.read_only {
         // It comes again and is told what is true.
         return tracing::debug!(peer, %volume, "volume changed during a handshake");
     }

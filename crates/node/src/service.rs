@@ -7,6 +7,8 @@ mod events;
 mod expect;
 mod failure;
 mod fill;
+mod grants;
+mod guard;
 mod health;
 mod moves;
 mod nodes;
@@ -17,6 +19,8 @@ mod strays;
 pub(crate) mod verify;
 mod view;
 pub(crate) mod volumes;
+
+pub(crate) use events::text_of;
 
 use crate::{
     StoreConfig, copies,
@@ -93,6 +97,11 @@ impl Service for ApiService {
                 let remedy = "start a majority of the metadata group's voters";
                 return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
             }
+            let gate = &self.member.security.gate;
+            if gate.is_secure() && !gate.wallet().is_enrolled(self.member.me.id) {
+                let message = "the node has no key that its cluster takes";
+                return Err(ErrorBody::new(ErrorCode::Unavailable, message, "see its log"));
+            }
             Ok(())
         })
     }
@@ -115,8 +124,10 @@ impl Service for ApiService {
 
     fn status(&self) -> Answer<'_, Status> {
         Box::pin(async {
-            let view = View::take(&self.member).await;
+            let (view, security) =
+                tokio::join!(View::take(&self.member), guard::status(&self.member));
             Ok(Status {
+                security,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 node: self.member.me.id.to_string(),
                 name: self.member.me.name.clone(),

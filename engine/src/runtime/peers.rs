@@ -10,7 +10,10 @@ use crate::{
     shard::Nobody,
 };
 use holdfast_io::net::Stream;
-use holdfast_link::greeting::{self, GREETING_MAX, GreetingError};
+use holdfast_link::{
+    gate::Gate,
+    greeting::{self, GREETING_MAX, GreetingError},
+};
 use holdfast_types::{ClusterId, NodeId};
 use holdfast_wire::{
     Frame, Kinds,
@@ -36,6 +39,8 @@ const HOLDERS_MAX: usize = 256;
 #[derive(Default)]
 pub(super) struct Peers {
     cluster: Cell<Option<ClusterId>>,
+    /// Without one, connections are plain.
+    gate: RefCell<Option<Gate>>,
     known: RefCell<BTreeMap<NodeId, Peer>>,
     /// Connections on which others renew.
     holders: RefCell<BTreeMap<NodeId, AbortHandle>>,
@@ -79,6 +84,13 @@ impl Peers {
     }
 }
 
+impl super::Shard {
+    /// Connections to other nodes go through this gate from now on.
+    pub fn set_gate(&self, gate: Gate) {
+        self.inner.peers.gate.replace(Some(gate));
+    }
+}
+
 impl Inner {
     /// Connects to another node.
     pub(super) async fn connect(
@@ -87,7 +99,11 @@ impl Inner {
         purpose: Purpose,
     ) -> Result<Stream, GreetingError> {
         let (address, hello) = self.peers.hello(self.node, node, purpose)?;
-        let (stream, _) = greeting::dial(&address, &hello).await?;
+        let gate = self.peers.gate.borrow().clone();
+        let (stream, _) = match gate {
+            Some(gate) => gate.dial(&address, &hello).await?,
+            None => greeting::dial(&address, &hello).await?,
+        };
         Ok(stream)
     }
 

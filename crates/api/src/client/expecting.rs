@@ -10,7 +10,7 @@ impl Client {
     /// The same client, which attaches, detaches, resizes and deletes a volume only if that is as expected.
     #[must_use]
     pub fn expecting(&self, expect: Expect) -> Self {
-        Self { target: self.target.clone(), expect }
+        Self { expect, ..self.clone() }
     }
 
     /// The path of such a change.

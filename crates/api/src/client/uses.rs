@@ -35,7 +35,8 @@ impl Client {
         if least.is_some() {
             let others = status.nodes.iter().filter(|it| it.online && it.name != status.name);
             let others = others.filter_map(|other| other.api.parse::<Target>().ok());
-            let ask = async |target| Self::new(target).nodes().await;
+            let others = others.map(|target| Self::new(target).with_token(self.token.clone()));
+            let ask = async |other: Self| other.nodes().await;
             let asked: JoinSet<_> = others.take(WITNESSES_MAX).map(ask).collect();
             // Some answer on their own machine only.
             for nodes in asked.join_all().await.into_iter().flatten() {

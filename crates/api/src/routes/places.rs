@@ -1,6 +1,6 @@
 //! Handlers for where replicas are to be.
 
-use super::{Daemon, Said, parse, see_through};
+use super::{Daemon, Said, parse};
 use crate::types::{
     ChangeTags, Changed, DiskStatus, ErrorBody, MovePlan, NodeStatus, RebalanceCluster,
     SetDiskLimits, SetPlacement,
@@ -21,7 +21,7 @@ pub(crate) async fn set_placement(
     body: Bytes,
 ) -> Said<Changed> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.set_placement(name, asked).await }).await
+    daemon.set_placement(name, asked).await.map(Json)
 }
 
 /// Evens out how full disks are, a few replicas at a time; or only says which would move.
@@ -29,7 +29,7 @@ pub(crate) async fn set_placement(
     responses((status = 200, body = MovePlan), (status = "default", body = ErrorBody)))]
 pub(crate) async fn rebalance(State(daemon): Daemon, body: Bytes) -> Said<MovePlan> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.rebalance(asked).await }).await
+    daemon.rebalance(asked).await.map(Json)
 }
 
 /// Gives a node tags, and takes some away.
@@ -42,7 +42,7 @@ pub(crate) async fn tag_node(
     body: Bytes,
 ) -> Said<NodeStatus> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.tag_node(node, asked).await }).await
+    daemon.tag_node(node, asked).await.map(Json)
 }
 
 /// What would move if the node were drained.
@@ -65,7 +65,7 @@ pub(crate) async fn tag_disk(
     body: Bytes,
 ) -> Said<DiskStatus> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.tag_disk(disk, asked).await }).await
+    daemon.tag_disk(disk, asked).await.map(Json)
 }
 
 /// Says how full a disk may get before it gets no new replicas, and before they move away.
@@ -78,5 +78,5 @@ pub(crate) async fn set_disk_limits(
     body: Bytes,
 ) -> Said<DiskStatus> {
     let asked = parse(&body)?;
-    see_through(async move { daemon.set_disk_limits(disk, asked).await }).await
+    daemon.set_disk_limits(disk, asked).await.map(Json)
 }

@@ -1,8 +1,9 @@
 //! Volumes that several nodes use, and nodes that give theirs back.
 
-use super::{Daemon, EXPECT, Said, parse, query::query, see_through};
+use super::{Daemon, EXPECT, Said, parse, query::query};
 use crate::types::{AttachVolume, Changed, ErrorBody, Expect, ReleaseVolume};
 use axum::{
+    Json,
     body::Bytes,
     extract::{Path, State},
     http::Uri,
@@ -19,7 +20,7 @@ pub(crate) async fn share_volume(
     body: Bytes,
 ) -> Said<Changed> {
     let (expect, asked) = (query(&uri, EXPECT)?, parse(&body)?);
-    see_through(async move { daemon.share_volume(name, expect, asked).await }).await
+    daemon.share_volume(name, expect, asked).await.map(Json)
 }
 
 /// Takes a volume from one node, if that has it; the last one detaches it. Does not wait for a node that is gone.
@@ -33,5 +34,5 @@ pub(crate) async fn release_volume(
     body: Bytes,
 ) -> Said<Changed> {
     let (expect, asked) = (query(&uri, EXPECT)?, parse(&body)?);
-    see_through(async move { daemon.release_volume(name, expect, asked).await }).await
+    daemon.release_volume(name, expect, asked).await.map(Json)
 }

@@ -31,6 +31,9 @@ pub struct CreateVolume {
     /// Name or id of a node that gets one of the replicas, if it can have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near: Option<String>,
+    /// Replicas hold only ciphertext. The node that is asked needs a wrapping key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
 }
 
 /// `POST /v1/volumes/{name}/attach` and `/share`.

@@ -1,6 +1,6 @@
 //! The cluster and its nodes.
 
-use super::{DiskStatus, VolumeStatus};
+use super::{DiskStatus, SecurityStatus, VolumeStatus};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -17,6 +17,9 @@ pub struct Status {
     pub listeners: Vec<String>,
     /// The cluster it belongs to.
     pub cluster: Cluster,
+    /// How that is protected.
+    #[serde(default)]
+    pub security: SecurityStatus,
     /// All nodes, by name.
     pub nodes: Vec<NodeStatus>,
     /// All disks, by node.

@@ -35,6 +35,14 @@ pub enum ErrorCode {
     Timeout,
     /// A fault of the program: 500.
     Internal,
+    /// It is not known who asks: 401.
+    Unauthorized,
+    /// Who asks may not do that: 403.
+    Forbidden,
+    /// The request's body is too long: 413.
+    TooLarge,
+    /// Too many tokens from that address have failed: 429.
+    TooManyTries,
 }
 
 /// What is wrong, as far as programs may want to know. Words are added, and never change their meaning.
@@ -88,6 +96,10 @@ impl ErrorCode {
             Self::Unavailable => 503,
             Self::Timeout => 504,
             Self::Internal => 500,
+            Self::Unauthorized => 401,
+            Self::Forbidden => 403,
+            Self::TooLarge => 413,
+            Self::TooManyTries => 429,
         }
     }
 }

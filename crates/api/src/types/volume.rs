@@ -17,6 +17,9 @@ pub struct VolumeStatus {
     pub size_bytes: u64,
     /// 512 or 4096.
     pub logical_block_bytes: u32,
+    /// For one that is encrypted: names the key that wraps its key.
+    #[serde(default)]
+    pub wrapped_by: Option<String>,
     /// Whether it lives or is being deleted.
     pub phase: VolumePhase,
     /// `serving`, `detached`, `unreachable`, or what its engine does instead, with the reason.

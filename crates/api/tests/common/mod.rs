@@ -5,6 +5,8 @@
     reason = "helpers of tests are not recognised as tests"
 )]
 
+mod guard;
+
 use holdfast_api::{
     Answer, Service,
     client::{Client, Target},
@@ -58,6 +60,7 @@ impl Fake {
 
 pub(crate) fn volume(name: &str) -> VolumeStatus {
     VolumeStatus {
+        wrapped_by: None,
         name: name.to_owned(),
         id: String::new(),
         size_bytes: 4096,
@@ -88,6 +91,7 @@ pub(crate) fn volume(name: &str) -> VolumeStatus {
 
 pub(crate) fn status() -> Status {
     Status {
+        security: Default::default(),
         version: "0".to_owned(),
         node: "id".to_owned(),
         name: "node1".to_owned(),

@@ -20,7 +20,18 @@ pub(crate) struct ApiArgs {
     #[arg(long, value_name = "URL|PATH", env = "HOLDFAST_API")]
     pub(crate) api: Option<Endpoint>,
     #[command(flatten)]
+    pub(crate) token: TokenArg,
+    #[command(flatten)]
     pub(crate) dir: DirArg,
+}
+
+/// Who asks.
+#[derive(Debug, Args)]
+pub(crate) struct TokenArg {
+    /// A file with the token for a secure cluster; with one, TCP means TLS. The unix socket needs none [default: the
+    /// token in HOLDFAST_TOKEN, if any]
+    #[arg(long, value_name = "FILE", env = "HOLDFAST_TOKEN_FILE")]
+    pub(crate) token_file: Option<PathBuf>,
 }
 
 /// `holdfast volume …`
@@ -200,6 +211,9 @@ pub(crate) struct VolumeCreateArgs {
     /// How much zones count.
     #[arg(long, value_enum, default_value_t = ZonesArg::Soft)]
     pub(crate) zones: ZonesArg,
+    /// Replicas, their logs and the network get only ciphertext. Nodes that serve it need --wrapping-key.
+    #[arg(long)]
+    pub(crate) encrypted: bool,
     #[command(flatten)]
     pub(crate) output: OutputArg,
     #[command(flatten)]

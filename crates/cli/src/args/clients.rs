@@ -43,4 +43,16 @@ pub(crate) struct ClientArgs {
     /// volume
     #[arg(long, value_name = "GROUP", env = "HOLDFAST_SOCKET_GROUP")]
     pub(crate) socket_group: Option<String>,
+
+    /// Where the keys are that wrap those of encrypted volumes: `file:PATH`, `env:NAME` or `vault:URL`. The first wraps,
+    /// all unwrap. A node without any holds replicas of such volumes, and serves none.
+    // Text, because clap would repeat a key that was given in place of its source.
+    #[arg(
+        long,
+        value_name = "SOURCE,…",
+        value_delimiter = ',',
+        env = "HOLDFAST_WRAPPING_KEY",
+        hide_env_values = true
+    )]
+    pub(crate) wrapping_key: Vec<String>,
 }

@@ -1,12 +1,14 @@
 //! `holdfast cluster …`
 
-use super::{ApiArgs, DirArg};
+use super::{ApiArgs, DirArg, OutputArg};
 use clap::Subcommand;
 use std::path::PathBuf;
 
-/// `holdfast cluster export|recover`
+/// `holdfast cluster …`
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
+    #[command(flatten)]
+    Keys(KeysCommand),
     /// Write what the cluster knows of its nodes, disks and volumes to a file. It holds no data.
     ///
     /// Each node keeps such files by itself, in DIR/catalogue: the latest, and the last of each day. What is
@@ -43,5 +45,38 @@ pub(crate) enum ClusterCommand {
         /// Do it: the voters that do not answer never come back.
         #[arg(long)]
         majority_is_lost: bool,
+    },
+}
+
+/// `holdfast cluster secure|rotate-keys|rewrap|authority`
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeysCommand {
+    /// Let nobody in without a key or a token from now on, and print an admin's token. There is no way back.
+    ///
+    /// Nodes change to TLS while volumes are in use; all have to run. Unix sockets and NBD on loopback stay as they are.
+    Secure {
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Give all nodes and the cluster's authority new keys, while volumes are in use. All nodes have to run.
+    RotateKeys {
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Wrap the keys of all encrypted volumes by the first --wrapping-key of the node that is asked.
+    Rewrap {
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Print the certificate that other programs check nodes by, as with `curl --cacert`.
+    Authority {
+        #[command(flatten)]
+        api: ApiArgs,
     },
 }

@@ -27,6 +27,8 @@ pub(crate) enum DeviceCommand {
         /// Leave the volume attached to its node.
         #[arg(long)]
         keep_attached: bool,
+        #[command(flatten)]
+        token: super::TokenArg,
     },
     /// Show the devices of this machine, and what they wait for.
     List {
@@ -52,6 +54,9 @@ pub(crate) struct DeviceAttachArgs {
     /// is refused.
     #[arg(long, value_name = "DIR")]
     pub(crate) mount: Option<PathBuf>,
+    /// What `holdfast client create` wrote: for a node of a secure cluster on another machine.
+    #[arg(long, value_name = "DIR", env = "HOLDFAST_CERTIFICATES")]
+    pub(crate) certificates: Option<PathBuf>,
     /// The file system for an empty volume.
     #[arg(long, value_enum, default_value_t = FsArg::Ext4)]
     pub(crate) fs: FsArg,

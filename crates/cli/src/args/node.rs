@@ -1,7 +1,8 @@
 //! `holdfast node …`
 
 use super::{
-    ApiArgs, ClientArgs, DISKS, FaultArg, Listen, OutputArg, PlaceArgs, StoreArgs, TimingArgs,
+    ApiArgs, ClientArgs, DISKS, FaultArg, Listen, OutputArg, PlaceArgs, SecurityArgs, StoreArgs,
+    TimingArgs,
     values::{host_and_port, label, socket_address},
 };
 use clap::{Args, Subcommand, ValueEnum, builder::ValueParser, value_parser};
@@ -50,6 +51,9 @@ pub(crate) struct NodeSettings {
     pub(crate) network: NetworkArgs,
 
     #[command(flatten)]
+    pub(crate) security: SecurityArgs,
+
+    #[command(flatten)]
     pub(crate) clients: ClientArgs,
 
     #[command(flatten)]
@@ -76,7 +80,7 @@ pub(crate) struct NodeSettings {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct NetworkArgs {
-    /// Where other nodes connect. There is no encryption and no authentication: only nodes
+    /// Where other nodes connect. Unless the cluster is secure, only nodes
     /// should be able to reach it.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10819", value_parser = socket_address, env = "HOLDFAST_LISTEN")]
     pub(crate) listen: SocketAddr,
@@ -99,7 +103,7 @@ pub(crate) struct NetworkArgs {
     pub(crate) form: Form,
 
     /// Serve NBD on this TCP address; port 0 takes any free port, `none` turns TCP off.
-    /// There is no authentication: whoever can connect can read and write.
+    /// Unless the cluster is secure, whoever can connect can read and write.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10809", env = "HOLDFAST_NBD")]
     pub(crate) nbd: Listen,
 
@@ -121,7 +125,7 @@ pub(crate) struct NetworkArgs {
     pub(crate) iscsi_advertise: Option<String>,
 
     /// Serve the management API (HTTP) on this TCP address; `none` turns TCP off, and the
-    /// unix socket in the data directory stays. There is no authentication.
+    /// unix socket in the data directory stays. Unless the cluster is secure, whoever can connect can do everything.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10829", env = "HOLDFAST_API")]
     pub(crate) api: Listen,
 

@@ -14,13 +14,19 @@ pub(crate) async fn export(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCod
     if let Some(stale) = &export.stale {
         remark(&format!("it may be old: {stale}"));
     }
+    keep(file, &export.text)
+}
+
+/// In `file`, or on standard output.
+pub(super) fn keep(file: Option<&Path>, text: &str) -> Result<ExitCode, Failure> {
     match file {
-        None => print(|out| out.write_all(export.text.as_bytes()))?,
+        None => print(|out| out.write_all(text.as_bytes()))?,
         // A pipe or a device is written to, and not replaced.
-        Some(file) if file.exists() && !file.is_file() => std::fs::write(file, &export.text)
+        Some(file) if file.exists() && !file.is_file() => std::fs::write(file, text)
             .map_err(|error| format!("cannot write {}: {error}", file.display()))?,
-        Some(file) => crashsafe::atomic_write(file, export.text.as_bytes())
-            .map_err(|error| error.to_string())?,
+        Some(file) => {
+            crashsafe::atomic_write(file, text.as_bytes()).map_err(|error| error.to_string())?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -4,7 +4,7 @@ mod supervise;
 
 use super::{duration, show};
 use crate::{
-    args::{DeviceAttachArgs, DeviceCommand},
+    args::{DeviceAttachArgs, DeviceCommand, TokenArg},
     endpoint::Endpoint,
     failure::Failure,
     print::remark,
@@ -27,13 +27,13 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
                 .map_err(|(NotHad::NotYet(why) | NotHad::Used(why) | NotHad::Never(why))| why)?;
             show(&device, crate::args::Output::Table, |device| devices(slice::from_ref(device)))?;
         }
-        DeviceCommand::Detach { name, force, keep_attached } => {
+        DeviceCommand::Detach { name, force, keep_attached, token } => {
             let Some(gone) = detach(name.as_str(), *force)? else {
                 remark(&format!("volume {name} has no device on this machine"));
                 return Ok(ExitCode::SUCCESS);
             };
             if !keep_attached {
-                free(&gone.device).await?;
+                free(&gone.device, token).await?;
             }
         }
         DeviceCommand::List { output } => {
@@ -71,7 +71,10 @@ impl From<ClientError> for NotHad {
     fn from(error: ClientError) -> Self {
         match &error {
             ClientError::Refused(body)
-                if matches!(body.code, ErrorCode::Invalid | ErrorCode::NotFound) =>
+                if matches!(
+                    body.code,
+                    ErrorCode::Invalid | ErrorCode::NotFound | ErrorCode::Forbidden
+                ) =>
             {
                 Self::Never(error.into())
             }
@@ -102,7 +105,10 @@ async fn have(args: &DeviceAttachArgs) -> Result<Listed, NotHad> {
         not => not,
     })?;
     let order = Order::of(client.target(), &status, &volume, volume.attachment)?;
-    let order = Order { kind: args.kind.into(), wait_s: args.fail_after.0, ..order };
+    let mut order = Order { kind: args.kind.into(), wait_s: args.fail_after.0, ..order };
+    let certificates = args.certificates.as_ref().map(absolute).transpose();
+    order.source.certificates =
+        certificates.map_err(|error| NotHad::Never(error.to_string().into()))?;
     let attached = attach(&order)?;
     if !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
         give_way(&client, name).await?;
@@ -174,11 +180,11 @@ async fn own(
 }
 
 /// Detaches the volume, unless somebody else has it by now.
-async fn free(device: &Listed) -> Result<(), Failure> {
+async fn free(device: &Listed, token: &TokenArg) -> Result<(), Failure> {
     let order = &device.record.order;
     let name = &order.source.volume;
     let freeing = async {
-        let client = order.api.parse::<Endpoint>()?.client().ok_or("no node is known")?;
+        let client = order.api.parse::<Endpoint>()?.client(token)?.ok_or("no node is known")?;
         let volume = client.volume(name).await.map_err(|error| error.to_string())?;
         if volume.attached.is_some()
             && volume.id == order.volume_id

@@ -30,6 +30,16 @@ fn table(status: &Status) -> String {
     for listener in &status.listeners {
         let _ = writeln!(out, "listening at {listener}");
     }
+    let security = &status.security;
+    if security.secure {
+        let _ = writeln!(out, "secure, with keys of generation {}", security.generation);
+    }
+    if !security.waits_for.is_empty() {
+        let _ = writeln!(out, "keys are changing, and wait for {}", security.waits_for.join(", "));
+    }
+    for warning in &security.warnings {
+        let _ = writeln!(out, "NOT SECURE: {warning}");
+    }
     if let Some(stale) = &cluster.stale {
         let _ = writeln!(out, "MAY BE OLD: {stale}");
     }

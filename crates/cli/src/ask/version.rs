@@ -22,7 +22,7 @@ struct Versions {
 pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
     let node = match api.client().await {
         Ok(client) => Some(client.version().await?),
-        Err(_) if api.given().is_none() => None,
+        Err(_) if api.given()?.is_none() => None,
         Err(error) => return Err(error.into()),
     };
     let versions = Versions { version: env!("CARGO_PKG_VERSION"), node };

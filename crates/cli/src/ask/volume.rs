@@ -37,6 +37,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 tags: args.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
                 zones: (args.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
                 near: None,
+                encrypted: args.encrypted,
             };
             changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
         }
@@ -251,6 +252,9 @@ fn volume(volume: &VolumeStatus) -> String {
     let _ = writeln!(out, "volume     {} ({})", volume.name, volume.id);
     let _ = writeln!(out, "size       {size} ({} bytes) in blocks of {block}", volume.size_bytes);
     let _ = writeln!(out, "state      {}", state(volume));
+    if let Some(key) = &volume.wrapped_by {
+        let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
+    }
     let health = &volume.health;
     if health.state != HealthState::Unknown {
         let reason = if health.reason.is_empty() { "" } else { ": " };

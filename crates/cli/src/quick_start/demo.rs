@@ -90,6 +90,7 @@ impl Nodes {
                 tags: Vec::new(),
                 zones: None,
                 near: None,
+                encrypted: false,
             };
             match client.create_volume(&create).await {
                 Ok(changed) => return Ok((changed.volume, true)),

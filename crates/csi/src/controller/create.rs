@@ -95,6 +95,7 @@ impl Asked {
             tags: parameters.tags.iter().flatten().cloned().collect(),
             zones: parameters.zones,
             near: request.accessibility_requirements.as_ref().and_then(topology::preferred),
+            encrypted: false,
         };
         Ok(Self { create, size, parameters })
     }

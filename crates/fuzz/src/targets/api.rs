@@ -21,7 +21,7 @@ pub(super) const TARGET: Target = Target {
     run,
     // The connection's buffers, the body and what it is parsed into, and an answer, which is longest
     // for `/openapi.json`.
-    heap_bytes_max: 5 << 20,
+    heap_bytes_max: 6 << 20,
     seeds,
 };
 
@@ -49,10 +49,12 @@ const PATHS: [&str; 17] = [
 ];
 const QUERIES: [&str; 5] = ["", "?", "?force=true", "?force=false", "?{}"];
 /// What the API, and HTTP below it, answers with.
-const STATUSES: [(&str, &str); 12] = [
+const STATUSES: [(&str, &str); 14] = [
     ("100", "go on"),
     ("200", "done"),
     ("400", "invalid"),
+    ("401", "unknown caller"),
+    ("403", "forbidden"),
     ("404", "not found"),
     ("405", "no such method"),
     ("409", "conflict"),
@@ -150,8 +152,14 @@ fn escaped(bytes: &[u8]) -> String {
 async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
     let (mut client, server) = duplex(PIPE_BYTES);
     let serve = async {
-        holdfast_api::server::connection(server, holdfast_api::router(daemon), pending::<()>())
-            .await;
+        let visit = holdfast_api::Origin::Socket(None).into();
+        holdfast_api::server::connection(
+            server,
+            visit,
+            holdfast_api::router(daemon),
+            pending::<()>(),
+        )
+        .await;
         pending::<()>().await
     };
     let talk = async {

@@ -62,6 +62,7 @@ impl Catalogue {
         // With the epochs that were known.
         catalogue.doubt_all(before);
         catalogue.raise_epochs(Epoch::new(lineage.0));
+        catalogue.security.roll.pass(lineage.0);
         catalogue
     }
 

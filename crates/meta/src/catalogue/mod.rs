@@ -11,6 +11,7 @@ mod nodes;
 mod places;
 mod recover;
 mod routes;
+mod security;
 mod set;
 mod tenures;
 mod uses;
@@ -28,6 +29,8 @@ pub use expected::{Expected, VolumeChange};
 pub(crate) use places::Places;
 pub use places::{Carrier, FillLimits, Fullness, PlaceRules, Rebalance, ReplicaMove, Zones};
 pub(crate) use routes::Routes;
+pub(crate) use security::Security;
+pub use security::SecurityChange;
 pub use tenures::Tenure;
 pub(crate) use tenures::Tenures;
 pub(crate) use uses::Uses;
@@ -145,6 +148,18 @@ pub struct Volume {
     pub phase: Phase,
 }
 
+impl Volume {
+    /// Without what a volume becomes only later.
+    fn as_new(&self) -> Self {
+        let set = ReplicaSet {
+            generation: Generation::new(1),
+            members: self.set.members.clone(),
+            learners: Vec::new(),
+        };
+        Self { epoch: Epoch::ZERO, attached: None, phase: Phase::Active, set, ..self.clone() }
+    }
+}
+
 /// Everything that the metadata group agrees on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalogue {
@@ -175,6 +190,9 @@ pub struct Catalogue {
     /// Stored apart.
     #[serde(skip)]
     pub(crate) uses: Uses,
+    /// Stored apart.
+    #[serde(skip)]
+    pub(crate) security: Security,
 }
 
 impl Catalogue {
@@ -244,6 +262,7 @@ impl Catalogue {
     pub fn apply(&mut self, command: &Command) -> Result<Outcome, Rejected> {
         match command {
             Command::InitCluster { cluster } => self.init_cluster(*cluster),
+            Command::PutNode(node) if !self.roll().has_room_for(node.id) => Err(Rejected::NoKey),
             Command::PutNode(node) => self.put_node(node),
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::PutDisk(disk) => self.put_disk(disk),
@@ -316,16 +335,7 @@ impl Catalogue {
             Command::Adopt { reminder, member, floor } => self.adopt(reminder, *member, *floor),
             Command::DeclareTags { carrier, tags } => self.declare_tags(*carrier, tags),
             Command::GiveTags { carrier, add, remove } => self.give_tags(*carrier, add, remove),
-            Command::CreatePlaced { volume, rules } => {
-                let set = ReplicaSet {
-                    generation: Generation::new(1),
-                    members: volume.set.members.clone(),
-                    learners: Vec::new(),
-                };
-                let (epoch, attached, phase) = (Epoch::ZERO, None, Phase::Active);
-                let volume = Volume { epoch, attached, phase, set, ..Volume::clone(volume) };
-                self.create_placed(volume, rules)
-            }
+            Command::CreatePlaced { volume, rules } => self.create_placed(volume.as_new(), rules),
             Command::SetPlaceRules { volume, rules } => self.set_place_rules(*volume, rules),
             Command::MoveReplica { volume, generation, replica, to } => {
                 self.move_replica(*volume, *generation, *replica, *to)
@@ -334,6 +344,7 @@ impl Catalogue {
             Command::NoteFullness { disk, fullness } => self.note_fullness(*disk, *fullness),
             Command::Rebalance { volume, wanted } => self.set_rebalance(*volume, *wanted),
             Command::KeepLocal { volume, local } => self.keep_local(*volume, *local),
+            Command::Security(change) => self.change_security(change),
         }
     }
 

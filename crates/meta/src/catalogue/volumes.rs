@@ -67,6 +67,7 @@ impl Catalogue {
         self.places.forget_volume(id);
         self.tenures.forget_volume(id);
         self.uses.forget_volume(id);
+        self.security.wrapped.remove(&id);
         Ok(Outcome::Volume(deleted))
     }
 

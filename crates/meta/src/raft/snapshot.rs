@@ -8,7 +8,7 @@ use super::forms::{LogIdForm, StoredMembershipForm};
 use super::state::{Answered, State};
 use crate::{
     Catalogue,
-    catalogue::{Care, Claims, Doubts, Places, Routes, Tenures, Uses},
+    catalogue::{Care, Claims, Doubts, Places, Routes, Security, Tenures, Uses},
 };
 use holdfast_types::codec;
 use serde::{Deserialize, Serialize};
@@ -30,8 +30,10 @@ const WITH_DOUBTS: u32 = 6;
 const WITH_PLACES: u32 = 7;
 /// Version with [`Tenures`] behind that.
 const WITH_TENURES: u32 = 8;
-/// Version with [`Uses`] behind that; the highest that is understood.
-const VERSION: u32 = 9;
+/// Version with [`Uses`] behind that.
+const WITH_USES: u32 = 9;
+/// Version with [`Security`] behind that; the highest that is understood.
+const VERSION: u32 = 10;
 /// Bytes before the body.
 const HEADER_BYTES: usize = 20;
 /// Largest body accepted: bounds what a damaged length, or a peer, can make us allocate. The
@@ -77,7 +79,7 @@ struct Body<'a> {
 /// The snapshot of `state`.
 #[must_use]
 pub(crate) fn encode(state: &State) -> Vec<u8> {
-    let Catalogue { care, routes, claims, doubts, places, tenures, uses, .. } =
+    let Catalogue { care, routes, claims, doubts, places, tenures, uses, security, .. } =
         state.catalogue.as_ref();
     let mut body = codec::encode(&Body {
         last: state.last.map(Into::into),
@@ -87,7 +89,8 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     });
     // The lowest that has room for everything: earlier releases can read it, too.
     let version = match (care.is_empty(), routes.is_empty(), claims.is_empty()) {
-        _ if !uses.is_empty() => VERSION,
+        _ if !security.is_empty() => VERSION,
+        _ if !uses.is_empty() => WITH_USES,
         _ if !tenures.is_empty() => WITH_TENURES,
         _ if !places.is_empty() => WITH_PLACES,
         _ if !doubts.is_empty() => WITH_DOUBTS,
@@ -114,8 +117,11 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     if version >= WITH_TENURES {
         body.extend(codec::encode(tenures));
     }
-    if version >= VERSION {
+    if version >= WITH_USES {
         body.extend(codec::encode(uses));
+    }
+    if version >= VERSION {
+        body.extend(codec::encode(security));
     }
     assert!(body.len() <= BODY_BYTES_MAX, "the catalogue's limits bound its size");
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
@@ -155,6 +161,7 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
     // What a version has behind the one before, and what there is none of in it. Pairs are stored as what is
     // in them, one behind the other.
     type Parts = ((Care, Routes), (Claims, Doubts), (Places, Tenures, Uses));
+    let mut security = Security::default();
     let (body, parts): (Body<'static>, Parts) = match version {
         PLAIN => (codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?, Parts::default()),
         WITH_CARE => {
@@ -184,13 +191,19 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
                 codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
             (body, (cared, said, (places, tenures, Uses::default())))
         }
-        _ => codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?,
+        WITH_USES => codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?,
+        _ => {
+            let before;
+            (before, security) = codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
+            before
+        }
     };
     let mut catalogue = body.catalogue.into_owned();
     let (cared, said, placed) = parts;
     (catalogue.care, catalogue.routes) = cared;
     (catalogue.claims, catalogue.doubts) = said;
     (catalogue.places, catalogue.tenures, catalogue.uses) = placed;
+    catalogue.security = security;
     Ok(State {
         last: body.last.map(Into::into),
         membership: body.membership.into(),
@@ -200,413 +213,4 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::{Entry, LogId, Membership, Proposal, RaftId, RequestId, forms::EntryForm};
-    use crate::{
-        Carrier, Command, Disk, Expected, FillLimits, Fullness, Member, Node, PlaceRules,
-        ReplicaSet, Volume, VolumeChange, Zones,
-    };
-    use holdfast_types::{
-        AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
-    };
-    use openraft::{BasicNode, EntryPayload, LeaderId};
-    use std::collections::{BTreeMap, BTreeSet};
-
-    /// One of every command, with its answer kept.
-    fn commands() -> Vec<Command> {
-        let volume = VolumeId::from_u128(0x11);
-        let (node, disk) = (NodeId::from_u128(0x44), DiskId::from_u128(0x55));
-        let replica = ReplicaId::from_u128(0x33);
-        let second = Member {
-            replica: ReplicaId::from_u128(0x34),
-            node: NodeId::from_u128(0x45),
-            disk: DiskId::from_u128(0x56),
-            ready: true,
-        };
-        let member = Member { replica, node, disk, ready: false };
-        let put = |id: NodeId, name: &str, peer: &str| {
-            let (zone, api, nbd) = ("z".to_owned(), "h:3".to_owned(), "h:4".to_owned());
-            Command::PutNode(Node {
-                id,
-                name: name.to_owned(),
-                zone,
-                peer: peer.to_owned(),
-                api,
-                nbd,
-            })
-        };
-        let disk_of = |node: NodeId, id: DiskId| {
-            Command::PutDisk(Disk { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 })
-        };
-        let create = |id: VolumeId, name: &str, members: Vec<Member>| Command::CreateVolume {
-            volume: id,
-            name: name.parse().unwrap(),
-            size_bytes: 1 << 30,
-            logical_block_bytes: 512,
-            history: HistoryId::from_u128(0x22),
-            replicas: members.len() as u8,
-            members,
-            min_replicas: 1,
-        };
-        let other = Member { replica: ReplicaId::from_u128(0x35), ..member };
-        vec![
-            Command::InitCluster { cluster: ClusterId::from_u128(0x66) },
-            put(node, "a", "h:1"),
-            put(second.node, "b", "h:2"),
-            put(NodeId::from_u128(0x46), "b", "h:9"),
-            disk_of(node, disk),
-            disk_of(second.node, second.disk),
-            disk_of(NodeId::from_u128(0x99), DiskId::from_u128(0x57)),
-            create(volume, "demo", vec![member, second]),
-            create(VolumeId::from_u128(0x12), "gone", vec![other]),
-            Command::DeleteVolume { volume: VolumeId::from_u128(0x12) },
-            Command::ReplicaGone { volume: VolumeId::from_u128(0x12), replica: other.replica },
-            Command::ReplicaReady { volume, replica },
-            Command::Attach { volume, node, read_only: true },
-            Command::GrantEpoch { volume, node, expected: Epoch::ZERO },
-            Command::ChangeSet {
-                volume,
-                epoch: Epoch::new(1),
-                generation: Generation::new(1),
-                members: vec![replica],
-            },
-            Command::Resize { volume, size_bytes: 2 << 30 },
-            Command::Resize { volume, size_bytes: 4096 },
-            Command::RemoveDisk { disk: second.disk },
-            Command::RemoveNode { node: second.node, force: true },
-            Command::RemoveNode { node, force: false },
-            Command::Detach { volume: VolumeId::from_u128(0x12) },
-        ]
-    }
-
-    fn entries() -> Vec<Entry> {
-        let leader_id = LeaderId { term: 3, node_id: RaftId::from(0x44) };
-        let ids = BTreeSet::from([RaftId::from(0x44), RaftId::from(0x45)]);
-        let address = |(id, addr): (u64, &str)| (RaftId::from(id), BasicNode::new(addr));
-        let nodes = BTreeMap::from([(0x44, "h:1"), (0x45, "h:2"), (0x46, "h:9")].map(address));
-        let mut payloads =
-            vec![EntryPayload::Membership(Membership::new(vec![ids], nodes)), EntryPayload::Blank];
-        payloads.extend(commands().into_iter().enumerate().map(|(i, command)| {
-            EntryPayload::Normal(Proposal { request: RequestId(i as u128), since: 1, command })
-        }));
-        let entry =
-            |(index, payload)| Entry { log_id: LogId { leader_id, index: index as u64 }, payload };
-        payloads.into_iter().enumerate().map(entry).collect()
-    }
-
-    fn sample() -> State {
-        let mut state = State::default();
-        for entry in entries() {
-            state.apply(entry);
-        }
-        state
-    }
-
-    fn check_golden(name: &str, golden: &str, bytes: &[u8]) {
-        let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
-        let lines: Vec<_> = hex.as_bytes().chunks(96).map(|c| str::from_utf8(c).unwrap()).collect();
-        let text = lines.join("\n") + "\n";
-        assert_eq!(text, golden, "{name}: if this is meant, raise the version:\n{text}");
-    }
-
-    #[test]
-    fn the_stored_form_is_pinned() {
-        let bytes = encode(&sample());
-        check_golden("snapshot", include_str!("../../golden/catalogue-v2.hex"), &bytes);
-        assert_eq!(encode(&decode(&bytes).unwrap()), bytes);
-        let back = decode(&bytes).unwrap();
-        assert_eq!(back.catalogue, sample().catalogue);
-        assert_eq!((back.last, back.membership), (sample().last, sample().membership));
-    }
-
-    /// What came later than [`PLAIN`]: one of every command.
-    fn caring() -> Vec<Command> {
-        let volume = VolumeId::from_u128(0x11);
-        let (node, disk) = (NodeId::from_u128(0x47), DiskId::from_u128(0x58));
-        let (peer, api, nbd) = ("h:5".to_owned(), String::new(), String::new());
-        let (name, zone) = ("c".to_owned(), String::new());
-        let add = |replica: u128, generation: u64| Command::AddReplica {
-            volume,
-            generation: Generation::new(generation),
-            member: Member { replica: ReplicaId::from_u128(replica), node, disk, ready: false },
-        };
-        let generation = Generation::new(3);
-        vec![
-            Command::PutNode(Node { id: node, name, zone, peer, api, nbd }),
-            Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
-            add(0x70, 2),
-            Command::DropReplica { volume, generation, replica: ReplicaId::from_u128(0x70) },
-            add(0x71, 4),
-            Command::Detach { volume },
-            Command::Tend { volume, epoch: Epoch::new(1), node: Some(node) },
-            Command::SetDuty { node, duty: crate::Duty::Draining },
-            Command::SetReplicas { volume, replicas: 2, min_replicas: 2 },
-        ]
-    }
-
-    #[test]
-    fn what_cares_for_volumes_is_stored_behind_the_rest() {
-        let mut state = sample();
-        let leader_id = LeaderId { term: 3, node_id: RaftId::from(0x44) };
-        for (index, command) in (100..).zip(caring()) {
-            let proposal = Proposal { request: RequestId(index), since: 99, command };
-            let payload = EntryPayload::Normal(proposal);
-            let log_id = LogId { leader_id, index: index as u64 };
-            let applied = state.apply(Entry { log_id, payload });
-            assert!(matches!(applied, crate::raft::Applied::Done(Ok(_))), "{applied:?}");
-        }
-        let bytes = encode(&state);
-        assert_eq!(bytes[8], 3);
-        check_golden("snapshot", include_str!("../../golden/catalogue-v3.hex"), &bytes);
-        let back = decode(&bytes).unwrap();
-        assert_eq!(back.catalogue, state.catalogue);
-        assert_eq!(encode(&back), bytes);
-        let commands = codec::encode(&caring());
-        check_golden("commands", include_str!("../../golden/care-v1.hex"), &commands);
-    }
-
-    #[test]
-    fn who_relays_a_volume_is_stored_behind_that() {
-        let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x47));
-        let (peer, api, nbd) = ("h:5".to_owned(), String::new(), String::new());
-        let (name, zone) = ("c".to_owned(), String::new());
-        let commands = [
-            Command::PutNode(Node { id: node, name, zone, peer, api, nbd }),
-            Command::Relay { volume, node, relays: true },
-            Command::MoveEngine { volume, to: node },
-        ];
-        let mut state = sample();
-        for command in &commands {
-            Arc::make_mut(&mut state.catalogue).apply(command).unwrap();
-        }
-        let bytes = encode(&state);
-        assert_eq!(bytes[8], 4);
-        check_golden("snapshot", include_str!("../../golden/catalogue-v4.hex"), &bytes);
-        assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-        let last = Command::HandOver { volume, epoch: Epoch::new(1), to: node };
-        let commands = codec::encode(&(commands, last));
-        check_golden("commands", include_str!("../../golden/routes-v1.hex"), &commands);
-    }
-
-    /// One of every command that says where replicas are to be.
-    fn placing() -> Vec<Command> {
-        let volume = VolumeId::from_u128(0x11);
-        let (node, disk) = (NodeId::from_u128(0x47), DiskId::from_u128(0x58));
-        let (peer, api, nbd) = ("h:5".to_owned(), String::new(), String::new());
-        let (name, zone) = ("c".to_owned(), String::new());
-        let tags = |words: &[&str]| words.iter().map(|word| word.parse().unwrap()).collect();
-        let rules = PlaceRules { tags: tags(&["ssd"]), zones: Zones::Hard };
-        let new = sample().catalogue.volume(volume).unwrap().clone();
-        let copy = Member { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
-        let set = ReplicaSet { members: vec![copy], ..new.set.clone() };
-        let (id, named) = (VolumeId::from_u128(0x13), "placed".parse().unwrap());
-        let new = Box::new(Volume { id, name: named, set, replicas: 1, ..new });
-        let replica = ReplicaId::from_u128(0x33);
-        vec![
-            Command::PutNode(Node { id: node, name, zone, peer, api, nbd }),
-            Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
-            Command::DeclareTags { carrier: Carrier::Node(node), tags: tags(&["rack"]) },
-            Command::GiveTags {
-                carrier: Carrier::Disk(disk),
-                add: tags(&["ssd", "fast"]),
-                remove: tags(&["fast"]),
-            },
-            Command::CreatePlaced { volume: new, rules: rules.clone() },
-            Command::SetPlaceRules { volume, rules },
-            Command::MoveReplica { volume, generation: Generation::new(2), replica, to: disk },
-            Command::SetFillLimits { disk, limits: Some(FillLimits { nearly_full: 70, full: 80 }) },
-            Command::NoteFullness { disk, fullness: Fullness::Nearly },
-            Command::Rebalance { volume: Some(volume), wanted: true },
-        ]
-    }
-
-    #[test]
-    fn where_replicas_are_to_be_is_stored_behind_that() {
-        let mut state = sample();
-        for command in placing() {
-            Arc::make_mut(&mut state.catalogue).apply(&command).unwrap();
-        }
-        let bytes = encode(&state);
-        assert_eq!(bytes[8], 7);
-        check_golden("snapshot", include_str!("../../golden/catalogue-v7.hex"), &bytes);
-        assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-        let commands = codec::encode(&placing());
-        check_golden("commands", include_str!("../../golden/places-v1.hex"), &commands);
-    }
-
-    #[test]
-    fn the_numbers_of_attachments_are_stored_behind_that() {
-        let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-        let take = Command::Take { volume, node, read_only: false };
-        let mut state = sample();
-        Arc::make_mut(&mut state.catalogue).apply(&take).unwrap();
-        let bytes = encode(&state);
-        assert_eq!(bytes[8], 8);
-        check_golden("snapshot", include_str!("../../golden/catalogue-v8.hex"), &bytes);
-        assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-        let commands = codec::encode(&[take]);
-        check_golden("commands", include_str!("../../golden/tenures-v1.hex"), &commands);
-    }
-
-    #[test]
-    fn who_shares_a_volume_is_stored_behind_that() {
-        let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-        let change = |change| Command::Change { volume, expected: Expected::default(), change };
-        let commands = [
-            change(VolumeChange::Release { node }),
-            change(VolumeChange::Share { node, read_only: true }),
-            Command::KeepLocal { volume, local: true },
-        ];
-        let mut state = sample();
-        for command in &commands {
-            Arc::make_mut(&mut state.catalogue).apply(command).unwrap();
-        }
-        let bytes = encode(&state);
-        assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-        check_golden("snapshot", include_str!("../../golden/catalogue-v9.hex"), &bytes);
-        check_golden(
-            "commands",
-            include_str!("../../golden/uses-v1.hex"),
-            &codec::encode(&commands),
-        );
-    }
-
-    #[test]
-    fn the_form_of_what_is_expected_is_pinned() {
-        let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-        let every = Expected {
-            free: true,
-            node: Some(node),
-            attachment: Some(AttachmentNo::new(1)),
-            epoch: Some(Epoch::new(2)),
-        };
-        let change = |change| Command::Change { volume, expected: every, change };
-        let commands = codec::encode(&[
-            change(VolumeChange::Attach { node, read_only: true }),
-            change(VolumeChange::Detach),
-            change(VolumeChange::Delete),
-            change(VolumeChange::Resize { size_bytes: 4096 }),
-        ]);
-        check_golden("commands", include_str!("../../golden/expected-v1.hex"), &commands);
-    }
-
-    #[test]
-    fn who_may_use_a_volume_is_stored_behind_that() {
-        use holdfast_types::reservations::{Change, Claimant, Kind};
-        let volume = VolumeId::from_u128(0x11);
-        let by = |name: &str| Claimant { initiator: name.to_owned(), isid: [1; 6], port: 2 };
-        let ask = |name: &str, change: Change| Command::Reserve { volume, by: by(name), change };
-        let register =
-            |key: u64| Change::Register { key: None, new: key, ports: vec![], persists: true };
-        let kind = Kind::WriteExclusiveRegistrants;
-        let commands = [
-            ask("iqn.a", register(1)),
-            ask("iqn.b", register(2)),
-            ask("iqn.c", register(3)),
-            ask("iqn.a", Change::Reserve { key: 1, kind }),
-            ask("iqn.b", Change::Preempt { key: 2, victim: 3, kind }),
-            Command::Enforce { volume, epoch: Epoch::new(1), fence: 2 },
-        ];
-        let mut state = sample();
-        for command in &commands {
-            Arc::make_mut(&mut state.catalogue).apply(command).unwrap();
-        }
-        let bytes = encode(&state);
-        assert_eq!(bytes[8], 5);
-        check_golden("snapshot", include_str!("../../golden/catalogue-v5.hex"), &bytes);
-        assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-        let others = [
-            ask("iqn.a", Change::Release { key: 1, kind }),
-            ask("iqn.a", Change::Clear { key: 1 }),
-        ];
-        let commands = codec::encode(&(commands, others));
-        check_golden("commands", include_str!("../../golden/claims-v1.hex"), &commands);
-    }
-
-    #[test]
-    fn the_forms_of_what_brings_data_back_are_pinned() {
-        let recover = Command::RecoverVolume {
-            volume: VolumeId::from_u128(0x11),
-            epoch: Epoch::new(2),
-            generation: Generation::new(3),
-            replica: ReplicaId::from_u128(0x70),
-            history: HistoryId::from_u128(0x99),
-        };
-        let (id, node) = (DiskId::from_u128(0x58), NodeId::from_u128(0x47));
-        let disk = Disk { id, node, path: "/e".to_owned(), capacity_bytes: 9 };
-        let bring = Command::MoveDisk { disk, from: NodeId::from_u128(0x48) };
-        let bytes = codec::encode(&[recover, bring]);
-        check_golden("commands", include_str!("../../golden/recover-v1.hex"), &bytes);
-    }
-
-    #[test]
-    fn what_is_in_doubt_is_stored_behind_that() {
-        let mut state = sample();
-        Arc::make_mut(&mut state.catalogue).doubt_all(crate::Lineage(7));
-        let volume = state.catalogue.volume(VolumeId::from_u128(0x11)).unwrap().clone();
-        let memo = crate::Memo::of(&state.catalogue, &volume, crate::Lineage(6));
-        let replica = ReplicaId::from_u128(0x33);
-        let reminder = crate::Reminder {
-            volume: volume.id,
-            replica,
-            history: volume.history,
-            promised: Epoch::new(5),
-            blocks: 8,
-            memo,
-        };
-        let (node, id) = (NodeId::from_u128(0x44), DiskId::from_u128(0x55));
-        let disk = Disk { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 };
-        let member = Member { replica, node, disk: id, ready: true };
-        let adopt =
-            Command::Adopt { reminder: Box::new(reminder.clone()), member, floor: Epoch::new(9) };
-        let remind = Command::Remind { disk, replicas: vec![reminder] };
-        Arc::make_mut(&mut state.catalogue).apply(&remind).unwrap();
-        Arc::make_mut(&mut state.catalogue).doubt_all(crate::Lineage(7));
-        let bytes = encode(&state);
-        assert_eq!(bytes[8], 6);
-        check_golden("snapshot", include_str!("../../golden/catalogue-v6.hex"), &bytes);
-        assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-        let commands = codec::encode(&[remind, adopt]);
-        check_golden("commands", include_str!("../../golden/remind-v1.hex"), &commands);
-    }
-
-    #[test]
-    fn the_form_of_an_entry_is_pinned() {
-        let forms: Vec<EntryForm> = entries().into_iter().map(Into::into).collect();
-        let bytes = codec::encode(&forms);
-        check_golden("entries", include_str!("../../golden/entries-v1.hex"), &bytes);
-        let back: Vec<EntryForm> = codec::decode::<_, 65536>(&bytes).unwrap();
-        assert_eq!(back, forms);
-        let entries: Vec<Entry> = back.into_iter().map(Into::into).collect();
-        assert_eq!(entries.into_iter().map(EntryForm::from).collect::<Vec<_>>(), forms);
-    }
-
-    #[test]
-    fn every_flipped_bit_and_every_cut_is_refused() {
-        let good = encode(&sample());
-        for bit in 0..good.len() * 8 {
-            let mut bad = good.clone();
-            bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&bad).is_err(), "bit {bit}");
-        }
-        for len in 0..good.len() {
-            assert!(decode(&good[..len]).is_err(), "{len} bytes");
-        }
-    }
-
-    #[test]
-    fn other_versions_are_named() {
-        let mut newer = encode(&sample());
-        newer[8] = 10;
-        assert_eq!(decode(&newer).unwrap_err(), DecodeError::Newer { found: 10 });
-        let golden = include_str!("../../golden/catalogue-v1.hex");
-        let hex: String = golden.split_whitespace().collect();
-        let old: Vec<u8> = (0..hex.len() / 2)
-            .map(|at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).unwrap())
-            .collect();
-        let error = decode(&old).unwrap_err();
-        assert_eq!(error, DecodeError::Older { found: 1 });
-        assert!(error.to_string().contains("older than 2"), "{error}");
-    }
-}
+mod tests;

@@ -2,7 +2,7 @@
 //! what replicas hold. Behind one byte that says which of the two a request is.
 
 use crate::{events::LocalEvent, scrub::Scrubbed, space::LocalSpace};
-use holdfast_api::types::{Counters, RecoveryStatus};
+use holdfast_api::types::{AuditEntry, Counters, RecoveryStatus};
 use holdfast_meta::Reminder;
 use holdfast_types::{
     BlockMask, DiskId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo,
@@ -49,6 +49,14 @@ pub(crate) enum Ask {
     Strays,
     /// How much of your disks is taken? Likewise.
     Space,
+    /// Go by all that was agreed on until now. Likewise.
+    CatchUp,
+    /// Where do you let in anybody? Likewise.
+    Exposure,
+    /// Who did what at this time or later? Likewise.
+    Audit { since_ms: u64 },
+    /// Could you unwrap this key? Likewise.
+    Unwraps { volume: VolumeId, wrapped: String },
 }
 
 /// An answer.
@@ -58,7 +66,7 @@ pub(crate) enum Answer {
     Report(Box<Report>),
     /// To [`Ask::Hold`]: where the replica stands.
     Held(LocalReplica),
-    /// To [`Ask::Release`].
+    /// To [`Ask::Release`], [`Ask::CatchUp`] and [`Ask::Unwraps`].
     Done,
     /// To [`Ask::Digest`]: slots with something present, in address order.
     Digest(Vec<SlotSum>),
@@ -84,6 +92,10 @@ pub(crate) enum Answer {
     Space(Vec<LocalSpace>),
     /// To [`Ask::Strays`].
     Strays(Vec<Stray>),
+    /// To [`Ask::Exposure`].
+    Exposure(Vec<String>),
+    /// To [`Ask::Audit`].
+    Audit(Vec<AuditEntry>),
 }
 
 /// A replica of a volume that the catalogue does not know.

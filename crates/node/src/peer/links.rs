@@ -83,7 +83,7 @@ impl Links {
             to,
             purpose: Purpose::Meta,
         };
-        let dialled = greeting::dial(address, &hello).await;
+        let dialled = self.identity.gate.dial(address, &hello).await;
         let (mut stream, node) = dialled.map_err(|error| error.to_string())?;
         let answer = once(&mut stream, &request).await?;
         self.keep(address, Idle { stream, node, cluster });

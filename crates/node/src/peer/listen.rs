@@ -3,15 +3,22 @@
 use super::{Identity, ask};
 use crate::{relay::Passer, serve::until_stopped};
 use holdfast_engine::runtime::ShardHandle;
-use holdfast_io::net::{Listener, Stream};
-use holdfast_link::greeting;
+use holdfast_io::net::{Address, Listener, Stream};
+use holdfast_link::{
+    gate::{
+        Arrival,
+        opening::{self, Applicant, Reply},
+    },
+    greeting,
+};
 use holdfast_meta::BoxFuture;
+use holdfast_trust::Fingerprint;
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use holdfast_wire::{
     Frame, Kinds,
     peer::{Hello, Purpose, Welcome},
 };
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
 
 /// Connections of other nodes at a time: a stream and a catch-up for each of a thousand
@@ -26,6 +33,13 @@ pub(crate) trait Answers: Send + Sync + 'static {
     fn meta(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>>;
     /// A question of a member of this cluster.
     fn ask(&self, question: super::Ask) -> BoxFuture<'_, super::Answer>;
+    /// Somebody with this key who asks for the cluster's.
+    fn apply(
+        &self,
+        key: Fingerprint,
+        applicant: Option<Box<Applicant>>,
+        from: SocketAddr,
+    ) -> BoxFuture<'_, Reply>;
     /// A node that passes on what its clients ask of a volume. It waits for a welcome.
     fn serve(&self, stream: Stream, from: Passer, volume: VolumeId) -> BoxFuture<'_, ()>;
 }
@@ -64,7 +78,7 @@ impl PeerListener {
                             let stopped = this.stopped.clone();
                             tokio::select! {
                                 () = until_stopped(stopped) => {}
-                                () = this.connection(stream, peer.to_string()) => {}
+                                () = this.connection(stream, peer) => {}
                             }
                             drop(slot);
                         });
@@ -78,9 +92,21 @@ impl PeerListener {
         }
     }
 
-    async fn connection(&self, mut stream: Stream, peer: String) {
-        let hello = match greeting::hello(&mut stream).await {
-            Ok(hello) => hello,
+    async fn connection(&self, mut stream: Stream, from: Address) {
+        let Address::Tcp(from) = from else { return };
+        let peer = from.to_string();
+        let hello = match self.identity.gate.admit(&mut stream, &peer).await {
+            Ok(Arrival::Node(hello)) => hello,
+            Ok(Arrival::Applicant(key, applicant)) => {
+                let reply = self.answers.apply(key, applicant, from).await;
+                // One that is not told asks again.
+                let _ = tokio::time::timeout(
+                    greeting::GREETING_MAX,
+                    opening::send(&mut stream, &reply),
+                )
+                .await;
+                return;
+            }
             Err(error) => return tracing::debug!(peer, %error, "no greeting"),
         };
         if let Err(reason) = greeting::check(&hello, self.identity.node, self.identity.cluster()) {

@@ -7,9 +7,12 @@ use holdfast_io::{
     BufPool,
     net::{Address, Listener, Stream},
 };
+use holdfast_link::gate::opening::{Applicant, Reply};
 use holdfast_meta::{BoxFuture, Transport};
+use holdfast_trust::{Fingerprint, Wallet};
 use holdfast_types::VolumeId;
 use std::{
+    net::SocketAddr,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -38,6 +41,15 @@ impl Answers for Echo {
                 _ => Answer::Failed("asked for it".to_owned()),
             }
         })
+    }
+
+    fn apply(
+        &self,
+        _: Fingerprint,
+        _: Option<Box<Applicant>>,
+        _: SocketAddr,
+    ) -> BoxFuture<'_, Reply> {
+        Box::pin(async { Reply::No(String::new()) })
     }
 
     fn serve(&self, stream: Stream, _: Passer, _: VolumeId) -> BoxFuture<'_, ()> {
@@ -90,7 +102,8 @@ impl Other {
 }
 
 fn identity(node: u128, cluster: Option<u128>) -> Identity {
-    let identity = Identity::new(NodeId::from_u128(node));
+    let gate = Gate::new(Wallet::generate().unwrap(), Vec::new(), false);
+    let identity = Identity::new(NodeId::from_u128(node), gate);
     if let Some(cluster) = cluster {
         identity.set_cluster(ClusterId::from_u128(cluster));
     }

@@ -21,6 +21,7 @@ pub(crate) async fn propose(
     attach: &AttachVolume,
 ) -> Result<(NodeId, Volume), ErrorBody> {
     let node = failure::node(member, attach.node.as_deref())?;
+    failure::check_key(member, node, volume).await?;
     let change = VolumeChange::Attach { node, read_only: attach.read_only };
     Ok((node, changed(member, volume, expect, change).await?))
 }
@@ -62,6 +63,7 @@ pub(super) async fn share(
 ) -> Result<(), ErrorBody> {
     let volume = expect::volume(member, name, expect).await?;
     let (node, read_only) = (failure::node(member, with.node.as_deref())?, with.read_only);
+    failure::check_key(member, node, &volume).await?;
     let shared = changed(member, &volume, expect, VolumeChange::Share { node, read_only }).await?;
     served(member, &shared, node, read_only).await
 }

@@ -8,29 +8,20 @@ use crate::{
 use chrono::{DateTime, SecondsFormat};
 use holdfast_api::types::Event;
 use std::time::Duration;
-use tokio::task::JoinSet;
 
 /// Longest wait for a node.
 const ASK_MAX: Duration = Duration::from_secs(2);
 
 /// Events at this time or later, the latest last.
 pub(super) async fn since(member: &Member, since_ms: u64) -> Vec<Event> {
-    let mut asked = JoinSet::new();
-    for node in member.catalogue().nodes().map(|node| node.id) {
-        let member = member.clone();
-        asked.spawn(async move {
-            let said = member.ask(node, Ask::Events { since_ms }, ASK_MAX).await;
-            (name_of(&member, node), said)
-        });
-    }
     let mut all = Vec::new();
-    for (node, said) in asked.join_all().await {
+    for (node, said) in member.ask_all(Ask::Events { since_ms }, ASK_MAX).await {
         // One of an earlier release has none to tell.
         let Ok(Answer::Events(events)) = said else { continue };
         all.extend(events.into_iter().map(|event| Event {
             at: text_of(event.at_ms),
             at_ms: event.at_ms,
-            node: node.clone(),
+            node: name_of(member, node),
             number: event.number,
             what: event.what,
         }));
@@ -39,7 +30,8 @@ pub(super) async fn since(member: &Member, since_ms: u64) -> Vec<Event> {
     all
 }
 
-fn text_of(at_ms: u64) -> String {
+/// RFC 3339; empty for a time that no calendar has.
+pub(crate) fn text_of(at_ms: u64) -> String {
     let at = i64::try_from(at_ms).ok().and_then(DateTime::from_timestamp_millis);
     at.map_or_else(String::new, |at| at.to_rfc3339_opts(SecondsFormat::Millis, true))
 }

@@ -1,6 +1,11 @@
 //! What the metadata group says, in the API's form: cause and remedy, names instead of ids.
 
-use crate::{abilities::all_understand, member::Member, node::name_of};
+use crate::{
+    abilities::all_understand,
+    member::Member,
+    node::name_of,
+    security::{self, volume_keys},
+};
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_meta::{Disk, ProposeError, Rejected, Volume, VolumeName};
 use holdfast_types::NodeId;
@@ -65,6 +70,28 @@ fn rejection(member: &Member, rejected: Rejected) -> ErrorBody {
 /// Refuses what a node of an earlier release could not take in.
 pub(super) async fn check_abilities(member: &Member) -> Result<(), ErrorBody> {
     all_understand(member.reports().await.values()).map_err(old_release)
+}
+
+/// Refuses an encrypted volume while a node answers that knows of none.
+pub(super) async fn check_encrypts(member: &Member) -> Result<(), ErrorBody> {
+    if member.catalogue().roll().is_secure() {
+        return Ok(());
+    }
+    let (unable, reports) = tokio::join!(security::spread(member), member.reports());
+    match unable.into_iter().find(|(node, _)| reports.contains_key(node)) {
+        Some((node, cause)) => Err(old_release(format!("{}: {cause}", name_of(member, node)))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses to give a volume to a node that lacks its key.
+pub(super) async fn check_key(
+    member: &Member,
+    node: NodeId,
+    volume: &Volume,
+) -> Result<(), ErrorBody> {
+    let can = volume_keys::can_serve(member, node, volume.id).await;
+    can.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause, ""))
 }
 
 /// Some node could not take that in.

@@ -21,6 +21,7 @@ pub(super) async fn move_engine(
     failure::check_abilities(member).await?;
     let volume = volumes::current(member, name).await?;
     let to = failure::node(member, Some(&wanted.node))?;
+    failure::check_key(member, to, &volume).await?;
     let moved = member.propose(Command::MoveEngine { volume: volume.id, to }).await;
     moved.map_err(|error| failure::refused(member, error))?;
     let began = Instant::now();

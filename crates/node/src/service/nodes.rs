@@ -4,6 +4,7 @@ use super::{bring, failure};
 use crate::{
     DiskConfig, NodeError, StoreConfig, disks,
     member::{Member, PROPOSE_MAX},
+    security::{self, renewal},
 };
 use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_engine::runtime::{DiskChangeError, DiskStatus};
@@ -56,9 +57,23 @@ pub(super) async fn join(
 pub(super) async fn remove(member: &Member, node: &str, force: bool) -> Result<(), ErrorBody> {
     let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| failure::refused(member, error))?;
-    let id = failure::node(member, Some(node))?;
+    // A catalogue that was brought back may list the key of a node that it does not know.
+    let listed = member.catalogue().roll().nodes();
+    let id = match node.parse() {
+        Ok(id) if listed.contains(&id) => id,
+        _ => failure::node(member, Some(node))?,
+    };
     let removed = member.meta.remove_node(id, force, PROPOSE_MAX).await;
-    removed.map_err(|error| failure::refused(member, error))
+    removed.map_err(|error| failure::refused(member, error))?;
+    // The others do that by themselves, too, a moment later.
+    if listed.contains(&id) && id != member.me.id {
+        let struck = renewal::strike(member, id).await;
+        struck.map_err(|cause| {
+            ErrorBody::new(ErrorCode::Timeout, cause, "its key is shut out when the group answers")
+        })?;
+        security::spread(member).await;
+    }
+    Ok(())
 }
 
 /// Says what a node is used for, by name or id.

@@ -262,6 +262,7 @@ impl View {
             id: volume.id.to_string(),
             size_bytes: volume.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
+            wrapped_by: self.catalogue.wrapped_key(volume.id).map(holdfast_keys::wrapped_by),
             phase: match volume.phase {
                 Phase::Active => VolumePhase::Active,
                 Phase::Deleting => VolumePhase::Deleting,

@@ -4,13 +4,14 @@ use super::{expect, failure, places};
 use crate::{
     member::{Member, PROPOSE_MAX},
     node::name_of,
+    security::volume_keys,
 };
 use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
-    Command, Disk, Duty, Phase, PlaceRules, ProposeError, Rejected, ReplicaSet, Volume,
-    VolumeChange, VolumeName, placement,
+    Catalogue, Command, Disk, Duty, Phase, PlaceRules, ProposeError, Rejected, ReplicaSet,
+    SecurityChange, Volume, VolumeChange, VolumeName, placement,
 };
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, VolumeId};
 use std::{
@@ -46,7 +47,7 @@ pub(crate) async fn create(
     barrier.map_err(|error| failure::refused(member, error))?;
     let catalogue = member.catalogue();
     if let Some(held) = catalogue.by_name(&name) {
-        check_same(held, &create, &rules, catalogue.place_rules(held.id))?;
+        check_same(held, &create, &rules, &catalogue)?;
         return wait_ready(member, held.id).await;
     }
     let on_duty = |disk: &&Disk| catalogue.duty(disk.node) == Duty::Full;
@@ -82,7 +83,7 @@ pub(crate) async fn create(
     let logical_block_bytes =
         logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
     let min_replicas = create.min_replicas.unwrap_or(1);
-    let command = if rules == PlaceRules::default() {
+    let command = if rules == PlaceRules::default() && !create.encrypted {
         // Earlier releases know this one.
         Command::CreateVolume {
             volume,
@@ -109,7 +110,16 @@ pub(crate) async fn create(
             min_replicas,
             phase: Phase::Active,
         };
-        Command::CreatePlaced { volume: Box::new(new), rules: rules.clone() }
+        let (volume, rules) = (Box::new(new), rules.clone());
+        if create.encrypted {
+            failure::check_encrypts(member).await?;
+            let wrapped = volume_keys::make(member, volume.id).await;
+            let wrapped = wrapped
+                .map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
+            Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped })
+        } else {
+            Command::CreatePlaced { volume, rules }
+        }
     };
     match member.propose(command).await {
         // Somebody asked for it at the same time; perhaps for the same.
@@ -118,7 +128,7 @@ pub(crate) async fn create(
             let Some(held) = catalogue.by_name(&name) else {
                 return Err(failure::refused(member, Rejected::NameTaken(name).into()));
             };
-            check_same(held, &create, &rules, catalogue.place_rules(held.id))?;
+            check_same(held, &create, &rules, &catalogue)?;
             return wait_ready(member, held.id).await;
         }
         created => created.map_err(|error| failure::refused(member, error))?,
@@ -132,7 +142,7 @@ fn check_same(
     held: &Volume,
     create: &CreateVolume,
     rules: &PlaceRules,
-    held_rules: &PlaceRules,
+    catalogue: &Catalogue,
 ) -> Result<(), ErrorBody> {
     let other = if held.size_bytes != create.size_bytes {
         format!("has {} bytes", held.size_bytes)
@@ -142,7 +152,9 @@ fn check_same(
         format!("has {} replicas", held.replicas)
     } else if create.min_replicas.is_some_and(|least| least != held.min_replicas) {
         format!("is served down to {} replicas", held.min_replicas)
-    } else if rules != held_rules {
+    } else if create.encrypted != catalogue.wrapped_key(held.id).is_some() {
+        if create.encrypted { "is not encrypted" } else { "is encrypted" }.to_owned()
+    } else if rules != catalogue.place_rules(held.id) {
         "has its replicas on other disks".to_owned()
     } else {
         return Ok(());

@@ -36,6 +36,7 @@ pub(crate) fn address() -> Ipv4Addr {
 /// A small node on `dir`, alone, with nothing but unix sockets.
 pub(crate) fn config(dir: &Path) -> Config {
     Config {
+        security: Default::default(),
         data_dir: dir.to_owned(),
         name: Some("node1".to_owned()),
         zone: String::new(),

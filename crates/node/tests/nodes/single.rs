@@ -27,6 +27,7 @@ fn create(name: &str, size_bytes: u64) -> CreateVolume {
         tags: Vec::new(),
         zones: None,
         near: None,
+        encrypted: false,
     }
 }
 

@@ -60,6 +60,7 @@ async fn a_volume_on_three_nodes() {
         tags: Vec::new(),
         zones: None,
         near: None,
+        encrypted: false,
     };
     let made = nodes[2].client.create_volume(&create).await.unwrap();
     assert_eq!((made.notice, made.volume.replicas.len()), (None, 3));
@@ -133,6 +134,7 @@ async fn a_replica_that_is_created_after_its_volume_has_grown_counts() {
             tags: Vec::new(),
             zones: None,
             near: None,
+            encrypted: false,
         };
         here.create_volume(&create).await.unwrap();
     }
@@ -182,6 +184,7 @@ async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
         tags: Vec::new(),
         zones: None,
         near: None,
+        encrypted: false,
     };
     let made = nodes[0].client.create_volume(&create).await.unwrap().volume;
     let home = made.replicas[0].node.clone();

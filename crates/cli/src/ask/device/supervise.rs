@@ -47,7 +47,7 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
         // The volume stays this machine's, for its next start.
         leave(name).await?;
     } else if let Some(gone) = detach(name, false)? {
-        free(&gone.device).await?;
+        free(&gone.device, &args.api.token).await?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,5 +1,7 @@
 //! A daemon that keeps a catalogue and no data: what is asked of it becomes commands.
 
+mod guard;
+
 use crate::Labels;
 use holdfast_api::{
     Answer, Service,
@@ -126,6 +128,7 @@ impl Daemon {
 
 fn shown(volume: &Volume) -> VolumeStatus {
     VolumeStatus {
+        wrapped_by: None,
         name: volume.name.as_str().to_owned(),
         id: volume.id.to_string(),
         size_bytes: volume.size_bytes,
@@ -208,6 +211,7 @@ impl Service for Daemon {
     fn status(&self) -> Answer<'_, Status> {
         self.asked("status");
         answer(Ok(Status {
+            security: Default::default(),
             version: "0".to_owned(),
             node: NODE.to_string(),
             name: "node1".to_owned(),

@@ -16,7 +16,7 @@ const HANDSHAKES_MAX: usize = 256;
 
 /// The handshakes under way. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Handshakes {
+pub struct Handshakes {
     shared: Arc<Mutex<Places>>,
 }
 
@@ -29,14 +29,14 @@ struct Places {
 
 /// A handshake's place; free again when dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub struct Place {
     ticket: Ticket,
     taken: oneshot::Receiver<()>,
 }
 
 /// Names a place. Clones name the same.
 #[derive(Clone, Debug)]
-pub(crate) struct Ticket {
+pub struct Ticket {
     number: Arc<AtomicU64>,
     all: Handshakes,
 }
@@ -44,14 +44,14 @@ pub(crate) struct Ticket {
 /// A handshake that counts for none and loses no place; as the newest it goes on when this
 /// is dropped.
 #[derive(Debug)]
-pub(crate) struct Aside {
+pub struct Aside {
     ticket: Ticket,
     keep: Option<oneshot::Sender<()>>,
 }
 
 impl Handshakes {
     /// A place, if need be that of the oldest.
-    pub(crate) fn enter(&self) -> Place {
+    pub fn enter(&self) -> Place {
         let (keep, taken) = oneshot::channel();
         let mut places = self.places();
         while places.held.len() >= HANDSHAKES_MAX {
@@ -79,7 +79,7 @@ impl Places {
 impl Ticket {
     /// Lets others have the place while this node keeps the client waiting. Whoever
     /// calls bounds how many there are.
-    pub(crate) fn step_aside(&self) -> Aside {
+    pub fn step_aside(&self) -> Aside {
         // The number changes only under the lock.
         let mut places = self.all.places();
         let keep = places.held.remove(&self.number.load(Ordering::Relaxed));
@@ -100,12 +100,12 @@ impl Drop for Aside {
 
 impl Place {
     /// Names it.
-    pub(crate) fn ticket(&self) -> Ticket {
+    pub fn ticket(&self) -> Ticket {
         self.ticket.clone()
     }
 
     /// Resolves when a newer handshake has taken the place.
-    pub(crate) async fn lost(&mut self) {
+    pub async fn lost(&mut self) {
         // Nothing is ever sent.
         let _ = (&mut self.taken).await;
     }

@@ -1,0 +1,117 @@
+//! What the API needs from the daemon to tell who asks, and to change who may.
+
+use crate::{
+    Answer,
+    types::{
+        AuditEntry, CreateClient, CreateToken, ErrorBody, GrantStatus, NewClient, NewToken,
+        Rewrapped, Role, Secured,
+    },
+};
+use rustls::ServerConfig;
+use std::{fmt, net::SocketAddr, pin::Pin, sync::Arc};
+
+/// How a request has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// By the unix socket, from this user.
+    Socket(Option<u32>),
+    /// By plain TCP.
+    Plain(SocketAddr),
+    /// By TLS.
+    Tls(SocketAddr),
+}
+
+impl Origin {
+    /// Whether no network can listen in.
+    #[must_use]
+    pub fn is_private(self) -> bool {
+        !matches!(self, Self::Plain(from) if !from.ip().to_canonical().is_loopback())
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Socket(_) => f.write_str("the unix socket"),
+            Self::Plain(from) | Self::Tls(from) => from.fmt(f),
+        }
+    }
+}
+
+/// Who asks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// As in the audit.
+    pub name: String,
+    /// What it may.
+    pub role: Role,
+    /// What a user's volume is called, while that exists.
+    pub volume: Option<String>,
+}
+
+impl Caller {
+    /// One that may do everything.
+    #[must_use]
+    pub fn admin(name: impl Into<String>) -> Self {
+        Self { name: name.into(), role: Role::Admin, volume: None }
+    }
+}
+
+/// Who asks for what, for the audit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deed {
+    /// See [`AuditEntry`].
+    pub who: String,
+    /// Likewise.
+    pub from: String,
+    /// Likewise.
+    pub what: String,
+}
+
+/// Work that cannot fail.
+pub type Noted<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The two kinds of grants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GrantKind {
+    /// For the API, and for joining.
+    Token,
+    /// A certificate for NBD.
+    Client,
+}
+
+/// See the module.
+pub trait Guard: Send + Sync + 'static {
+    /// For a client that begins with TLS.
+    fn tls(&self) -> Option<Arc<ServerConfig>>;
+    /// Who has come so, with this token.
+    ///
+    /// # Errors
+    /// Nobody who is known.
+    fn identify(&self, origin: Origin, token: Option<&str>) -> Result<Caller, ErrorBody>;
+
+    /// Notes a request that is refused.
+    fn refused(&self, deed: Deed, why: &str);
+    /// Notes a change before it is made.
+    fn begun(&self, deed: Deed) -> Noted<'_, AuditEntry>;
+    /// Notes that entry again, with its outcome.
+    fn ended(&self, entry: AuditEntry) -> Noted<'_, ()>;
+    /// What all nodes have noted at this time or later: the latest last.
+    fn audit(&self, since_ms: u64) -> Answer<'_, Vec<AuditEntry>>;
+
+    /// Secures the cluster; returns when it is.
+    fn secure(&self, with_token: bool) -> Answer<'_, Secured>;
+    /// Makes all keys of nodes and the authority anew; returns when the old ones count no more.
+    fn rotate_keys(&self) -> Answer<'_, Secured>;
+    /// Wraps the keys of all volumes anew.
+    fn rewrap(&self) -> Answer<'_, Vec<Rewrapped>>;
+
+    /// All of a kind, by name.
+    fn grants(&self, kind: GrantKind) -> Answer<'_, Vec<GrantStatus>>;
+    /// Makes a token.
+    fn create_token(&self, create: CreateToken) -> Answer<'_, NewToken>;
+    /// Makes a client's key and certificate.
+    fn create_client(&self, create: CreateClient) -> Answer<'_, NewClient>;
+    /// Returns when no node that answers takes it any more.
+    fn revoke(&self, kind: GrantKind, name: String) -> Answer<'_, ()>;
+}

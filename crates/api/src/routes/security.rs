@@ -1,0 +1,97 @@
+//! Keys, tokens, clients and the audit.
+
+use super::{
+    Daemon, Said, parse,
+    query::{Listed, Page, Since, query},
+};
+use crate::{
+    GrantKind,
+    server::Visit,
+    types::{
+        AuditEntry, CreateClient, CreateToken, ErrorBody, GrantStatus, NewClient, NewToken,
+        Rewrapped, Secured,
+    },
+};
+use axum::{
+    Extension, Json,
+    body::Bytes,
+    extract::{Path, State},
+    http::Uri,
+};
+
+/// Secures the cluster while volumes are in use. Answers when its nodes speak TLS only.
+#[utoipa::path(post, path = "/v1/cluster/secure", tag = "security",
+    responses((status = 200, body = Secured), (status = "default", body = ErrorBody)))]
+pub(crate) async fn secure_cluster(
+    State(daemon): Daemon,
+    Extension(visit): Extension<Visit>,
+) -> Said<Secured> {
+    daemon.secure(visit.origin.is_private()).await.map(Json)
+}
+
+/// Makes the keys of all nodes and the authority anew. Answers when the old ones count no more.
+#[utoipa::path(post, path = "/v1/cluster/rotate-keys", tag = "security",
+    responses((status = 200, body = Secured), (status = "default", body = ErrorBody)))]
+pub(crate) async fn rotate_keys(State(daemon): Daemon) -> Said<Secured> {
+    daemon.rotate_keys().await.map(Json)
+}
+
+/// Wraps the keys of all encrypted volumes by the first wrapping key of the node that is asked.
+#[utoipa::path(post, path = "/v1/cluster/rewrap", tag = "security",
+    responses((status = 200, body = Vec<Rewrapped>), (status = "default", body = ErrorBody)))]
+pub(crate) async fn rewrap(State(daemon): Daemon) -> Said<Vec<Rewrapped>> {
+    daemon.rewrap().await.map(Json)
+}
+
+/// All tokens.
+#[utoipa::path(get, path = "/v1/tokens", tag = "security", params(Page),
+    responses((status = 200, body = Vec<GrantStatus>), (status = "default", body = ErrorBody)))]
+pub(crate) async fn list_tokens(State(daemon): Daemon, uri: Uri) -> Listed<GrantStatus> {
+    let page: Page = query(&uri, Page::REMEDY)?;
+    page.of(daemon.grants(GrantKind::Token).await?, |grant| grant.name.clone())
+}
+
+/// Makes a token. It is told this once.
+#[utoipa::path(post, path = "/v1/tokens", tag = "security", request_body = CreateToken,
+    responses((status = 200, body = NewToken), (status = "default", body = ErrorBody)))]
+pub(crate) async fn create_token(State(daemon): Daemon, body: Bytes) -> Said<NewToken> {
+    daemon.create_token(parse(&body)?).await.map(Json)
+}
+
+/// Revokes a token.
+#[utoipa::path(delete, path = "/v1/tokens/{name}", tag = "security", params(("name" = String, Path)),
+    responses((status = 200), (status = "default", body = ErrorBody)))]
+pub(crate) async fn revoke_token(State(daemon): Daemon, Path(name): Path<String>) -> Said<()> {
+    daemon.revoke(GrantKind::Token, name).await.map(Json)
+}
+
+/// All clients.
+#[utoipa::path(get, path = "/v1/clients", tag = "security", params(Page),
+    responses((status = 200, body = Vec<GrantStatus>), (status = "default", body = ErrorBody)))]
+pub(crate) async fn list_clients(State(daemon): Daemon, uri: Uri) -> Listed<GrantStatus> {
+    let page: Page = query(&uri, Page::REMEDY)?;
+    page.of(daemon.grants(GrantKind::Client).await?, |grant| grant.name.clone())
+}
+
+/// Makes key and certificate of an NBD client. They are told this once.
+#[utoipa::path(post, path = "/v1/clients", tag = "security", request_body = CreateClient,
+    responses((status = 200, body = NewClient), (status = "default", body = ErrorBody)))]
+pub(crate) async fn create_client(State(daemon): Daemon, body: Bytes) -> Said<NewClient> {
+    daemon.create_client(parse(&body)?).await.map(Json)
+}
+
+/// Revokes the certificate of an NBD client, and ends its connections.
+#[utoipa::path(delete, path = "/v1/clients/{name}", tag = "security", params(("name" = String, Path)),
+    responses((status = 200), (status = "default", body = ErrorBody)))]
+pub(crate) async fn revoke_client(State(daemon): Daemon, Path(name): Path<String>) -> Said<()> {
+    daemon.revoke(GrantKind::Client, name).await.map(Json)
+}
+
+/// Who did what, the latest last; at most a thousand entries of each node and kind.
+#[utoipa::path(get, path = "/v1/audit", tag = "security", params(Since),
+    responses((status = 200, body = Vec<AuditEntry>), (status = "default", body = ErrorBody)))]
+pub(crate) async fn audit(State(daemon): Daemon, uri: Uri) -> Listed<AuditEntry> {
+    let Since { since_ms, limit, after } = query(&uri, Since::REMEDY)?;
+    let key = |it: &AuditEntry| format!("{:020}\0{}\0{:020}", it.at_ms, it.node, it.number);
+    Page { limit, after }.of(daemon.audit(since_ms).await?, key)
+}

@@ -1,0 +1,84 @@
+//! `holdfast cluster secure|rotate-keys|rewrap|authority`
+
+use super::show;
+use crate::{
+    args::KeysCommand,
+    failure::Failure,
+    print::{print, remark},
+    table::Table,
+};
+use holdfast_api::{GrantKind, types::Rewrapped};
+use std::process::ExitCode;
+
+pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
+    match command {
+        KeysCommand::Secure { output, api } => {
+            let secured = api.client().await?.secure_cluster().await?;
+            show(&secured, output.output, |it| {
+                it.token.iter().map(|token| format!("{}\n", token.0)).collect()
+            })?;
+            remark(match secured.token {
+                Some(_) => {
+                    "the cluster is secure; this admin's token is shown once, and is given by --token-file or HOLDFAST_TOKEN"
+                }
+                None => {
+                    "the cluster is secure; `holdfast token create --role admin` on a node makes a token for its API"
+                }
+            });
+            remark(
+                "clients on other machines stay connected; to connect again they need a certificate for NBD (holdfast client create), a secret for iSCSI",
+            );
+            secured.security.warnings.iter().for_each(|warning| remark(warning));
+        }
+        KeysCommand::RotateKeys { output, api } => {
+            let client = api.client().await?;
+            let held =
+                [client.grants(GrantKind::Token).await?, client.grants(GrantKind::Client).await?];
+            let rotated = client.rotate_keys().await?;
+            show(&rotated, output.output, |it| {
+                format!(
+                    "nodes and authority have new keys, of generation {}\n",
+                    it.security.generation
+                )
+            })?;
+            let older: Vec<_> =
+                held.iter().flatten().filter(|it| !it.expired).map(|it| it.name.as_str()).collect();
+            if !older.is_empty() {
+                remark(&format!(
+                    "these tokens and clients trust an earlier authority, and work through five rotations; after a theft replace them now: {}",
+                    older.join(", ")
+                ));
+            }
+        }
+        KeysCommand::Rewrap { output, api } => {
+            let all = api.client().await?.rewrap().await?;
+            show(&all, output.output, |all| table(all))?;
+            if let Some(cause) = all.iter().find_map(|it| it.failure.as_ref()) {
+                return Err(format!(
+                    "keep the old wrapping key, which some volumes still need: {cause}"
+                )
+                .into());
+            }
+        }
+        KeysCommand::Authority { api } => {
+            let none =
+                || "the cluster is not secure; run `holdfast cluster secure` first".to_owned();
+            let authority =
+                api.client().await?.status().await?.security.authority.ok_or_else(none)?;
+            print(|out| out.write_all(authority.as_bytes()))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn table(all: &[Rewrapped]) -> String {
+    let mut table = Table::new(&["VOLUME", "WRAPPED BY", "FAILURE"], &[]);
+    for it in all {
+        table.row([
+            it.volume.clone(),
+            it.wrapped_by.clone(),
+            it.failure.clone().unwrap_or_default(),
+        ]);
+    }
+    table.to_string()
+}

@@ -1,0 +1,331 @@
+//! Which nodes this one speaks with, and whether by TLS: every connection between nodes is opened or let in here, and
+//! is cut from here when its key counts no longer.
+
+mod open;
+pub mod opening;
+
+use crate::greeting::{self, GREETING_MAX, GreetingError};
+use holdfast_io::net::{Stream, tls};
+use holdfast_trust::{
+    Fingerprint, Possession, Refusal, SERVER_NAME, Wallet, check_issuer, key_of, now_s,
+};
+use holdfast_types::NodeId;
+use holdfast_wire::peer::{Hello, Welcome};
+use open::{Connection, Open};
+use opening::{Applicant, Opening, Reply};
+use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::timeout;
+
+/// A certificate is made anew when the clock has moved so far, either way.
+const RENEW_S: u64 = 600;
+/// A node that joins waits for the metadata group, which may have to elect first.
+const APPLY_MAX: Duration = Duration::from_secs(20);
+/// The log has each refusal once in so long,
+const SAID_SPAN_S: u64 = 60;
+/// and no more than so many,
+const SAID_MAX: usize = 256;
+/// of which one peer has no more than these: it chooses the words.
+const SAID_OF_ONE_MAX: usize = 8;
+const NOT_PLAIN: &str = "this cluster is secure, and its nodes speak TLS only; a new node needs a token (holdfast token create, --join-token-file)";
+
+/// See the module. Clones are the same one.
+#[derive(Clone, Debug)]
+pub struct Gate(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    wallet: Arc<Wallet>,
+    /// No plain connections, whatever the roll says.
+    closed: bool,
+    hosts: Vec<String>,
+    shown: Option<Shown>,
+    open: Open,
+    /// Since when, and what.
+    said: (u64, BTreeSet<[String; 3]>),
+    met_stranger: bool,
+}
+
+/// This node's certificate.
+#[derive(Clone, Debug)]
+struct Shown {
+    made_s: u64,
+    key: Fingerprint,
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+    nbd: Arc<ServerConfig>,
+}
+
+/// Who has connected.
+#[derive(Debug)]
+pub enum Arrival {
+    /// A node that may, and waits for a welcome.
+    Node(Hello),
+    /// Somebody with this key, who asks for the cluster's keys and waits for a [`Reply`].
+    Applicant(Fingerprint, Option<Box<Applicant>>),
+}
+
+impl From<Refusal> for GreetingError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.0)
+    }
+}
+
+impl Gate {
+    /// `hosts` are what clients know this node by. One that is `closed` speaks no plain TCP even before it has a cluster.
+    #[must_use]
+    pub fn new(wallet: Wallet, hosts: Vec<String>, closed: bool) -> Self {
+        let (wallet, open, said) = (Arc::new(wallet), Open::default(), Default::default());
+        Self(Arc::new(Mutex::new(State {
+            wallet,
+            closed,
+            hosts,
+            shown: None,
+            open,
+            said,
+            met_stranger: false,
+        })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What it goes by.
+    #[must_use]
+    pub fn wallet(&self) -> Arc<Wallet> {
+        self.state().wallet.clone()
+    }
+
+    /// Goes by another from now on, and cuts the connections that this would not let in.
+    pub fn set_wallet(&self, wallet: Wallet) {
+        let mut state = self.state();
+        state.open.cut(|connection| !connection.counts(wallet.roll()));
+        (state.wallet, state.shown) = (Arc::new(wallet), None);
+    }
+
+    /// Whether nobody is let in without a key or a token.
+    #[must_use]
+    pub fn is_secure(&self) -> bool {
+        let state = self.state();
+        state.closed || state.wallet.roll().is_secure()
+    }
+
+    /// Whether a certificate was refused since the last call: this node's roll may be old.
+    #[must_use]
+    pub fn has_met_stranger(&self) -> bool {
+        std::mem::take(&mut self.state().met_stranger)
+    }
+
+    /// Cuts what node `me` has opened to `peer` with other keys than the next generation's. Whether there was any.
+    #[must_use]
+    pub fn move_on(&self, me: NodeId, peer: NodeId) -> bool {
+        let mut state = self.state();
+        let next = state.wallet.roll().next_key(me).zip(state.wallet.roll().next_key(peer));
+        state.open.cut(|it| it.dialled && it.peer == peer && it.keys != next)
+    }
+
+    /// For clients of NBD. Their certificates are the caller's to judge.
+    ///
+    /// # Errors
+    /// No certificate can be made.
+    pub fn nbd_config(&self) -> Result<Arc<ServerConfig>, Refusal> {
+        self.shown().map(|shown| shown.nbd)
+    }
+
+    /// For clients of the API.
+    ///
+    /// # Errors
+    /// No certificate can be made.
+    pub fn server_config(&self) -> Result<Arc<ServerConfig>, Refusal> {
+        self.shown().map(|shown| shown.server)
+    }
+
+    fn shown(&self) -> Result<Shown, Refusal> {
+        let (mut state, made_s) = (self.state(), now_s());
+        if let Some(shown) = state.shown.as_ref().filter(|it| it.made_s.abs_diff(made_s) < RENEW_S)
+        {
+            return Ok(shown.clone());
+        }
+        let own = Arc::new(state.wallet.certify(&state.hosts, made_s)?);
+        let key = key_of(&own.cert)?;
+        let client = tls::client_config(Arc::new(Possession), Some(own.clone()));
+        let nbd = tls::nbd_server_config(Arc::new(Possession), own.clone());
+        let server = tls::server_config(Arc::new(Possession), own);
+        Ok(state.shown.insert(Shown { made_s, key, client, server, nbd }).clone())
+    }
+
+    /// As [`greeting::dial`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn dial(
+        &self,
+        address: &str,
+        hello: &Hello,
+    ) -> Result<(Stream, NodeId), GreetingError> {
+        let greeted = async {
+            let mut stream = Stream::dial(address).await?;
+            let mut keys = None;
+            if self.is_secure() || self.wallet().roll().shows_next() {
+                keys = Some(self.call(&mut stream, address, None).await?);
+                opening::send(&mut stream, &Opening::Node(hello.from)).await?;
+                if let Reply::No(cause) = opening::reply(&mut stream).await? {
+                    return Err(self.was_refused(address, cause));
+                }
+            }
+            let peer = match greeting::greet(&mut stream, hello).await {
+                Err(GreetingError::Refused(cause)) if cause == NOT_PLAIN => {
+                    Err(self.was_refused(address, cause))
+                }
+                greeted => greeted,
+            }?;
+            let kept = self.keep(Connection { cutter: stream.cutter(), dialled: true, peer, keys });
+            kept.map_err(|cause| self.refuse(address, &cause))?;
+            Ok((stream, peer))
+        };
+        timeout(GREETING_MAX, greeted).await.unwrap_or(Err(GreetingError::TimedOut))
+    }
+
+    /// Asks for the roll and the authority's key: as a node that is listed, or with a token.
+    ///
+    /// # Errors
+    /// No node of that cluster answers there.
+    pub async fn apply(
+        &self,
+        address: &str,
+        applicant: Option<Applicant>,
+    ) -> Result<Reply, GreetingError> {
+        let authority = applicant.as_ref().map(|applicant| applicant.token.authority());
+        let called = async {
+            let mut stream = Stream::dial(address).await?;
+            self.call(&mut stream, address, authority).await?;
+            opening::send(&mut stream, &Opening::Application(applicant.map(Box::new))).await?;
+            Ok(stream)
+        };
+        let mut stream =
+            timeout(GREETING_MAX, called).await.unwrap_or(Err(GreetingError::TimedOut))?;
+        Ok(timeout(APPLY_MAX, opening::reply(&mut stream)).await.map_err(io::Error::from)??)
+    }
+
+    /// Begins TLS with a node that is listed, or with any of `authority`. Returns this node's key and that one's.
+    async fn call(
+        &self,
+        stream: &mut Stream,
+        address: &str,
+        authority: Option<Fingerprint>,
+    ) -> Result<(Fingerprint, Fingerprint), GreetingError> {
+        let shown = self.shown()?;
+        let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
+        stream.connect_tls(shown.client, name).await?;
+        let judged = match authority {
+            Some(authority) => check_issuer(stream.peer_certificates(), &[authority], now_s()),
+            None => self.identify(stream).map(drop),
+        };
+        if let Err(Refusal(cause)) = judged {
+            let refused = self.refuse(address, &cause);
+            // Whoever does not wait for the reason does not get it; so below.
+            let _ = opening::send(stream, &Opening::Refusal(cause)).await;
+            return Err(refused);
+        }
+        Ok((shown.key, key_of(stream.peer_certificates())?))
+    }
+
+    /// Finds out who has connected `from` that address.
+    ///
+    /// # Errors
+    /// Nobody who may; it was told why.
+    pub async fn admit(&self, stream: &mut Stream, from: &str) -> Result<Arrival, GreetingError> {
+        // Each try comes from another port.
+        let host = from.rsplit_once(':').map_or(from, |(host, _)| host);
+        let admitted = async {
+            let mut keys = None;
+            if stream.begins_with_tls().await? {
+                let shown = self.shown()?;
+                stream.accept_tls(shown.server).await?;
+                let judged = match key_of(stream.peer_certificates()) {
+                    Ok(key) => match opening::opening(stream).await? {
+                        Opening::Refusal(cause) => return Err(self.was_refused(host, cause)),
+                        Opening::Application(applicant) => {
+                            return Ok(Arrival::Applicant(key, applicant));
+                        }
+                        Opening::Node(claimed) => self.confirm(stream, claimed).map(|()| key),
+                    },
+                    none => none,
+                };
+                let reply = judged.clone().map_or_else(|cause| Reply::No(cause.0), |_| Reply::Yes);
+                let _ = opening::send(stream, &reply).await;
+                keys = Some((shown.key, judged.map_err(|cause| self.refuse(host, &cause.0))?));
+            }
+            let hello = greeting::hello(stream).await?;
+            let connection =
+                Connection { cutter: stream.cutter(), dialled: false, peer: hello.from, keys };
+            if let Err(reason) = self.keep(connection) {
+                let refused = self.refuse(host, &reason);
+                let _ = greeting::welcome(stream, Welcome::Refused { reason }).await;
+                return Err(refused);
+            }
+            Ok(Arrival::Node(hello))
+        };
+        timeout(GREETING_MAX, admitted).await.unwrap_or(Err(GreetingError::TimedOut))
+    }
+
+    fn identify(&self, stream: &Stream) -> Result<NodeId, Refusal> {
+        let found = self.wallet().roll().identify(stream.peer_certificates(), now_s());
+        found.inspect_err(|_| self.state().met_stranger = true)
+    }
+
+    fn confirm(&self, stream: &Stream, claimed: NodeId) -> Result<(), Refusal> {
+        match self.identify(stream)? {
+            node if node == claimed => Ok(()),
+            node => Err(Refusal(format!(
+                "the certificate is that of node {node}, and is shown under the name of node {claimed}; each node has a key of its own, and a new one joins with a token"
+            ))),
+        }
+    }
+
+    /// The last word, under the lock: a roll that came during the handshake has not cut this connection.
+    fn keep(&self, connection: Connection) -> Result<(), String> {
+        let mut state = self.state();
+        match (connection.keys, connection.counts(state.wallet.roll())) {
+            (None, counts) if state.closed || !counts => Err(NOT_PLAIN.to_owned()),
+            (Some((_, key)), false) => {
+                Err(format!("the certificate's key {key} is not that of node {}", connection.peer))
+            }
+            _ => {
+                state.open.add(connection);
+                Ok(())
+            }
+        }
+    }
+
+    fn refuse(&self, peer: &str, cause: &str) -> GreetingError {
+        self.say("another node is refused", peer, cause);
+        GreetingError::Refused(cause.to_owned())
+    }
+
+    fn was_refused(&self, peer: &str, cause: String) -> GreetingError {
+        self.say("another node refuses this one", peer, &cause);
+        GreetingError::Refused(cause)
+    }
+
+    fn say(&self, what: &str, peer: &str, cause: &str) {
+        let (mut state, now_s) = (self.state(), now_s());
+        if state.said.0.abs_diff(now_s) >= SAID_SPAN_S {
+            state.said = (now_s, BTreeSet::new());
+        }
+        let said = &mut state.said.1;
+        let has_room = said.len() < SAID_MAX
+            && said.iter().filter(|[of, ..]| of == peer).count() < SAID_OF_ONE_MAX;
+        let is_news = has_room && said.insert([peer, what, cause].map(str::to_owned));
+        drop(state);
+        if is_news {
+            tracing::warn!(peer, cause, "{what}");
+        }
+    }
+}

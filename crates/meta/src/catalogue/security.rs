@@ -1,0 +1,124 @@
+//! Who is let in, and the wrapped keys of encrypted volumes. None of it is secret: it is in every export.
+
+use super::{Catalogue, Node, PlaceRules, Volume};
+use crate::{Outcome, Rejected};
+use holdfast_trust::{Fingerprint, Grant, Grants, Refusal, Roll, RollChange};
+use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Longest wrapped key.
+const WRAPPED_BYTES_MAX: usize = 256;
+
+/// See the module. Stored behind everything else, and only if there is anything in it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Security {
+    pub(crate) roll: Roll,
+    pub(crate) grants: Grants,
+    pub(super) wrapped: BTreeMap<VolumeId, String>,
+}
+
+impl Security {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A change of that. Variants are appended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SecurityChange {
+    /// Of the nodes' keys.
+    Roll(RollChange),
+    /// A node joins with this key. One step, so that no key is listed whose node is not.
+    Enrol(Node, Fingerprint),
+    /// A token or client of this name.
+    Grant(String, Grant),
+    /// It is good for nothing any more.
+    Revoke(String),
+    /// As [`Command::CreatePlaced`](crate::Command::CreatePlaced), with a key.
+    CreateEncrypted {
+        /// The volume.
+        volume: Box<Volume>,
+        /// Its rules.
+        rules: PlaceRules,
+        /// Its key.
+        wrapped: String,
+    },
+    /// The same key is wrapped by another.
+    Rewrap {
+        /// Of which volume.
+        volume: VolumeId,
+        /// As the proposer found it.
+        old: String,
+        /// As it is to be.
+        new: String,
+    },
+}
+
+impl From<Refusal> for Rejected {
+    fn from(refusal: Refusal) -> Self {
+        Self::Security(refusal.0)
+    }
+}
+
+impl Catalogue {
+    /// The keys of the nodes.
+    #[must_use]
+    pub fn roll(&self) -> &Roll {
+        &self.security.roll
+    }
+
+    /// Tokens and clients.
+    #[must_use]
+    pub fn grants(&self) -> &Grants {
+        &self.security.grants
+    }
+
+    /// The key of a volume that is encrypted, until that is deleted.
+    #[must_use]
+    pub fn wrapped_key(&self, volume: VolumeId) -> Option<&str> {
+        self.security.wrapped.get(&volume).map(String::as_str)
+    }
+
+    pub(super) fn change_security(&mut self, change: &SecurityChange) -> Result<Outcome, Rejected> {
+        match change {
+            SecurityChange::Roll(change) => {
+                let members: Vec<_> = self.nodes.keys().copied().collect();
+                self.security.roll.apply(change, &members)?;
+            }
+            SecurityChange::Enrol(node, key) => {
+                let mut roll = self.security.roll.clone();
+                roll.enrol(node.id, *key)?;
+                self.put_node(node)?;
+                self.security.roll = roll;
+            }
+            SecurityChange::Grant(name, grant) => self.security.grants.add(name, grant)?,
+            SecurityChange::Revoke(name) => self.security.grants.revoke(name),
+            SecurityChange::CreateEncrypted { volume, rules, wrapped } => {
+                check_wrapped(wrapped)?;
+                let created = self.create_placed(volume.as_new(), rules)?;
+                self.security.wrapped.insert(volume.id, wrapped.clone());
+                return Ok(created);
+            }
+            SecurityChange::Rewrap { volume, old, new } => {
+                check_wrapped(new)?;
+                let held =
+                    self.security.wrapped.get_mut(volume).ok_or(Rejected::NoVolume(*volume))?;
+                if held != old && held != new {
+                    return Err(Rejected::Security(
+                        "the key was wrapped anew meanwhile; try again".to_owned(),
+                    ));
+                }
+                held.clone_from(new);
+            }
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+fn check_wrapped(wrapped: &str) -> Result<(), Rejected> {
+    match wrapped.len() {
+        1..=WRAPPED_BYTES_MAX => Ok(()),
+        _ => Err(Rejected::Text(format!("a wrapped key has 1 to {WRAPPED_BYTES_MAX} bytes"))),
+    }
+}

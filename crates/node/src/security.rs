@@ -1,0 +1,215 @@
+//! Who this node lets in (docs/security.md). Its wallet is in the file `keys` of the data directory, from the moment that
+//! there is anything to keep; the gate goes by it.
+
+pub(crate) mod audit;
+pub(crate) mod clients;
+pub(crate) mod enrol;
+pub(crate) mod exposure;
+pub(crate) mod renewal;
+pub(crate) mod volume_keys;
+
+use crate::{Config, DataDir, NodeError, SecurityConfig, member::Member, peer::Ask};
+use audit::Audit;
+use clients::Certified;
+use exposure::Exposure;
+use holdfast_io::crashsafe;
+use holdfast_keys::Keyring;
+use holdfast_link::gate::Gate;
+use holdfast_meta::{Catalogue, Forms, Node};
+use holdfast_trust::{FAILURES_MAX, FAILURES_SPAN_S, Grant, Refusal, Token, Tries, Wallet, now_s};
+use holdfast_types::NodeId;
+use std::{
+    collections::BTreeMap,
+    io,
+    net::IpAddr,
+    path::PathBuf,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::{task::spawn_blocking, time::timeout};
+
+/// The wallet's file.
+const FILE: &str = "keys";
+/// Grants expire, and strangers come, without any change of the catalogue.
+const LOOK: Duration = Duration::from_secs(1);
+/// Longest wait for the metadata group to say how far it is.
+const BARRIER_MAX: Duration = Duration::from_secs(2);
+
+/// See the module.
+pub(crate) struct Security {
+    pub(crate) gate: Gate,
+    pub(crate) audit: Audit,
+    pub(crate) exposure: Exposure,
+    certified: Certified,
+    keyring: Keyring,
+    tries: Mutex<Tries>,
+    file: PathBuf,
+    /// What needs no writing. Held while the wallet changes.
+    stored: tokio::sync::Mutex<Option<Wallet>>,
+}
+
+/// Why a token is not taken.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotTaken {
+    #[error(transparent)]
+    Bad(Refusal),
+    #[error(
+        "too many tries: {FAILURES_MAX} tokens from this address have failed; wait {FAILURES_SPAN_S} s"
+    )]
+    TooOften,
+}
+
+/// The wallet in a data directory, or a new one.
+pub(crate) fn load(data: &DataDir) -> Result<Wallet, NodeError> {
+    let wallet = match std::fs::read(data.join(FILE)) {
+        Ok(bytes) => Wallet::from_bytes(&bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Wallet::generate(),
+        Err(error) => Err(Refusal(error.to_string())),
+    };
+    wallet.map_err(|cause| {
+        NodeError::Security(format!("cannot use {}: {cause}", data.join(FILE).display()))
+    })
+}
+
+/// Puts a wallet into the data directory of a stopped node.
+pub(crate) fn store(data: &DataDir, wallet: &Wallet) -> Result<(), NodeError> {
+    let written = crashsafe::atomic_write(&data.join(FILE), &wallet.to_bytes());
+    written.map_err(|error| NodeError::Security(error.to_string()))
+}
+
+impl Security {
+    pub(crate) fn open(
+        config: &SecurityConfig,
+        data: &DataDir,
+        me: &Node,
+        exposure: Exposure,
+    ) -> Result<Self, NodeError> {
+        let wallet = load(data)?;
+        let hosts = [&me.peer, &me.api, &me.nbd].into_iter().filter_map(|at| at.rsplit_once(':'));
+        let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']'])).chain([me.name.as_str()]);
+        let closed = config.secure || config.join_token.is_some();
+        Ok(Self {
+            gate: Gate::new(wallet.clone(), hosts.map(str::to_owned).collect(), closed),
+            audit: Audit::new(data.join(audit::DIR), me.name.clone()),
+            exposure,
+            certified: Certified::default(),
+            keyring: Keyring::new(config.wrapping_keys.clone()),
+            tries: Mutex::default(),
+            file: data.join(FILE),
+            // A new key is kept before it is listed.
+            stored: (config.join_token.is_none() || data.join(FILE).exists())
+                .then_some(wallet)
+                .into(),
+        })
+    }
+
+    /// Changes the wallet; it is durable when this succeeds. The gate does not wait for that: a full disk keeps no removed
+    /// node in.
+    async fn change<T>(
+        &self,
+        change: impl FnOnce(&mut Wallet) -> Result<T, Refusal>,
+    ) -> Result<T, String> {
+        let mut stored = self.stored.lock().await;
+        let mut wallet = Wallet::clone(&self.gate.wallet());
+        let outcome = change(&mut wallet)?;
+        if wallet != *self.gate.wallet() {
+            self.gate.set_wallet(wallet.clone());
+        }
+        if stored.as_ref() != Some(&wallet) {
+            let (file, bytes) = (self.file.clone(), wallet.to_bytes());
+            let written = spawn_blocking(move || crashsafe::atomic_write(&file, &bytes)).await;
+            written.map_err(io::Error::from).flatten().map_err(|error| error.to_string())?;
+            *stored = Some(wallet);
+        }
+        Ok(outcome)
+    }
+
+    /// Name and grant of a token that has come from that address.
+    pub(crate) fn take_token(
+        &self,
+        catalogue: &Catalogue,
+        token: Result<Token, Refusal>,
+        from: IpAddr,
+    ) -> Result<(String, Grant), NotTaken> {
+        let found = token.and_then(|token| catalogue.grants().of_token(&token, now_s()));
+        let good = found.as_ref().ok().map(|(_, grant)| grant.proof);
+        if !self.tries.lock().unwrap_or_else(PoisonError::into_inner).count(from, good, now_s()) {
+            return Err(NotTaken::TooOften);
+        }
+        found.map(|(name, grant)| (name.to_owned(), grant.clone())).map_err(NotTaken::Bad)
+    }
+}
+
+/// Before anybody is answered: goes by the catalogue, and says where anybody is let in.
+pub(crate) async fn start(member: &Member, config: &Config) -> Result<(), NodeError> {
+    // What cannot be written now is tried again.
+    let _ = follow(member).await;
+    let (security, catalogue) = (&member.security, member.catalogue());
+    let is_plain = !security.gate.wallet().roll().is_secure();
+    if security.gate.is_secure() && is_plain && catalogue.nodes().count() > 1 {
+        let cause = "this node's cluster is not secure; start it without --secure and without a token, and run `holdfast cluster secure`";
+        return Err(NodeError::Security(cause.to_owned()));
+    }
+    let forms = config.security.secure && config.security.join_token.is_none() && is_plain;
+    if forms
+        && config.forms != Forms::Alone
+        && config.seeds.iter().any(|seed| *seed != member.me.peer)
+    {
+        let cause = "one node forms a secure cluster, with --secure and no --seed; the others join it with --join-token-file";
+        return Err(NodeError::Security(cause.to_owned()));
+    }
+    for warning in security.exposure.warnings(security.gate.is_secure()) {
+        tracing::warn!("NOT SECURE: {warning}");
+    }
+    Ok(())
+}
+
+/// Lets in whom the catalogue does, unless the wallet knows of later: a node that has just joined reads the log from its start.
+pub(crate) async fn follow(member: &Member) -> Result<(), String> {
+    let catalogue = member.catalogue();
+    member.security.certified.cut_others(catalogue.grants());
+    let follow = |wallet: &mut Wallet| {
+        if catalogue.roll().version() > wallet.roll().version() {
+            wallet.follow(member.me.id, catalogue.roll());
+        }
+        Ok(())
+    };
+    member.security.change(follow).await
+}
+
+/// Returns when this node goes by all that was agreed on until now.
+pub(crate) async fn catch_up(member: &Member) -> Result<(), String> {
+    member.meta.read_barrier(BARRIER_MAX).await.map_err(|error| error.to_string())?;
+    follow(member).await
+}
+
+/// Has every node do that; says why some have not. Earlier releases cannot.
+pub(crate) async fn spread(member: &Member) -> BTreeMap<NodeId, String> {
+    let answers = member.ask_all(Ask::CatchUp, BARRIER_MAX + LOOK).await.into_iter();
+    answers.filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
+}
+
+/// Until it is dropped. Three things, so that waiting for others holds up no revocation.
+pub(crate) async fn run(member: Member, seeds: Vec<String>) {
+    tokio::join!(
+        again(&member, || follow(&member)),
+        again(&member, || renewal::take_turn(&member)),
+        again(&member, || enrol::refresh(&member, &seeds)),
+    );
+}
+
+/// Does `work` after each change of the catalogue, and now and then.
+async fn again<F: Future<Output = Result<(), String>>>(member: &Member, work: impl Fn() -> F) {
+    let (mut changes, mut last) = (member.meta.catalogue(), Ok(()));
+    loop {
+        changes.mark_unchanged();
+        let outcome = work().await;
+        if let (Err(cause), true) = (&outcome, outcome != last) {
+            tracing::warn!(cause, "this node's keys are not up to date; trying on");
+        }
+        last = outcome;
+        if let Ok(Err(_)) = timeout(LOOK, changes.changed()).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Who did what on this node: in `audit/` of the data directory, a JSON object a line, and in the log.
+//!
+//! A change is on disk before it is made, and again with its outcome. Each kind has files of its own, so that no
+//! stranger's tries push out what somebody did.
+
+use crate::{scrub::now, service::text_of};
+use holdfast_api::{Deed, types::AuditEntry};
+use holdfast_io::crashsafe;
+use holdfast_trust::redact;
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Write as _},
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::spawn_blocking,
+    time::timeout,
+};
+
+/// In the data directory.
+pub(super) const DIR: &str = "audit";
+const CHANGES: &str = "changes";
+const OPENS: &str = "opens";
+const REFUSALS: &str = "refusals";
+/// Some ten thousand changes.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// Of each kind.
+const FILES_MAX: usize = 8;
+/// Entries of each kind that one answer holds.
+const ANSWERED_MAX: usize = 1000;
+/// Of each text that others have chosen.
+const TEXT_CHARS_MAX: usize = 600;
+/// Entries that wait for the disk.
+const WAITING_MAX: usize = 1024;
+/// Refusals in a minute: strangers decide how many there are.
+const REFUSALS_MAX: u32 = 120;
+/// A cluster whose disks hang or are full has to be managed all the more; the log has the entry then.
+const WRITE_MAX: Duration = Duration::from_secs(1);
+
+/// An entry of a kind. The sender is dropped when it is written.
+type Waiting = (&'static str, AuditEntry, oneshot::Sender<()>);
+
+/// See the module.
+pub(crate) struct Audit {
+    dir: PathBuf,
+    node: String,
+    count: AtomicU64,
+    /// In which minute how many.
+    refusals: Mutex<(u64, u32)>,
+    writer: mpsc::Sender<Waiting>,
+}
+
+impl Audit {
+    pub(super) fn new(dir: PathBuf, node: String) -> Self {
+        let (writer, waiting) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(write(dir.clone(), waiting));
+        Self { dir, node, count: AtomicU64::new(1), refusals: Mutex::default(), writer }
+    }
+
+    fn entry(&self, Deed { who, from, what }: Deed, outcome: &str) -> AuditEntry {
+        let (at_ms, number) =
+            (now().as_millis() as u64, self.count.fetch_add(1, Ordering::Relaxed));
+        let (at, node) = (text_of(at_ms), self.node.clone());
+        AuditEntry {
+            at,
+            at_ms,
+            node,
+            number,
+            who,
+            from,
+            what: harmless(&what),
+            outcome: harmless(outcome),
+        }
+    }
+
+    fn keep(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
+        let (written, wait) = oneshot::channel();
+        if self.writer.try_send((kind, entry, written)).is_err() {
+            tracing::error!("the audit's disk does not keep up; an entry is in this log only");
+        }
+        wait
+    }
+
+    fn say(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
+        let AuditEntry { who, from, what, outcome, .. } = &entry;
+        tracing::info!(target: "audit", who, from, what, outcome);
+        self.keep(kind, entry)
+    }
+
+    /// Somebody is not let in, or may not do that.
+    pub(crate) fn refused(&self, deed: Deed, why: &str) {
+        let minute = now().as_secs() / 60;
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        *refusals = (minute, if refusals.0 == minute { refusals.1.saturating_add(1) } else { 1 });
+        let more = match refusals.1 {
+            ..REFUSALS_MAX => "",
+            REFUSALS_MAX => " (further refusals of this minute are not noted)",
+            _ => return,
+        };
+        drop(self.say(REFUSALS, self.entry(deed, &format!("refused: {why}{more}"))));
+    }
+
+    /// A client has opened a volume.
+    pub(crate) fn opened(&self, deed: Deed) {
+        drop(self.say(OPENS, self.entry(deed, "done")));
+    }
+
+    /// A change is about to be made.
+    pub(crate) async fn begun(&self, deed: Deed) -> AuditEntry {
+        let entry = self.entry(deed, "begun");
+        let _ = timeout(WRITE_MAX, self.keep(CHANGES, entry.clone())).await;
+        entry
+    }
+
+    /// The same entry, with its outcome.
+    pub(crate) async fn ended(&self, entry: AuditEntry) {
+        let entry = AuditEntry { outcome: harmless(&entry.outcome), ..entry };
+        let _ = timeout(WRITE_MAX, self.say(CHANGES, entry)).await;
+    }
+
+    /// The latest of those at this time or later.
+    pub(crate) async fn since(&self, at_ms: u64) -> io::Result<Vec<AuditEntry>> {
+        let dir = self.dir.clone();
+        let all = move || {
+            [CHANGES, OPENS, REFUSALS]
+                .into_iter()
+                .map(|kind| read(&dir, kind, at_ms))
+                .collect::<io::Result<Vec<_>>>()
+        };
+        Ok(spawn_blocking(all).await??.concat())
+    }
+}
+
+/// Short, without tokens, and nothing that a terminal would obey.
+fn harmless(text: &str) -> String {
+    redact(text)
+        .chars()
+        .take(TEXT_CHARS_MAX)
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
+}
+
+/// That of age 0 is being written.
+fn file(dir: &Path, kind: &str, age: usize) -> PathBuf {
+    dir.join(format!("{kind}.{age}.jsonl"))
+}
+
+/// What waits together is written together.
+async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<Waiting>) {
+    let mut batch = Vec::new();
+    while waiting.recv_many(&mut batch, WAITING_MAX).await > 0 {
+        let (dir, batch) = (dir.clone(), std::mem::take(&mut batch));
+        let all = move || {
+            let mut texts = BTreeMap::<_, String>::new();
+            for (kind, entry, _) in &batch {
+                *texts.entry(*kind).or_default() += &(serde_json::to_string(entry)? + "\n");
+            }
+            texts.iter().try_for_each(|(kind, text)| append(&dir, kind, text))
+        };
+        if let Ok(Err(error)) = spawn_blocking(all).await {
+            tracing::error!(%error, "cannot write the audit; entries are in this log only");
+        }
+    }
+}
+
+fn append(dir: &Path, kind: &str, lines: &str) -> io::Result<()> {
+    let path = |age| file(dir, kind, age);
+    let mut bytes = fs::metadata(path(0)).map_or(0, |it| it.len());
+    if bytes >= FILE_BYTES_MAX {
+        for age in (1..FILES_MAX).rev().filter(|age| path(age - 1).exists()) {
+            fs::rename(path(age - 1), path(age))?;
+        }
+        bytes = 0;
+    } else if bytes == 0 {
+        crashsafe::create_dir(dir)?;
+    }
+    let mut file =
+        File::options().read(true).append(true).create(true).mode(0o600).open(path(0))?;
+    let mut last = *b"\n";
+    match bytes {
+        0 => crashsafe::sync_dir(dir)?,
+        _ => file.read_exact_at(&mut last, bytes - 1)?,
+    }
+    // A line that was torn takes no other with it.
+    if last != *b"\n" {
+        file.write_all(b"\n")?;
+    }
+    file.write_all(lines.as_bytes())?;
+    file.sync_data()
+}
+
+fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
+    let mut found = BTreeMap::new();
+    'files: for age in 0..FILES_MAX {
+        let text = match fs::read(file(dir, kind, age)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            text => text?,
+        };
+        for entry in
+            text.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice::<AuditEntry>)
+        {
+            found.entry((entry.at_ms, entry.number)).or_insert(entry);
+            if found.len() >= ANSWERED_MAX {
+                break 'files;
+            }
+        }
+    }
+    Ok(found.split_off(&(since_ms, 0)).into_values().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deed(what: &str) -> Deed {
+        Deed { who: "w".to_owned(), from: "f".to_owned(), what: what.to_owned() }
+    }
+
+    #[tokio::test]
+    async fn a_change_outlasts_a_torn_line_a_full_file_and_a_flood_of_refusals() {
+        let dir = tempfile::tempdir().unwrap();
+        let audit = Audit::new(dir.path().to_owned(), "n".to_owned());
+        let torn = vec![b'{'; FILE_BYTES_MAX as usize - 1];
+        fs::write(file(dir.path(), CHANGES, 0), torn).unwrap();
+        audit.begun(deed("cut\x1b[2J off")).await;
+        (0..10_000).for_each(|_| audit.refused(deed("try"), "no"));
+        let second = audit.begun(deed("second")).await;
+        let _ = audit.keep(CHANGES, AuditEntry { outcome: "done".to_owned(), ..second }).await;
+        let all = audit.since(0).await.unwrap();
+        let said: Vec<_> = all.iter().map(|it| (&*it.what, &*it.outcome)).collect();
+        assert_eq!(
+            said[..3],
+            [("cut [2J off", "begun"), ("second", "done"), ("try", "refused: no")]
+        );
+        assert!(all.len() <= 2 + 2 * REFUSALS_MAX as usize, "a minute may have ended");
+        assert!(file(dir.path(), CHANGES, 1).exists());
+    }
+}

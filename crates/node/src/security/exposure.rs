@@ -1,0 +1,61 @@
+//! Where this node lets in anybody who reaches it.
+
+use crate::{Config, listeners::Listeners};
+use holdfast_io::net::{Address, Listener};
+
+/// Its addresses beyond loopback.
+#[derive(Debug)]
+pub(crate) struct Exposure {
+    nbd: Option<Address>,
+    api: Option<Address>,
+    peer: Option<Address>,
+    /// If it has no secrets.
+    iscsi: Option<Address>,
+    /// Plain NBD was asked for by name.
+    pub(super) nbd_plain: bool,
+}
+
+impl Exposure {
+    pub(crate) fn of(listeners: &Listeners, config: &Config) -> Self {
+        let exposed = |all: &[Listener]| {
+            all.iter().map(Listener::local_addr).find(|at| !at.is_local()).cloned()
+        };
+        Self {
+            nbd: exposed(&listeners.nbd),
+            api: exposed(&listeners.api),
+            peer: exposed(listeners.peer.as_slice()),
+            iscsi: exposed(listeners.iscsi.as_slice()).filter(|_| config.iscsi.secrets.is_none()),
+            nbd_plain: config.security.nbd_plain,
+        }
+    }
+
+    /// A sentence for each.
+    pub(crate) fn warnings(&self, secure: bool) -> Vec<String> {
+        const DATA: &str = "read and write every volume";
+        const SECURE: &str = "run `holdfast cluster secure`";
+        let nbd_remedy = if secure { "--nbd-plain says so" } else { SECURE };
+        let all = [
+            (&self.nbd, self.nbd_plain, "NBD has no authentication", DATA, nbd_remedy),
+            (&self.iscsi, false, "iSCSI has no authentication", DATA, "give --iscsi-secrets"),
+            (
+                &self.api,
+                false,
+                "the management API has no authentication",
+                "delete every volume",
+                SECURE,
+            ),
+            (
+                &self.peer,
+                false,
+                "connections between nodes have no authentication and no encryption",
+                DATA,
+                SECURE,
+            ),
+        ];
+        let said = all.into_iter().filter_map(|(address, always, lack, harm, remedy)| {
+            let address = address.as_ref().filter(|_| always || !secure)?;
+            Some(format!("{lack}: whoever reaches {address} can {harm}; {remedy}"))
+        });
+        said.collect()
+    }
+}

@@ -1,0 +1,77 @@
+//! The keys of encrypted volumes. The catalogue has them wrapped; a node unwraps one to serve clients, and sends it nowhere.
+
+use crate::{member::Member, node::name_of, peer::Ask};
+use holdfast_keys::KeyError;
+use holdfast_meta::{Command, SecurityChange};
+use holdfast_types::{NodeId, VolumeId};
+use std::time::Duration;
+use zeroize::Zeroizing;
+
+/// Longer than a server of keys is given.
+const ASK_MAX: Duration = Duration::from_secs(8);
+
+/// A new key, wrapped.
+pub(crate) async fn make(member: &Member, volume: VolumeId) -> Result<String, KeyError> {
+    wrap(member, volume, &*holdfast_keys::generate()?).await
+}
+
+/// A server may wrap for somebody and refuse to unwrap: that is found out before anything depends on it.
+async fn wrap(member: &Member, volume: VolumeId, key: &[u8; 32]) -> Result<String, KeyError> {
+    let wrapped = member.security.keyring.wrap(u128::from_be_bytes(volume.to_bytes()), key).await?;
+    unwrap(member, volume, &wrapped).await?;
+    Ok(wrapped)
+}
+
+pub(crate) async fn unwrap(
+    member: &Member,
+    volume: VolumeId,
+    wrapped: &str,
+) -> Result<Zeroizing<[u8; 32]>, KeyError> {
+    member.security.keyring.unwrap(u128::from_be_bytes(volume.to_bytes()), wrapped).await
+}
+
+async fn unwraps(
+    member: &Member,
+    node: NodeId,
+    volume: VolumeId,
+    wrapped: &str,
+) -> Result<(), String> {
+    let asked =
+        member.ask(node, Ask::Unwraps { volume, wrapped: wrapped.to_owned() }, ASK_MAX).await;
+    asked.map(drop).map_err(|cause| {
+        format!("node {} cannot unwrap the volume's key: {cause}", name_of(member, node))
+    })
+}
+
+/// Whether a node could serve a volume, as far as keys go: asked before it is taken from one that can.
+pub(crate) async fn can_serve(
+    member: &Member,
+    node: NodeId,
+    volume: VolumeId,
+) -> Result<(), String> {
+    match member.catalogue().wrapped_key(volume) {
+        Some(wrapped) => unwraps(member, node, volume, wrapped).await,
+        None => Ok(()),
+    }
+}
+
+/// Wraps a volume's key by this node's first wrapping key, unless one of `nodes` would lose the volume by that.
+pub(crate) async fn rewrap(
+    member: &Member,
+    volume: VolumeId,
+    old: &str,
+    nodes: &[NodeId],
+) -> Result<String, String> {
+    let new = async { wrap(member, volume, &*unwrap(member, volume, old).await?).await };
+    let new = new.await.map_err(|error| error.to_string())?;
+    for &node in nodes {
+        if let Err(cause) = unwraps(member, node, volume, &new).await
+            && unwraps(member, node, volume, old).await.is_ok()
+        {
+            return Err(format!("give every node the new key first: {cause}"));
+        }
+    }
+    let change = SecurityChange::Rewrap { volume, old: old.to_owned(), new: new.clone() };
+    member.propose(Command::Security(change)).await.map_err(|error| error.to_string())?;
+    Ok(new)
+}

@@ -1,0 +1,149 @@
+//! What tokens and clients' certificates are good for. What is not listed is good for nothing.
+
+use crate::{Fingerprint, Refusal, Token};
+use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Each request is compared with all of them.
+const GRANTS_MAX: usize = 4096;
+/// Volumes of one client.
+const VOLUMES_MAX: usize = 256;
+/// A name has as many characters as a volume's.
+const NAME_BYTES_MAX: usize = 63;
+/// One that has expired is kept for so long, so that its owner is told that.
+const EXPIRED_KEPT_S: u64 = 30 * 86_400;
+
+/// What somebody may do. Volumes are meant by id: a later one of that name is another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Right {
+    /// Become a node.
+    Join,
+    /// Everything that the API has.
+    Admin,
+    /// Look after volumes, and where they are.
+    Operator,
+    /// Look.
+    Viewer,
+    /// See, attach and detach one volume.
+    User(VolumeId),
+    /// Open volumes over NBD. The only right of a certificate, and never that of a token.
+    Open {
+        /// Which.
+        volumes: BTreeSet<VolumeId>,
+        /// Without writing.
+        read_only: bool,
+    },
+}
+
+/// A right, and how it is claimed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// Of the token's secret, or of the certificate's key.
+    pub proof: Fingerprint,
+    /// What it is good for.
+    pub right: Right,
+    /// When it was made.
+    pub made_s: u64,
+    /// When it ends; `u64::MAX` is never.
+    pub until_s: u64,
+    /// Of the keys that the cluster had then: its owner trusts that authority.
+    pub generation: u64,
+}
+
+impl Grant {
+    /// Whether it is a certificate's.
+    #[must_use]
+    pub fn is_client(&self) -> bool {
+        matches!(self.right, Right::Open { .. })
+    }
+}
+
+/// All of them, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grants(BTreeMap<String, Grant>);
+
+impl Grants {
+    /// In the order of their names.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Grant)> {
+        self.0.iter().map(|(name, grant)| (name.as_str(), grant))
+    }
+
+    /// Whether a grant can be called so.
+    ///
+    /// # Errors
+    /// It cannot. The name is not repeated: it may be a secret in the wrong place.
+    pub fn check_name(name: &str) -> Result<(), Refusal> {
+        let plain = |c: char| c.is_ascii_alphanumeric();
+        let fits = name.starts_with(plain) && name.chars().all(|c| plain(c) || "-_.@".contains(c));
+        (fits && name.len() <= NAME_BYTES_MAX).then_some(()).ok_or_else(|| {
+            Refusal::new("a name has 1 to 63 of a-z, A-Z, 0-9, '-', '_', '.' and '@', and begins with a letter or digit")
+        })
+    }
+
+    /// Adds one, and forgets those that expired long before.
+    ///
+    /// # Errors
+    /// The name cannot be or is taken; there are too many.
+    pub fn add(&mut self, name: &str, grant: &Grant) -> Result<(), Refusal> {
+        Self::check_name(name)?;
+        let stays = |held: &Grant| held.until_s.saturating_add(EXPIRED_KEPT_S) >= grant.made_s;
+        if self.0.get(name).is_some_and(|held| held != grant && held.until_s > grant.made_s) {
+            return Err(Refusal(format!(
+                "a token or client is called {name}; revoke it, or choose another name"
+            )));
+        }
+        if self.0.values().filter(|held| stays(held)).count() >= GRANTS_MAX {
+            return Err(Refusal(format!("there are {GRANTS_MAX} tokens and clients; revoke some")));
+        }
+        if matches!(&grant.right, Right::Open { volumes, .. } if !(1..=VOLUMES_MAX).contains(&volumes.len()))
+        {
+            return Err(Refusal(format!("a client has 1 to {VOLUMES_MAX} volumes")));
+        }
+        self.0.retain(|_, held| stays(held));
+        self.0.insert(name.to_owned(), grant.clone());
+        Ok(())
+    }
+
+    /// Takes one away, if it is there.
+    pub fn revoke(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    /// That of a token, and its name.
+    ///
+    /// # Errors
+    /// There is none, or it has expired.
+    pub fn of_token(&self, token: &Token, now_s: u64) -> Result<(&str, &Grant), Refusal> {
+        self.find(token.fingerprint(), false, now_s)
+    }
+
+    /// That of the certificate with this key.
+    ///
+    /// # Errors
+    /// Likewise.
+    pub fn of_client(&self, key: Fingerprint, now_s: u64) -> Result<(&str, &Grant), Refusal> {
+        self.find(key, true, now_s)
+    }
+
+    fn find(
+        &self,
+        proof: Fingerprint,
+        client: bool,
+        now_s: u64,
+    ) -> Result<(&str, &Grant), Refusal> {
+        let (what, command) = if client { ("certificate", "client") } else { ("token", "token") };
+        // To the end, wherever it is.
+        let found = self.iter().fold(None, |found, held| {
+            if held.1.proof == proof && held.1.is_client() == client { Some(held) } else { found }
+        });
+        let cause = match found {
+            Some(found) if now_s < found.1.until_s => return Ok(found),
+            Some((name, grant)) => {
+                format!("{name} expired {} s ago, by this node's clock", now_s - grant.until_s)
+            }
+            None => "is unknown to this cluster, or was revoked".to_owned(),
+        };
+        Err(Refusal(format!("the {what} {cause}; `holdfast {command} create` makes another")))
+    }
+}

@@ -1,0 +1,95 @@
+//! Private keys, and the hashes by which keys and secrets are known.
+
+use crate::Refusal;
+use rcgen::{KeyPair, PublicKeyData as _};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use subtle::ConstantTimeEq as _;
+use zeroize::Zeroize as _;
+
+/// SHA-256 of a public key (its `SubjectPublicKeyInfo`), or of a token's secret. Compared in constant time.
+#[derive(Clone, Copy, Eq, Serialize, Deserialize)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        let mut hash = [0; 32];
+        hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
+        Self(hash)
+    }
+}
+
+impl PartialEq for Fingerprint {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ct_eq(&other.0).into()
+    }
+}
+
+/// The first eight bytes: enough for people.
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0[..8].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// ECDSA on P-256, which every client of NBD and HTTP knows. Stored as PKCS #8.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
+pub struct PrivateKey {
+    public: Fingerprint,
+    pkcs8: Vec<u8>,
+}
+
+impl PrivateKey {
+    /// A new one.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub fn generate() -> Result<Self, Refusal> {
+        KeyPair::generate()?.serialize_der().try_into()
+    }
+
+    /// That of its public half.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.public
+    }
+
+    pub(crate) fn pair(&self) -> Result<KeyPair, Refusal> {
+        Ok(KeyPair::try_from(self.pkcs8.as_slice())?)
+    }
+}
+
+impl TryFrom<Vec<u8>> for PrivateKey {
+    type Error = Refusal;
+
+    fn try_from(pkcs8: Vec<u8>) -> Result<Self, Refusal> {
+        let public = KeyPair::try_from(pkcs8.as_slice())?.subject_public_key_info();
+        Ok(Self { public: Fingerprint::of(&public), pkcs8 })
+    }
+}
+
+impl From<PrivateKey> for Vec<u8> {
+    fn from(mut key: PrivateKey) -> Self {
+        std::mem::take(&mut key.pkcs8)
+    }
+}
+
+impl fmt::Debug for PrivateKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the private key of {}", self.public)
+    }
+}
+
+impl Drop for PrivateKey {
+    fn drop(&mut self) {
+        self.pkcs8.zeroize();
+    }
+}

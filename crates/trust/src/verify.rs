@@ -1,0 +1,141 @@
+//! Checks certificates. A handshake proves only that the other side has the key of its certificate; whose that is, is
+//! judged right after it, before anything is sent or believed. So a refusal can say why, which no alert of TLS does.
+
+use crate::{Fingerprint, Refusal, SKEW_MAX_S};
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::danger::{ClientCertVerified, ClientCertVerifier},
+};
+use std::{sync::LazyLock, time::Duration};
+use webpki::{EndEntityCert, KeyUsage};
+
+static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+    LazyLock::new(|| holdfast_io::net::tls::provider().signature_verification_algorithms);
+
+/// A node's certificate and those of its authorities: no chain is longer.
+const CHAIN_MAX: usize = crate::roll::AUTHORITIES_MAX + 2;
+
+/// The key of the first certificate.
+///
+/// # Errors
+/// There is none, or it cannot be read.
+pub fn key_of(chain: &[CertificateDer<'_>]) -> Result<Fingerprint, Refusal> {
+    Ok(Fingerprint::of(&first(chain)?.subject_public_key_info()))
+}
+
+fn first<'a>(chain: &'a [CertificateDer<'a>]) -> Result<EndEntityCert<'a>, Refusal> {
+    let first = chain.first().ok_or_else(|| Refusal::new("no certificate was shown"))?;
+    first.try_into().map_err(|error| Refusal(format!("the certificate cannot be read: {error}")))
+}
+
+/// Whether `chain` is a node's, holds now, and leads to an authority with one of these keys.
+///
+/// # Errors
+/// Which of that it does not.
+pub fn check_issuer(
+    chain: &[CertificateDer<'_>],
+    authorities: &[Fingerprint],
+    now_s: u64,
+) -> Result<(), Refusal> {
+    let own = first(chain)?;
+    let others = &chain[1..chain.len().min(CHAIN_MAX)];
+    // Anybody can put an authority's key into a certificate, and still cannot sign with it.
+    let is_trusted = |der: &&CertificateDer<'_>| {
+        key_of(std::slice::from_ref(der)).is_ok_and(|key| authorities.contains(&key))
+    };
+    let anchors = others.iter().filter(is_trusted).flat_map(webpki::anchor_from_trusted_cert);
+    let anchors: Vec<_> = anchors.collect();
+    let (now, usage) =
+        (UnixTime::since_unix_epoch(Duration::from_secs(now_s)), KeyUsage::server_auth());
+    let clocks = |what: &str, bound: UnixTime| {
+        let hours = (bound.as_secs().abs_diff(now_s).saturating_add(SKEW_MAX_S + 1800)) / 3600;
+        format!("the certificate {what}: the two clocks differ by about {hours} h; set them right")
+    };
+    let verified = own.verify_for_usage(ALGORITHMS.all, &anchors, others, now, usage, None, None);
+    verified.map(drop).map_err(|error| {
+        Refusal(match error {
+            _ if others.is_empty() => {
+                "the certificate is of a node that is in no secure cluster".to_owned()
+            }
+            _ if anchors.is_empty() => {
+                "the certificate is of another cluster, or of an authority that is not known here"
+                    .to_owned()
+            }
+            webpki::Error::CertExpired { not_after, .. } => clocks("has expired", not_after),
+            webpki::Error::CertNotValidYet { not_before, .. } => {
+                clocks("is not valid yet", not_before)
+            }
+            error => format!("the certificate is none of a node of this cluster: {error}"),
+        })
+    })
+}
+
+/// See the module: **whoever uses this judges the certificate afterwards**. A client may come without one.
+#[derive(Clone, Copy, Debug)]
+pub struct Possession;
+
+/// What both of rustls's traits ask about signatures.
+macro_rules! signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, certificate, signature, &ALGORITHMS)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, certificate, signature, &ALGORITHMS)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            ALGORITHMS.supported_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for Possession {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    signatures!();
+}
+
+impl ClientCertVerifier for Possession {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signatures!();
+}

@@ -1,0 +1,55 @@
+//! Tokens, and how often they may be tried.
+
+use crate::NOW;
+use holdfast_trust::{
+    FAILURES_MAX, FAILURES_SPAN_S, Fingerprint, Grant, Grants, Right, Token, Tries, redact,
+};
+
+fn token() -> Token {
+    Token::generate(Fingerprint([1; 32])).unwrap()
+}
+
+#[test]
+fn a_token_is_read_as_editors_save_it_and_is_shown_nowhere() {
+    let (token, parse) = (token(), str::parse::<Token>);
+    let text = token.reveal();
+    assert_eq!(parse(&format!("\u{feff}{text}\r\n")).unwrap().reveal(), text);
+    for bad in [&text[1..], &text[..89], &format!("{text}A"), ""] {
+        assert!(parse(bad).unwrap_err().0.contains(&format!("{} characters", text.len())));
+    }
+    assert_eq!(
+        redact(&format!("ä/{text}/hf1_node {token:?} {text}")),
+        "ä/hf1_.../hf1_node a token hf1_..."
+    );
+}
+
+#[test]
+fn a_token_is_good_until_it_expires_or_is_revoked_and_is_no_certificate() {
+    let (mut grants, mine) = (Grants::default(), token());
+    let proof = mine.fingerprint();
+    let grant = Grant { proof, right: Right::Admin, made_s: NOW, until_s: NOW + 9, generation: 1 };
+    grants.add("a", &grant).unwrap();
+    assert!(grants.add("a", &Grant { right: Right::Viewer, ..grant.clone() }).is_err());
+    assert!(grants.add(&mine.reveal(), &grant).is_err() && grants.add("a\n", &grant).is_err());
+    assert_eq!(grants.of_token(&mine, NOW + 8), Ok(("a", &grant)));
+    assert!(grants.of_token(&mine, NOW + 9).unwrap_err().0.contains("expired"));
+    assert!(grants.of_token(&token(), NOW).is_err() && grants.of_client(proof, NOW).is_err());
+    grants.revoke("a");
+    assert!(grants.of_token(&mine, NOW).unwrap_err().0.contains("revoked"));
+}
+
+#[test]
+fn who_fails_too_often_waits_and_its_neighbours_do_not() {
+    let mut tries = Tries::default();
+    let mut count = |from: &str, good: Option<u8>, now_s| {
+        tries.count(from.parse().unwrap(), good.map(|it| Fingerprint([it; 32])), now_s)
+    };
+    assert!(count("fd00::1", Some(1), NOW));
+    assert!((0..FAILURES_MAX).all(|at| count(&format!("fd00::{at}"), None, NOW)));
+    assert!(
+        !count("fd00::1", None, NOW) && !count("fd00::1", Some(2), NOW),
+        "a guess tells nothing"
+    );
+    assert!(count("fd00::1", Some(1), NOW) && count("fd01::1", Some(2), NOW));
+    assert!(count("fd00::1", Some(2), NOW + FAILURES_SPAN_S));
+}

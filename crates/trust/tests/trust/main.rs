@@ -1,0 +1,7 @@
+//! Real keys and certificates, without sockets.
+#![allow(clippy::unwrap_used)]
+
+mod grants;
+mod renewal;
+
+const NOW: u64 = 1_800_000_000;

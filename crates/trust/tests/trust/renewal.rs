@@ -1,0 +1,161 @@
+//! Nodes that hear of the roll at different times, and lose all but their wallet's file.
+
+use crate::NOW;
+use holdfast_trust::{Fingerprint, Roll, RollChange, Step, Wallet, check_issuer};
+use holdfast_types::NodeId;
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+
+const IDS: [NodeId; 3] = [NodeId::from_u128(0), NodeId::from_u128(1), NodeId::from_u128(2)];
+
+struct Cluster {
+    roll: Roll,
+    wallets: [Wallet; 3],
+}
+
+impl Cluster {
+    fn plain() -> Self {
+        Self { roll: Roll::default(), wallets: IDS.map(|_| Wallet::generate().unwrap()) }
+    }
+
+    fn secure() -> Self {
+        let mut cluster = Self::plain();
+        cluster.renew();
+        cluster
+    }
+
+    fn renew(&mut self) {
+        self.begin(0);
+        (0..3).cycle().take(15).for_each(|at| self.turn(at));
+    }
+
+    fn hear(&mut self, at: usize) {
+        self.wallets[at] = Wallet::from_bytes(&self.wallets[at].to_bytes()).unwrap();
+        self.wallets[at].follow(IDS[at], &self.roll);
+    }
+
+    fn begin(&mut self, at: usize) {
+        self.hear(at);
+        self.roll.apply(&self.wallets[at].renew(IDS[at]).unwrap(), &IDS).unwrap();
+    }
+
+    fn turn(&mut self, at: usize) {
+        self.hear(at);
+        let Some(step) = self.roll.due(IDS[at]) else { return };
+        if step == Step::Ready {
+            let holder = IDS.iter().position(|id| *id == self.roll.holders()[0]).unwrap();
+            self.hear(holder);
+            let keys = self.wallets[holder].shared_keys();
+            self.wallets[at].take_keys(keys);
+        }
+        let (authority, key) =
+            (self.roll.next_authority().unwrap().key, self.wallets[at].next_key().unwrap());
+        self.roll
+            .apply(&RollChange::Advance { authority, node: IDS[at], key, step }, &IDS)
+            .unwrap();
+    }
+
+    fn shows(&self, at: usize) -> Vec<CertificateDer<'static>> {
+        self.wallets[at].certify(&["no name".to_owned()], NOW).unwrap().cert
+    }
+
+    fn assert_connects(&self, from: usize, to: usize) {
+        let (caller, callee) = (self.wallets[from].roll(), self.wallets[to].roll());
+        if caller.is_secure() || caller.shows_next() {
+            assert_eq!(caller.identify(&self.shows(to), NOW), Ok(IDS[to]));
+            assert_eq!(callee.identify(&self.shows(from), NOW), Ok(IDS[from]));
+        } else {
+            assert!(!callee.is_secure(), "one calls in the clear, and the other hangs up");
+        }
+    }
+
+    fn refusal(&self, chain: &[CertificateDer<'_>], now_s: u64) -> String {
+        self.roll.identify(chain, now_s).unwrap_err().0
+    }
+}
+
+#[test]
+fn every_node_reaches_every_other_at_each_moment_of_a_renewal() {
+    for seed in 0..8 {
+        let (mut random, mut cluster) = (ChaCha8Rng::seed_from_u64(seed), Cluster::plain());
+        while cluster.roll.generation() < 3 {
+            let at = random.random_range(0..3);
+            match random.random_range(0..6) {
+                0 => cluster.begin(at),
+                1 => cluster.hear(at),
+                _ => cluster.turn(at),
+            }
+            for (from, to) in [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)] {
+                cluster.assert_connects(from, to);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_removed_node_is_out_although_it_has_the_key_of_the_authority() {
+    let mut cluster = Cluster::secure();
+    assert!(cluster.roll.apply(&RollChange::Strike(IDS[2]), &IDS).is_err(), "it is a member");
+    cluster.roll.apply(&RollChange::Strike(IDS[2]), &IDS[..2]).unwrap();
+    assert!(cluster.refusal(&cluster.shows(2), NOW).contains("not listed"));
+    cluster.wallets[2].leave_others_key(IDS[0]).unwrap();
+    assert!(cluster.refusal(&cluster.shows(2), NOW).contains("not listed"), "nor with a new key");
+    assert!(cluster.roll.enrol(IDS[0], Fingerprint([7; 32])).is_err(), "nor under another's id");
+}
+
+#[test]
+fn a_renewal_whose_authority_left_with_its_maker_ends() {
+    let mut cluster = Cluster::secure();
+    cluster.begin(2);
+    (0..3).for_each(|at| cluster.turn(at));
+    cluster.roll.apply(&RollChange::Strike(IDS[2]), &IDS[..2]).unwrap();
+    assert_eq!((cluster.roll.next_authority(), cluster.roll.generation()), (None, 1));
+    cluster.renew();
+    assert_eq!(cluster.roll.generation(), 2);
+    cluster.assert_connects(0, 1);
+}
+
+#[test]
+fn each_wrong_certificate_is_refused_for_its_cause() {
+    let (cluster, other) = (Cluster::secure(), Cluster::secure());
+    let good = cluster.shows(0);
+    let client = cluster.wallets[0].certify_client("holdfast", NOW, u64::MAX).unwrap();
+    let client = CertificateDer::from_pem_slice(client.certificate.as_bytes()).unwrap();
+    for (chain, now_s, says) in [
+        (Vec::new(), NOW, "no certificate"),
+        (vec![vec![1, 2].into()], NOW, "cannot be read"),
+        (Cluster::plain().shows(0), NOW, "in no secure cluster"),
+        (other.shows(0), NOW, "another cluster"),
+        (vec![other.shows(0).remove(0), good[1].clone()], NOW, "none of a node"),
+        (vec![client, good[1].clone()], NOW, "none of a node"),
+        (good.clone(), NOW + 86_400, "has expired: the two clocks differ by about 24 h"),
+        (good.clone(), NOW - 86_400, "not valid yet: the two clocks differ by about 24 h"),
+    ] {
+        let said = cluster.refusal(&chain, now_s);
+        assert!(said.contains(says), "{says}: {said}");
+    }
+}
+
+#[test]
+fn old_keys_count_no_more_and_old_clients_know_the_cluster_through_five_rotations() {
+    let mut cluster = Cluster::secure();
+    let (first, old) = (cluster.roll.authority().unwrap().clone(), cluster.shows(1));
+    for rotation in 1..=6 {
+        cluster.renew();
+        assert_eq!(check_issuer(&cluster.shows(1), &[first.key], NOW).is_ok(), rotation <= 5);
+        assert!(cluster.roll.identify(&old, NOW).is_err());
+        assert!(check_issuer(&old, &[cluster.roll.authority().unwrap().key], NOW).is_err());
+        assert!(cluster.wallets.iter().all(|wallet| wallet.key_of(&first).is_none()));
+    }
+}
+
+#[test]
+fn a_damaged_wallet_is_refused() {
+    let good = Cluster::secure().wallets[0].to_bytes();
+    for at in 0..good.len() {
+        let mut bad = good.to_vec();
+        bad[at] ^= 1;
+        assert!(Wallet::from_bytes(&bad).is_err() && Wallet::from_bytes(&good[..at]).is_err());
+    }
+}
