@@ -112,6 +112,9 @@ pub(crate) enum Command {
     },
     /// Show who did what, when and from where, and who was refused.
     Audit {
+        /// From so long ago on, such as 3d: the first thousand entries of each node and kind.
+        #[arg(long, value_name = "TIME", conflicts_with = "last")]
+        since: Option<Span>,
         /// So many entries, the latest.
         #[arg(long, value_name = "N", default_value_t = 50)]
         last: usize,

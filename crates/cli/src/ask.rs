@@ -30,7 +30,12 @@ pub(crate) use verify::run as verify;
 pub(crate) use version::run as version;
 pub(crate) use volume::run as volume;
 
-use crate::{args::Output, failure::Failure, print::print};
+use crate::{
+    args::Output,
+    failure::Failure,
+    print::{print, remark},
+};
+use holdfast_api::client::Client;
 use serde::Serialize;
 
 /// Prints an answer: for people as `table` shows it, for scripts as it came.
@@ -54,6 +59,13 @@ fn text_of<T: Serialize>(
             serde_json::to_string_pretty(answer).map_err(|error| error.to_string())? + "\n"
         }
     })
+}
+
+/// Says of each node that does not answer what follows from that.
+async fn name_absent(client: &Client, so: &str) {
+    for node in client.nodes().await.iter().flatten().filter(|node| !node.online) {
+        remark(&format!("node {} does not answer: {so}", node.name));
+    }
 }
 
 /// A time, in the unit that fits.

@@ -46,8 +46,9 @@ const CONTROL_THREADS: usize = 1;
 
 /// What goes to the log unless HOLDFAST_LOG says otherwise. Elections are openraft's daily
 /// work, and a member that is down is an error to it five times a second; who is there is in
-/// `holdfast status`, and `holdfast_meta` says when the group itself has stopped.
-const LOG_DEFAULT: &str = "info,openraft=off";
+/// `holdfast status`, and `holdfast_meta` says when the group itself has stopped. rustls would
+/// say something of every stranger.
+const LOG_DEFAULT: &str = "info,openraft=off,rustls=off";
 
 fn main() -> ExitCode {
     panics_end_the_process();
@@ -143,7 +144,9 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Events { last, follow, output, api } => {
             ask::events(last, follow, &api, output).await
         }
-        Command::Audit { last, output, api } => ask::audit(last, &api, output.output).await,
+        Command::Audit { last, since, output, api } => {
+            ask::audit(last, since, &api, output.output).await
+        }
         Command::SupportBundle { file, api } => ask::bundle(file.as_deref(), &api).await,
         Command::Token(command) => ask::token(command).await,
         Command::Client(command) => ask::client(command).await,

@@ -169,6 +169,7 @@ impl Gate {
         address: &str,
         hello: &Hello,
     ) -> Result<(Stream, NodeId), GreetingError> {
+        self.check_joined()?;
         let greeted = async {
             let mut stream = Stream::dial(address).await?;
             let mut keys = None;
@@ -241,6 +242,7 @@ impl Gate {
     /// # Errors
     /// Nobody who may; it was told why.
     pub async fn admit(&self, stream: &mut Stream, from: &str) -> Result<Arrival, GreetingError> {
+        self.check_joined()?;
         // Each try comes from another port.
         let host = from.rsplit_once(':').map_or(from, |(host, _)| host);
         let admitted = async {
@@ -273,6 +275,14 @@ impl Gate {
             Ok(Arrival::Node(hello))
         };
         timeout(GREETING_MAX, admitted).await.unwrap_or(Err(GreetingError::TimedOut))
+    }
+
+    /// A node that is about to join knows nobody yet; that is no refusal for any log.
+    fn check_joined(&self) -> Result<(), Refusal> {
+        match self.is_secure() && !self.wallet().roll().is_secure() {
+            true => Err(Refusal("this node has not joined yet".to_owned())),
+            false => Ok(()),
+        }
     }
 
     fn identify(&self, stream: &Stream) -> Result<NodeId, Refusal> {

@@ -6,7 +6,9 @@ use crate::{
     claims, exports, hand_over,
     member::Member,
     node::name_of,
-    relay, served,
+    relay,
+    security::volume_keys::HeldKey,
+    served,
     wanted::{Access, Wanted, has_moved, spec},
 };
 use holdfast_engine::{
@@ -98,7 +100,8 @@ impl Keeper {
         for (volume, wanted) in wanted {
             self.volumes.entry(volume).or_insert_with(|| {
                 let (told, wishes) = watch::channel(Some(wanted));
-                let one = One { member: self.member.clone(), volume, wishes };
+                let one =
+                    One { member: self.member.clone(), volume, wishes, key: HeldKey::default() };
                 self.tasks.spawn(one.run());
                 told
             });
@@ -112,6 +115,7 @@ struct One {
     member: Member,
     volume: VolumeId,
     wishes: watch::Receiver<Option<Wanted>>,
+    key: HeldKey,
 }
 
 /// An engine that serves.
@@ -263,10 +267,12 @@ impl One {
         // What is left of an earlier engine.
         self.detach().await;
         hand_over::let_go(&self.member, self.volume).await;
+        let for_clients = wanted.access != Access::Nobody;
+        let encryption = self.key.for_engine(&self.member, self.volume, for_clients).await?;
         let Some(granted) = self.grant().await? else { return Ok(None) };
         let epoch = granted.epoch;
         let member = self.member.clone();
-        let spec = spec(&granted, &member.catalogue(), wanted.access);
+        let spec = spec(&granted, &member.catalogue(), wanted.access, encryption);
         let attaching = member.shard.attach(spec);
         tokio::pin!(attaching);
         let attached = loop {
@@ -290,7 +296,7 @@ impl One {
         };
         attached.map_err(|error| NotServed::from(&error))?;
         tracing::info!(volume = %granted.id, name = %granted.name, %epoch, "volume attached");
-        if wanted.access != Access::Nobody {
+        if for_clients {
             member.events.note(format!("volume {}: is served here", granted.name));
         }
         let serving = Serving { volume: granted, access: wanted.access, replicas: None };

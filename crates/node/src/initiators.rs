@@ -46,8 +46,8 @@ struct Asking {
     here: Vec<(String, String)>,
     group: u16,
     secrets: Option<PathBuf>,
-    /// The cluster is secure, and it comes from beyond loopback.
-    needs_secret: bool,
+    /// The cluster is secure, it comes from beyond loopback, and there are no secrets.
+    lacks_secret: bool,
 }
 
 impl Exports for Asking {
@@ -83,7 +83,7 @@ impl Targets for Asking {
     }
 
     fn credentials(&self) -> Result<Option<Credentials>, String> {
-        if self.needs_secret && self.secrets.is_none() {
+        if self.lacks_secret {
             return Err(
                 "the cluster is secure: initiators beyond loopback need --iscsi-secrets".to_owned()
             );
@@ -97,13 +97,14 @@ impl Acceptor {
     pub(crate) async fn initiator(self, mut stream: Stream, peer: Address, mut place: Place) {
         let machine = Machine::of(&stream, &peer);
         let came_by = stream.local_ip();
-        let needs_secret = self.member.security.gate.is_secure() && !is_near(&peer);
+        let is_unproven = !is_near(&peer) && self.iscsi.secrets.is_none();
+        let lacks_secret = is_unproven && self.member.security.gate.is_secure();
         let peer = peer.to_string();
         let asks = Peer { address: peer.clone(), machine };
         let (member, connections) = (self.member.clone(), self.connections.clone());
         let admission = Admission::new(member, connections, place.ticket(), asks);
         let login = async {
-            let asking = self.asking(admission, came_by, needs_secret).await;
+            let asking = self.asking(admission, came_by, lacks_secret).await;
             let negotiated = iscsi::negotiate(&mut stream, &asking).await;
             (negotiated, asking.admission)
         };
@@ -122,6 +123,9 @@ impl Acceptor {
         };
         let Some(pass) = admission.into_pass() else { return };
         let volume = pass.volume;
+        if is_unproven {
+            self.member.security.exposure.let_in(&peer, &stream);
+        }
         let socket = stream.detach();
         let (member, control) = (self.member.clone(), Handle::current());
         let removable = self.iscsi.removable;
@@ -144,7 +148,7 @@ impl Acceptor {
         &self,
         admission: Admission,
         came_by: Option<IpAddr>,
-        needs_secret: bool,
+        lacks_secret: bool,
     ) -> Asking {
         portals::refresh(&self.member).await;
         let (member, catalogue) = (&self.member, self.member.catalogue());
@@ -164,7 +168,7 @@ impl Acceptor {
             Some((portals::target_name(&catalogue, volume), export.name))
         };
         Asking {
-            needs_secret,
+            lacks_secret,
             here: admission.list().into_iter().filter_map(name).collect(),
             targets,
             group,

@@ -106,12 +106,18 @@ impl Sources {
             u64::from(ready && volume.state == StateName::Serving)
         };
         type Value<'a> = &'a dyn Fn(&VolumeStatus) -> u64;
-        let each: [(&str, Kind, &str, Value<'_>); 5] = [
+        let each: [(&str, Kind, &str, Value<'_>); 6] = [
             (
                 "holdfast_volume_errors_total",
                 Kind::Counter,
                 "Requests to a volume that were answered with an error.",
                 &|volume| volume.counters.errors,
+            ),
+            (
+                "holdfast_volume_forged_blocks_total",
+                Kind::Counter,
+                "Copies of encrypted blocks that were replaced or replayed.",
+                &|volume| volume.counters.forged_blocks,
             ),
             (
                 "holdfast_volume_requests_in_flight",

@@ -383,7 +383,7 @@ impl Reconciler {
             // The log says it, from its first epoch on. That of the catalogue may be one that
             // the log has not come to, or another than those that were created before.
             blocks: 0,
-            encrypted: false,
+            encrypted: self.member.catalogue().wrapped_key(volume.id).is_some(),
         };
         let created = self.member.shard.create_replica(copy.disk, new).await;
         created.map_err(|error| error.to_string())?;

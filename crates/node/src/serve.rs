@@ -102,6 +102,7 @@ impl Acceptor {
         let (member, connections) = (self.member.clone(), self.connections.clone());
         let machine = Machine::of(&stream, &peer);
         let (gate, required) = (&self.member.security.gate, clients::needs_tls(&member, &peer));
+        let is_near = clients::is_near(&peer);
         let peer = peer.to_string();
         let asks = Peer { address: peer.clone(), machine };
         let admission = Admission::new(member, connections, place.ticket(), asks);
@@ -130,6 +131,9 @@ impl Acceptor {
             Err(end) => return tracing::debug!(peer, %end, "no transmission"),
         };
         let Some(pass) = admission.into_pass() else { return };
+        if !is_near && !stream.is_tls() {
+            self.member.security.exposure.let_in(&peer, &stream);
+        }
         clients::watch(&self.member, &stream);
         let socket = stream.detach();
         let misfits = self.member.misfits.clone();

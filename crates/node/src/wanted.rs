@@ -1,6 +1,9 @@
 //! What the catalogue wants of a volume on this node.
 
-use holdfast_engine::runtime::{AttachVolume, MemberSpec, Replicas};
+use holdfast_engine::{
+    Encryption,
+    runtime::{AttachVolume, MemberSpec, Replicas},
+};
 use holdfast_meta::{Attachment, Catalogue, Volume, placement};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId};
 use std::collections::BTreeSet;
@@ -78,14 +81,19 @@ pub(crate) fn has_moved(volume: &Volume, replicas: &Replicas) -> bool {
 }
 
 /// The engine's task.
-pub(crate) fn spec(volume: &Volume, catalogue: &Catalogue, access: Access) -> AttachVolume {
+pub(crate) fn spec(
+    volume: &Volume,
+    catalogue: &Catalogue,
+    access: Access,
+    encryption: Encryption,
+) -> AttachVolume {
     AttachVolume {
         volume: volume.id,
         history: volume.history,
         epoch: volume.epoch,
         size_blocks: volume.size_bytes / BLOCK_BYTES as u64,
         logical_block_bytes: volume.logical_block_bytes,
-        encryption: holdfast_engine::Encryption::Plain,
+        encryption,
         read_only: !matches!(access, Access::Clients { read_only: false, .. }),
         replicas: replicas(volume, catalogue),
     }

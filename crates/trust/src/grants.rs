@@ -110,6 +110,11 @@ impl Grants {
         self.0.remove(name);
     }
 
+    /// Takes away all by which a node could join.
+    pub fn revoke_joins(&mut self) {
+        self.0.retain(|_, held| held.right != Right::Join);
+    }
+
     /// That of a token, and its name.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use axum::{
     middleware::Next,
     response::Response,
 };
+use holdfast_trust::redact;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Body as _;
 use std::time::Duration;
@@ -23,6 +24,8 @@ use tokio::time::timeout;
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// From the end of the header to the end of the body.
 const BODY_WAIT: Duration = Duration::from_secs(10);
+/// In the audit, so that there is room for the body.
+const URI_CHARS_MAX: usize = 250;
 /// They say nothing of the cluster, and probes have no token.
 const OPEN: [&str; 3] = ["/healthz", "/readyz", "/openapi.json"];
 
@@ -112,7 +115,9 @@ pub(super) async fn check(
         return Ok(next.run(request).await);
     }
     let (mut head, body) = request.into_parts();
-    let (origin, what): (Origin, _) = (visit.origin, format!("{} {}", head.method, head.uri));
+    let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+    let (origin, what): (Origin, _) =
+        (visit.origin, format!("{:.10} {:.URI_CHARS_MAX$}", head.method.as_str(), redact(&target)));
     let deed =
         |who: &str| Deed { who: who.to_owned(), from: origin.to_string(), what: what.clone() };
     let caller = daemon.identify(origin, bearer(&head.headers));

@@ -87,7 +87,7 @@ pub(crate) async fn revoke_client(State(daemon): Daemon, Path(name): Path<String
     daemon.revoke(GrantKind::Client, name).await.map(Json)
 }
 
-/// Who did what, the latest last; at most a thousand entries of each node and kind.
+/// Who did what, the latest last; of each node and kind the first thousand entries from `since_ms` on, else the last.
 #[utoipa::path(get, path = "/v1/audit", tag = "security", params(Since),
     responses((status = 200, body = Vec<AuditEntry>), (status = "default", body = ErrorBody)))]
 pub(crate) async fn audit(State(daemon): Daemon, uri: Uri) -> Listed<AuditEntry> {

@@ -256,6 +256,8 @@ pub(crate) enum NodeCommand {
         api: ApiArgs,
     },
     /// Take a node out of the cluster. It may hold no replica that counts and nothing that is attached.
+    ///
+    /// In a secure cluster its key is shut out, and all tokens for joining are revoked: it may have one.
     Remove {
         /// Its name or id.
         #[arg(value_name = "NODE")]

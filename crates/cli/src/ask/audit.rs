@@ -1,18 +1,24 @@
 //! `holdfast audit`
 
-use super::show;
+use super::{name_absent, show};
 use crate::{
-    args::{ApiArgs, Output},
+    args::{ApiArgs, Output, Span},
     failure::Failure,
-    print::remark,
     table::Table,
 };
 use std::process::ExitCode;
 
 /// Shows the latest entries, and says whose are missing.
-pub(crate) async fn run(last: usize, api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    last: usize,
+    since: Option<Span>,
+    api: &ApiArgs,
+    output: Output,
+) -> Result<ExitCode, Failure> {
     let client = api.client().await?;
-    let (entries, nodes) = tokio::try_join!(client.audit(0), client.nodes())?;
+    let since_ms = since.map(|Span(ms)| (holdfast_trust::now_s() * 1000).saturating_sub(ms).max(1));
+    let entries = client.audit(since_ms.unwrap_or(0)).await?;
+    let last = since.map_or(last, |_| entries.len());
     show(&&entries[entries.len().saturating_sub(last)..], output, |entries| {
         let mut table = Table::new(&["WHEN", "NODE", "WHO", "FROM", "WHAT"], &[]);
         for it in entries.iter().cloned() {
@@ -20,8 +26,6 @@ pub(crate) async fn run(last: usize, api: &ApiArgs, output: Output) -> Result<Ex
         }
         table.to_string()
     })?;
-    for node in nodes.iter().filter(|node| !node.online) {
-        remark(&format!("node {} does not answer: what was asked of it is missing", node.name));
-    }
+    name_absent(&client, "what was asked of it is missing").await;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,6 +1,6 @@
 //! `holdfast token …` and `holdfast client …`
 
-use super::show;
+use super::{name_absent, show};
 use crate::{
     args::{ClientCommand, GrantCommand, Span, TokenCommand},
     failure::Failure,
@@ -78,7 +78,12 @@ async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
         GrantCommand::List { output, api } => {
             show(&api.client().await?.grants(kind).await?, output.output, |all| table(all))
         }
-        GrantCommand::Revoke { name, api } => Ok(api.client().await?.revoke(kind, &name).await?),
+        GrantCommand::Revoke { name, api } => {
+            let client = api.client().await?;
+            client.revoke(kind, &name).await?;
+            name_absent(&client, "it learns of this when it reaches the others again").await;
+            Ok(())
+        }
     }
 }
 

@@ -84,7 +84,12 @@ impl Catalogue {
         match change {
             SecurityChange::Roll(change) => {
                 let members: Vec<_> = self.nodes.keys().copied().collect();
+                let listed = self.security.roll.nodes();
                 self.security.roll.apply(change, &members)?;
+                // It may still have the token that it came by.
+                if matches!(change, RollChange::Strike(node) if listed.contains(node)) {
+                    self.security.grants.revoke_joins();
+                }
             }
             SecurityChange::Enrol(node, key) => {
                 let mut roll = self.security.roll.clone();

@@ -126,7 +126,7 @@ impl Audit {
         let _ = timeout(WRITE_MAX, self.say(CHANGES, entry)).await;
     }
 
-    /// The latest of those at this time or later.
+    /// The first of those at this time or later; for 0 the last of all.
     pub(crate) async fn since(&self, at_ms: u64) -> io::Result<Vec<AuditEntry>> {
         let dir = self.dir.clone();
         let all = move || {
@@ -199,21 +199,24 @@ fn append(dir: &Path, kind: &str, lines: &str) -> io::Result<()> {
 
 fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
     let mut found = BTreeMap::new();
-    'files: for age in 0..FILES_MAX {
+    for age in 0..FILES_MAX {
         let text = match fs::read(file(dir, kind, age)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text?,
         };
-        for entry in
-            text.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice::<AuditEntry>)
-        {
+        // Backwards, so that an outcome is met before its beginning.
+        let entries = text.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice);
+        for entry in entries.filter(|entry: &AuditEntry| entry.at_ms >= since_ms) {
+            if since_ms == 0 && found.len() == ANSWERED_MAX {
+                return Ok(found.into_values().collect());
+            }
             found.entry((entry.at_ms, entry.number)).or_insert(entry);
-            if found.len() >= ANSWERED_MAX {
-                break 'files;
+            if found.len() > ANSWERED_MAX {
+                found.pop_last();
             }
         }
     }
-    Ok(found.split_off(&(since_ms, 0)).into_values().collect())
+    Ok(found.into_values().collect())
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Where this node lets in anybody who reaches it.
 
 use crate::{Config, listeners::Listeners};
-use holdfast_io::net::{Address, Listener};
+use holdfast_io::net::{Address, Cutter, Listener, Stream};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Its addresses beyond loopback.
 #[derive(Debug)]
@@ -13,6 +14,8 @@ pub(crate) struct Exposure {
     iscsi: Option<Address>,
     /// Plain NBD was asked for by name.
     pub(super) nbd_plain: bool,
+    /// Clients from beyond loopback that have shown nothing.
+    unproven: Mutex<Vec<(String, Cutter)>>,
 }
 
 impl Exposure {
@@ -26,7 +29,19 @@ impl Exposure {
             peer: exposed(listeners.peer.as_slice()),
             iscsi: exposed(listeners.iscsi.as_slice()).filter(|_| config.iscsi.secrets.is_none()),
             nbd_plain: config.security.nbd_plain,
+            unproven: Mutex::default(),
         }
+    }
+
+    fn unproven(&self) -> MutexGuard<'_, Vec<(String, Cutter)>> {
+        let mut all = self.unproven.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|(_, connection)| !connection.is_gone());
+        all
+    }
+
+    /// Such a client was let in. It stays when the cluster is secured, and is warned of.
+    pub(crate) fn let_in(&self, peer: &str, stream: &Stream) {
+        self.unproven().push((peer.to_owned(), stream.cutter()));
     }
 
     /// A sentence for each.
@@ -56,6 +71,9 @@ impl Exposure {
             let address = address.as_ref().filter(|_| always || !secure)?;
             Some(format!("{lack}: whoever reaches {address} can {harm}; {remedy}"))
         });
-        said.collect()
+        let unproven = self.unproven();
+        let left = unproven.first().filter(|_| secure && !self.nbd_plain).map(|(peer, _)| {
+format!("{} connections of clients, such as from {peer}, are older than the cluster's keys; have them connect again, or detach their volumes", unproven.len()) });
+        said.chain(left).collect()
     }
 }

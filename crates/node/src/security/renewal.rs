@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 /// Between the connections to one node and those to the next: streams and leases are back by then, so each volume keeps
 /// its quorum.
-const MOVE_PAUSE: Duration = Duration::from_millis(400);
+const MOVE_PAUSE: Duration = Duration::from_millis(750);
 
 async fn propose(member: &Member, change: RollChange) -> Result<(), String> {
     let proposed = member.propose(Command::Security(SecurityChange::Roll(change))).await;

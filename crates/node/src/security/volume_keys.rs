@@ -1,6 +1,7 @@
 //! The keys of encrypted volumes. The catalogue has them wrapped; a node unwraps one to serve clients, and sends it nowhere.
 
 use crate::{member::Member, node::name_of, peer::Ask};
+use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
 use holdfast_meta::{Command, SecurityChange};
 use holdfast_types::{NodeId, VolumeId};
@@ -9,6 +10,32 @@ use zeroize::Zeroizing;
 
 /// Longer than a server of keys is given.
 const ASK_MAX: Duration = Duration::from_secs(8);
+
+/// That of a volume while it is attached here: an engine that starts again does not wait for a server of keys.
+#[derive(Default)]
+pub(crate) struct HeldKey(Option<VolumeKey>);
+
+impl HeldKey {
+    /// An engine without clients gets none.
+    pub(crate) async fn for_engine(
+        &mut self,
+        member: &Member,
+        volume: VolumeId,
+        for_clients: bool,
+    ) -> Result<Encryption, String> {
+        let (held, catalogue) = (self.0.take(), member.catalogue());
+        let key = match (catalogue.wrapped_key(volume), held) {
+            (None, _) => return Ok(Encryption::Plain),
+            _ if !for_clients => return Ok(Encryption::Locked),
+            (_, Some(key)) => key,
+            (Some(wrapped), None) => {
+                let key = unwrap(member, volume, wrapped).await;
+                VolumeKey::new(&*key.map_err(|cause| format!("waits for its key: {cause}"))?)
+            }
+        };
+        Ok(Encryption::Key(self.0.insert(key).clone()))
+    }
+}
 
 /// A new key, wrapped.
 pub(crate) async fn make(member: &Member, volume: VolumeId) -> Result<String, KeyError> {
