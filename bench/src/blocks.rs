@@ -1,6 +1,6 @@
 //! Who is measured together: as many side by side as there is room for.
 
-use crate::subject::Kind;
+use crate::subject::{HOLDFAST_LOG_BYTES, Kind};
 
 /// Left free for everything else on the disk.
 const RESERVE_BYTES: u64 = 1 << 30;
@@ -16,7 +16,8 @@ pub struct Group {
     pub interleaved: bool,
 }
 
-/// Divides `kinds` into groups that find room in `free_bytes` when their jobs touch `area_bytes`.
+/// Divides `kinds` into groups that find room in `free_bytes` when their jobs touch `area_bytes` and Holdfast's logs
+/// have `log_bytes` each.
 ///
 /// The first group takes all that fit side by side. Each of the rest, and each that has to be
 /// alone, has a group with rounds of Holdfast and of the baseline of its own, so that its ratios
@@ -24,13 +25,18 @@ pub struct Group {
 ///
 /// # Errors
 /// In words, when one does not find room even alone.
-pub fn divide(kinds: &[Kind], area_bytes: u64, free_bytes: u64) -> Result<Vec<Group>, String> {
+pub fn divide(
+    kinds: &[Kind],
+    area_bytes: u64,
+    log_bytes: u64,
+    free_bytes: u64,
+) -> Result<Vec<Group>, String> {
     let room = free_bytes.saturating_sub(RESERVE_BYTES);
     let need = |kinds: &[Kind]| -> u64 {
         // Those with one directory have the same files.
         let first = |at: usize| !kinds[..at].iter().any(|kind| kind.dir() == kinds[at].dir());
         let all = (0..kinds.len()).filter(|at| first(*at));
-        all.map(|at| kinds[at].room_bytes(area_bytes)).sum()
+        all.map(|at| kinds[at].room_bytes(area_bytes, log_bytes)).sum()
     };
     for kind in kinds {
         let needed = need(&[*kind]);
@@ -90,7 +96,8 @@ pub fn fitting_area(
     free_bytes: u64,
 ) -> Option<u64> {
     let room = free_bytes.saturating_sub(RESERVE_BYTES);
-    let fits = |area: &u64| kinds.iter().all(|kind| kind.room_bytes(*area) <= room);
+    let fits =
+        |area: &u64| kinds.iter().all(|kind| kind.room_bytes(*area, HOLDFAST_LOG_BYTES) <= room);
     (1..=area_bytes / step_bytes).rev().map(|steps| steps * step_bytes).find(fits)
 }
 
@@ -119,7 +126,7 @@ mod tests {
 
     #[test]
     fn all_side_by_side_where_there_is_room() {
-        let groups = divide(&ALL, AREA, 100 * GIB).unwrap();
+        let groups = divide(&ALL, AREA, HOLDFAST_LOG_BYTES, 100 * GIB).unwrap();
         assert_eq!(groups.len(), 1);
         let order = [Kind::HoldfastX3, Kind::Raw, Kind::QemuNbd, Kind::Quorum];
         assert_eq!(groups[0].kinds, order);
@@ -128,7 +135,7 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_comes_later_with_rounds_of_holdfast() {
-        let groups = divide(&ALL, AREA, 33 * GIB).unwrap();
+        let groups = divide(&ALL, AREA, HOLDFAST_LOG_BYTES, 33 * GIB).unwrap();
         assert_eq!(groups.len(), 2);
         assert_eq!(groups[0].kinds, [Kind::HoldfastX3, Kind::Raw, Kind::QemuNbd]);
         assert_eq!(groups[1].kinds, [Kind::HoldfastX3, Kind::QemuNbd, Kind::Quorum]);
@@ -140,14 +147,17 @@ mod tests {
         let fitting = |free_bytes| fitting_area(&ALL, 10 * GIB, GIB, free_bytes);
         assert_eq!(fitting(100 * GIB), Some(10 * GIB));
         let less = fitting(29 * GIB).unwrap();
-        assert!(less < 10 * GIB && divide(&ALL, less, 29 * GIB).is_ok(), "{less}");
-        assert!(divide(&ALL, less + GIB, 29 * GIB).is_err());
+        assert!(
+            less < 10 * GIB && divide(&ALL, less, HOLDFAST_LOG_BYTES, 29 * GIB).is_ok(),
+            "{less}"
+        );
+        assert!(divide(&ALL, less + GIB, HOLDFAST_LOG_BYTES, 29 * GIB).is_err());
         assert_eq!(fitting(GIB), None);
     }
 
     #[test]
     fn says_what_needs_more_than_there_is() {
-        let message = divide(&ALL, AREA, 10 * GIB).unwrap_err();
+        let message = divide(&ALL, AREA, HOLDFAST_LOG_BYTES, 10 * GIB).unwrap_err();
         assert!(message.contains("quorum needs") && message.contains("--area"), "{message}");
     }
 }

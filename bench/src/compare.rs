@@ -7,7 +7,7 @@ use crate::install::PERF;
 use crate::job::fill;
 use crate::machine::describe;
 use crate::outcome::{Block, Column, Figures, Job, JobOutcome, JobResult, Machine, Outcome, Plan};
-use crate::subject::{Kind, Layout, Subject};
+use crate::subject::{Kind, Layout, Subject, holdfast};
 use holdfast_tests::{Error, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -68,9 +68,10 @@ pub fn compare(dir: &Path, choice: &Choice, progress: &mut dyn FnMut(&str)) -> R
             Err(reason) => absent.push(Column { absent: Some(reason), ..kind.column() }),
         }
     }
+    let log_bytes = holdfast::log_bytes(&choice.plan.holdfast_args);
     let groups = match choice.alone {
         true => alone(&present),
-        false => divide(&present, area_bytes, free_bytes(dir)?).map_err(Error::Tool)?,
+        false => divide(&present, area_bytes, log_bytes, free_bytes(dir)?).map_err(Error::Tool)?,
     };
     let machine = describe(dir)?;
     let mut blocks = Vec::new();
@@ -268,7 +269,7 @@ impl Run<'_> {
 
     fn tell(&mut self, heading: &str, kind: Kind, figures: &Figures) {
         (self.progress)(&format!(
-            "{heading:<48} {:<12} {:>8.0} IOPS {:>8.1} MB/s in {:>5.1} s",
+            "{heading:<48} {:<18} {:>8.0} IOPS {:>8.1} MB/s in {:>5.1} s",
             kind.id(),
             figures.iops,
             figures.megabytes_per_s,

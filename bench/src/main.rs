@@ -83,7 +83,7 @@ struct CompareArgs {
     /// A job ends after so many seconds in any case
     #[arg(long, default_value_t = 90.0)]
     seconds_max: f64,
-    /// Only these jobs, by the beginnings of their names such as `4k-randread`
+    /// Only these jobs, by their names, or by beginnings such as `4k-randread`
     #[arg(long, value_delimiter = ',')]
     jobs: Vec<String>,
     /// Only these servers
@@ -101,6 +101,9 @@ struct CompareArgs {
     /// Install no missing programs
     #[arg(long)]
     no_install: bool,
+    /// Leave out the runs that count system calls
+    #[arg(long)]
+    no_syscalls: bool,
     /// Only see whether it all works: a tiny area, an instant for each job, only what is installed and quickly started. The
     /// figures mean nothing, but each has to be there
     #[arg(long)]
@@ -290,7 +293,7 @@ impl CompareArgs {
         };
         let mut kinds = self.peers;
         if kinds.is_empty() {
-            let usual = Kind::all().filter(|kind| *kind != Kind::HoldfastX1 && !kind.is_a_way_in());
+            let usual = Kind::all().filter(|kind| kind.is_usual());
             kinds.extend(usual.filter(|kind| !(self.smoke && kind.is_apart())));
         }
         if self.also_single {
@@ -306,7 +309,8 @@ impl CompareArgs {
             holdfast_args: self.holdfast_args,
         };
         if !self.smoke {
-            let (install, syscalls) = (!self.no_install, Syscalls::Apart);
+            let install = !self.no_install;
+            let syscalls = if self.no_syscalls { Syscalls::Never } else { Syscalls::Apart };
             return Ok(Choice { plan, kinds, jobs, syscalls, alone: false, install });
         }
         let plan = Plan {
@@ -330,9 +334,13 @@ fn select_jobs(wanted: &[String]) -> Result<Vec<Job>, String> {
             return Err(format!("no job begins with {begin:?}; there are: {}", ids.join(", ")));
         }
     }
-    let is_wanted =
-        |job: &Job| wanted.is_empty() || wanted.iter().any(|begin| job.id.starts_with(begin));
-    Ok(all.into_iter().filter(is_wanted).collect())
+    // A whole name means that job alone, also where others begin with it.
+    let means = |name: &String, job: &Job| match all.iter().any(|job| job.id == *name) {
+        true => job.id == *name,
+        false => job.id.starts_with(name),
+    };
+    let is_wanted = |job: &&Job| wanted.is_empty() || wanted.iter().any(|name| means(name, job));
+    Ok(all.iter().filter(is_wanted).cloned().collect())
 }
 
 /// Writes outcome, report and plots, and prints the summary.

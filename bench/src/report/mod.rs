@@ -23,6 +23,7 @@ mod words;
 pub use merge::{load, merge};
 
 use crate::outcome::{BASELINE, Block, Column, FLOOR, Outcome};
+use crate::subject::Kind;
 use holdfast_tests::{Error, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,7 +74,8 @@ pub fn save(outcome: &Outcome, dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Whom the others of a block are compared with: [`BASELINE`], or, where it took no part, the
-/// first that is not Holdfast; and the [`FLOOR`]. None where there are no others.
+/// first that is not Holdfast; the [`FLOOR`]; and plain Holdfast, where it also ran with TLS or encryption.
+/// None where there are no others.
 fn references(block: &Block) -> Vec<&Column> {
     /// What the ids of Holdfast's columns begin with.
     const OURS: &str = "holdfast";
@@ -84,5 +86,8 @@ fn references(block: &Block) -> Vec<&Column> {
     let other = || summary::present(block).find(|column| !column.id.starts_with(OURS));
     let mut references = Vec::from_iter(find(BASELINE).or_else(other));
     references.extend(find(FLOOR).filter(|floor| !references.contains(floor)));
+    if find(Kind::HoldfastTls.id()).or(find(Kind::HoldfastEncrypted.id())).is_some() {
+        references.extend(find(Kind::HoldfastX3.id()));
+    }
     references
 }

@@ -22,7 +22,7 @@ pub enum Protocol {
     Iscsi,
 }
 
-/// Three nodes with a replica each, and a qemu-nbd for each volume.
+/// Nodes with a replica each, and a qemu-nbd for each volume.
 #[derive(Debug)]
 pub struct Bridged {
     // Dropped before what they are in front of.
@@ -32,12 +32,23 @@ pub struct Bridged {
 }
 
 impl Bridged {
-    /// Starts them, or uses the nodes that are up there.
+    /// Starts three nodes, or uses those that are up there.
     ///
     /// # Errors
     /// When they do not serve, or a bridge does not listen.
     pub fn start(layout: &Layout, protocol: Protocol) -> Result<Bridged> {
-        let nodes = Nodes::shared(layout, Nodes::three_with_iscsi)?;
+        Bridged::before(Nodes::shared(layout, Nodes::three_with_iscsi)?, layout, protocol)
+    }
+
+    /// Starts one node, which is reached by iSCSI.
+    ///
+    /// # Errors
+    /// As [`Bridged::start`].
+    pub fn single(layout: &Layout) -> Result<Bridged> {
+        Bridged::before(Nodes::one_with_iscsi(layout)?.into(), layout, Protocol::Iscsi)
+    }
+
+    fn before(nodes: Arc<Nodes>, layout: &Layout, protocol: Protocol) -> Result<Bridged> {
         let bridge = |(number, at): (usize, (String, String))| {
             let (name, url) = match protocol {
                 Protocol::Nbd => ("nbd", at.0),
@@ -74,6 +85,15 @@ const LISTEN_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 /// The name of its target.
 const TARGET: &str = "iqn.2025-12.internal.holdfast:bench";
+
+/// What tgt does beyond reading and writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promises {
+    /// A write is answered from the device's cache.
+    None,
+    /// A write is answered when it is durable. The disk is thin, so the bridge asks before each read what is there.
+    AsHoldfast,
+}
 
 /// `tgtd` on a raw file for each volume, past the page cache, and a qemu-nbd in front of each.
 #[derive(Debug)]
@@ -121,10 +141,25 @@ impl Daemon {
         tools::succeed(command.args(words)).map(drop)
     }
 
-    fn offer(&self, file: &Path, lun: &str) -> Result<()> {
+    fn offer(&self, file: &Path, lun: &str, promises: Promises) -> Result<()> {
         let file = file.display().to_string();
         let unit = ["new", "--mode", "logicalunit", "--tid", "1", "--lun", lun, "-b", &file];
-        self.tell(&[&unit[..], &["--bstype", "rdwr", "--bsoflags", "direct"]].concat())
+        let (flags, thin) = match promises {
+            Promises::None => ("direct", "thin_provisioning=0"),
+            Promises::AsHoldfast => ("direct:sync", "thin_provisioning=1"),
+        };
+        self.tell(&[&unit[..], &["--bstype", "rdwr", "--bsoflags", flags]].concat())?;
+        self.tell(&[
+            "update",
+            "--mode",
+            "logicalunit",
+            "--tid",
+            "1",
+            "--lun",
+            lun,
+            "--params",
+            thin,
+        ])
     }
 }
 
@@ -133,7 +168,7 @@ impl Tgt {
     ///
     /// # Errors
     /// When the target or a bridge does not listen.
-    pub fn start(layout: &Layout) -> Result<Tgt> {
+    pub fn start(layout: &Layout, promises: Promises) -> Result<Tgt> {
         let (daemon, port) = Daemon::start()?;
         let deadline = Instant::now() + LISTEN_WITHIN;
         while let Err(error) = daemon.tell(&["new", "--mode", "target", "--tid", "1", "-T", TARGET])
@@ -146,7 +181,7 @@ impl Tgt {
         let mut bridges = Vec::new();
         for number in layout.numbers() {
             let lun = (number + 1).to_string();
-            daemon.offer(&file(layout, number)?, &lun)?;
+            daemon.offer(&file(layout, number)?, &lun, promises)?;
             if number == 0 {
                 daemon.tell(&["bind", "--mode", "target", "--tid", "1", "-I", "ALL"])?;
             }

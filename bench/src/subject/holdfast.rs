@@ -1,12 +1,15 @@
 //! Holdfast as a user gets it: node processes with their defaults.
 
-use super::{Layout, Subject, Volume};
+use super::{HOLDFAST_LOG_BYTES, Layout, Subject, Volume};
 use crate::sampling::Process;
-use holdfast_tests::Result;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
+use holdfast_tests::{Error, Result};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -14,10 +17,16 @@ use std::time::Duration;
 pub(super) const HERE: usize = 0;
 /// Most that is waited for all that was logged to be applied.
 const SETTLE_WITHIN: Duration = Duration::from_secs(120);
-/// Where a single node listens: beyond the addresses of three.
-const BEYOND_THREE: usize = 3;
-/// Where those behind devices listen.
-const BEYOND_FOUR: usize = 4;
+/// The first of each cluster's loopback addresses, so that all can be up at a time.
+mod address {
+    pub(super) const ONE: usize = 3;
+    pub(super) const DEVICES: usize = 4;
+    pub(super) const ISCSI: usize = 7;
+    pub(super) const ONE_WITH_ISCSI: usize = 10;
+    pub(super) const TLS: usize = 11;
+    pub(super) const ENCRYPTION: usize = 14;
+}
+const ISCSI: [&str; 2] = ["--iscsi", "127.0.0.1:0"];
 
 /// What a node takes by itself on a disk of 250 GiB. Said, so that figures of several disks can be
 /// compared.
@@ -44,6 +53,20 @@ pub(crate) fn setup() -> Setup {
     Setup::with_defaults().with(["--parent".to_owned(), std::process::id().to_string()])
 }
 
+/// Bytes of the log of a node with these arguments; the default unless they say both of its factors.
+pub(crate) fn log_bytes(args: &[String]) -> u64 {
+    let value = |flag: &str| args.iter().skip_while(|arg| *arg != flag).nth(1)?.parse::<u64>().ok();
+    let said = value("--wal-segment-mib").zip(value("--wal-segments"));
+    said.map_or(HOLDFAST_LOG_BYTES, |(mib, segments)| (mib * segments) << 20)
+}
+
+fn write_key(path: &Path) -> io::Result<()> {
+    let mut key = [0_u8; 32];
+    getrandom::fill(&mut key)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    key.iter().try_for_each(|byte| write!(file, "{byte:02x}"))
+}
+
 impl Nodes {
     /// Three nodes, and volumes with three replicas.
     ///
@@ -58,12 +81,34 @@ impl Nodes {
     /// # Errors
     /// With their logs, when they do not serve.
     pub fn three_with_iscsi(layout: &Layout) -> Result<Nodes> {
-        Nodes::start(layout, setup().with(["--iscsi", "127.0.0.1:0"]))
+        Nodes::start(layout, Setup { first_address: address::ISCSI, ..setup().with(ISCSI) })
+    }
+
+    /// One node whose volumes are iSCSI targets as well.
+    pub(super) fn one_with_iscsi(layout: &Layout) -> Result<Nodes> {
+        let first_address = address::ONE_WITH_ISCSI;
+        Nodes::start(layout, Setup { nodes: 1, first_address, ..setup().with(ISCSI) })
+    }
+
+    /// Three that speak only TLS with each other.
+    pub(super) fn three_with_tls(layout: &Layout) -> Result<Nodes> {
+        let cluster = Nodes::form(layout, Setup { first_address: address::TLS, ..setup() })?;
+        cluster.cli(HERE, &["cluster", "secure"])?;
+        Nodes::serve(layout, cluster, &[])
+    }
+
+    /// Three whose volumes are encrypted.
+    pub(super) fn three_with_encryption(layout: &Layout) -> Result<Nodes> {
+        let key = layout.dir.join("wrapping.key");
+        write_key(&key).map_err(Error::io("write a wrapping key"))?;
+        let setup = setup().with(["--wrapping-key", &format!("file:{}", key.display())]);
+        let cluster = Nodes::form(layout, Setup { first_address: address::ENCRYPTION, ..setup })?;
+        Nodes::serve(layout, cluster, &["--encrypted"])
     }
 
     /// Three more, beside any others.
     pub(super) fn three_for_devices(layout: &Layout) -> Result<Nodes> {
-        Nodes::start(layout, Setup { first_address: BEYOND_FOUR, ..setup() })
+        Nodes::start(layout, Setup { first_address: address::DEVICES, ..setup() })
     }
 
     /// Those that are up in the layout's directory, or new ones by `start`.
@@ -101,10 +146,14 @@ impl Nodes {
     /// # Errors
     /// With its log, when it does not serve.
     pub fn one(layout: &Layout) -> Result<Nodes> {
-        Nodes::start(layout, Setup { nodes: 1, first_address: BEYOND_THREE, ..setup() })
+        Nodes::start(layout, Setup { nodes: 1, first_address: address::ONE, ..setup() })
     }
 
     fn start(layout: &Layout, setup: Setup) -> Result<Nodes> {
+        Nodes::serve(layout, Nodes::form(layout, setup)?, &[])
+    }
+
+    fn form(layout: &Layout, setup: Setup) -> Result<Cluster> {
         let is_log = |arg: &String| arg.starts_with("--wal-");
         let log: &[&str] = if layout.holdfast_args.iter().any(is_log) { &[] } else { &LOG };
         let setup = setup.with(log).with(&layout.holdfast_args);
@@ -118,13 +167,18 @@ impl Nodes {
             status["disks"].as_array().is_some_and(|disks| disks.iter().all(is_done))
         };
         cluster.wait(HERE, &["status"], LAID_OUT_WITHIN, "the logs laid out", are_laid_out)?;
+        Ok(cluster)
+    }
+
+    /// Creates the volumes, with these further `flags`, and attaches them.
+    fn serve(layout: &Layout, cluster: Cluster, flags: &[&str]) -> Result<Nodes> {
         let (replicas, size) = (cluster.len().to_string(), layout.volume_bytes.to_string());
         let socket = cluster.dir(HERE).join("nbd.sock");
         let (mut names, mut volumes) = (Vec::new(), Vec::new());
         for number in layout.numbers() {
             let name = format!("volume{number}");
             let create = ["volume", "create", &name, "--size", &size, "--replicas", &replicas];
-            cluster.cli(HERE, &create)?;
+            cluster.cli(HERE, &[&create, flags].concat())?;
             cluster.cli(HERE, &["volume", "attach", &name, "--node", cluster.name(HERE)])?;
             let serves = |volume: &Value| volume["state"] == "serving";
             cluster.wait(HERE, &["volume", "show", &name], COME_UP_MAX, "a volume", serves)?;

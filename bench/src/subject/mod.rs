@@ -14,7 +14,7 @@ use crate::ceph::{self, Ceph};
 use crate::install::{FIO, Needs, QEMU, QEMU_ISCSI, TGT};
 use crate::outcome::{BASELINE, Column, FLOOR, Machine};
 use crate::sampling::Process;
-use bridged::{Bridged, Protocol, Tgt};
+use bridged::{Bridged, Promises, Protocol, Tgt};
 use clap::ValueEnum;
 use holdfast_tests::Result;
 use std::fmt::Debug;
@@ -98,6 +98,10 @@ impl Layout {
 pub enum Kind {
     /// Three Holdfast nodes with a replica each.
     HoldfastX3,
+    /// The same in a secure cluster: with TLS between nodes.
+    HoldfastTls,
+    /// The same with encrypted volumes, and without TLS.
+    HoldfastEncrypted,
     /// One Holdfast node.
     HoldfastX1,
     /// The system calls of a replicated write alone.
@@ -114,6 +118,10 @@ pub enum Kind {
     NbdBridge,
     /// The same volumes over iSCSI, behind a qemu-nbd.
     IscsiBridge,
+    /// One Holdfast node over iSCSI, behind a qemu-nbd: unreplicated.
+    IscsiX1Bridge,
+    /// As `tgt-bridge`, but with what Holdfast promises: durable writes and a thin disk.
+    TgtAlikeBridge,
     /// tgt on one raw file over iSCSI, behind a qemu-nbd: unreplicated.
     TgtBridge,
     /// Three Holdfast nodes by libnbd, to compare `device` with.
@@ -134,6 +142,8 @@ impl Kind {
         match self {
             Kind::HoldfastX3 => "holdfast-x3",
             Kind::HoldfastX1 => "holdfast-x1",
+            Kind::HoldfastTls => "holdfast-tls",
+            Kind::HoldfastEncrypted => "holdfast-encrypted",
             Kind::Floor => FLOOR,
             Kind::Raw => "raw",
             Kind::QemuNbd => BASELINE,
@@ -141,6 +151,8 @@ impl Kind {
             Kind::Ceph => "ceph",
             Kind::NbdBridge => "nbd-bridge",
             Kind::IscsiBridge => "iscsi-bridge",
+            Kind::IscsiX1Bridge => "iscsi-x1-bridge",
+            Kind::TgtAlikeBridge => "tgt-alike-bridge",
             Kind::TgtBridge => "tgt-bridge",
             Kind::Libnbd => "libnbd",
             Kind::Device => "device",
@@ -154,6 +166,14 @@ impl Kind {
             Kind::HoldfastX3 => {
                 let setup = "three node processes, TCP on loopback between them, default settings";
                 ("Holdfast, 3 replicas", 3, true, setup)
+            }
+            Kind::HoldfastTls => {
+                let setup = "three more nodes, after `holdfast cluster secure`";
+                ("with TLS between nodes", 3, true, setup)
+            }
+            Kind::HoldfastEncrypted => {
+                let setup = "three more nodes, without TLS; volumes created with `--encrypted`";
+                ("with encryption", 3, true, setup)
             }
             Kind::HoldfastX1 => ("Holdfast, 1 replica", 1, true, "one process, default settings"),
             Kind::Floor => {
@@ -185,6 +205,14 @@ impl Kind {
             Kind::IscsiBridge => {
                 let setup = "the same volumes over iSCSI, and the same qemu-nbd in front";
                 ("Holdfast over iSCSI, bridged", 3, true, setup)
+            }
+            Kind::IscsiX1Bridge => {
+                let setup = "one node, and the same qemu-nbd in front";
+                ("Holdfast over iSCSI, 1 replica, bridged", 1, true, setup)
+            }
+            Kind::TgtAlikeBridge => {
+                let setup = "tgtd on a raw file for each volume (rdwr, O_DIRECT, O_SYNC, thin), and the same qemu-nbd in front";
+                ("tgt over iSCSI, durable and thin, bridged", 1, true, setup)
             }
             Kind::TgtBridge => {
                 let setup = "tgtd on a raw file for each volume (rdwr, O_DIRECT), and the same qemu-nbd in front";
@@ -227,14 +255,17 @@ impl Kind {
     pub fn version(self, machine: &Machine) -> Option<String> {
         let program = match self {
             Kind::HoldfastX3
+            | Kind::HoldfastTls
+            | Kind::HoldfastEncrypted
             | Kind::HoldfastX1
+            | Kind::IscsiX1Bridge
             | Kind::NbdBridge
             | Kind::IscsiBridge
             | Kind::Libnbd
             | Kind::Device => "holdfast",
             Kind::Floor => return Some(env!("CARGO_PKG_VERSION").to_owned()),
             Kind::Raw => "fio",
-            Kind::QemuNbd | Kind::Quorum | Kind::TgtBridge => "qemu-nbd",
+            Kind::QemuNbd | Kind::Quorum | Kind::TgtAlikeBridge | Kind::TgtBridge => "qemu-nbd",
             Kind::Ceph => return ceph::version(),
         };
         let (_, version) = machine.versions.iter().find(|(name, _)| name == program)?;
@@ -247,12 +278,12 @@ impl Kind {
         self == Kind::Ceph
     }
 
-    /// Whether it is there to compare ways to a volume, and takes part only when it is asked for.
+    /// Whether it takes part without being asked for.
     #[must_use]
-    pub fn is_a_way_in(self) -> bool {
+    pub fn is_usual(self) -> bool {
         matches!(
             self,
-            Kind::NbdBridge | Kind::IscsiBridge | Kind::TgtBridge | Kind::Libnbd | Kind::Device
+            Kind::HoldfastX3 | Kind::Floor | Kind::Raw | Kind::QemuNbd | Kind::Quorum | Kind::Ceph
         )
     }
 
@@ -261,31 +292,32 @@ impl Kind {
     pub fn needs(self) -> &'static [Needs] {
         match self {
             Kind::HoldfastX3 | Kind::HoldfastX1 | Kind::Floor | Kind::Raw => &[FIO],
-            Kind::Libnbd | Kind::Device => &[FIO],
+            Kind::HoldfastTls | Kind::HoldfastEncrypted | Kind::Libnbd | Kind::Device => &[FIO],
             Kind::QemuNbd | Kind::Quorum => &[FIO, QEMU],
             Kind::Ceph => &[FIO, ceph::NEEDS],
             Kind::NbdBridge => &[FIO, QEMU],
-            Kind::IscsiBridge => &[FIO, QEMU, QEMU_ISCSI],
-            Kind::TgtBridge => &[FIO, QEMU, QEMU_ISCSI, TGT],
+            Kind::IscsiBridge | Kind::IscsiX1Bridge => &[FIO, QEMU, QEMU_ISCSI],
+            Kind::TgtAlikeBridge | Kind::TgtBridge => &[FIO, QEMU, QEMU_ISCSI, TGT],
         }
     }
 
-    /// Bytes of disk that it takes for `area_bytes`, rounded up.
+    /// Bytes of disk that it takes for `area_bytes`, rounded up, where a Holdfast node has a log of `log_bytes`.
     #[must_use]
-    pub fn room_bytes(self, area_bytes: u64) -> u64 {
-        /// The log, and what is written to fresh slots before old ones are free, twice what may be unapplied.
-        const HOLDFAST_BESIDES: u64 = HOLDFAST_LOG_BYTES + (512 << 20);
+    pub fn room_bytes(self, area_bytes: u64, log_bytes: u64) -> u64 {
+        /// What is written to fresh slots before old ones are free, twice what may be unapplied.
+        const HOLDFAST_BESIDES: u64 = 512 << 20;
         /// Maps and checkpoints are below one part in so many.
         const HOLDFAST_MAPS: u64 = 64;
         /// Of three processes.
         const FLOOR_LOGS: u64 = 3 * (512 << 20);
-        let holdfast = area_bytes + area_bytes / HOLDFAST_MAPS + HOLDFAST_BESIDES;
+        let holdfast = area_bytes + area_bytes / HOLDFAST_MAPS + log_bytes + HOLDFAST_BESIDES;
         match self {
             Kind::HoldfastX3 | Kind::NbdBridge | Kind::IscsiBridge => 3 * holdfast,
             Kind::Libnbd | Kind::Device => 3 * holdfast,
-            Kind::HoldfastX1 => holdfast,
+            Kind::HoldfastTls | Kind::HoldfastEncrypted => 3 * holdfast,
+            Kind::HoldfastX1 | Kind::IscsiX1Bridge => holdfast,
             Kind::Floor => area_bytes + FLOOR_LOGS,
-            Kind::Raw | Kind::QemuNbd | Kind::TgtBridge => area_bytes,
+            Kind::Raw | Kind::QemuNbd | Kind::TgtAlikeBridge | Kind::TgtBridge => area_bytes,
             Kind::Quorum => 3 * area_bytes,
             Kind::Ceph => ceph::room_bytes(area_bytes),
         }
@@ -298,6 +330,8 @@ impl Kind {
     pub fn start(self, layout: &Layout) -> Result<Box<dyn Subject>> {
         Ok(match self {
             Kind::HoldfastX3 => Box::new(holdfast::Nodes::three(layout)?),
+            Kind::HoldfastTls => Box::new(holdfast::Nodes::three_with_tls(layout)?),
+            Kind::HoldfastEncrypted => Box::new(holdfast::Nodes::three_with_encryption(layout)?),
             Kind::HoldfastX1 => Box::new(holdfast::Nodes::one(layout)?),
             Kind::Floor => Box::new(floor::Floor::start(layout)?),
             Kind::Raw => Box::new(raw::Raw::new(layout)?),
@@ -306,7 +340,9 @@ impl Kind {
             Kind::Ceph => Box::new(Ceph::start(layout)?),
             Kind::NbdBridge => Box::new(Bridged::start(layout, Protocol::Nbd)?),
             Kind::IscsiBridge => Box::new(Bridged::start(layout, Protocol::Iscsi)?),
-            Kind::TgtBridge => Box::new(Tgt::start(layout)?),
+            Kind::IscsiX1Bridge => Box::new(Bridged::single(layout)?),
+            Kind::TgtAlikeBridge => Box::new(Tgt::start(layout, Promises::AsHoldfast)?),
+            Kind::TgtBridge => Box::new(Tgt::start(layout, Promises::None)?),
             Kind::Libnbd => Box::new(device::Reached::by_libnbd(layout)?),
             Kind::Device => Box::new(device::Reached::by_devices(layout)?),
         })
