@@ -5,6 +5,8 @@
 
 /// What the first question looks at, in bytes.
 const FIRST_BYTES: u64 = 1 << 20;
+/// The same for who reads little at a time: what one record of a map covers.
+const BYTES_LEAST: u64 = 64 << 10;
 /// A question that goes on where the last answer ended looks so many times as far.
 const GROWTH: u64 = 4;
 /// The engine does not say more at a time.
@@ -14,6 +16,8 @@ const BYTES_MAX: u64 = 128 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Scan {
     bytes: u64,
+    /// Of its last read.
+    read_bytes: Option<u64>,
     /// Where the first extent of the last answer ended, and all of it: some take only the first.
     ends: [u64; 2],
 }
@@ -22,8 +26,15 @@ impl Scan {
     /// Bytes that a question from that block on looks at.
     pub(super) fn ahead(&mut self, lba: u64) -> u64 {
         let goes_on = self.ends.contains(&lba) && lba > 0;
-        self.bytes = if goes_on { (self.bytes * GROWTH).min(BYTES_MAX) } else { FIRST_BYTES };
+        let first = self.read_bytes.map_or(FIRST_BYTES, |read| read * GROWTH);
+        let first = first.clamp(BYTES_LEAST, FIRST_BYTES);
+        self.bytes = if goes_on { (self.bytes * GROWTH).min(BYTES_MAX) } else { first };
         self.bytes
+    }
+
+    /// It reads so many bytes, and will likely read as many next.
+    pub(super) fn reads(&mut self, bytes: u64) {
+        self.read_bytes = Some(bytes);
     }
 
     /// The answer has extents of so many blocks.
@@ -36,6 +47,15 @@ impl Scan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn who_reads_little_gets_short_answers() {
+        let mut scan = Scan::default();
+        for (read, ahead) in [(4096, BYTES_LEAST), (64 << 10, 256 << 10), (8 << 20, FIRST_BYTES)] {
+            scan.reads(read);
+            assert_eq!(scan.ahead(900), ahead);
+        }
+    }
 
     #[test]
     fn who_goes_through_the_unit_gets_longer_and_longer_answers() {

@@ -45,6 +45,7 @@ impl Nexus {
             }
             (Cdb::Read(blocks), _) => {
                 let (offset, len) = (place(blocks).offset(), place(blocks).len() as u32);
+                self.scan.reads(len.into());
                 return self.ask(tag, Op::Read { offset, len }, now);
             }
             (Cdb::Write(blocks), Some(data)) => {
