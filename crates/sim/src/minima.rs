@@ -24,6 +24,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::Cluster => CLUSTER,
         Scenario::FullDisks => FULL_DISKS,
         Scenario::Scrubs => SCRUBS,
+        Scenario::Forgery => FORGERY,
     }
 }
 
@@ -154,6 +155,8 @@ const CLUSTER: &[(&str, u64)] = &[
     ("disks_taken_over", 75),
     ("losses_declared", 75),
     ("metadata_recovered", 25),
+    ("blocks_encrypted", 500_000),
+    ("polls", 4_500),
     ("remote_reads", 35_000),
     ("unknown_outcomes", 5_000),
     ("late_writes_decided", 10_000),
@@ -187,6 +190,15 @@ const SCRUBS: &[(&str, u64)] = &[
     ("blocks_scrubbed", 1_500_000),
     ("blocks_rotted", 12_000),
     ("blocks_mended", 10_000),
+];
+
+const FORGERY: &[(&str, u64)] = &[
+    ("blocks_forged", 5_000),
+    ("forgeries_noticed", 5_000),
+    ("blocks_mended", 3_000),
+    ("damage_answered", 1_500),
+    ("polls", 60_000),
+    ("cuts", 2_500),
 ];
 
 /// What `counts` lacks of what `seeds` seeds of `scenario` must have seen; `None`

@@ -35,6 +35,8 @@ pub enum Scenario {
     FullDisks,
     /// A whole cluster that is scrubbed all the while, and whose blocks rot in the end.
     Scrubs,
+    /// An encrypted volume whose replicas are tampered with.
+    Forgery,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -44,7 +46,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Log,
         Self::Replica,
         Self::EveryCut,
@@ -53,6 +55,7 @@ impl Scenario {
         Self::Cluster,
         Self::FullDisks,
         Self::Scrubs,
+        Self::Forgery,
     ];
 
     /// Runs one seed.
@@ -70,6 +73,7 @@ impl Scenario {
             Self::Reigns => scenario::reigns::plan(seed, trim),
             Self::Cluster | Self::Scrubs => scenario::cluster::plan(seed, Room::Drawn, trim),
             Self::FullDisks => scenario::cluster::plan(seed, Room::Little, trim),
+            Self::Forgery => scenario::forgery::plan(trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
                 until: EVERY_CUT_TURNS,
@@ -93,6 +97,7 @@ impl Scenario {
             Self::Cluster => scenario::cluster::run_seed(seed, Room::Drawn, trim, trace),
             Self::FullDisks => scenario::cluster::run_seed(seed, Room::Little, trim, trace),
             Self::Scrubs => scenario::cluster::run_scrubbed(seed, trim, trace),
+            Self::Forgery => scenario::forgery::run_seed(seed, trim, trace),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)
@@ -112,6 +117,7 @@ impl fmt::Display for Scenario {
             Self::Cluster => "cluster",
             Self::FullDisks => "full-disks",
             Self::Scrubs => "scrubs",
+            Self::Forgery => "forgery",
         })
     }
 }

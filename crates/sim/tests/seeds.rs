@@ -64,3 +64,8 @@ fn a_cluster_survives_it_on_full_disks_too() {
 fn scrubs_raise_no_false_alarm_and_leave_no_bad_block() {
     run(Scenario::Scrubs, 40);
 }
+
+#[test]
+fn forged_blocks_of_an_encrypted_volume_are_noticed() {
+    run(Scenario::Forgery, 100);
+}

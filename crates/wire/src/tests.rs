@@ -17,6 +17,7 @@ use holdfast_types::{
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
+mod encrypted;
 mod golden;
 mod hostile;
 
@@ -203,6 +204,7 @@ fn samples() -> Vec<Frame> {
         Answer::Failed("gone".to_owned()),
     ];
     all.extend(answers.map(Frame::Answer));
+    all.extend(encrypted::samples(fence));
     all
 }
 

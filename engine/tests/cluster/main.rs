@@ -4,6 +4,7 @@
 
 #[path = "../common/client.rs"]
 mod client;
+mod encrypted;
 mod fencing;
 mod members;
 mod relay;

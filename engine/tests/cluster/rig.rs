@@ -1,6 +1,7 @@
 //! Nodes, each a shard with a listener, and a catalogue that all of them ask.
 
 use super::relay::{Gate, relay};
+use holdfast_engine::Encryption;
 use holdfast_engine::runtime::{
     AttachError, AttachVolume, DiskParts, MemberSpec, MemberState, Replicas, SetAnswer,
     SetProposal, Shard, ShardHandle, ShardParts, VolumeStatus,
@@ -54,7 +55,9 @@ pub(crate) struct Node {
 
 /// Nodes with one volume that has a replica on each.
 pub(crate) struct Cluster {
-    dirs: Vec<TempDir>,
+    pub(crate) dirs: Vec<TempDir>,
+    /// What the next engine is given.
+    pub(crate) encryption: Encryption,
     /// Where each node is to be found by others: its relay.
     addresses: Vec<String>,
     /// Where its relay finds it.
@@ -74,7 +77,18 @@ impl Cluster {
 
     /// The same with leases of another length.
     pub(crate) async fn with_leases(count: usize, shrink_after_ms: u64, lease_ms: u64) -> Self {
+        Self::new(count, shrink_after_ms, lease_ms, Encryption::Plain).await
+    }
+
+    /// The same with a volume that may be encrypted.
+    pub(crate) async fn new(
+        count: usize,
+        shrink_after_ms: u64,
+        lease_ms: u64,
+        encryption: Encryption,
+    ) -> Self {
         let mut cluster = Self {
+            encryption,
             dirs: Vec::new(),
             addresses: Vec::new(),
             behind: Vec::new(),
@@ -196,8 +210,13 @@ impl Cluster {
         for n in 0..self.nodes.len() {
             self.shard(n).set_peers(self.peers()).await.unwrap();
             let (volume, replica) = (VOLUME, replica_id(n));
-            let new =
-                NewVolume { volume, replica, history: HISTORY, blocks: BLOCKS, encrypted: false };
+            let new = NewVolume {
+                volume,
+                replica,
+                history: HISTORY,
+                blocks: BLOCKS,
+                encrypted: self.encryption != Encryption::Plain,
+            };
             self.shard(n).create_replica(self.node(n).disk, new).await.unwrap();
             self.apply(&Command::ReplicaReady { volume, replica }).unwrap();
         }
@@ -235,7 +254,7 @@ impl Cluster {
             epoch: volume.epoch,
             size_blocks: BLOCKS,
             logical_block_bytes: 512,
-            encryption: holdfast_engine::Encryption::Plain,
+            encryption: self.encryption.clone(),
             read_only: false,
             replicas: Replicas {
                 generation: volume.set.generation,

@@ -5,7 +5,8 @@ use crate::{
     invariants::Invariant::{
         I1OneWriter, I2LogMatching, I3CommitIsForever, I4AckedMeansCommitted,
         I5NothingAcknowledgedIsLost, I6ReadsAreLinearizable, I7AppliedIsCommitted,
-        I8PersistBeforePromise, I9NoSilentCorruption, I11MovesKeepCopies, Liveness,
+        I8PersistBeforePromise, I9NoSilentCorruption, I11MovesKeepCopies, I12OnlyCiphertext,
+        Liveness,
     },
     runs::Scenario,
 };
@@ -193,7 +194,7 @@ pub const HUNTS: &[Hunt] = &[
     Hunt {
         mutant: Mutant::UncommittedRead,
         what: "a read is answered with a version above what is committed",
-        places: &["replica/src/shelf/read.rs"],
+        places: &["replica/src/shelf/replica.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
@@ -413,5 +414,47 @@ pub const HUNTS: &[Hunt] = &[
         places: &["engine/src/scrub/mod.rs"],
         scenario: Scenario::Scrubs,
         breaks: Liveness,
+    },
+    Hunt {
+        mutant: Mutant::EdgeInClear,
+        what: "a block of which a part becomes zero is stamped, and not encrypted",
+        places: &["engine/src/core/encrypted/write.rs"],
+        scenario: Scenario::Cluster,
+        breaks: I12OnlyCiphertext,
+    },
+    Hunt {
+        mutant: Mutant::SaltRepeated,
+        what: "engines of a volume encrypt under the same salt",
+        places: &["engine/src/cipher.rs"],
+        scenario: Scenario::Forgery,
+        breaks: I12OnlyCiphertext,
+    },
+    Hunt {
+        mutant: Mutant::VersionUnchecked,
+        what: "every version of a block that was ever written passes for the present one",
+        places: &["engine/src/core/encrypted/read.rs"],
+        scenario: Scenario::Forgery,
+        breaks: I9NoSilentCorruption,
+    },
+    Hunt {
+        mutant: Mutant::PollBelievesOne,
+        what: "the first replica that names a block's version is believed",
+        places: &["engine/src/core/encrypted/poll.rs"],
+        scenario: Scenario::Forgery,
+        breaks: I9NoSilentCorruption,
+    },
+    Hunt {
+        mutant: Mutant::LockedMendsFromOne,
+        what: "an engine without the key mends from the first copy that matches its checksum",
+        places: &["engine/src/core/encrypted/locked.rs"],
+        scenario: Scenario::Forgery,
+        breaks: I9NoSilentCorruption,
+    },
+    Hunt {
+        mutant: Mutant::StampsNotFetched,
+        what: "a slot that is fetched keeps the stamps that it had",
+        places: &["replica/src/shelf/fill.rs"],
+        scenario: Scenario::Scrubs,
+        breaks: I7AppliedIsCommitted,
     },
 ];

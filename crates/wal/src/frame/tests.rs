@@ -100,11 +100,26 @@ fn a_newer_format_is_refused_with_position_and_versions() {
     assert_eq!(
         error.as_deref(),
         Some(
-            "the log at 4096 has format 2, newer than 1, which this version understands; \
+            "the log at 4096 has format 3, newer than 2, which this version understands; \
              upgrade holdfast"
         )
     );
     assert!(rig.disk.live == before, "nothing was changed");
+}
+
+#[test]
+fn only_a_frame_that_format_1_cannot_hold_has_format_2() {
+    for (bytes, version) in [(1024, 1), (1025, 2), (crate::META_BYTES_MAX, 2)] {
+        let mut rig = Rig::new(4);
+        let metas = [b"short".to_vec(), vec![7; bytes]];
+        for meta in &metas {
+            rig.append(meta, 1);
+        }
+        let position = rig.wal.cut().position;
+        rig.settle();
+        assert_eq!(get32(&rig.disk.live, rig.offset(position) as usize + VERSION_AT), version);
+        assert_eq!(rig.recover().unwrap().0.metas, metas);
+    }
 }
 
 #[test]

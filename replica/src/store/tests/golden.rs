@@ -105,8 +105,7 @@ fn map_leaf() {
     };
     let crc = seal(&mut page[..], &identity, 12);
     pinned("map leaf", &page[..], include_str!("golden/map-leaf.txt"));
-    let found: Vec<_> =
-        crate::store::LeafForm::Plain.decode(3, &page[..]).map(|(at, r)| (at.get(), r)).collect();
+    let found: Vec<_> = LeafForm::Plain.decode(3, &page[..]).map(|(at, r)| (at.get(), r)).collect();
     assert_eq!(found, [(3 * 46, record), (3 * 46 + 45, tombstone)]);
     let child = Child { page: 0, generation: 12, crc };
     assert_eq!(check(&page[..], &identity, child), Ok(()));
@@ -120,6 +119,29 @@ fn map_leaf() {
     }
     assert!(check(&page[..], &identity, Child { generation: 11, ..child }).is_err());
     assert!(check(&page[..], &identity, Child { crc: crc ^ 1, ..child }).is_err());
+}
+
+#[test]
+fn map_leaf_with_stamps() {
+    let (form, slot) = (LeafForm::Stamped, holdfast_types::SlotNo::new(3 * 6 + 5));
+    let (mut page, mut crcs) = (blank(), [0; 16]);
+    crcs[15] = 0x1010_1010;
+    let (phys, lsn) = (Some(PhysSlot(0x99)), Lsn::new(0x1234));
+    let record = MapRecord { phys, lsn, mask: 0x8000, flags: 0, crcs };
+    record.encode(&mut page[form.record_at(slot)]);
+    page[form.stamps_at(slot)][15 * holdfast_wire::STAMP_BYTES..].fill(0x5a);
+    pinned("map leaf with stamps", &page[..], include_str!("golden/map-leaf-stamps.txt"));
+    assert_eq!(form.decode(3, &page[..]).collect::<Vec<_>>(), [(slot, record)]);
+}
+
+#[test]
+fn the_page_of_an_encrypted_volume_has_flag_8() {
+    let (mut volume, mut page) = a_volume(0);
+    volume.state.encrypted = true;
+    volume.encode(&mut page[..]);
+    volume.encode_root(&mut page[..]);
+    assert_eq!(page[112..116], [8 | 2 | 1, 0, 0, 0]);
+    assert_eq!(StoredReplica::decode(&page[..]).unwrap().state, volume.state);
 }
 
 #[test]
@@ -139,7 +161,6 @@ fn interior_page() {
 
 fn a_volume(fetched: u64) -> (StoredReplica, Box<Page>) {
     let mut volume = StoredReplica::new(VolumeState {
-        encrypted: false,
         applied: Lsn::new(0x300),
         fetched: Lsn::new(fetched),
         applied_epoch: Epoch::new(7),

@@ -19,7 +19,7 @@ use holdfast_block::{BlockError, Op, SessionId};
 use holdfast_engine::core::{Command, EngineCore, Event as ToEngine, MemberId};
 use holdfast_replica::{Event, Shelf, VolumeReport};
 use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, VolumeId};
-use holdfast_wire::{FromReplica, Record};
+use holdfast_wire::{FromReplica, Record, RecordOp};
 use std::collections::BTreeMap;
 
 /// One in so many acknowledgements is held against the disks themselves.
@@ -197,6 +197,9 @@ impl World {
             let at = Point { lsn: record.lsn, epoch: record.epoch };
             if lineage.knows(at) {
                 continue;
+            }
+            if let RecordOp::Write { data, .. } = &record.op {
+                i12_only_ciphertext::check_hidden("its way to replicas", [data])?;
             }
             for block in i12_only_ciphertext::check_sent(secrets.sent(record))?.chunks(BLOCK_BYTES)
             {

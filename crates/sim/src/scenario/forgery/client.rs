@@ -1,0 +1,154 @@
+//! Changes of every kind, one after the other, while reads are under way.
+
+use super::rig::Rig;
+use crate::{
+    invariants::{Invariant::I6ReadsAreLinearizable, Violation, ensure},
+    model::{BLOCK_SECTORS, SECTOR_BYTES, WriteId},
+};
+use holdfast_block::{BlockError, Op, Payload, Reply};
+use holdfast_engine::core::MemberId;
+use holdfast_io::BufPool;
+use holdfast_types::BlockNo;
+use std::{collections::BTreeMap, ops::Range};
+
+const SECTOR: u64 = SECTOR_BYTES as u64;
+const PER_BLOCK: u64 = BLOCK_SECTORS as u64;
+/// The first blocks of the areas in use. They take each other's places in an engine's ledger, and
+/// each lies across two of its lines.
+const AREAS: [u64; 2] = [44, (1 << 22) + 44];
+const AREA_BLOCKS: u64 = 40;
+/// Changes in a round.
+const CHANGES: usize = 10;
+
+/// What clients have written.
+#[derive(Default)]
+pub(super) struct Content {
+    changes: u64,
+    /// By sector: with which change it became what.
+    sectors: BTreeMap<u64, Vec<(u64, WriteId)>>,
+}
+
+/// A change of some sectors.
+#[derive(Clone, Copy)]
+pub(super) enum Change {
+    Write,
+    CompareAndWrite,
+    Zeroes { keep_allocated: bool },
+}
+
+pub(super) fn any_block(rig: &mut Rig) -> BlockNo {
+    BlockNo::new(AREAS[usize::from(rig.rng.percent(25))] + rig.rng.within(0..AREA_BLOCKS))
+}
+
+pub(super) fn sectors_of(block: BlockNo) -> Range<u64> {
+    block.get() * PER_BLOCK..(block.get() + 1) * PER_BLOCK
+}
+
+pub(super) fn read(sectors: &Range<u64>) -> Op {
+    Op::Read {
+        offset: sectors.start * SECTOR,
+        len: ((sectors.end - sectors.start) * SECTOR) as u32,
+    }
+}
+
+fn any_sectors(rig: &mut Rig) -> Range<u64> {
+    let unit = if rig.rng.percent(50) { 1 } else { PER_BLOCK };
+    let start = sectors_of(any_block(rig)).start + rig.rng.within(0..PER_BLOCK / unit);
+    start..start + unit * rig.rng.within(1..AREA_BLOCKS)
+}
+
+fn place_of(sector: u64) -> (BlockNo, usize) {
+    (BlockNo::new(sector / PER_BLOCK), (sector % PER_BLOCK) as usize)
+}
+
+fn payload(pool: &BufPool, sectors: Range<u64>, id: impl Fn(u64) -> WriteId) -> Payload {
+    let mut data =
+        Payload::alloc(pool, sectors.start * SECTOR, sectors.clone().count() * SECTOR_BYTES);
+    for (into, sector) in
+        data.parts_mut().flat_map(|part| part.chunks_mut(SECTOR_BYTES)).zip(sectors)
+    {
+        let (block, nth) = place_of(sector);
+        id(sector).fill_sector(block, nth, into);
+    }
+    data
+}
+
+impl Content {
+    /// See the module.
+    pub(super) fn churn(&mut self, rig: &mut Rig) -> Result<(), Violation> {
+        let mut reads = Vec::new();
+        for _ in 0..CHANGES {
+            let sectors = any_sectors(rig);
+            reads.push((rig.submit(read(&sectors))?, sectors, self.changes));
+            let change = match rig.rng.within(0..6) {
+                0 => Change::CompareAndWrite,
+                1 | 2 => Change::Zeroes { keep_allocated: rig.rng.percent(30) },
+                _ => Change::Write,
+            };
+            let sectors = any_sectors(rig);
+            self.change(rig, change, sectors)?;
+            // Reads that are late then find something newer than they ask for.
+            if rig.rng.percent(40) {
+                rig.apply(MemberId(0))?;
+            }
+            for _ in 0..rig.rng.within(0..4) {
+                rig.step()?;
+            }
+        }
+        for (tag, sectors, since) in reads {
+            let reply = rig.reply(tag)?;
+            ensure(I6ReadsAreLinearizable, self.was(&reply, sectors.clone(), since), || {
+                format!("sectors {sectors:?} are not read as they were written: {reply:?}")
+            })?;
+        }
+        rig.settle()
+    }
+
+    pub(super) fn change(
+        &mut self,
+        rig: &mut Rig,
+        change: Change,
+        sectors: Range<u64>,
+    ) -> Result<(), Violation> {
+        let (offset, len) = (sectors.start * SECTOR, (sectors.end - sectors.start) * SECTOR);
+        self.changes += 1;
+        let id = WriteId(self.changes);
+        let data = || payload(&rig.pool, sectors.clone(), |_| id);
+        let (op, id) = match change {
+            Change::Write => (Op::Write { offset, data: data() }, id),
+            Change::CompareAndWrite => {
+                let now = |sector| self.since(sector, self.changes).next().unwrap_or_default();
+                let compare = payload(&rig.pool, sectors.clone(), now).into_segments();
+                (Op::CompareAndWrite { offset, compare, data: data() }, id)
+            }
+            Change::Zeroes { keep_allocated } => {
+                (Op::WriteZeroes { offset, len, keep_allocated }, WriteId::ZEROES)
+            }
+        };
+        sectors.for_each(|sector| self.sectors.entry(sector).or_default().push((self.changes, id)));
+        let reply = rig.call(op)?;
+        ensure(I6ReadsAreLinearizable, reply.is_ok(), || format!("a change at {offset}: {reply:?}"))
+    }
+
+    /// Whether a read has given what is there now.
+    pub(super) fn is(&self, reply: &Result<Reply, BlockError>, sectors: Range<u64>) -> bool {
+        self.was(reply, sectors, self.changes)
+    }
+
+    fn was(&self, reply: &Result<Reply, BlockError>, sectors: Range<u64>, since: u64) -> bool {
+        let Ok(Reply::Data(segments)) = reply else { return false };
+        let mut found = segments.iter().flat_map(|segment| segment.chunks(SECTOR_BYTES));
+        sectors.into_iter().all(|sector| {
+            let ((block, nth), bytes) = (place_of(sector), found.next().unwrap_or_default());
+            self.since(sector, since).any(|id| id.matches_sector(block, nth, bytes))
+        })
+    }
+
+    /// What a sector held behind that change, and has held since.
+    fn since(&self, sector: u64, change: u64) -> impl Iterator<Item = WriteId> {
+        let all = self.sectors.get(&sector).map_or(&[][..], Vec::as_slice);
+        let (before, after) = all.split_at(all.partition_point(|(number, _)| *number <= change));
+        let then = before.last().map_or(WriteId::ZEROES, |(_, id)| *id);
+        std::iter::once(then).chain(after.iter().map(|(_, id)| *id))
+    }
+}

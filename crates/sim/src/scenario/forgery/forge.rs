@@ -1,0 +1,177 @@
+//! One block is forged, on the nearest replica or on all; then it is read.
+
+use super::{
+    client::{Change, Content, any_block, read, sectors_of},
+    rig::{Key, Rig},
+};
+use crate::invariants::{Invariant::I9NoSilentCorruption, Violation, ensure};
+use holdfast_block::{BlockError, Op, Reply};
+use holdfast_engine::core::{Event, MemberId, MemberSet};
+use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, block_crc};
+use holdfast_wire::{RecordOp, STAMP_BYTES};
+use std::ops::Range;
+
+/// What a replica has in place of a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Forgery {
+    /// A flipped bit, and the checksum as it was.
+    Rot,
+    /// The ciphertext before, under the present stamp.
+    OldCiphertext,
+    OtherTag,
+    /// Another block with its stamp.
+    Moved,
+    /// The version before with its stamp.
+    Replayed,
+    /// The same in place of a discard.
+    Undiscarded,
+    Hole,
+}
+
+use Forgery::{Hole, Moved, OldCiphertext, OtherTag, Replayed, Rot, Undiscarded};
+
+const FORGERIES: [Forgery; 7] = [Rot, OldCiphertext, OtherTag, Moved, Replayed, Undiscarded, Hole];
+/// The engine that comes before the read, if one does. One with the right key follows the others.
+const NEXT: [Option<Key>; 5] = [None, None, Some(Key::Right), Some(Key::Wrong), Some(Key::None)];
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    block: BlockNo,
+    forgery: Forgery,
+    on: MemberSet,
+    /// Replicas that are left alone.
+    good: usize,
+    next: Option<Key>,
+}
+
+/// See the module.
+pub(super) fn forge(rig: &mut Rig, content: &mut Content) -> Result<(), Violation> {
+    let forgery = FORGERIES[rig.rng.within(0..FORGERIES.len() as u64) as usize];
+    let on = if rig.rng.percent(25) { rig.members() } else { MemberSet::from_iter([MemberId(0)]) };
+    let good = rig.members().without(on).iter().count();
+    // When all replicas go back together, only the engine that wrote the block can know.
+    let is_rollback = good == 0 && matches!(forgery, Replayed | Undiscarded | Hole);
+    let next = NEXT[rig.rng.within(0..NEXT.len() as u64) as usize].filter(|_| !is_rollback);
+    let case = Case { block: any_block(rig), forgery, on, good, next };
+    rig.trace.note(&[130, case.block.get(), forgery as u64], || format!("{case:?}"));
+    case.plant(rig, content)?;
+    let is_mended = match next {
+        Some(key @ (Key::Wrong | Key::None)) => case.mend_without_key(rig, key)?,
+        Some(Key::Right) | None => false,
+    };
+    rig.forged = (forgery != Rot).then_some((case.block, on));
+    if next.is_some() {
+        rig.start_engine(Key::Right)?;
+    }
+    case.check(good == 0 || case.is_alike(rig)? == is_mended, "a scrub sees no difference")?;
+    case.read(rig, content)?;
+    rig.forged = None;
+    content.change(rig, Change::Write, sectors_of(case.block))
+}
+
+impl Case {
+    fn check(self, holds: bool, what: &str) -> Result<(), Violation> {
+        ensure(I9NoSilentCorruption, holds, || format!("{what}: {self:?}"))
+    }
+
+    fn is_alike(self, rig: &mut Rig) -> Result<bool, Violation> {
+        let digests = rig.digests(self.block.slot())?;
+        Ok(digests.iter().all(|digest| digest.is_some() && *digest == digests[0]))
+    }
+
+    fn plant(self, rig: &mut Rig, content: &mut Content) -> Result<(), Violation> {
+        let source = BlockNo::new(self.block.get() + u64::from(self.forgery == Moved));
+        content.change(rig, Change::Write, sectors_of(source))?;
+        let old = rig.last.clone();
+        rig.forger = Some(Box::new(move |member, new| match self.on.contains(member) {
+            true => self.in_place_of(new, &old),
+            false => new.clone(),
+        }));
+        let discard = Change::Zeroes { keep_allocated: false };
+        let change = if self.forgery == Undiscarded { discard } else { Change::Write };
+        content.change(rig, change, sectors_of(self.block))?;
+        rig.forger = None;
+        for member in self.on.iter() {
+            rig.counts.blocks_forged += 1;
+            if self.forgery == Rot || rig.rng.percent(50) {
+                rig.apply(member)?;
+            }
+            let (Rot, RecordOp::Write { crcs, .. }) = (self.forgery, &rig.last) else { continue };
+            let disk = &mut rig.replicas[usize::from(member.0)].0;
+            for page in 0..disk.file_bytes("data") / BLOCK_BYTES as u64 {
+                if disk.content("data", page).is_some_and(|bytes| block_crc(&bytes) == crcs[0]) {
+                    disk.flip_bit("data", page, 0);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn in_place_of(self, new: &RecordOp, old: &RecordOp) -> RecordOp {
+        let range = BlockRange::new(self.block, 1);
+        let RecordOp::Write { data, crcs, .. } = old.clone() else {
+            unreachable!("it was written")
+        };
+        match (self.forgery, new.clone()) {
+            (Moved | Replayed | Undiscarded, _) => RecordOp::Write { range, data, crcs },
+            (Hole, _) => RecordOp::Discard { range },
+            (OldCiphertext, RecordOp::Write { crcs: new, .. }) => {
+                RecordOp::Write { range, data, crcs: crcs.with_stamps(new.stamps().clone()) }
+            }
+            (OtherTag, RecordOp::Write { data, crcs, .. }) => {
+                let mut stamp = crcs.stamps()[0];
+                stamp.0[STAMP_BYTES - 1] ^= 1;
+                RecordOp::Write {
+                    range,
+                    data,
+                    crcs: crcs.with_stamps([stamp].into_iter().collect()),
+                }
+            }
+            (_, new) => new,
+        }
+    }
+
+    /// Such an engine serves no data, and changes no good copy. Whether it has mended the bad one.
+    fn mend_without_key(self, rig: &mut Rig, key: Key) -> Result<bool, Violation> {
+        rig.forged = Some((self.block, rig.members()));
+        rig.start_engine(key)?;
+        let before = rig.digests(self.block.slot())?.pop();
+        let is_hole = key == Key::Wrong && self.forgery == Undiscarded;
+        let reply = rig.call(read(&sectors_of(self.block)))?;
+        self.check(is_hole || reply.is_err(), "a read is answered without the key")?;
+        if key == Key::None {
+            let zeroes = Op::WriteZeroes { offset: 0, len: 4096, keep_allocated: true };
+            self.check(rig.call(zeroes)?.is_err(), "a write is taken without the key")?;
+        }
+        rig.tell(Event::Damaged { block: self.block })?;
+        rig.settle()?;
+        self.check(rig.digests(self.block.slot())?.pop() == before, "a good copy is mended away")?;
+        let mends =
+            key == Key::None && self.forgery == Rot && self.good > 0 || is_hole && self.good > 1;
+        self.check(!mends || self.is_alike(rig)?, "it is not mended without the key")?;
+        Ok(mends)
+    }
+
+    fn read(self, rig: &mut Rig, content: &Content) -> Result<(), Violation> {
+        // Against another version, a new engine needs two replicas.
+        let is_same_version = matches!(self.forgery, Rot | OldCiphertext | OtherTag);
+        let needed = if self.next.is_none() || is_same_version { 1 } else { 2 };
+        let status = Op::Status { offset: self.block.offset(), len: BLOCK_BYTES as u64, one: true };
+        if rig.rng.percent(30)
+            && let Ok(Reply::Status(extents)) = rig.call(status)?
+        {
+            let is_true = extents[0].allocated == (self.forgery != Undiscarded);
+            self.check(is_true, "the status is that of the forgery")?;
+        }
+        let Range { start, end } = sectors_of(self.block);
+        let sectors = start - rig.rng.within(0..20)..end + rig.rng.within(0..20);
+        let reply = rig.call(read(&sectors))?;
+        rig.settle()?;
+        if self.good < needed {
+            rig.counts.damage_answered += 1;
+            return self.check(matches!(reply, Err(BlockError::Io)), "the read does not fail");
+        }
+        self.check(content.is(&reply, sectors), "the read does not give what was written")?;
+        self.check(self.is_alike(rig)?, "it is not mended")
+    }
+}

@@ -1,0 +1,330 @@
+//! An engine and its shelves. Records reach each shelf in order; reads and their answers are late by chance.
+
+use crate::{
+    counts::Counts,
+    disk::{DiskOptions, SimDisk},
+    invariants::{
+        Violation, i5_nothing_acknowledged_is_lost::check_opens, i9_no_silent_corruption,
+        i12_only_ciphertext, liveness,
+    },
+    model::Secrets,
+    rng::SimRng,
+    scenario::pump::pump,
+    trace::Trace,
+};
+use holdfast_block::{BlockError, Context, Op, Priority, Reply, Request, SessionId};
+use holdfast_engine::{
+    Encryption, VolumeKey,
+    core::{Aim, Attach, Command, Config, EngineCore, Event, MemberId, MemberSet, OpTag},
+};
+use holdfast_io::{BufPool, Disk};
+use holdfast_replica::{
+    Event as Said, FormatOptions, NewVolume, Shelf, ShelfOptions, SlotDigest, SpareSpace, Tag,
+};
+use holdfast_types::{
+    BlockNo, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
+};
+use holdfast_wire::{Credits, RecordOp};
+use std::{collections::BTreeMap, time::Instant};
+
+const VOLUME: VolumeId = VolumeId::from_u128(1);
+const HISTORY: HistoryId = HistoryId::from_u128(2);
+const BLOCKS: u64 = 1 << 23;
+const MIB: u64 = 1 << 20;
+const REPLICAS: [u8; 6] = [1, 2, 3, 3, 3, 5];
+
+/// What an engine is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Key {
+    Right,
+    Wrong,
+    None,
+}
+
+/// What a replica stores in place of a record.
+pub(super) type Forger = Box<dyn Fn(MemberId, &RecordOp) -> RecordOp>;
+
+/// What is on its way.
+enum Late {
+    Question(Command),
+    Answer(Event),
+}
+
+pub(super) struct Rig {
+    pub(super) rng: SimRng,
+    pub(super) counts: Counts,
+    pub(super) pool: BufPool,
+    pub(super) trace: Trace,
+    pub(super) replicas: Vec<(SimDisk, Shelf)>,
+    pub(super) forger: Option<Forger>,
+    /// The only copies that may be taken for forged.
+    pub(super) forged: Option<(BlockNo, MemberSet)>,
+    /// The last record that an engine made.
+    pub(super) last: RecordOp,
+    secrets: Secrets,
+    engine: Option<EngineCore>,
+    late: Vec<Late>,
+    replies: BTreeMap<u64, Result<Reply, BlockError>>,
+    now: Instant,
+}
+
+impl Rig {
+    pub(super) fn new(seed: u64, trace: Trace) -> Result<Self, Violation> {
+        let (mut rng, pool) = (SimRng::of(seed, "forgery"), BufPool::new(16 << 20));
+        let mut replicas = Vec::new();
+        for number in 0..REPLICAS[seed as usize % REPLICAS.len()] {
+            let options = DiskOptions { device: false, capacity_bytes: 24 * MIB };
+            let format = FormatOptions {
+                segment_bytes: MIB as u32,
+                segments: 8,
+                capacity_bytes: Some(12 * MIB),
+            };
+            let mut disk = SimDisk::new(rng.bits(), options, trace.clone());
+            Shelf::format(&mut disk, &format).map_err(|error| check_opens(&error))?;
+            let mut shelf = open(&mut disk, &pool)?;
+            let (replica, history) = (ReplicaId::from_u128(number.into()), HISTORY);
+            let new =
+                NewVolume { volume: VOLUME, replica, history, blocks: BLOCKS, encrypted: true };
+            shelf.create_volume(Tag(0), &new);
+            pump(&mut shelf, &mut disk, "a creation", |_, _, said| said.iter().any(is_answer))?;
+            replicas.push((disk, shelf));
+        }
+        Ok(Self {
+            rng,
+            counts: Counts::default(),
+            pool,
+            trace,
+            replicas,
+            forger: None,
+            forged: None,
+            last: RecordOp::EpochStart,
+            secrets: Secrets::new(VOLUME, SimRng::of(seed, "secrets")),
+            engine: None,
+            late: Vec::new(),
+            replies: BTreeMap::new(),
+            now: Instant::now(),
+        })
+    }
+
+    pub(super) fn members(&self) -> MemberSet {
+        (0..self.replicas.len() as u8).map(MemberId).collect()
+    }
+
+    /// Another engine serves; some replicas have lost power before.
+    pub(super) fn start_engine(&mut self, key: Key) -> Result<(), Violation> {
+        for (disk, shelf) in &mut self.replicas {
+            if self.rng.percent(15) {
+                *disk = disk.power_cut(self.rng.bits());
+                *shelf = open(disk, &self.pool)?;
+                self.counts.cuts += 1;
+            }
+        }
+        let (right, salt) = self.secrets.for_engine();
+        self.engine = Some(EngineCore::new(Config {
+            volume: VOLUME,
+            history: HISTORY,
+            node: NodeId::from_u128(3),
+            blocks: BLOCKS,
+            logical_block_bytes: 512,
+            read_only: false,
+            encryption: match key {
+                Key::Right => right,
+                Key::Wrong => Encryption::Key(VolumeKey::new(&[7; 32])),
+                Key::None => Encryption::Locked,
+            },
+            salt,
+            aim: Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
+            shrink_after_ms: 1000,
+            pool: self.pool.clone(),
+        }));
+        self.counts.epochs += 1;
+        self.tell(Event::Attach(Attach {
+            epoch: Epoch::new(self.counts.epochs),
+            generation: Generation::new(1),
+            members: self.members().iter().collect(),
+            current: self.members(),
+            next: None,
+            now: self.now,
+            boot_ms: 0,
+        }))?;
+        // All at once: one that came later would have to catch up.
+        for member in self.members().iter() {
+            self.engine.iter_mut().for_each(|engine| engine.handle(Event::MemberUp { member }));
+        }
+        for member in self.members().iter() {
+            self.tell(Event::Lease { member, until_ms: u64::MAX })?;
+            let credits = Credits { slots: 1 << 40, wal_bytes: 1 << 40 };
+            self.tell(Event::Credits { member, as_of: Lsn::ZERO, credits })?;
+        }
+        self.settle()
+    }
+
+    /// Returns the request's number.
+    pub(super) fn submit(&mut self, op: Op) -> Result<u64, Violation> {
+        self.counts.operations += 1;
+        let context = Context { arrived: self.now, priority: Priority::Normal, patience: None };
+        let request = Request { tag: self.counts.operations, context, op };
+        self.tell(Event::Request { session: SessionId(1), request })?;
+        Ok(self.counts.operations)
+    }
+
+    pub(super) fn reply(&mut self, tag: u64) -> Result<Result<Reply, BlockError>, Violation> {
+        loop {
+            if let Some(reply) = self.replies.remove(&tag) {
+                return Ok(reply);
+            }
+            if !self.step()? {
+                return Err(liveness::overdue("a request is not answered"));
+            }
+        }
+    }
+
+    pub(super) fn call(&mut self, op: Op) -> Result<Result<Reply, BlockError>, Violation> {
+        let tag = self.submit(op)?;
+        self.reply(tag)
+    }
+
+    pub(super) fn settle(&mut self) -> Result<(), Violation> {
+        while self.step()? {}
+        Ok(())
+    }
+
+    /// Something that is on its way arrives, if there is any.
+    pub(super) fn step(&mut self) -> Result<bool, Violation> {
+        if self.late.is_empty() {
+            return Ok(false);
+        }
+        let nth = self.rng.within(0..self.late.len() as u64) as usize;
+        let question = match self.late.swap_remove(nth) {
+            Late::Answer(event) => return self.tell(event).map(|()| true),
+            Late::Question(question) => question,
+        };
+        let (Command::Read { member, tag, epoch, at, range }
+        | Command::Stamps { member, tag, epoch, at, range }) = question
+        else {
+            unreachable!("only reads are late")
+        };
+        let is_poll = matches!(question, Command::Stamps { .. });
+        self.counts.polls += u64::from(is_poll);
+        let read = if is_poll { Shelf::stamps } else { Shelf::read };
+        let said = self.ask(member, |shelf| read(shelf, Tag(tag.0), VOLUME, epoch, at, range))?;
+        self.late.push(Late::Answer(event_of(member, said)?));
+        Ok(true)
+    }
+
+    pub(super) fn tell(&mut self, event: Event) -> Result<(), Violation> {
+        let (mut events, mut commands) = (vec![event], Vec::new());
+        while let Some(engine) = self.engine.as_mut().filter(|_| !events.is_empty()) {
+            events.drain(..).for_each(|event| engine.handle(event));
+            engine.flush();
+            engine.take_commands(&mut commands);
+            for command in commands.drain(..) {
+                if let Some((member, said)) = self.carry_out(command)? {
+                    events.push(event_of(member, said)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self, command: Command) -> Result<Option<(MemberId, Said)>, Violation> {
+        match command {
+            Command::Fence { member, fence, .. } => {
+                return Ok(Some((member, self.ask(member, |shelf| shelf.fence(Tag(0), &fence))?)));
+            }
+            Command::Append { member, mut append } => {
+                for record in &mut append.records {
+                    // Without the key, a forgery that all replicas have is written anew as it is.
+                    if member == MemberId(0) && self.forged.is_none() {
+                        i12_only_ciphertext::check_sent(self.secrets.sent(record))?;
+                        self.last = record.op.clone();
+                    }
+                    if let Some(forger) = &self.forger {
+                        record.op = forger(member, &record.op);
+                    }
+                }
+                return Ok(Some((member, self.ask(member, |shelf| drop(shelf.append(append)))?)));
+            }
+            Command::Commit { member, lsn } => {
+                self.replicas[usize::from(member.0)].1.advance_commit(VOLUME, lsn)
+            }
+            Command::Read { .. } | Command::Stamps { .. } => {
+                self.late.push(Late::Question(command))
+            }
+            Command::Reply { tag, result, .. } => drop(self.replies.insert(tag, result)),
+            Command::Mends { .. } => self.counts.blocks_mended += 1,
+            Command::Forged { member, block } => {
+                self.counts.forgeries_noticed += 1;
+                let is_forged = self.forged.is_some_and(|(forged, on)| {
+                    forged == block && member.is_none_or(|member| on.contains(member))
+                });
+                i9_no_silent_corruption::check_accused(block, is_forged)?;
+            }
+            Command::Serving => {}
+            other => return Err(liveness::overdue(&format!("the engine wants {other:?}"))),
+        }
+        Ok(None)
+    }
+
+    fn ask(&mut self, member: MemberId, call: impl FnOnce(&mut Shelf)) -> Result<Said, Violation> {
+        let (disk, shelf) = &mut self.replicas[usize::from(member.0)];
+        call(shelf);
+        let last = shelf.volume_report(VOLUME).map(|report| report.last_lsn);
+        let is_early = |said: &Said| matches!(said, Said::Ack(ack) if Some(ack.durable_lsn) < last);
+        let mut answer = None;
+        pump(shelf, disk, "an answer", |_, _, said| {
+            answer = said.drain(..).find(|said| is_answer(said) && !is_early(said));
+            answer.is_some()
+        })?;
+        answer.ok_or_else(|| liveness::overdue("a shelf does not answer"))
+    }
+
+    /// A replica applies its log.
+    pub(super) fn apply(&mut self, member: MemberId) -> Result<(), Violation> {
+        let (disk, shelf) = &mut self.replicas[usize::from(member.0)];
+        shelf.drain();
+        pump(shelf, disk, "a drained shelf", |shelf, disk, _| {
+            shelf.is_drained() && disk.in_flight() == 0
+        })
+    }
+
+    /// What a scrub reads of a slot on each replica; `None` for a bad checksum.
+    pub(super) fn digests(
+        &mut self,
+        slot: SlotNo,
+    ) -> Result<Vec<Option<Vec<SlotDigest>>>, Violation> {
+        let at = self.engine.as_ref().map_or(Lsn::ZERO, EngineCore::commit_lsn);
+        let members = self.members();
+        let digest =
+            |member| match self.ask(member, |shelf| shelf.digest(Tag(0), VOLUME, at, slot, 1))? {
+                Said::Digest { result, .. } => Ok(result.ok()),
+                other => unreachable!("a digest is answered by {other:?}"),
+            };
+        members.iter().map(digest).collect()
+    }
+}
+
+fn is_answer(said: &Said) -> bool {
+    !matches!(said, Said::CreditsGrew)
+}
+
+fn event_of(member: MemberId, said: Said) -> Result<Event, Violation> {
+    match said {
+        Said::Ack(ack) => Ok(Event::Ack { member, ack }),
+        Said::Promised { result, .. } => Ok(Event::Promised { member, result }),
+        Said::Read { tag, result } => Ok(Event::ReadDone { member, tag: OpTag(tag.0), result }),
+        other => Err(liveness::overdue(&format!("replica {member} says {other:?}"))),
+    }
+}
+
+fn open(disk: &mut SimDisk, pool: &BufPool) -> Result<Shelf, Violation> {
+    let options = ShelfOptions {
+        unapplied_bytes_max: 2 * MIB,
+        payload_cache_bytes: 128 << 10,
+        map_cache_bytes: 64 << 10,
+        spare: SpareSpace::default(),
+        slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+    };
+    let opened = Shelf::open(disk, pool.clone(), options);
+    opened.map(|(shelf, _)| shelf).map_err(|error| check_opens(&error))
+}
