@@ -81,4 +81,10 @@ Slots 8b4d79d8
 Records be61a95f
 Records f1a3331b
 Failed 6890a93e
+EncryptedFence 20a15720
+Stamps ea9496bf
+Append 44eecca2
+ReadDone 8467d83c
+ReadDone 6b2bcf31
+Slots 05858f8c
 ";

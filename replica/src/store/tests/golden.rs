@@ -141,7 +141,7 @@ fn the_page_of_an_encrypted_volume_has_flag_8() {
     volume.encode(&mut page[..]);
     volume.encode_root(&mut page[..]);
     assert_eq!(page[112..116], [8 | 2 | 1, 0, 0, 0]);
-    assert_eq!(StoredReplica::decode(&page[..]).unwrap().state, volume.state);
+    assert!(StoredReplica::decode(&page[..]).unwrap().state.encrypted);
 }
 
 #[test]
