@@ -6,6 +6,10 @@
 //! [`Setup::in_namespaces`] each node has a network namespace of its own instead;
 //! clients then reach it through its unix sockets, which namespaces do not divide.
 
+mod secure;
+
+pub use secure::wrapping_key;
+
 use crate::daemon::{Daemon, binary};
 use crate::nbd::Endpoint;
 use crate::netns::Network;
@@ -23,11 +27,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Where nodes listen for each other.
-const PEER_PORT: u16 = 7600;
+pub const PEER_PORT: u16 = 7600;
 /// Where the API is on TCP.
-const API_PORT: u16 = 7610;
+pub const API_PORT: u16 = 7610;
 /// Where NBD is on TCP.
-const NBD_PORT: u16 = 10809;
+pub const NBD_PORT: u16 = 10809;
 /// Between looks at whether something has come to be.
 const POLL: Duration = Duration::from_millis(50);
 /// A cluster that has not formed, or a volume that is not served, by then never will be.
@@ -47,6 +51,8 @@ pub struct Setup {
     /// Number of the first node among this process's loopback addresses, so that clusters
     /// of one process run beside each other.
     pub first_address: usize,
+    /// The first node founds a secure cluster, the others join with a token, and the volume is encrypted.
+    pub secure: bool,
 }
 
 impl Setup {
@@ -60,7 +66,7 @@ impl Setup {
     /// Three nodes as they come.
     #[must_use]
     pub fn with_defaults() -> Setup {
-        Setup { nodes: 3, args: Vec::new(), in_namespaces: false, first_address: 0 }
+        Setup { nodes: 3, args: Vec::new(), in_namespaces: false, first_address: 0, secure: false }
     }
 
     /// Five such nodes, where what is lost is replaced after seconds.
@@ -137,15 +143,40 @@ impl Cluster {
     /// With the logs, when it does not come up.
     pub fn with_volume(dir: &Path, setup: Setup, bytes: u64) -> Result<Cluster> {
         let cluster = Cluster::prepare(dir, setup)?;
-        for index in 0..cluster.nodes.len() {
-            cluster.start(index)?;
-        }
-        cluster.wait_formed()?;
-        let replicas = cluster.nodes.len().min(3).to_string();
-        let size = bytes.to_string();
-        cluster.cli(0, &["volume", "create", VOLUME, "--size", &size, "--replicas", &replicas])?;
-        cluster.attach(0)?;
+        cluster.form(|index| cluster.start(index))?;
+        cluster.create_volume(&["--size", &bytes.to_string()])?;
         Ok(cluster)
+    }
+
+    /// Starts each node by `start`, and waits until they are a cluster.
+    ///
+    /// # Errors
+    /// With the logs, when they do not become one.
+    pub fn form(&self, start: impl Fn(usize) -> Result<()>) -> Result<()> {
+        if self.setup.secure {
+            self.found(&start)?;
+        } else {
+            start(0)?;
+        }
+        (1..self.len()).try_for_each(start)?;
+        self.wait_formed()?;
+        // A node shows its own disk before the catalogue has it, and there may be no other to ask.
+        self.wait(0, &["status"], COME_UP_MAX, "a ready node", |_| {
+            self.log(0).contains("ready node")
+        })
+        .map(drop)
+    }
+
+    /// Creates [`VOLUME`] with these further arguments, and attaches it on the first node.
+    ///
+    /// # Errors
+    /// When it is not served.
+    pub fn create_volume(&self, args: &[&str]) -> Result<()> {
+        let replicas = self.len().min(3).to_string();
+        let mut create = [&["volume", "create", VOLUME, "--replicas", &replicas], args].concat();
+        create.extend(self.setup.secure.then_some("--encrypted"));
+        self.cli(0, &create)?;
+        self.attach(0)
     }
 
     /// How many nodes.
@@ -187,6 +218,12 @@ impl Cluster {
         &self.nodes[index].name
     }
 
+    /// A port of a node, as `HOST:PORT`.
+    #[must_use]
+    pub fn at(&self, index: usize, port: u16) -> String {
+        format!("{}:{port}", self.nodes[index].address())
+    }
+
     fn command(&self, index: usize) -> Result<Command> {
         let node = &self.nodes[index];
         self.command_at(index, &node.dir, node.address())
@@ -215,6 +252,9 @@ impl Cluster {
             command.arg("--disk").arg(disk);
         }
         command.args(&self.setup.args);
+        if self.setup.secure {
+            self.secure_args(index, &mut command);
+        }
         Ok(command)
     }
 
@@ -249,8 +289,20 @@ impl Cluster {
     /// # Errors
     /// When the process cannot be started.
     pub fn start_with(&self, index: usize, args: &[OsString]) -> Result<()> {
+        self.start_as(index, |command| command.args(args))
+    }
+
+    /// The same with any change of its command.
+    ///
+    /// # Errors
+    /// When the process cannot be started.
+    pub fn start_as(
+        &self,
+        index: usize,
+        change: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Result<()> {
         let mut command = self.command(index)?;
-        command.args(args);
+        change(&mut command);
         self.keep_log(index)?;
         *self.daemon(index) = Some(Daemon::spawn_command(command)?);
         Ok(())
@@ -356,6 +408,12 @@ impl Cluster {
         act(daemon)
     }
 
+    /// All that a node's latest process has said.
+    #[must_use]
+    pub fn log(&self, index: usize) -> String {
+        self.daemon(index).as_ref().map(Daemon::log).unwrap_or_default()
+    }
+
     /// The last lines of every node's log.
     #[must_use]
     pub fn logs(&self) -> String {
@@ -363,7 +421,7 @@ impl Cluster {
         const LINES: usize = 60;
         let mut out = String::new();
         for (index, node) in self.nodes.iter().enumerate() {
-            let log = self.daemon(index).as_ref().map(Daemon::log).unwrap_or_default();
+            let log = self.log(index);
             let lines: Vec<&str> = log.lines().collect();
             let tail = lines[lines.len().saturating_sub(LINES)..].join("\n");
             out += &format!("--- {}\n{tail}\n", node.name);

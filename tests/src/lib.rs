@@ -16,6 +16,7 @@
 //! - [`liar`]: an NBD server that lies on request, to prove that the verifier
 //!   notices;
 //! - [`loop_device`]: raw block devices; [`small_disk`]: file systems that fill up;
+//! - [`vault`]: a small server with the API of Vault;
 //! - [`tools`]: runs other people's programs and keeps what they said.
 
 pub mod chaos;
@@ -33,6 +34,7 @@ pub mod netns;
 pub mod processes;
 pub mod small_disk;
 pub mod tools;
+pub mod vault;
 pub mod verify;
 
 pub use error::{Error, Result};

@@ -85,6 +85,10 @@ struct Args {
     /// With --chaos: nodes of every campaign, instead of what the seed says.
     #[arg(long, requires = "chaos")]
     nodes: Option<usize>,
+    /// With --chaos: nodes join with a token and speak TLS, the volume is encrypted, and the
+    /// nodes' keys are rotated among the blows.
+    #[arg(long, requires = "chaos")]
+    secure: bool,
     /// Send no discards.
     #[arg(long)]
     no_discard: bool,
@@ -219,7 +223,11 @@ fn run_chaos(args: &Args, dir: TempDir) -> Result<(), String> {
     let mut number = args.campaign;
     loop {
         let campaign = Campaign::draw(args.seed, number);
-        let campaign = Campaign { nodes: args.nodes.unwrap_or(campaign.nodes), ..campaign };
+        let campaign = Campaign {
+            nodes: args.nodes.unwrap_or(campaign.nodes),
+            secure: args.secure,
+            ..campaign
+        };
         let place = dir.path().join(format!("campaign{number}"));
         let outcome = std::fs::create_dir(&place).map_err(|error| error.to_string());
         let outcome = outcome

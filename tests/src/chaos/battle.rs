@@ -20,6 +20,8 @@ const FULL_LEAVES_MAX: u64 = 2 << 20;
 const FOLLOW_AGAIN: Duration = Duration::from_millis(500);
 /// Without an answer for so long, the client asks where the volume is served.
 const SILENT: Duration = Duration::from_secs(3);
+/// Keys begin to change so long before a phase's first blow, which then meets them halfway.
+const ROTATE_AHEAD_MS: u64 = 400;
 
 /// The part of a blow that begins it, or the one that ends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -279,6 +281,15 @@ pub(super) async fn fight(field: &Arc<Field>, client: &Client, phase: &Phase) ->
         }
     }
     parts.sort_unstable();
+    if field.campaign.secure {
+        let first_ms = phase.blows.first().map_or(0, |blow| blow.at_ms);
+        let at = started + Duration::from_millis(first_ms.saturating_sub(ROTATE_AHEAD_MS));
+        moves.spawn_local(rotate_keys(
+            field.clone(),
+            at,
+            phase.number as usize % field.cluster.len(),
+        ));
+    }
     let follower = tokio::task::spawn_local(follow(field.clone(), client.clone()));
     let outcome = async {
         for (at_ms, part, index) in parts {
@@ -311,6 +322,15 @@ pub(super) async fn fight(field: &Arc<Field>, client: &Client, phase: &Phase) ->
         moved.map_err(|error| Error::Server(format!("a move: {error}")))??;
     }
     Ok(counts)
+}
+
+/// Asks a node for new keys. A blow may keep it from beginning, or from answering.
+async fn rotate_keys(field: Arc<Field>, at: Instant, node: usize) -> Result<()> {
+    sleep_until(at).await;
+    blocking(&field, move |field| {
+        field.cluster.try_cli(node, &["cluster", "rotate-keys"]).map(drop)
+    })
+    .await
 }
 
 /// While nothing is answered, asks where the volume is attached, and has the client go there.

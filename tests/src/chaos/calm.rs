@@ -5,6 +5,7 @@ use super::battle::{Field, blocking};
 use crate::cluster::{COME_UP_MAX, VOLUME};
 use crate::verify::client::Client;
 use crate::{Error, Result, processes};
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -22,6 +23,7 @@ const ANSWER: Duration = Duration::from_secs(5);
 /// that there is): one that is full cannot hold what a quorum of others had room for.
 /// Leaves the load running.
 pub(super) async fn restore(field: &Arc<Field>, client: &Client, all: bool) -> Result<u64> {
+    blocking(field, keys).await?;
     let engine = served(field, client).await?;
     sleep(LOAD).await;
     // Who asked for the campaign judges how many there were in all.
@@ -39,6 +41,19 @@ pub(super) async fn restore(field: &Arc<Field>, client: &Client, all: bool) -> R
     }
     client.serve(field.cluster.target(engine));
     Ok(blocks)
+}
+
+/// Waits until no change of keys is under way; their generation.
+pub(super) fn keys(field: &Field) -> Result<u64> {
+    if !field.campaign.secure {
+        return Ok(0);
+    }
+    let at_rest = |status: &Value| {
+        status["security"]["secure"] == true && status["security"]["waits_for"] == json!([])
+    };
+    let status =
+        field.cluster.wait(0, &["status"], COME_UP_MAX, "new keys on all nodes", at_rest)?;
+    Ok(status["security"]["generation"].as_u64().unwrap_or(0))
 }
 
 /// Has the client go to where the volume is served, until it has an answer.

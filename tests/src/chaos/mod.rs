@@ -8,6 +8,7 @@
 //! - the volume is served where the catalogue says, and answers;
 //! - every replica is a member, level, and holds the same blocks (`replica verify`);
 //! - every sector of the volume holds what it may hold;
+//! - keys that had begun to change have changed;
 //! - each node is the one process that was started last, and none ended by itself.
 //!
 //! Real processes are not deterministic: the same seed makes the same blows at the same times,
@@ -62,6 +63,8 @@ pub struct Outcome {
     pub epochs: u64,
     /// Changes of its replica set.
     pub generations: u64,
+    /// How often the nodes got keys.
+    pub key_generations: u64,
 }
 
 /// What is counted in the nodes' logs: its name, and what its lines contain.
@@ -84,8 +87,8 @@ impl fmt::Display for Outcome {
         writeln!(f, "nodes' logs: {}", list(&self.events))?;
         writeln!(
             f,
-            "{} epochs, {} changes of the set, {} blocks compared on all replicas",
-            self.epochs, self.generations, self.blocks_compared
+            "{} epochs, {} changes of the set, {} generations of keys, {} blocks compared on all replicas",
+            self.epochs, self.generations, self.key_generations, self.blocks_compared
         )?;
         write!(f, "{}", self.report)
     }
@@ -148,6 +151,7 @@ fn prepare(dir: &Path, campaign: &Campaign) -> Result<Field> {
         .with(["--voters", &campaign.nodes.to_string()])
         .in_namespaces();
     setup.nodes = campaign.nodes;
+    setup.secure = campaign.secure;
     let cluster = Cluster::prepare(dir, setup)?;
     let mut disks = Vec::new();
     for index in 0..campaign.nodes {
@@ -177,6 +181,7 @@ async fn fight(field: &Arc<Field>, load: Load) -> Result<Outcome> {
         blocks_compared: 0,
         epochs: 0,
         generations: 0,
+        key_generations: 0,
     };
     seen.blocks_compared += calm::restore(field, &client, false).await?;
     for phase in (1..=campaign.phases).map(|number| campaign.phase(number)) {
@@ -210,6 +215,7 @@ async fn fight(field: &Arc<Field>, load: Load) -> Result<Outcome> {
         battle::blocking(field, |field| field.cluster.json(0, &["volume", "show", VOLUME])).await?;
     seen.epochs = volume["epoch"].as_u64().unwrap_or(0);
     seen.generations = volume["generation"].as_u64().unwrap_or(0);
+    seen.key_generations = battle::blocking(field, calm::keys).await?;
     battle::blocking(field, calm::inspect).await?;
     seen.report = client.report();
     Ok(seen)
@@ -218,12 +224,8 @@ async fn fight(field: &Arc<Field>, load: Load) -> Result<Outcome> {
 /// Has the cluster form and the volume be served by the first node.
 fn come_up(field: &Field) -> Result<()> {
     field.give_room(false)?;
-    let all = field.cluster.len();
-    (0..all).try_for_each(|index| field.start(index, None))?;
-    field.cluster.wait_formed()?;
+    field.cluster.form(|index| field.start(index, None))?;
     let size = VOLUME_BYTES.to_string();
     let block = field.campaign.block_bytes.to_string();
-    let create = ["volume", "create", VOLUME, "--size", &size, "--block-size", &block];
-    field.cluster.cli(0, &[&create[..], &["--replicas", "3"]].concat())?;
-    field.cluster.attach(0)
+    field.cluster.create_volume(&["--size", &size, "--block-size", &block])
 }

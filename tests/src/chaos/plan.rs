@@ -41,6 +41,8 @@ pub struct Campaign {
     pub backend: &'static str,
     /// `--shrink-after-ms` of all nodes.
     pub shrink_after_ms: u64,
+    /// Nodes join with a token and speak TLS, the volume is encrypted, and keys change among the blows.
+    pub secure: bool,
 }
 
 impl Campaign {
@@ -58,6 +60,7 @@ impl Campaign {
             block_bytes: if rng.random_ratio(1, 4) { 4096 } else { 512 },
             backend: if rng.random_ratio(1, 5) { "threads" } else { "auto" },
             shrink_after_ms: if rng.random_ratio(1, 3) { 5000 } else { 1500 },
+            secure: false,
         }
     }
 
@@ -227,7 +230,7 @@ impl fmt::Display for Campaign {
         write!(
             f,
             "campaign {} of seed {}: {} nodes, {} phases, {} disks, {}, blocks of {}, backend {}, \
-             shrink after {} ms",
+             shrink after {} ms{}",
             self.number,
             self.seed,
             self.nodes,
@@ -236,7 +239,8 @@ impl fmt::Display for Campaign {
             if self.withhold { "kills lose what is not flushed" } else { "kills lose no write" },
             self.block_bytes,
             self.backend,
-            self.shrink_after_ms
+            self.shrink_after_ms,
+            if self.secure { ", secure" } else { "" }
         )
     }
 }

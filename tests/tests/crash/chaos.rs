@@ -32,7 +32,7 @@ fn survive(campaign: &Campaign) {
     });
 }
 
-/// Small disks that fill up, and kills that lose what is not flushed.
+/// Small disks that fill up, and kills that lose what is not flushed; with TLS and encryption.
 fn on_three() -> Campaign {
     let (nodes, phases) = (3, 3);
     Campaign {
@@ -41,6 +41,7 @@ fn on_three() -> Campaign {
         tight: true,
         withhold: true,
         block_bytes: 512,
+        secure: true,
         ..Campaign::draw(24, 1)
     }
 }

@@ -1,0 +1,47 @@
+//! Who did what, when, and from where.
+
+use crate::api::{curl, status};
+use crate::rig::{Rig, done, refused, run, secure, soon};
+use holdfast_tests::command;
+use serde_json::Value;
+use std::time::UNIX_EPOCH;
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
+}
+
+#[test]
+fn deeds_and_refusals_of_all_nodes_outlast_a_kill() {
+    let began_ms = now_ms();
+    let rig = Rig::serving(secure(2));
+    let anna = done(rig.ask(1, "token create anna --role operator"));
+    done(rig.with_token(&anna, "volume create hers --size 1MiB --replicas 1"));
+    refused(rig.with_token(&anna, "token revoke nodes"), "may not");
+    refused(run(&mut rig.remote("token revoke anna")), "a token");
+    let mut padded = curl(&rig, &rig.authority(), &anna, &format!("/v1/volumes?{:x<2000}", ""));
+    status(padded.args(["-d", r#"{"name":"hidden","size_bytes":4096,"replicas":1}"#]));
+    done(run(&mut command!("nbdinfo", rig.uri(&rig.client("app", ""), "demo"))));
+    soon("the last entry", || rig.does("audit").contains("client app"));
+    let span = began_ms..=now_ms();
+
+    (0..2).for_each(|node| rig.kill(node).unwrap());
+    (0..2).for_each(|node| rig.start(node).unwrap());
+    rig.wait_formed().unwrap();
+    let audit = rig.shows("audit");
+    for wanted in [
+        ["node1", "token nodes", "127.", "join as node node2", "done"],
+        ["node2", "uid ", "unix socket", "anna", "done"],
+        ["node1", "token anna", "127.", "hers", "done"],
+        ["node1", "token anna", "127.", "hidden", ""],
+        ["node1", "token anna", "127.", "DELETE /v1/tokens/nodes", "refused"],
+        ["node1", "anybody", "127.", "DELETE /v1/tokens/anna", "refused"],
+        ["node1", "client app", "127.", "demo", "done"],
+    ] {
+        let fits = |entry: &Value| {
+            let mut fields = ["node", "who", "from", "what", "outcome"].into_iter().zip(wanted);
+            span.contains(&entry["at_ms"].as_u64().unwrap())
+                && fields.all(|(field, words)| entry[field].as_str().unwrap().contains(words))
+        };
+        assert!(audit.as_array().unwrap().iter().any(fits), "no {wanted:?} in {audit:#}");
+    }
+}

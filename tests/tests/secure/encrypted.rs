@@ -1,0 +1,163 @@
+//! Encrypted volumes, and the keys that wrap theirs.
+
+use crate::rig::{
+    BLOCKS, PLAINTEXT, Rig, done, files_with, has, plain, refused, run, secure, soon,
+};
+use holdfast_tests::cluster::{COME_UP_MAX, wrapping_key};
+use holdfast_tests::vault::{TOKEN, Vault};
+use std::fs;
+
+const WRAPPED: &str = "hf1:key:";
+
+#[test]
+fn nodes_without_the_key_hold_rebuild_and_scrub_what_they_cannot_read() {
+    let rig = Rig::serving(secure(3).with(["--replace-after", "2s", "--shrink-after-ms", "1000"]));
+    let key = fs::read_to_string(rig.wrapping_keys(0)).unwrap();
+    rig.fill(0);
+    rig.wait_applied(0, COME_UP_MAX).unwrap();
+    rig.give_wrapping_keys(&[&wrapping_key()]).unwrap();
+    refused(rig.ask(0, "volume move demo node2"), "which this node lacks");
+    assert!(rig.is_filled(0));
+    rig.does("volume detach demo");
+    refused(rig.ask(0, "volume attach demo"), "which this node lacks");
+
+    let before = rig.shows("volume show demo").to_string();
+    rig.stop(2).unwrap();
+    rig.exchange_disk(2, rig.dir(2).join("empty"));
+    rig.start(2).unwrap();
+    soon("a new replica", || {
+        let volume = rig.shows("volume show demo");
+        let mut ids = volume["replicas"].as_array().unwrap().iter().map(|it| it["id"].to_string());
+        volume["health"]["state"] == "healthy"
+            && ids.len() == 3
+            && ids.any(|id| !before.contains(&id))
+    });
+    rig.does("volume scrub demo");
+    soon("a scrub", || rig.shows("volume show demo")["scrub"]["age_s"].is_u64());
+    assert_eq!(rig.shows("volume show demo")["scrub"]["different"], 0);
+
+    fs::write(rig.wrapping_keys(2), key).unwrap();
+    rig.attach(2).unwrap();
+    assert!(rig.is_filled(2) && rig.identical(2).unwrap() >= BLOCKS as u64);
+    assert_eq!(files_with(PLAINTEXT, rig.root()).trim(), rig.path("filling"));
+}
+
+#[test]
+fn the_wrapping_key_changes_under_a_client_once_every_node_has_the_new_one() {
+    let rig = Rig::serving(secure(2));
+    let (old, new) = (fs::read_to_string(rig.wrapping_keys(0)).unwrap(), wrapping_key());
+    rig.under_load(|| {
+        fs::write(rig.wrapping_keys(0), format!("{new}\n{old}")).unwrap();
+        refused(rig.ask(0, "cluster rewrap"), "node2 cannot unwrap");
+        rig.give_wrapping_keys(&[&new, &old]).unwrap();
+        rig.does("cluster rewrap");
+        rig.give_wrapping_keys(&[&old]).unwrap();
+        refused(rig.ask(0, "volume move demo node2"), "which this node lacks");
+        rig.give_wrapping_keys(&[&new]).unwrap();
+        rig.does("volume move demo node2");
+    });
+}
+
+#[test]
+fn a_key_goes_from_a_variable_to_vault_and_a_node_waits_for_that() {
+    let rig = Rig::prepare(plain(1));
+    let (vault, key) = (Vault::start(rig.root()).unwrap(), wrapping_key());
+    let start = |sources: &[&str]| {
+        rig.start_as(0, |node| {
+            node.env("KEY", &key)
+                .env("VAULT_TOKEN_FILE", rig.path("token"))
+                .env("VAULT_CACERT", &vault.authority);
+            node.env("HOLDFAST_LOG", "trace")
+                .args(sources.iter().flat_map(|source| ["--wrapping-key", source]))
+        })
+    };
+    rig.form(|_| start(&["env:KEY"])).unwrap();
+    rig.create_volume(&["--size", "1MiB", "--encrypted"]).unwrap();
+    rig.fill(0);
+
+    fs::write(rig.path("token"), TOKEN).unwrap();
+    rig.kill(0).unwrap();
+    rig.form(|_| start(&[&vault.source(), "env:KEY"])).unwrap();
+    has(&rig.does("cluster rewrap"), "vault:holdfast:v1");
+    vault.post("transit/keys/holdfast/rotate", "{}").unwrap();
+    rig.does("cluster rewrap");
+    has(&rig.does("volume show demo"), "vault:holdfast:v2");
+
+    fs::write(rig.path("token"), "expired").unwrap();
+    rig.kill(0).unwrap();
+    rig.form(|_| start(&[&vault.source()])).unwrap();
+    soon("the cause", || rig.does("volume show demo").contains("permission denied"));
+    fs::write(rig.path("token"), TOKEN).unwrap();
+    soon("the volume", || rig.is_filled(0));
+
+    vault.post("sys/seal", "{}").unwrap();
+    refused(rig.ask(0, "volume create late --size 1MiB --replicas 1 --encrypted"), "sealed");
+    assert!(rig.is_filled(0));
+    rig.keep_log(0).unwrap();
+    assert_eq!(files_with(&key, rig.root()), "");
+    assert_eq!(files_with(TOKEN, rig.root()).trim(), rig.path("token"));
+}
+
+#[test]
+fn a_volume_without_encryption_shows_on_its_disk() {
+    let rig = Rig::serving(plain(1));
+    refused(
+        rig.ask(0, "volume create other --size 1MiB --replicas 1 --encrypted"),
+        "--wrapping-key",
+    );
+    rig.fill(0);
+    assert_ne!(files_with(PLAINTEXT, rig.dir(0)), "");
+}
+
+#[test]
+fn deleting_a_volume_deletes_its_key_although_a_replica_is_away() {
+    let rig = Rig::serving(secure(2).with(["--voters", "1"]));
+    let is_exported = |name| {
+        rig.does(&format!("cluster export {}", rig.path(name)));
+        let in_hex: String = WRAPPED.bytes().map(|byte| format!("{byte:02x}")).collect();
+        !files_with(&in_hex, rig.path(name)).is_empty()
+    };
+    rig.fill(0);
+    assert!(is_exported("before"));
+    rig.does("volume detach demo");
+    rig.stop(1).unwrap();
+    rig.does("volume delete demo");
+    assert!(!is_exported("after"));
+    assert_eq!(files_with(WRAPPED, rig.dir(1).join("disk")), "");
+}
+
+#[test]
+fn a_cluster_that_is_recovered_stays_secure_and_reads_its_volume() {
+    let rig = Rig::serving(secure(3));
+    let viewer = rig.does("token create --role viewer");
+    rig.fill(0);
+    (0..3).for_each(|node| rig.kill(node).unwrap());
+    rig.does("cluster recover --majority-is-lost");
+    rig.start(0).unwrap();
+    soon("an answer", || rig.with_token(&viewer, "volume list").code == 0);
+    refused(run(&mut rig.remote("status")), "needs TLS and a token");
+    (1..3).for_each(|node| rig.start(node).unwrap());
+    rig.wait_formed().unwrap();
+    soon("the volume", || rig.is_filled(0));
+    done(rig.ask(2, "cluster rotate-keys"));
+}
+
+#[test]
+fn an_export_a_disk_and_the_wrapping_key_are_enough() {
+    let rig = Rig::prepare(secure(1));
+    let (disk, export) = (rig.path("disk"), rig.path("export"));
+    rig.exchange_disk(0, disk.clone().into());
+    rig.form(|node| rig.start(node)).unwrap();
+    rig.create_volume(&["--size", "1MiB"]).unwrap();
+    rig.fill(0);
+    rig.does(&format!("cluster export {export}"));
+    rig.kill(0).unwrap();
+    fs::remove_dir_all(rig.dir(0)).unwrap();
+    rig.does(&format!("cluster recover --majority-is-lost --from {export} --disk {disk}"));
+    rig.start(0).unwrap();
+    rig.logs_soon(0, "node is up");
+    rig.does(&format!("disk add {disk} --take-over"));
+    rig.attach(0).unwrap();
+    soon("the volume", || rig.is_filled(0));
+    done(rig.with_token(&rig.does("token create --role viewer"), "status"));
+}

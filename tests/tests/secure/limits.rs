@@ -1,0 +1,102 @@
+//! Clients that dawdle, or ask for too much, keep nobody else out.
+
+use crate::api::{curl, status};
+use crate::rig::{Rig, done, refused, run, secure, soon};
+use holdfast_tests::cluster::{API_PORT, COME_UP_MAX, NBD_PORT, PEER_PORT};
+use holdfast_tests::command;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+
+/// On each port: more than have a place.
+const DAWDLERS: usize = 300;
+
+/// The first words of a real client of TLS.
+fn client_hello() -> Vec<u8> {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || run(&mut command!("curl", "--noproxy", "*", url)));
+    let (mut stream, mut hello) = (listener.accept().unwrap().0, vec![0; 5]);
+    stream.read_exact(&mut hello).unwrap();
+    stream.take(u16::from_be_bytes([hello[3], hello[4]]).into()).read_to_end(&mut hello).unwrap();
+    hello
+}
+
+fn dawdle(rig: &Rig, port: u16, said: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(rig.at(0, port)).unwrap();
+    stream.set_read_timeout(Some(COME_UP_MAX)).unwrap();
+    if port == NBD_PORT {
+        // NBD_OPT_STARTTLS; the greeting, and NBD_REP_ACK.
+        stream.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x05\0\0\0\0").unwrap();
+        let mut heard = [0; 38];
+        stream.read_exact(&mut heard).unwrap();
+        assert_eq!(heard[30..34], [0, 0, 0, 1]);
+    }
+    stream.write_all(said).unwrap();
+    stream
+}
+
+#[track_caller]
+fn is_ended(mut stream: impl Read) {
+    let end = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+    assert!(matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset)), "{end:?}");
+}
+
+#[test]
+fn hundreds_of_half_finished_handshakes_are_ended_and_hold_nobody_up() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    let rig = Rig::serving(secure(3));
+    let (viewer, client) = (rig.does("token create --role viewer"), rig.client("app", ""));
+    let hello = client_hello();
+    let mut half_a_body = UnixStream::connect(rig.dir(0).join("api.sock")).unwrap();
+    half_a_body.set_read_timeout(Some(COME_UP_MAX)).unwrap();
+    half_a_body
+        .write_all(b"POST /v1/volumes HTTP/1.1\r\nhost: h\r\ncontent-length: 9\r\n\r\n{")
+        .unwrap();
+    let mut dawdlers = Vec::new();
+    rig.under_load(|| {
+        for len in [0, 3, 100, hello.len()].into_iter().cycle().take(DAWDLERS) {
+            dawdlers.extend(
+                [PEER_PORT, API_PORT, NBD_PORT].map(|port| dawdle(&rig, port, &hello[..len])),
+            );
+        }
+        dawdlers.push(dawdle(&rig, API_PORT, b"GET /healthz HTTP/1.1\r\nhost:"));
+        done(rig.with_token(&viewer, "status"));
+        done(run(&mut command!("nbdinfo", rig.uri(&client, "demo"))));
+        rig.kill(2).unwrap();
+        rig.start(2).unwrap();
+        rig.wait_formed().unwrap();
+    });
+    // NBD waits for half a minute, unless their places are needed.
+    let (nbd, others): (Vec<_>, Vec<_>) =
+        dawdlers.into_iter().partition(|it| it.peer_addr().is_ok_and(|at| at.port() == NBD_PORT));
+    others.into_iter().chain(nbd.into_iter().take(1)).for_each(is_ended);
+    is_ended(half_a_body);
+    assert!(rig.log(0).lines().count() < DAWDLERS, "strangers fill the log");
+}
+
+#[test]
+fn headers_bodies_and_connections_have_limits() {
+    let rig = Rig::founded(secure(1));
+    let (authority, admin) = (rig.authority(), rig.does("token create --role admin"));
+    let with = |args: &[&str]| status(curl(&rig, &authority, &admin, "/v1/volumes").args(args));
+    assert_eq!(with(&["-H", "content-length: 100000000", "-d", ""]), 413);
+    assert_eq!(with(&["-H", "transfer-encoding: chunked", "-d", &" ".repeat(65 << 10)]), 413);
+    assert_eq!(with(&["-H", &format!("x: {}", "x".repeat(33 << 10))]), 431);
+
+    let seat = |_| {
+        let (mut stream, mut heard) =
+            (UnixStream::connect(rig.dir(0).join("api.sock")).unwrap(), [0; 12]);
+        stream.write_all(b"GET /v1/version HTTP/1.1\r\nhost: h\r\n\r\n").unwrap();
+        stream.read_exact(&mut heard).unwrap();
+        heard.ends_with(b"200").then_some(stream)
+    };
+    let seats: Vec<_> = (0..600).map_while(seat).collect();
+    assert_eq!(seats.len(), 512);
+    refused(rig.ask(0, "token list"), "takes no more");
+    assert_eq!(with(&[]), 200, "each listener counts its own");
+    drop(seats);
+    soon("a seat", || seat(0).is_some());
+}

@@ -1,0 +1,14 @@
+//! Nobody gets in who does not belong: real processes and real clients, with keys and without.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod api;
+mod audit;
+mod encrypted;
+mod limits;
+mod nbd;
+mod nodes;
+mod rig;
+mod rolling;
+mod secrets;
+mod vault;

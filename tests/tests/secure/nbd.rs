@@ -1,0 +1,94 @@
+//! libnbd and qemu with certificates. `tests/vm/prove-tls.sh` has nbd-client.
+
+use crate::rig::{PLAINTEXT, Rig, done, has, refused, run, secure, shifted, soon};
+use holdfast_tests::cluster::{NBD_PORT, Setup};
+use holdfast_tests::command;
+use holdfast_tests::daemon::Daemon;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+
+fn qemu(rig: &Rig, certificates: &str, volume: &str, request: &str) -> Command {
+    let credentials = format!("tls-creds-x509,id=tls,endpoint=client,dir={certificates}");
+    let server = rig.at(0, NBD_PORT).replace(':', ",port=");
+    let image = format!("driver=nbd,host={server},export={volume},tls-creds=tls");
+    command!("qemu-io", "--object", credentials, "--image-opts", image, "-c", request)
+}
+
+/// Python with the connection `h`, which sends whatever it is told to.
+fn libnbd(uri: &str, script: &str) -> Command {
+    let connect =
+        format!("h.set_uri_allow_local_file(True); h.set_strict_mode(0); h.connect_uri({uri:?})");
+    command!("/usr/bin/python3", "-u", "-m", "nbd", "-c", connect, "-c", script)
+}
+
+#[test]
+fn a_certificate_opens_its_volume_in_its_way() {
+    let rig = Rig::serving(secure(1));
+    rig.does("volume create other --size 1MiB --replicas 1");
+    rig.does("volume attach other");
+    let (writer, reader) = (rig.client("writer", ""), rig.client("reader", "--read-only"));
+    assert_eq!(fs::metadata(format!("{writer}/client-key.pem")).unwrap().mode() & 0o077, 0);
+    done(run(&mut qemu(&rig, &writer, "demo", "write -P 7 512 3M")));
+    done(run(&mut libnbd(&rig.uri(&writer, "demo"), "h.pwrite(h.pread(3 << 20, 512), 8 << 20)")));
+    done(run(qemu(&rig, &reader, "demo", "read -P 7 8M 3M").arg("-r")));
+
+    rig.fill(0);
+    refused(run(&mut qemu(&rig, &reader, "demo", "write 0 4k")), "Permission denied");
+    for change in ["h.pwrite(bytes(4096), 0)", "h.trim(65536, 0)", "h.zero(4096, 0)"] {
+        refused(run(&mut libnbd(&rig.uri(&reader, "demo"), change)), "not permitted");
+    }
+    has(&done(run(&mut libnbd(&rig.uri(&reader, "demo"), "print(h.pread(512, 0))"))), PLAINTEXT);
+
+    for volume in ["other", "other@1", "none"] {
+        refused(run(&mut qemu(&rig, &writer, volume, "read 0 4k")), "is not for this volume");
+    }
+    let listed = done(run(&mut command!("nbdinfo", "--list", rig.uri(&writer, ""))));
+    assert!(listed.contains("demo") && !listed.contains("other"), "{listed}");
+    done(run(&mut command!("nbdinfo", format!("nbd://{}/other", rig.at(0, NBD_PORT)))));
+}
+
+#[test]
+fn wrong_expired_revoked_and_missing_certificates_are_told_so() {
+    let rig = Rig::serving(secure(1));
+    let brief = rig.client("brief", "--expires 1s");
+    let [good, revoked, missing] = ["good", "revoked", "missing"].map(|name| rig.client(name, ""));
+    let connect = |certificates: &str| {
+        let script =
+            "import time\nwhile True: h.pread(512, 0); print('has read'); time.sleep(0.05)";
+        let client = Daemon::spawn_command(libnbd(&rig.uri(certificates, "demo"), script)).unwrap();
+        soon("a connection", || client.log().starts_with("has read"));
+        client
+    };
+    let (mut stays, mut goes) = (connect(&good), connect(&revoked));
+    rig.does("client revoke revoked");
+    soon("its connection ends", || goes.has_ended().unwrap());
+
+    for file in ["cert", "key"] {
+        fs::remove_file(format!("{missing}/client-{file}.pem")).unwrap();
+    }
+    let other = Rig::serving(Setup { first_address: 1, ..secure(1) });
+    let foreign = other.client("good", "");
+    refused(run(&mut qemu(&rig, &foreign, "demo", "read 0 4k")), "issuer");
+    let both = [&foreign, &good].map(|dir| fs::read(format!("{dir}/ca-cert.pem")).unwrap());
+    fs::write(format!("{foreign}/ca-cert.pem"), both.concat()).unwrap();
+    soon("its end", || rig.shows("client list")[0]["expired"] == true);
+
+    for (certificates, cause) in [
+        (&foreign, "unknown to this cluster"),
+        (&revoked, "was revoked"),
+        (&missing, "no certificate was shown"),
+        (&brief, "expired"),
+    ] {
+        refused(run(&mut qemu(&rig, certificates, "demo", "read 0 4k")), cause);
+        refused(run(&mut command!("nbdcopy", rig.uri(certificates, "demo"), "null:")), "policy");
+        assert!(
+            !run(&mut command!("nbdinfo", "--list", rig.uri(certificates, "")))
+                .out
+                .contains("demo")
+        );
+        rig.logs_soon(0, cause);
+    }
+    refused(run(shifted(&mut qemu(&rig, &good, "demo", "read 0 4k"), "+1d")), "ertificate");
+    assert!(!stays.has_ended().unwrap());
+}

@@ -1,0 +1,148 @@
+//! Which nodes are let in, and what both sides say of those that are not.
+
+use crate::rig::{Rig, done, has, holdfast, mistyped, plain, refused, run, secure, shifted, soon};
+use holdfast_tests::cluster::{API_PORT, PEER_PORT, Setup};
+use holdfast_tests::command;
+use std::fs;
+
+fn online(rig: &Rig) -> usize {
+    rig.shows("node list").as_array().unwrap().iter().filter(|node| node["online"] == true).count()
+}
+
+/// Two, of which the first goes on alone.
+fn pair() -> Rig {
+    let rig = Rig::founded(secure(2).with(["--voters", "1"]));
+    rig.start(1).unwrap();
+    rig.wait_formed().unwrap();
+    rig
+}
+
+#[test]
+fn only_a_good_token_lets_a_node_join() {
+    let rig = Rig::founded(secure(2));
+    let brief = rig.does("token create brief --expires 1s");
+    let (good, revoked) = (rig.does("token create"), rig.does("token create gone"));
+    let admin = rig.does("token create --role admin");
+    rig.does("token revoke gone");
+    soon("its end", || rig.shows("token list").to_string().contains(r#""expired":true"#));
+    for (token, cause) in [
+        (mistyped(&good), "unknown to this cluster"),
+        (revoked, "was revoked"),
+        (brief, "brief expired"),
+        (admin, "does not have the role join"),
+    ] {
+        fs::write(rig.join_token(), token).unwrap();
+        rig.start(1).unwrap();
+        rig.logs_soon(1, cause);
+        rig.logs_soon(0, cause);
+        soon("it gives up", || rig.has_ended(1).unwrap());
+    }
+
+    let without = Rig::prepare(Setup {
+        first_address: 2,
+        ..plain(1).with(["--seed", &rig.at(0, PEER_PORT)])
+    });
+    without.start(0).unwrap();
+    without.logs_soon(0, "needs a token");
+    rig.logs_soon(0, "needs a token");
+    assert_eq!(rig.shows("node list").as_array().unwrap().len(), 1);
+
+    fs::write(rig.join_token(), format!("{good}\r\n")).unwrap();
+    rig.start(1).unwrap();
+    rig.wait_formed().unwrap();
+}
+
+#[test]
+fn a_node_needs_its_token_only_once() {
+    let rig = pair();
+    rig.does("token revoke nodes");
+    fs::remove_file(rig.join_token()).unwrap();
+    rig.kill(1).unwrap();
+    rig.start(1).unwrap();
+    rig.wait_formed().unwrap();
+}
+
+#[test]
+fn a_removed_node_is_cut_off_at_once_and_stays_out() {
+    let rig = pair();
+    // Whoever has it does not leave when asked to.
+    rig.freeze(1).unwrap();
+    let stolen = rig.root().join("stolen");
+    done(run(&mut command!("cp", "-a", rig.dir(1), &stolen)));
+    let connections = || {
+        done(run(&mut command!("ss", "-Htn", "state", "established", "src", rig.at(0, PEER_PORT))))
+    };
+    rig.does("node remove node2 --force");
+    assert_eq!(connections(), "");
+    rig.kill(1).unwrap();
+    let copy = rig.start_copy(1, &stolen, 1).unwrap();
+    soon("its refusal", || copy.log().contains("was removed"));
+    rig.logs_soon(0, "is not listed");
+    assert_eq!(online(&rig), 1);
+}
+
+#[test]
+fn a_node_with_the_keys_of_another_node_or_cluster_is_refused() {
+    let rig = Rig::prepare(plain(2).with(["--voters", "1"]));
+    rig.form(|node| rig.start_as(node, |it| it.args(["--form", ["alone", "never"][node]])))
+        .unwrap();
+    rig.does("cluster secure");
+    let other = Rig::founded(Setup { first_address: 2, ..secure(1) });
+    for (owner, cause) in [(&rig, "under the name of node"), (&other, "of another cluster")] {
+        rig.kill(1).unwrap();
+        fs::copy(owner.dir(0).join("keys"), rig.dir(1).join("keys")).unwrap();
+        rig.start(1).unwrap();
+        rig.logs_soon(0, cause);
+        rig.logs_soon(1, cause);
+        assert_eq!(online(&rig), 1);
+    }
+
+    // Without any, it is open to nobody, from its first answer on.
+    rig.kill(1).unwrap();
+    fs::remove_file(rig.dir(1).join("keys")).unwrap();
+    rig.start(1).unwrap();
+    let mut asked = holdfast(&format!("volume list --api http://{}", rig.at(1, API_PORT)));
+    soon("a refusal", || {
+        let said = run(&mut asked);
+        assert_ne!(said.code, 0);
+        said.err.contains("needs TLS and a token") || rig.has_ended(1).unwrap()
+    });
+}
+
+#[test]
+fn a_token_takes_no_name_that_is_in_use_and_opens_no_other_cluster() {
+    let rig = pair();
+    let id = || rig.shows("node list")[1]["id"].take();
+    let before = id();
+    let twin = rig.start_copy(1, &rig.root().join("twin"), 2).unwrap();
+    soon("its refusal", || twin.log().contains("does not let this node join"));
+    has(&twin.log(), "node2");
+    assert_eq!((online(&rig), id()), (2, before));
+
+    let other = Rig::founded(Setup { first_address: 3, ..secure(2) });
+    fs::copy(rig.join_token(), other.join_token()).unwrap();
+    other.start(1).unwrap();
+    (0..2).for_each(|node| other.logs_soon(node, "of another cluster"));
+    refused(
+        other.with_token(&rig.does("token create --role admin"), "status"),
+        "of another cluster",
+    );
+}
+
+#[test]
+fn a_clock_that_is_off_by_a_day_is_named_and_an_hour_does_no_harm() {
+    const CAUSE: &str = "clocks differ by about 24 h";
+    let rig = pair();
+    let viewer = rig.does("token create --role viewer");
+    for by in ["+1d", "-1d"] {
+        rig.kill(1).unwrap();
+        rig.start_as(1, |node| shifted(node, by)).unwrap();
+        (0..2).for_each(|node| rig.logs_soon(node, CAUSE));
+        assert_eq!(online(&rig), 1);
+        refused(run(shifted(rig.remote("status").env("HOLDFAST_TOKEN", &viewer), by)), CAUSE);
+        done(rig.with_token(&viewer, "volume list"));
+    }
+    rig.kill(1).unwrap();
+    rig.start_as(1, |node| shifted(node, "+1h")).unwrap();
+    rig.wait_formed().unwrap();
+}

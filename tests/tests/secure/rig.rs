@@ -1,0 +1,221 @@
+//! A cluster in a directory of its own, and what these tests do to one.
+
+use holdfast_tests::cluster::{API_PORT, COME_UP_MAX, Cluster, NBD_PORT, Setup};
+use holdfast_tests::command;
+use holdfast_tests::daemon::binary;
+use holdfast_tests::tools::{self, Said};
+use holdfast_tests::verify::{Client, Load};
+use serde_json::Value;
+use std::ops::Deref;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use tokio::task::LocalSet;
+
+/// What [`Rig::fill`] writes over and over.
+pub(crate) const PLAINTEXT: &str = "what only the client may read...";
+/// So many blocks of 4 KiB of it: whole slots, and a part of one.
+pub(crate) const BLOCKS: usize = 67;
+
+pub(crate) fn plain(nodes: usize) -> Setup {
+    let small = ["--wal-segment-mib", "2", "--wal-segments", "8", "--unapplied-mib", "8"];
+    Setup { nodes, ..Setup::with_defaults().with(small) }
+}
+
+pub(crate) fn secure(nodes: usize) -> Setup {
+    Setup { secure: true, ..plain(nodes) }
+}
+
+/// Commands are lines of words without quotes.
+pub(crate) struct Rig {
+    cluster: Cluster,
+    _dir: tempfile::TempDir,
+}
+
+impl Rig {
+    /// With no node started.
+    pub(crate) fn prepare(setup: Setup) -> Rig {
+        let dir = tempfile::Builder::new().prefix("holdfast-secure-").tempdir().unwrap();
+        Rig { cluster: Cluster::prepare(dir.path(), setup).unwrap(), _dir: dir }
+    }
+
+    /// With the first node of a secure cluster, and no volume.
+    pub(crate) fn founded(setup: Setup) -> Rig {
+        let rig = Rig::prepare(setup);
+        rig.found(|node| rig.start(node)).unwrap();
+        rig
+    }
+
+    /// With all nodes, and the volume `demo` on the first.
+    pub(crate) fn serving(setup: Setup) -> Rig {
+        let rig = Rig::prepare(setup);
+        rig.form(|node| rig.start(node)).unwrap();
+        rig.create_volume(&["--size", "16MiB"]).unwrap();
+        rig
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        self.root().join(name).display().to_string()
+    }
+
+    /// By a node's unix socket.
+    pub(crate) fn ask(&self, node: usize, line: &str) -> Said {
+        run(holdfast(line).arg("--data-dir").arg(self.dir(node)))
+    }
+
+    /// The first node does it.
+    #[track_caller]
+    pub(crate) fn does(&self, line: &str) -> String {
+        done(self.ask(0, line))
+    }
+
+    #[track_caller]
+    pub(crate) fn shows(&self, line: &str) -> Value {
+        serde_json::from_str(&self.does(&format!("{line} -o json"))).unwrap()
+    }
+
+    /// A command for the first node's TCP port.
+    pub(crate) fn remote(&self, line: &str) -> Command {
+        holdfast(&format!("{line} --api http://{}", self.at(0, API_PORT)))
+    }
+
+    pub(crate) fn with_token(&self, token: &str, line: &str) -> Said {
+        run(self.remote(line).env("HOLDFAST_TOKEN", token))
+    }
+
+    /// The file with the certificate of the cluster's authority.
+    pub(crate) fn authority(&self) -> String {
+        let path = self.path("authority.pem");
+        std::fs::write(&path, self.shows("status")["security"]["authority"].as_str().unwrap())
+            .unwrap();
+        path
+    }
+
+    /// The directory of a new client of `demo`.
+    pub(crate) fn client(&self, name: &str, further: &str) -> String {
+        self.does(&format!(
+            "client create {name} --volume demo --out {} {further}",
+            self.path(name)
+        ));
+        self.path(name)
+    }
+
+    /// libnbd's name for a volume on the first node, by TLS.
+    pub(crate) fn uri(&self, certificates: &str, volume: &str) -> String {
+        format!("nbds://{}/{volume}?tls-certificates={certificates}", self.at(0, NBD_PORT))
+    }
+
+    fn socket(&self, node: usize) -> String {
+        format!("nbd+unix:///demo?socket={}/nbd.sock", self.dir(node).display())
+    }
+
+    pub(crate) fn fill(&self, node: usize) {
+        std::fs::write(self.path("filling"), filling()).unwrap();
+        done(run(&mut command!("nbdcopy", self.path("filling"), self.socket(node))));
+    }
+
+    /// Whether a node serves what [`Rig::fill`] wrote.
+    pub(crate) fn is_filled(&self, node: usize) -> bool {
+        run(&mut command!("nbdcopy", self.socket(node), "-")).out.starts_with(&filling())
+    }
+
+    #[track_caller]
+    pub(crate) fn logs_soon(&self, node: usize, words: &str) {
+        soon(&format!("{words:?} from {}", self.name(node)), || self.log(node).contains(words));
+    }
+
+    /// Does `work` under a client of the first node that checks every byte, and that must see no
+    /// error and keep its connections.
+    pub(crate) fn under_load(&self, work: impl FnOnce() + Send) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let report = std::thread::scope(|threads| {
+            LocalSet::new().block_on(&runtime, async {
+                let client = Client::new(Load {
+                    depth: 2,
+                    rest: Duration::from_millis(10),
+                    ..Load::default()
+                });
+                client.serve(self.target(0));
+                assert!(client.answers(50, COME_UP_MAX).await);
+                let working = threads.spawn(work);
+                let mut is_last = false;
+                while !is_last {
+                    is_last = working.is_finished();
+                    assert!(client.answers(50, COME_UP_MAX).await, "{}", client.report());
+                }
+                client.pause().await;
+                assert!(client.sweep(&self.target(0)).await);
+                client.report()
+            })
+        });
+        println!("{report}");
+        assert_eq!((report.verdict(100), report.unanswered), (Ok(()), 0));
+    }
+}
+
+impl Deref for Rig {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+fn filling() -> String {
+    PLAINTEXT.repeat(BLOCKS * 4096 / PLAINTEXT.len())
+}
+
+pub(crate) fn holdfast(line: &str) -> Command {
+    let mut command = Command::new(binary().unwrap());
+    command.args(line.split_whitespace());
+    command
+}
+
+/// With a date that is off by so much, such as `+1d`.
+pub(crate) fn shifted<'a>(command: &'a mut Command, by: &str) -> &'a mut Command {
+    command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+    command.envs([("FAKETIME", by), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")])
+}
+
+/// The same but for one character of its secret.
+pub(crate) fn mistyped(token: &str) -> String {
+    let (front, back) = token.split_at(70);
+    format!("{front}{}{}", if back.starts_with('A') { 'B' } else { 'A' }, &back[1..])
+}
+
+/// The files at or below `path` that hold `words`, a line each.
+pub(crate) fn files_with(words: &str, path: impl AsRef<Path>) -> String {
+    let said = run(command!("grep", "-rlaF", "-e", words, path.as_ref()).env("LC_ALL", "C"));
+    assert!(path.as_ref().exists(), "{said:?}");
+    said.out
+}
+
+pub(crate) fn run(command: &mut Command) -> Said {
+    tools::run(command).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn done(said: Said) -> String {
+    assert_eq!(said.code, 0, "{}\n{}", said.out, said.err);
+    said.out.trim().to_owned()
+}
+
+#[track_caller]
+pub(crate) fn refused(said: Said, words: &str) {
+    assert_ne!(said.code, 0, "{said:?}");
+    has(&(said.out + &said.err), words);
+}
+
+#[track_caller]
+pub(crate) fn has(text: &str, words: &str) {
+    assert!(text.contains(words), "no {words:?} in:\n{text}");
+}
+
+#[track_caller]
+pub(crate) fn soon(what: &str, mut is_so: impl FnMut() -> bool) {
+    let deadline = Instant::now() + COME_UP_MAX;
+    while !is_so() {
+        assert!(Instant::now() < deadline, "waited for: {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}

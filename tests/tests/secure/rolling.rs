@@ -1,0 +1,116 @@
+//! A cluster becomes secure, and gets new keys, while it is in use.
+
+use crate::rig::{PLAINTEXT, Rig, done, files_with, has, plain, refused, run, soon};
+use holdfast_tests::cluster::{API_PORT, NBD_PORT, PEER_PORT};
+use holdfast_tests::command;
+use holdfast_tests::daemon::Daemon;
+use serde_json::json;
+
+#[test]
+fn a_client_notices_neither_securing_nor_rotating() {
+    let rig = Rig::serving(plain(3));
+    assert_eq!(rig.shows("status")["security"]["warnings"], json!([]), "all is on loopback");
+    refused(rig.ask(0, "token create"), "holdfast cluster secure");
+    done(run(&mut rig.remote("status")));
+    // So that its requests cross between nodes, too.
+    rig.does("volume move demo node2");
+    rig.under_load(|| {
+        let admin = rig.does("cluster secure");
+        refused(run(&mut rig.remote("status")), "needs TLS and a token");
+        assert_eq!(rig.does("cluster secure"), "", "the token is told once");
+        let (client, before) = (rig.client("old", ""), rig.shows("status")["security"].take());
+        done(rig.with_token(&admin, "cluster rotate-keys"));
+        let after = rig.shows("status")["security"].take();
+        assert!(after["generation"] == 2 && after["authority"] != before["authority"], "{after}");
+        done(rig.with_token(&admin, "status"));
+        done(run(&mut command!("nbdinfo", rig.uri(&client, "demo"))));
+    });
+    rig.identical(0).unwrap();
+}
+
+#[test]
+fn a_change_of_keys_waits_for_a_node_that_is_down() {
+    let rig = Rig::serving(plain(3));
+    rig.under_load(|| {
+        rig.kill(2).unwrap();
+        refused(rig.ask(0, "cluster secure"), "node3");
+        rig.start(2).unwrap();
+        for (generation, line) in [(1, "cluster secure"), (2, "cluster rotate-keys")] {
+            rig.wait_formed().unwrap();
+            let keys = || std::fs::read(rig.dir(2).join("keys")).ok();
+            let before = keys();
+            std::thread::scope(|threads| {
+                threads.spawn(|| rig.does(line));
+                soon("its first step", || keys() != before);
+                rig.kill(2).unwrap();
+                soon("the others' steps", || {
+                    let now = &rig.shows("status")["security"];
+                    now["waits_for"] == json!(["node3"]) || now["generation"] == generation
+                });
+                rig.start(2).unwrap();
+            });
+            assert_eq!(rig.shows("status")["security"]["generation"], generation);
+        }
+    });
+    rig.identical(0).unwrap();
+}
+
+/// Whether the second node's network shows what a client writes, and the name of a new volume.
+fn overheard(rig: &Rig, name: &str) -> [bool; 2] {
+    const END: &str = "the-end-of-the-recording";
+    let file = rig.path(name);
+    let mut tcpdump = rig.network().command(1, "tcpdump");
+    tcpdump.args([
+        "-i",
+        "eth0",
+        "-Z",
+        "root",
+        "--immediate-mode",
+        "-U",
+        "-s",
+        "2000",
+        "-B",
+        "32768",
+        "-w",
+        &file,
+    ]);
+    let tcpdump = Daemon::spawn_command(tcpdump).unwrap();
+    soon("tcpdump", || tcpdump.log().contains("listening on"));
+    rig.fill(0);
+    rig.does(&format!("volume create {name} --size 1MiB"));
+    rig.identical(0).unwrap();
+    soon("all packets", || {
+        let last = format!("http://{}/{END}", rig.at(1, API_PORT));
+        run(rig.network().command(0, "curl").args(["--noproxy", "*", &last]));
+        !files_with(END, &file).is_empty()
+    });
+    [PLAINTEXT, name].map(|words| !files_with(words, &file).is_empty())
+}
+
+#[test]
+fn an_open_cluster_says_so_and_a_secured_one_shows_the_network_nothing() {
+    let rig = Rig::serving(plain(2).in_namespaces());
+    let plain_nbd = || {
+        run(rig.network().command(1, "nbdinfo").arg(format!("nbd://{}/demo", rig.at(0, NBD_PORT))))
+    };
+    let warning = |port| format!("whoever reaches {}", rig.at(0, port));
+    for port in [PEER_PORT, API_PORT, NBD_PORT] {
+        assert!(
+            rig.log(0).lines().any(|line| line.contains("WARN") && line.contains(&warning(port)))
+        );
+        has(&done(rig.ask(1, "status")), &warning(port));
+    }
+    assert_eq!(overheard(&rig, "made-in-the-open"), [true; 2]);
+    done(plain_nbd());
+
+    rig.does("cluster secure");
+    assert_eq!(rig.shows("status")["security"]["warnings"], json!([]));
+    assert_eq!(overheard(&rig, "made-in-secret"), [false; 2]);
+    refused(plain_nbd(), "TLS");
+    done(run(rig.network().command(1, "nbdinfo").arg(rig.uri(&rig.client("far", ""), "demo"))));
+
+    rig.stop(0).unwrap();
+    rig.start_with(0, &["--nbd-plain".into()]).unwrap();
+    soon("plain NBD that was asked for", || plain_nbd().code == 0);
+    has(&rig.does("status"), &warning(NBD_PORT));
+}

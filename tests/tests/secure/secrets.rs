@@ -1,0 +1,181 @@
+//! Secrets are planted, used and misused, and then looked for in all that others get to see.
+
+use crate::rig::{PLAINTEXT, Rig, done, has, holdfast, mistyped, run, secure, soon};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use holdfast_keys::Keyring;
+use holdfast_tests::command;
+use holdfast_tests::vault::TOKEN;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use std::fs;
+use std::path::Path;
+
+/// Spellings of secrets, a line each.
+#[derive(Default)]
+struct Planted(Vec<u8>);
+
+impl Planted {
+    fn text(&mut self, secret: impl AsRef<[u8]>) {
+        let longest = secret.as_ref().split(|byte| *byte == b'\n').max_by_key(|part| part.len());
+        self.0.extend(longest.unwrap().iter().chain(b"\n"));
+    }
+
+    fn bytes(&mut self, secret: &[u8]) {
+        let listed = format!("{secret:?}").replace(['[', ']'], "");
+        self.text(secret);
+        self.text(secret.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+        self.text(listed.replace(' ', ""));
+        self.text(listed);
+        // Wherever it stands in something longer.
+        (0..3).for_each(|from| self.text(BASE64_STANDARD.encode(&secret[from..from + 24])));
+    }
+
+    fn token(&mut self, token: &str) {
+        self.text(&token[48..68]);
+        self.bytes(&BASE64_URL_SAFE_NO_PAD.decode(&token.trim()[4..]).unwrap()[32..]);
+    }
+
+    /// Those of all `ECPrivateKey`s in it (RFC 5915).
+    fn private_keys(&mut self, der: &[u8]) {
+        let keys: Vec<_> =
+            der.windows(37).filter_map(|at| at.strip_prefix(&[2, 1, 1, 4])?.get(1..)).collect();
+        assert!(!keys.is_empty());
+        keys.into_iter().for_each(|key| self.bytes(key));
+    }
+
+    /// Below `dir`, the names of the files that hold any.
+    fn found(&self, dir: &Path) -> Vec<String> {
+        let list = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&list, &self.0).unwrap();
+        let said =
+            run(command!("grep", "-rlaF", "-f", list.path()).current_dir(dir).env("LC_ALL", "C"));
+        let mut names: Vec<_> = said.out.lines().map(str::to_owned).collect();
+        names.sort();
+        names
+    }
+}
+
+/// As whoever has the catalogue and the wrapping key gets it.
+async fn volume_key(rig: &Rig) -> [u8; 32] {
+    let wrapped = done(run(&mut command!("grep", "-rahoE", "hf1:key:.{97}", rig.dir(0))));
+    let id = rig.shows("volume show demo")["id"].as_str().unwrap().replace('-', "");
+    let source = format!("file:{}", rig.wrapping_keys(0).display());
+    let keys = Keyring::new(vec![source.parse().unwrap()]);
+    *keys
+        .unwrap(u128::from_str_radix(&id, 16).unwrap(), wrapped.lines().next().unwrap())
+        .await
+        .unwrap()
+}
+
+#[tokio::test]
+async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_file() {
+    let rig = talkative();
+    let read = |path| fs::read_to_string(path).unwrap().trim().to_owned();
+    let (join, key) = (read(rig.join_token()), read(rig.wrapping_keys(0)));
+    let (admin, client) = (rig.does("token create --role admin"), rig.client("app", ""));
+    let pem = read(rig.root().join("app/client-key.pem"));
+    let mut planted = Planted::default();
+    planted.text(PLAINTEXT);
+    planted.text(TOKEN);
+    planted.token(&join);
+    planted.token(&admin);
+    planted.bytes(
+        &(0..32).map(|at| u8::from_str_radix(&key[2 * at..][..2], 16).unwrap()).collect::<Vec<_>>(),
+    );
+    planted.bytes(&volume_key(&rig).await);
+    planted.text(pem.lines().nth(2).unwrap());
+    (0..2).for_each(|node| planted.private_keys(&fs::read(rig.dir(node).join("keys")).unwrap()));
+
+    rig.fill(0);
+    done(run(&mut command!("nbdcopy", rig.uri(&client, "demo"), "null:")));
+    let mut number = 0;
+    let mut keep = |command: &mut std::process::Command| {
+        let said = run(command.env("HOLDFAST_LOG", "trace").current_dir(rig.root()));
+        number += 1;
+        println!("said-{number}: {command:?}");
+        fs::write(rig.path(&format!("said-{number}")), [&*said.out, &said.err].concat()).unwrap();
+        said
+    };
+    fs::write(rig.path("misspelt.toml"), format!("join_token = {join}\n")).unwrap();
+    for mistake in [
+        format!("token revoke {admin}"),
+        format!("token create {admin}"),
+        format!("volume show {admin}"),
+        format!("node remove {admin}"),
+        format!("status --token-file {admin}"),
+        format!("status --token={admin}"),
+        format!("status {admin}"),
+    ] {
+        assert_ne!(keep(rig.remote(&mistake).env("HOLDFAST_TOKEN", &admin)).code, 0);
+    }
+    for mistake in [
+        format!("--wrapping-key {key}"),
+        format!("--wrapping-key env:{key}"),
+        format!("--join-token-file {join}"),
+        "--config misspelt.toml".to_owned(),
+    ] {
+        let node = format!("node --listen 127.0.0.1:0 --api none --nbd none {mistake}");
+        assert_ne!(keep(&mut holdfast(&node)).code, 0);
+    }
+    for bad in [&mistyped(&admin), &admin[1..], &join] {
+        assert_ne!(keep(rig.remote("status").env("HOLDFAST_TOKEN", bad)).code, 0);
+    }
+    for help in ["--help", "node --help", "status --help", "device attach --help", "csi --help"] {
+        done(keep(holdfast(help).env("HOLDFAST_TOKEN", &admin).env("HOLDFAST_JOIN_TOKEN", &join)));
+    }
+    let listings = [
+        "status",
+        "events",
+        "audit",
+        "token list",
+        "client list",
+        "node list",
+        "volume show demo",
+        "cluster rewrap",
+    ];
+    let listings =
+        listings.into_iter().flat_map(|line| [line.to_owned(), format!("{line} -o json")]);
+    for line in
+        listings.chain(["cluster export export".to_owned(), "support-bundle bundle".to_owned()])
+    {
+        done(keep(rig.remote(&line).env("HOLDFAST_TOKEN", &admin).env("VAULT_TOKEN", TOKEN)));
+    }
+    has(&read(rig.root().join("bundle")), "node2");
+
+    abort(&rig);
+    let meant = [
+        "app/client-key.pem",
+        "filling",
+        "join-token",
+        "misspelt.toml",
+        "node1.wrapping",
+        "node1/keys",
+        "node2.wrapping",
+        "node2/keys",
+    ];
+    assert_eq!(planted.found(rig.root()), meant);
+}
+
+/// Two nodes that log all they can, and would leave a core in the cluster's directory.
+fn talkative() -> Rig {
+    let maximum = getrlimit(Resource::Core).maximum;
+    setrlimit(Resource::Core, Rlimit { current: maximum, maximum }).unwrap();
+    let rig = Rig::prepare(secure(2));
+    let start = |node| {
+        rig.start_as(node, |it| {
+            it.current_dir(rig.root()).envs([("HOLDFAST_LOG", "trace"), ("VAULT_TOKEN", TOKEN)])
+        })
+    };
+    rig.form(start).unwrap();
+    rig.create_volume(&["--size", "1MiB"]).unwrap();
+    rig
+}
+
+fn abort(rig: &Rig) {
+    for (node, pid) in rig.pids().unwrap().into_iter().enumerate() {
+        // For machines that send cores elsewhere.
+        has(&fs::read_to_string(format!("/proc/{pid}/coredump_filter")).unwrap(), "00000000");
+        rig.signal(node, Signal::ABORT).unwrap();
+        soon("its end", || rig.has_ended(node).unwrap());
+        rig.keep_log(node).unwrap();
+    }
+}
