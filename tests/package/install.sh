@@ -22,7 +22,7 @@ start() {
     soon is_up_or_gone
     kill -0 $node || fail "$(cat node.log)"
 }
-is_up_or_gone() { ! kill -0 $node || says '"node1"' holdfast disk list -o json; }
+is_up_or_gone() { ! kill -0 "$node" || says '"node1"' holdfast disk list -o json; }
 stop() { kill $node && wait $node; }
 io() { qemu-io -f raw -c "$1 -P 7 0 1M" "nbd+unix:///db?socket=$HOLDFAST_DATA_DIR/nbd.sock" >/dev/null; }
 

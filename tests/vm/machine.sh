@@ -1,6 +1,21 @@
 # shellcheck shell=bash
-# The machine 10.0.0.1 of prove-systemd.sh, on a network of that script's own. Its files are in $work.
-: "${work:?}"
+# The machine 10.0.0.1 of a proof, on a network of that script's own. Its files are in $work.
+: "${work:?}" "${here:?}"
+
+finish() {
+    local status=$?
+    [ $status = 0 ] || guest 'journalctl --no-pager' >"$work/journal" || true
+    jobs -p | xargs -r kill -KILL 2>/dev/null || true
+    wait 2>/dev/null
+    if [ $status = 0 ]; then rm -rf "$work"; else echo "journal, console and logs are in $work"; fi
+}
+trap finish EXIT
+
+# page N: the commands of that block of docs/hosts.md. The packages are there already, and the disk is small.
+page() {
+    awk -v n="$1" '/^```/ { on = /sh$/ && ++seen == n; next } on' "$here/../../docs/hosts.md" |
+        sed '/^apt /d; s/100GiB/1GiB/'
+}
 
 # make_machine ROOT FILES: its disk from what debian.sh made, with FILES in /root.
 make_machine() {
@@ -19,6 +34,7 @@ make_machine() {
     chroot "$root" systemctl -q enable shell.socket systemd-networkd
     chroot "$root" systemctl -q mask getty.target timers.target e2scrub_reap.service
     mkfs.ext4 -q -d "$root" "$work/disk" 6G
+    truncate --size 512M "$work/spare"
     rm -rf "$root"
 
     ip link set lo up
@@ -40,7 +56,8 @@ guest() {
 power_on() {
     "${QEMU:-qemu-system-x86_64}" -accel "${ACCEL:-tcg}" -cpu max -smp 2 -m 2048 -nodefaults -display none -no-reboot \
         -kernel "$work/kernel" -initrd "$work/initrd" -append 'root=/dev/vda rw console=ttyS0 mitigations=off no_timer_check' \
-        -drive "file=$work/disk,format=raw,if=virtio" -device virtio-rng-pci \
+        -drive "file=$work/disk,format=raw,if=none,id=disk" -device virtio-blk-pci,drive=disk -device virtio-rng-pci \
+        -drive "file=$work/spare,format=raw,if=none,id=spare" -device virtio-blk-pci,drive=spare,serial=S4EWNX0R \
         -netdev tap,id=lan,ifname=lan,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
         -serial "file:$work/console" &
     machine=$!

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Follows docs/hosts.md on a fresh Debian in QEMU, with the units of dist/systemd, and then restarts, kills and
-# switches off what PostgreSQL stands on. The two other nodes run outside. Needs root, psql and qemu-system-x86_64.
+# Follows docs/hosts.md on a fresh Debian in QEMU, with the Debian package, and then restarts, kills and
+# switches off what PostgreSQL stands on. The two other nodes run outside. Needs root, cargo-deb, psql and qemu-system-x86_64.
 #   debian.sh DIR && prove-systemd.sh PATH/TO/holdfast DIR [nbd|fuse]
 # QEMU names another emulator; ACCEL=kvm is faster where it works.
 # shellcheck source-path=SCRIPTDIR
@@ -11,15 +11,6 @@ program=${1:?the program} debian=${2:?what debian.sh made} kind=${3:-nbd}
 work=$(mktemp -d -t prove-systemd.XXXXXX)
 . "$here/lib.sh"
 . "$here/machine.sh"
-
-finish() {
-    local status=$?
-    [ $status = 0 ] || guest 'journalctl --no-pager' >"$work/journal" || true
-    jobs -p | xargs -r kill -KILL 2>/dev/null || true
-    wait 2>/dev/null
-    if [ $status = 0 ]; then rm -rf "$work"; else echo "journal, console and logs are in $work"; fi
-}
-trap finish EXIT
 
 start_others() {
     others=()
@@ -35,12 +26,6 @@ kill_others() {
     wait "${others[@]}" 2>/dev/null || true
 }
 holdfast() { "$program" "$@" --data-dir "$work/node2"; }
-
-# page N: the commands of that block of the page. The packages are there already, and the disk is small.
-page() {
-    awk -v n="$1" '/^```/ { on = /sh$/ && ++seen == n; next } on' "$here/../../docs/hosts.md" |
-        sed '/^apt /d; s/100GiB/1GiB/'
-}
 
 sql=(psql -qAtX -v ON_ERROR_STOP=1 -h 10.0.0.1 -U postgres)
 acknowledged() { grep -c '^[0-9]' "$work/acknowledged" || true; }
@@ -79,8 +64,7 @@ kernel_is_quiet() {
 
 say "a fresh machine follows the page"
 mkdir "$work/files"
-strip -o "$work/files/holdfast" "$program"
-cp -r "$here/../../dist" "$work/files/"
+"$here/../package/build" "$program" "$work/files/holdfast_test.deb"
 make_machine "$debian/root" "$work/files"
 power_on
 start_others
@@ -97,7 +81,7 @@ guest "pg_conftool set listen_addresses '*'
 write
 
 say "the program is replaced, and the node restarted"
-guest 'install -m 755 holdfast /usr/local/bin/; systemctl restart holdfast'
+guest 'dpkg -i holdfast_test.deb >/dev/null; systemctl restart holdfast'
 goes_on
 say "the node is killed"
 guest 'systemctl kill --signal KILL holdfast'

@@ -1,0 +1,68 @@
+#!/bin/bash
+# Follows "What the node may do" of docs/hosts.md under a real systemd, beginning with a node that runs as root.
+# Needs root, cargo-deb and qemu-system-x86_64; QEMU and ACCEL are as for prove-systemd.sh.
+#   debian.sh DIR && prove-package.sh PATH/TO/holdfast DIR
+# With OLDER=PATH/TO/holdfast it begins as that program.
+# shellcheck source-path=SCRIPTDIR disable=SC2016 # Quotes are for the guest's shell.
+set -euo pipefail
+[ -n "${OWN_NETWORK-}" ] || OWN_NETWORK=1 exec unshare --net "$0" "$@"
+here=$(dirname "$(readlink -f "$0")")
+program=${1:?the program} debian=${2:?what debian.sh made}
+work=$(mktemp -d -t prove-package.XXXXXX)
+. "$here/lib.sh"
+. "$here/machine.sh"
+
+admin() { guest "export HOLDFAST_DATA_DIR=/var/lib/holdfast; $1" >>"$work/said"; }
+# process FILE: the node's, of /proc.
+process() { guest "cat /proc/\$(systemctl show -P MainPID holdfast)/$1"; }
+# fill VOLUME [OPTIONS]
+fill() {
+    soon admin "holdfast volume create $1 --size 32MiB --replicas 1 ${2-}"
+    admin "echo 'ATTACH=--mount /srv/$1' >/etc/holdfast/device/$1.conf
+        systemctl enable --now holdfast-device@$1; echo written-to-$1 >/srv/$1/file; sync"
+}
+
+mkdir "$work/files"
+strip -o "$work/files/holdfast" "${OLDER:-$program}"
+"$here/../package/build" "$program" "$work/files/holdfast.deb"
+cp "$here/../../dist/systemd/holdfast-device@.service" "$work/files/"
+printf '%s\n' '[Service]' 'ExecStart=/usr/local/bin/holdfast node --config /etc/holdfast/node.toml' \
+    '[Install]' WantedBy=multi-user.target >"$work/files/holdfast.service"
+printf '%s\n' 'data_dir = "/var/lib/holdfast"' 'wal_segment_mib = 2' 'backend = "uring"' >"$work/files/node.toml"
+make_machine "$debian/root" "$work/files"
+power_on
+
+say "a node that was installed by hand goes on beside the package"
+admin 'mkdir -p /etc/holdfast/device; cp node.toml /etc/holdfast/; cp holdfast /usr/local/bin/
+    cp ./*.service /etc/systemd/system/; systemctl enable --now holdfast'
+fill old
+admin 'dpkg -i holdfast.deb; systemctl restart holdfast; touch /srv/old/beside; sync'
+says '^Uid:\s0\s' process status || fail "it is another's"
+
+say "it changes over under a mounted volume"
+admin "$(page 5)"
+admin 'touch /srv/old/after; sync; holdfast cluster secure'
+# 0x4000 is CAP_IPC_LOCK.
+for line in 'Uid:\s[1-9]' 'CapEff:\s0*4000$' 'CapBnd:\s0*4000$' 'NoNewPrivs:\s1' 'Seccomp:\s2'; do
+    says "^$line" process status || fail "not $line"
+done
+says 'core file size +0 +0' process limits || fail "it may leave a core"
+says ' /etc ro,' process mountinfo || fail "/etc is not read-only"
+
+say "it gets a directory, a raw device and a wrapping key"
+says 'Permission denied' guest 'holdfast disk add /dev/vdb --data-dir /var/lib/holdfast' || fail "it has every device"
+admin "$(page 3)"
+admin 'holdfast disk tag $(holdfast disk list | awk "/S4EWNX0R|vdb/ { print \$NF }") raw'
+admin "$(page 4)"
+fill new '--encrypted --tags raw'
+
+say "the machine starts again"
+shut_down
+if grep -q written-to-new "$work/spare"; then fail "the device shows what was written"; fi
+power_on
+for volume in old new; do soon guest "grep written-to-$volume /srv/$volume/file"; done
+guest 'holdfast disk list --data-dir /var/lib/holdfast; systemd-analyze security holdfast | tail -1'
+
+say "a purge stops it all, and leaves the data"
+admin 'dpkg --purge holdfast; test ! -e /srv/new/file; test -s /var/lib/holdfast/keys; ! pgrep -x holdfast'
+say "all is well"
