@@ -2,17 +2,21 @@
 
 mod api;
 mod catalogue;
+mod credentials;
+mod gate;
 mod iscsi;
 mod nbd;
+mod roll;
 mod scsi;
 mod store;
+mod tls;
 mod wal;
 mod wire;
 
 use crate::Target;
 
 /// Every target.
-pub static TARGETS: [Target; 8] = [
+pub static TARGETS: [Target; 12] = [
     wire::TARGET,
     wal::TARGET,
     store::TARGET,
@@ -21,6 +25,10 @@ pub static TARGETS: [Target; 8] = [
     nbd::TARGET,
     scsi::TARGET,
     iscsi::TARGET,
+    tls::TARGET,
+    gate::TARGET,
+    credentials::TARGET,
+    roll::TARGET,
 ];
 
 /// The target of this name.

@@ -8,6 +8,7 @@
 mod client;
 pub(super) mod device;
 mod samples;
+mod starttls;
 
 use crate::{Input, Labels, Target};
 use client::{Answer, Conversation, Ending};
@@ -51,6 +52,8 @@ const EXPORT_REPLY_BYTES: [usize; 2] = [10, 134];
 const RAW: u8 = 1;
 /// They are so behind a handshake that succeeds.
 const RAW_REQUESTS: u8 = 2;
+/// They are a handshake with a server that has TLS.
+const STARTTLS: u8 = 22;
 
 pub(super) fn geometry(read_only: bool) -> Geometry {
     Geometry {
@@ -102,6 +105,9 @@ pub(super) struct Habits {
 fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     let mode = input.u8();
+    if mode == STARTTLS {
+        return starttls::run(input, labels);
+    }
     let traits = input.u8();
     let habits = Habits {
         piece: 1 + usize::from(input.u8()) * 97,

@@ -39,7 +39,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         ([0, 0, 0, 0], [0, 1, 3, 0, 0, 0, 0, 0], [0, 2, 3, 0, 0, 0, 0, 0]);
     let greetings: [&[u8]; 3] = [&simple, &structured, &extended];
     let requests = requests();
-    let mut seeds = Vec::new();
+    let mut seeds = super::starttls::seeds();
     for greeting in greetings {
         for (traits, piece) in [(0, 0), (0, 200), (0x31, 40), (2, 3), (0xf5, 90), (8, 30)] {
             seeds.push(with(0, traits, piece, greeting, &requests));

@@ -8,7 +8,7 @@ use holdfast_types::{
 };
 use holdfast_wire::{
     Ack, Append, Fence, Frame, FromReplica, Kind, Promise, ReadFailure, Record, RecordOp, Refusal,
-    StreamSession, StreamTag, ToReplica, Truncate,
+    Stamp, StreamSession, StreamTag, ToReplica, Truncate,
     catchup::{Answer, CatchUp, CatchUpError, Opened, Question, SlotCopy, Source},
     peer::{Grant, Hello, PROTOCOL_VERSION, Purpose, Renew, Welcome},
 };
@@ -73,6 +73,14 @@ fn write(lsn: u64, start: u64, fills: &[u8]) -> Record {
         crcs: fills.iter().map(|fill| fill_crc(*fill)).collect(),
     };
     record(lsn, op)
+}
+
+/// As of an encrypted volume.
+fn stamped(mut record: Record) -> Record {
+    if let RecordOp::Write { crcs, .. } = &mut record.op {
+        *crcs = crcs.clone().with_stamps(crcs.iter().map(|_| Stamp([5; _])).collect());
+    }
+    record
 }
 
 fn record(lsn: u64, op: RecordOp) -> Record {
@@ -141,6 +149,12 @@ fn to_replica() -> Vec<ToReplica> {
             Fence { volume, history, epoch, node: NodeId::from_u128(7), encrypted: false },
             StreamSession(5),
         ),
+        ToReplica::Fence(
+            Fence { volume, history, epoch, node: NodeId::from_u128(7), encrypted: true },
+            StreamSession(5),
+        ),
+        ToReplica::Stamps { tag, epoch, at, range },
+        append(vec![stamped(write(7, 10, &[1, 2]))]),
         ToReplica::Truncate(Truncate { volume, epoch, last: at }),
         append(Vec::new()),
         append(vec![

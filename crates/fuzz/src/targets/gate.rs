@@ -1,0 +1,124 @@
+//! The port for nodes of a secure cluster: plain bytes, and any behind a handshake with a listed
+//! key, a stranger's, or none. That takes in the request to join. Also the answer to one.
+//!
+//! Checked: only the listed key is let in, and only under its own name; an applicant is known by
+//! the key that it showed.
+
+use super::tls::say;
+use crate::parties::{MEMBER, NODE, STRANGER, block_on, connection, sure};
+use crate::{Input, Labels, Target};
+use holdfast_io::net::tls;
+use holdfast_link::gate::opening::{self, Applicant, Opening, Reply};
+use holdfast_link::gate::{Arrival, Gate};
+use holdfast_link::greeting::{self, GreetingError};
+use holdfast_trust::{Fingerprint, Possession, SERVER_NAME, Token, key_of};
+use holdfast_types::NodeId;
+use holdfast_wire::Frame;
+use holdfast_wire::peer::{Hello, PROTOCOL_VERSION, Purpose};
+use std::sync::Arc;
+
+pub(super) const TARGET: Target = Target {
+    name: "gate",
+    about: "who connects to a secure node, or asks to join",
+    run,
+    // The longest reply and what it may claim to hold, or the spools of two streams.
+    heap_bytes_max: 4 << 20,
+    seeds,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Who {
+    Plain,
+    Nameless,
+    Stranger,
+    Member,
+    /// The node that was asked.
+    Answerer,
+}
+
+const ALL: [Who; 5] = [Who::Plain, Who::Nameless, Who::Stranger, Who::Member, Who::Answerer];
+
+fn run(input: &[u8], labels: &mut Labels) {
+    let mut input = Input::new(input);
+    let (who, said) = (input.pick(&ALL), input.rest());
+    let shown = match who {
+        Who::Answerer => return reply(said, labels),
+        Who::Plain | Who::Nameless => None,
+        Who::Stranger => Some(STRANGER.shown.clone()),
+        Who::Member => Some(MEMBER.shown.clone()),
+    };
+    let key = shown.as_ref().map(|shown| sure(key_of(&shown.cert)));
+    let gate = Gate::new(MEMBER.wallet.clone(), Vec::new(), false);
+    let (arrival, ()) = block_on(async {
+        let (mut near, mut far) = connection();
+        let call = async {
+            if who != Who::Plain {
+                let config = tls::client_config(Arc::new(Possession), shown);
+                sure(far.connect_tls(config, sure(SERVER_NAME.try_into())).await);
+            }
+            say(&mut far, said).await;
+        };
+        tokio::join!(async move { gate.admit(&mut near, "host:1").await }, call)
+    });
+    let outcome = match arrival {
+        Ok(Arrival::Node(hello)) => {
+            assert_eq!((who, hello.from), (Who::Member, NODE), "let in");
+            "let in"
+        }
+        Ok(Arrival::Applicant(known_by, applicant)) => {
+            assert_eq!(Some(known_by), key);
+            applicant.map_or("asks for keys", |_| "asks to join")
+        }
+        Err(GreetingError::Refused(_)) => "refused",
+        Err(_) => "not understood",
+    };
+    labels.see(format_args!("{who:?}: {outcome}"));
+}
+
+/// Whatever roll and keys it brings, a node can go by them.
+fn reply(mut said: &[u8], labels: &mut Labels) {
+    match block_on(opening::reply(&mut said)) {
+        Ok(Reply::Keys(roll, keys)) => {
+            let mut wallet = STRANGER.wallet.clone();
+            wallet.follow(NODE, &roll);
+            wallet.take_keys(keys);
+            sure(wallet.certify(&[], STRANGER.made_s));
+            labels.see(format_args!("reply: keys"));
+        }
+        Ok(_) => labels.see(format_args!("reply: words")),
+        Err(_) => labels.see(format_args!("reply: not understood")),
+    }
+}
+
+fn framed(message: &impl serde::Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    sure(block_on(opening::send(&mut bytes, message)));
+    bytes
+}
+
+fn hello(from: NodeId) -> Vec<u8> {
+    let hello =
+        Hello { version: PROTOCOL_VERSION, cluster: None, from, to: None, purpose: Purpose::Meta };
+    let mut bytes = Vec::new();
+    sure(block_on(greeting::send(&mut bytes, &Frame::Hello(hello))));
+    bytes
+}
+
+fn seeds() -> Vec<Vec<u8>> {
+    let other = NodeId::from_u128(2);
+    let token = sure(Token::generate(Fingerprint([1; 32])));
+    let applicant =
+        Applicant { token, cluster: None, node: other, name: "n".into(), address: "h:1".into() };
+    let messages = [
+        hello(NODE),
+        [framed(&Opening::Node(NODE)), hello(NODE)].concat(),
+        [framed(&Opening::Node(NODE)), hello(other)].concat(),
+        [framed(&Opening::Node(other)), hello(other)].concat(),
+        framed(&Opening::Refusal("no".into())),
+        framed(&Opening::Application(None)),
+        framed(&Opening::Application(Some(Box::new(applicant)))),
+        framed(&Reply::Keys(Box::new(MEMBER.wallet.roll().clone()), MEMBER.wallet.shared_keys())),
+    ];
+    let of = |who: u8| messages.iter().map(move |message| [&[who], &message[..]].concat());
+    (0..ALL.len() as u8).flat_map(of).collect()
+}

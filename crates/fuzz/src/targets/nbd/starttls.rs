@@ -1,0 +1,88 @@
+//! A handshake in which TLS is offered or required. The `tls` target has TLS itself.
+//!
+//! Checked: where it is required, the exports are not so much as looked at before it; it begins once;
+//! and from then on the server behaves as if nothing had been said in the clear.
+
+use super::{OPTIONS_MAX, Offered, STARTTLS};
+use crate::{Input, Labels};
+use holdfast_frontend::nbd::{HandshakeEnd, Negotiation, Progress, Tls, proto::option};
+use holdfast_frontend::{Export, Exports};
+
+const OFFERED: Offered = Offered { read_only: false };
+/// Fixed newstyle, and no zeroes.
+const FLAGS: [u8; 4] = [0, 0, 0, 3];
+
+struct Hidden;
+
+impl Exports for Hidden {
+    fn list(&self) -> Vec<Export> {
+        panic!("a client without TLS has got at the exports")
+    }
+}
+
+/// The input is what arrives at once, again and again, each time behind its length.
+pub(super) fn run(mut input: Input<'_>, labels: &mut Labels) {
+    let (tls, exports) =
+        input.pick::<(_, &dyn Exports)>(&[(Tls::Required, &Hidden), (Tls::Offered, &OFFERED)]);
+    let mut negotiation = Negotiation::with_tls(OPTIONS_MAX, tls);
+    match haggle(&mut negotiation, &mut input, exports) {
+        Progress::StartTls => {}
+        Progress::End(HandshakeEnd::Violation(why)) => {
+            return labels.see(format_args!("TLS {tls:?}: {why}"));
+        }
+        _ => return labels.see(format_args!("TLS {tls:?}: never begun")),
+    }
+    let mut fresh = Negotiation::new(OPTIONS_MAX);
+    fresh.received(&FLAGS);
+    let wanted = haggle(&mut fresh, &mut { input }, &OFFERED);
+    match (haggle(&mut negotiation, &mut input, &OFFERED), wanted) {
+        (Progress::Done(it), Progress::Done(wanted)) => {
+            assert_eq!(
+                (it.export, it.mode, it.contexts),
+                (wanted.export, wanted.mode, wanted.contexts)
+            );
+            labels.see(format_args!("TLS {tls:?}: agreed"));
+        }
+        (Progress::End(_), _) => labels.see(format_args!("TLS {tls:?}: begun, and left")),
+        (progress, wanted) => panic!("{progress:?} in place of {wanted:?}"),
+    }
+}
+
+fn haggle(negotiation: &mut Negotiation, input: &mut Input<'_>, exports: &dyn Exports) -> Progress {
+    loop {
+        negotiation.sent();
+        match negotiation.step(exports) {
+            None => {}
+            Some(Progress::NeedMore) if input.is_empty() => {
+                return Progress::End(HandshakeEnd::Closed);
+            }
+            Some(Progress::NeedMore) => {
+                let len = input.u8().into();
+                negotiation.received(input.bytes(len));
+            }
+            Some(progress) => return progress,
+        }
+    }
+}
+
+pub(super) fn seeds() -> Vec<Vec<u8>> {
+    let ask = |option: u32, data: &[u8]| {
+        [&b"IHAVEOPT"[..], &option.to_be_bytes(), &(data.len() as u32).to_be_bytes(), data].concat()
+    };
+    let [start, list, structured] =
+        [option::STARTTLS, option::LIST, option::STRUCTURED_REPLY].map(|it| ask(it, &[]));
+    let go = ask(option::GO, b"\0\0\0\x03one\0\0");
+    let sessions: [&[&[u8]]; 4] = [
+        &[&FLAGS, &list, &structured, &start, &start, &go],
+        &[&FLAGS, &go, &ask(option::EXPORT_NAME, b"one")],
+        &[&FLAGS, &[&start[..], &structured].concat(), &go],
+        &[&FLAGS, &ask(option::STARTTLS, b"x"), &start],
+    ];
+    let of = |tls| {
+        sessions.map(|pieces| {
+            let said = pieces.iter().flat_map(|piece| [&[piece.len() as u8], *piece].concat());
+            [STARTTLS, tls].into_iter().chain(said).collect()
+        })
+    };
+    [of(0), of(1)].concat()
+}
