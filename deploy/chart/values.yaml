@@ -44,7 +44,10 @@ controller:
 guard:
   enabled: true
 
-# Nodes ask nobody who they are, so only Holdfast's own pods may reach them.
+# After `holdfast cluster secure`: a Secret with the tokens `viewer` and `join`. See docs/kubernetes.md.
+tokenSecret: ""
+
+# Until then nodes ask nobody who they are, so only Holdfast's own pods may reach them.
 networkPolicy:
   enabled: true
   # Further peers that may reach /metrics, and with it the whole management API.

@@ -52,13 +52,16 @@ impl FromStr for Endpoint {
 impl Endpoint {
     /// A client of it; `None` for `none`.
     pub(crate) fn client(self, token: &TokenArg) -> Result<Option<Client>, String> {
-        let Some(target @ Target::Tcp(_)) = self.target else {
-            return Ok(self.target.map(Client::new));
-        };
-        match secrets::token(token.token_file.as_deref(), "HOLDFAST_TOKEN")? {
-None if self.needs_tls => Err("https needs a token, which says whom to trust: give HOLDFAST_TOKEN or --token-file".to_owned()),
-token => Ok(Some(Client::new(target).with_token(token))),
-}
+        let Some(target) = self.target else { return Ok(None) };
+        let token = secrets::token(token.token_file.as_deref(), "HOLDFAST_TOKEN");
+        // By the socket it is only for second opinions of other nodes.
+        let token = if matches!(target, Target::Unix(_)) { token.unwrap_or(None) } else { token? };
+        match token {
+            None if self.needs_tls => {
+                Err("https needs a token: give HOLDFAST_TOKEN or --token-file".to_owned())
+            }
+            token => Ok(Some(Client::new(target).with_token(token))),
+        }
     }
 }
 

@@ -72,3 +72,7 @@ securityContext:
 {{- define "holdfast.api" -}}
 --api=/var/lib/holdfast/node/api.sock
 {{- end }}
+
+{{- define "holdfast.viewer" -}}
+env: [{{ with .Values.tokenSecret }}{name: HOLDFAST_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: viewer}}}{{ end }}]
+{{- end }}

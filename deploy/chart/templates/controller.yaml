@@ -18,6 +18,7 @@ spec:
         - name: controller
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          {{- include "holdfast.viewer" . | nindent 10 }}
           command: [holdfast, csi, --part=controller, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
           args: [--gone-after={{ .Values.controller.goneAfter }}]
           # When that node stays away: the sidecars end with this container, and those of another pod take over.
@@ -33,6 +34,7 @@ spec:
         - name: control
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          {{- include "holdfast.viewer" . | nindent 10 }}
           command: [holdfast, kubernetes, control, {{ include "holdfast.api" . }}]
           args:
             - --gone-after={{ .Values.controller.goneAfter }}

@@ -21,6 +21,7 @@ spec:
         - name: guard
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 65534) | nindent 10 }}
+          {{- include "holdfast.viewer" . | nindent 10 }}
           command: [sleep, infinity]
           readinessProbe:
             exec: {command: [holdfast, kubernetes, check, healthy, "--api=holdfast-api:10829"]}

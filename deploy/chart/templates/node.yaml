@@ -57,6 +57,9 @@ spec:
           command: [holdfast, node, --config=/scratch/node.toml, --nbd=none]
           env:
             - {name: HOLDFAST_DATA_DIR, value: /var/lib/holdfast/node}
+            {{- with .Values.tokenSecret }}
+            - {name: HOLDFAST_JOIN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: join, optional: true}}}
+            {{- end }}
             {{- range $key, $value := .Values.node.settings }}
             - {name: HOLDFAST_{{ upper $key }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
             {{- end }}

@@ -22,4 +22,5 @@ spec:
         - name: uninstall
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 65534) | nindent 10 }}
+          {{- include "holdfast.viewer" . | nindent 10 }}
           command: [holdfast, kubernetes, check, empty, "--api=holdfast-api:10829"]

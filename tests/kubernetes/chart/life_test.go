@@ -51,6 +51,7 @@ func TestADatabaseFromItsClaimToTheUninstall(t *testing.T) {
 	}
 
 	t.Log("memory at its peak:", peaks(first))
+	r.secure(next)
 	r.upgrade()
 	rig.Must(t, stop())
 	t.Logf("upgrade: %d writes, no error, the longest took %.1f s", db.acknowledged, db.longest.Seconds())
@@ -152,6 +153,21 @@ func (r *release) grow(m *rig.Machine, v *rig.Volume) {
 		})
 		return err
 	})
+}
+
+// secure does what docs/kubernetes.md says, and replaces the controller of that machine.
+func (r *release) secure(m *rig.Machine) {
+	holdfast := func(words string) string {
+		said, err := r.command(m, "node", r.pods["node"].Spec.Containers[0], strings.Fields("holdfast "+words)).Output()
+		rig.Must(r.t, err)
+		return string(said)
+	}
+	holdfast("cluster secure")
+	r.tokens = map[string]string{"viewer": holdfast("token create chart --role viewer --expires never"), "join": holdfast("token create")}
+	rig.Must(r.t, rig.Unless(strings.Contains(fmt.Sprint(r.ask(m, "guard")), "needs TLS and a token"), "a guard gets in without a token"))
+	_, r.pods = render(r.t, small, "tokenSecret=tokens")
+	r.stop(m, "controller")
+	r.start(m, "controller")
 }
 
 // upgrade replaces pods as their DaemonSets say: each node at a new address, when the last is ready.

@@ -23,6 +23,8 @@ import (
 
 var get = metav1.GetOptions{}
 
+const small = "node.settings.wal_segment_mib=8,node.settings.nearly_full=100,node.settings.full=100"
+
 // A release is the chart on three machines. Its containers are processes there, with the commands, environment and
 // accounts that it gives them, and with its paths below the machine's directory.
 type release struct {
@@ -32,11 +34,13 @@ type release struct {
 	pods map[string]core.PodTemplateSpec
 	// silent has the machines whose kubelet renews no lease.
 	silent sync.Map
+	// tokens is what the Secret of that name holds.
+	tokens map[string]string
 }
 
 // install runs the nodes, and these other components on each machine. Kubelets have leases of that length.
 func install(t *testing.T, lease time.Duration, components []string, values ...string) *release {
-	manifest, pods := render(t, append(values, "node.settings.wal_segment_mib=8,node.settings.nearly_full=100,node.settings.full=100")...)
+	manifest, pods := render(t, append(values, small)...)
 	c := rig.Bare(t, 3)
 	r := &release{Cluster: c, t: t, api: apiserver.Start(t, c.Address(1)), pods: pods}
 	r.api.Add("%s", manifest)
@@ -142,7 +146,9 @@ func (r *release) command(m *rig.Machine, component string, container core.Conta
 	}
 	fields := map[string]string{"spec.nodeName": m.Name, "status.podIP": m.IP, "metadata.namespace": namespace, "metadata.name": component + "-" + m.Name}
 	for _, variable := range container.Env {
-		if variable.ValueFrom != nil {
+		if from := variable.ValueFrom; from != nil && from.SecretKeyRef != nil {
+			variable.Value = r.tokens[from.SecretKeyRef.Key]
+		} else if from != nil {
 			variable.Value = fields[variable.ValueFrom.FieldRef.FieldPath]
 		}
 		env = append(env, variable.Name+"="+strings.NewReplacer(pairs...).Replace(variable.Value))

@@ -58,7 +58,7 @@ pub(crate) struct QuickStartArgs {
 #[command(next_help_heading = "With --nodes 1 only")]
 pub(crate) struct SingleArgs {
     /// Serve NBD on this TCP address; port 0 takes any free port, `none` turns TCP off
-    /// [default: port 10809 of --address]. There is no authentication: whoever can connect
+    /// [default: port 10809 of --address]. Unless the cluster is secure, whoever can connect
     /// can read and write.
     #[arg(long, value_name = "IP:PORT", env = "HOLDFAST_NBD")]
     pub(crate) nbd: Option<Listen>,
