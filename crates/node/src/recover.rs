@@ -99,7 +99,12 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
     if wallet.is_enrolled(node) {
         uncertain.push("tokens and clients that were revoked later are good again: see `holdfast token list` and `holdfast client list`".to_owned());
     } else if wallet.roll().is_secure() || export.catalogue().roll().is_secure() {
-        uncertain.push("this node has no key of the cluster, so it cannot ask whether others are there; the cluster gets a new authority, no token or client is good any more, and nodes that are left join with a new token once their file `keys` is deleted".to_owned());
+        uncertain.push(
+            "this node has no key of the cluster, so it cannot ask whether others are there; \
+             the cluster gets a new authority, no token or client is good any more, and \
+             nodes that are left join with a new token once their file `keys` is deleted"
+                .to_owned(),
+        );
     }
     let identity = Identity::new(node, Gate::new(wallet, Vec::new(), false));
     identity.set_cluster(export.cluster);

@@ -53,7 +53,7 @@ impl PrivateKey {
     /// # Errors
     /// The system has no random numbers.
     pub fn generate() -> Result<Self, Refusal> {
-        KeyPair::generate()?.serialize_der().try_into()
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_der().try_into()
     }
 
     /// That of its public half.

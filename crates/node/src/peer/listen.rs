@@ -10,6 +10,7 @@ use holdfast_link::{
         opening::{self, Applicant, Reply},
     },
     greeting,
+    handshakes::Handshakes,
 };
 use holdfast_meta::BoxFuture;
 use holdfast_trust::Fingerprint;
@@ -51,6 +52,7 @@ pub(crate) struct PeerListener {
     shard: ShardHandle,
     answers: Arc<dyn Answers>,
     slots: Arc<Semaphore>,
+    strangers: Handshakes,
     stopped: watch::Receiver<bool>,
 }
 
@@ -62,7 +64,7 @@ impl PeerListener {
         stopped: watch::Receiver<bool>,
     ) -> Self {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { identity, shard, answers, slots, stopped }
+        Self { identity, shard, answers, slots, strangers: Handshakes::default(), stopped }
     }
 
     pub(crate) async fn accept(self, listener: Listener) {
@@ -95,7 +97,14 @@ impl PeerListener {
     async fn connection(&self, mut stream: Stream, from: Address) {
         let Address::Tcp(from) = from else { return };
         let peer = from.to_string();
-        let hello = match self.identity.gate.admit(&mut stream, &peer).await {
+        // In a plain cluster none can be told from a member, and members come by the thousand.
+        let (gate, mut place) = (&self.identity.gate, self.strangers.enter());
+        let arrival = tokio::select! {
+            arrival = gate.admit(&mut stream, &peer) => arrival,
+            () = place.lost(), if gate.is_secure() => return,
+        };
+        drop(place);
+        let hello = match arrival {
             Ok(Arrival::Node(hello)) => hello,
             Ok(Arrival::Applicant(key, applicant)) => {
                 let reply = self.answers.apply(key, applicant, from).await;

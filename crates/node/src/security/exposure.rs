@@ -73,7 +73,12 @@ impl Exposure {
         });
         let unproven = self.unproven();
         let left = unproven.first().filter(|_| secure && !self.nbd_plain).map(|(peer, _)| {
-format!("{} connections of clients, such as from {peer}, are older than the cluster's keys; have them connect again, or detach their volumes", unproven.len()) });
+            format!(
+                "{} connections of clients, such as from {peer}, are older than the \
+                 cluster's keys; have them connect again, or detach their volumes",
+                unproven.len()
+            )
+        });
         said.chain(left).collect()
     }
 }
