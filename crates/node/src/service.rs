@@ -175,6 +175,9 @@ impl Service for ApiService {
 
     fn create_volume(&self, create: CreateVolume) -> Answer<'_, Changed> {
         Box::pin(async move {
+            // A node that has just started answers before the catalogue has its disks.
+            let mut registered = self.registered.clone();
+            let _ = tokio::time::timeout(PROPOSE_MAX / 2, registered.wait_for(|is| *is)).await;
             let name = create.name.clone();
             let notice = volumes::create(&self.member, create).await?;
             self.changed(&name, notice).await
