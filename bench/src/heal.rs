@@ -19,6 +19,8 @@ const SETTLE: Duration = Duration::from_secs(3);
 const RAW_DEPTH: u64 = 4;
 /// Seconds of a client's load; a rebuild beside it has to take longer.
 const LOAD_S: u32 = 3;
+/// Between two looks at how far a rebuild is.
+const LOOK: Duration = Duration::from_secs(1);
 
 /// One round's figures, by name.
 pub type Round = Vec<(&'static str, f64)>;
@@ -63,16 +65,22 @@ impl Healing {
         self.cluster.wait_applied(0, WAIT_MAX)?;
         self.add_replica()?;
         self.wait("a rebuild", |volume| count(volume, is_filled) > 0 || is_whole(volume, 3))?;
-        let beside = self.p99_ms()?;
-        if count(&self.wait("an answer", |_| true)?, is_filled) == 0 {
-            let why = "the rebuild was over before the client: take a larger --gib";
-            return Err(Error::Tool(why.to_owned()));
-        }
+        // The speed is asked for during a second run, so that asking does not disturb the first.
+        let (beside, yielding) = std::thread::scope(|scope| {
+            let client = scope.spawn(|| [self.p99_ms(), self.p99_ms()]);
+            sleep(Duration::from_secs(LOAD_S.into()) + LOOK);
+            let speed = self.speed();
+            let [beside, _] =
+                client.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            (beside, speed)
+        });
+        let (beside, yielding) = (beside?, yielding?);
         self.wait("three replicas", |volume| is_whole(volume, 3))?;
         Ok(vec![
             ("raw copy, MiB/s", raw),
             ("rebuild, MiB/s", rebuilt),
             ("rebuild to raw copy", rebuilt / raw),
+            ("rebuild beside a client, MiB/s", yielding),
             ("p99 of reads alone, ms", alone[0]),
             ("p99 of reads beside a rebuild, ms", beside[0]),
             ("p99 of reads, beside to alone", beside[0] / alone[0]),
@@ -105,6 +113,20 @@ impl Healing {
         self.cluster.wait_formed()?;
         sleep(SETTLE);
         Ok(round)
+    }
+
+    /// MiB/s of the rebuild under way.
+    fn speed(&self) -> Result<f64> {
+        let look = || {
+            let volume = self.wait("an answer", |_| true)?;
+            let mut replicas = volume["replicas"].as_array().into_iter().flatten();
+            let copied = replicas.find_map(|replica| replica["fill"]["copied_bytes"].as_f64());
+            let why = "the rebuild was over before the client: take a larger --gib";
+            copied.map(|bytes| (bytes, Instant::now())).ok_or_else(|| Error::Tool(why.to_owned()))
+        };
+        let (before, began) = look()?;
+        sleep(LOOK);
+        Ok((look()?.0 - before) / f64::from(1 << 20) / began.elapsed().as_secs_f64())
     }
 
     fn drop_replica(&self) -> Result<()> {

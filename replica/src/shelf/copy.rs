@@ -20,8 +20,8 @@ use std::collections::VecDeque;
 
 /// Payload of one answer at most, but for a single record that has more.
 pub(super) const COPY_BYTES_MAX: usize = 4 << 20;
-/// And of one with slots, while clients use the disk: a request that comes in between waits for a millisecond.
-pub const SLOTS_BYTES_BESIDE_CLIENTS: usize = 256 << 10;
+/// And of one with slots, while clients use the disk: a request that comes in between waits about as long as it takes itself.
+pub const SLOTS_BYTES_BESIDE_CLIENTS: usize = 128 << 10;
 /// Questions that are being answered at most: bounds their payload to 64 MiB.
 const COPY_TASKS_MAX: usize = 16;
 /// Disk reads in flight for them: background work, beside up to 256 reads of clients.
