@@ -28,7 +28,7 @@ strip -o "$work/files/holdfast" "${OLDER:-$program}"
 cp "$here/../../dist/systemd/holdfast-device@.service" "$work/files/"
 printf '%s\n' '[Service]' 'ExecStart=/usr/local/bin/holdfast node --config /etc/holdfast/node.toml' \
     '[Install]' WantedBy=multi-user.target >"$work/files/holdfast.service"
-printf '%s\n' 'data_dir = "/var/lib/holdfast"' 'wal_segment_mib = 2' 'backend = "uring"' >"$work/files/node.toml"
+printf '%s\n' 'data_dir = "/var/lib/holdfast"' 'wal_segment_mib = 2' >"$work/files/node.toml"
 make_machine "$debian/root" "$work/files"
 power_on
 
@@ -48,6 +48,7 @@ for line in 'Uid:\s[1-9]' 'CapEff:\s0*4000$' 'CapBnd:\s0*4000$' 'NoNewPrivs:\s1'
 done
 says 'core file size +0 +0' process limits || fail "it may leave a core"
 says ' /etc ro,' process mountinfo || fail "/etc is not read-only"
+says 'io_uring, registered' guest 'holdfast disk list --data-dir /var/lib/holdfast' || fail "it has lost io_uring"
 
 say "it gets a directory, a raw device and a wrapping key"
 says 'Permission denied' guest 'holdfast disk add /dev/vdb --data-dir /var/lib/holdfast' || fail "it has every device"
