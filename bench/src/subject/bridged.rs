@@ -91,7 +91,7 @@ const TARGET: &str = "iqn.2025-12.internal.holdfast:bench";
 pub enum Promises {
     /// A write is answered from the device's cache.
     None,
-    /// A write is answered when it is durable. The disk is thin, so the bridge asks before each read what is there.
+    /// A write is answered when it is durable, and the disk is thin.
     AsHoldfast,
 }
 
