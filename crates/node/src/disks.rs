@@ -3,7 +3,9 @@
 
 use crate::{DiskConfig, LogShape, NodeError, StoreConfig, formatting, log_size};
 use holdfast_engine::runtime::{DiskParts, ShardParts};
-use holdfast_io::{BufPool, DirLock, Disk, crashsafe, dirlock::LOCK_FILE, fault, limits};
+use holdfast_io::{
+    BackendChoice, BufPool, DirLock, Disk, crashsafe, dirlock::LOCK_FILE, fault, limits,
+};
 use holdfast_meta::{Catalogue, Member};
 use holdfast_replica::{Shelf, ShelfError, ShelfOptions, SpareSpace, WantedLog};
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
@@ -130,7 +132,12 @@ pub(crate) fn prepare_known(config: DiskConfig) -> Option<Prepared> {
 pub(crate) fn lay_out(prepared: &Prepared, store: &StoreConfig) -> Result<(), NodeError> {
     let path = &prepared.config.path;
     let open_failed = |source| NodeError::DiskOpen { path: path.clone(), source };
-    let mut disk = holdfast_io::open_disk(path, store.backend, &[]).map_err(open_failed)?;
+    // The buffers that could be registered are the shard's.
+    let backend = match store.backend {
+        BackendChoice::Uring => BackendChoice::UringUnregistered,
+        other => other,
+    };
+    let mut disk = holdfast_io::open_disk(path, backend, &[]).map_err(open_failed)?;
     let log = Extent::of(&prepared.config).map_err(open_failed)?.log(store);
     match formatting::format(&mut *disk, &prepared.config, log, &store.overwrite) {
         Ok(()) | Err(ShelfError::AlreadyFormatted) => Ok(()),

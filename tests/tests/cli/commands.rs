@@ -144,7 +144,7 @@ fn what_is_not_there_or_does_not_fit() {
 
 #[test]
 fn disks_are_added_and_removed() {
-    let fixture = one();
+    let fixture = Fixture::start(["--size", "16MiB", "--backend", "uring"]).unwrap();
     let path = fixture.path("second");
     let path = path.to_str().unwrap();
     let added = json(&fixture, &["disk", "add", path, "--capacity", "256MiB"]);
