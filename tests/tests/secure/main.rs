@@ -6,6 +6,7 @@ mod api;
 mod audit;
 mod encrypted;
 mod limits;
+mod members;
 mod nbd;
 mod nodes;
 mod rig;

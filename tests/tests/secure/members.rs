@@ -1,0 +1,32 @@
+//! Keys come and go with members of the metadata group, which has to go on.
+
+use crate::rig::{Rig, done, secure, soon};
+
+fn joins(rig: &Rig, node: usize) {
+    rig.start(node).unwrap();
+    rig.logs_soon(node, "node is up");
+}
+
+#[test]
+fn a_node_that_was_away_learns_the_key_of_a_leader_that_joined_meanwhile() {
+    let rig = Rig::founded(secure(4).with(["--voters", "1"]));
+    let (witness, away, new) = (1, 2, 3);
+    joins(&rig, witness);
+    joins(&rig, away);
+    rig.kill(away).unwrap();
+    joins(&rig, new);
+    // Returns when the witness has heard of everything.
+    rig.does("token create --role viewer");
+    rig.kill(witness).unwrap();
+    // It is behind the new one now, which therefore takes the vote.
+    rig.does("token create --role viewer");
+    done(rig.ask(new, "node remove node1"));
+    soon("the new one leads", || rig.ask(new, "status").out.contains("led by node4"));
+    rig.kill(0).unwrap();
+
+    rig.start(away).unwrap();
+    rig.logs_soon(away, "is not listed");
+    rig.start(witness).unwrap();
+    soon("it is led", || rig.ask(away, "status").out.contains("led by node4"));
+    done(rig.ask(away, "cluster rotate-keys"));
+}
