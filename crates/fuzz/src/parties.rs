@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, LazyLock};
 use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The id of both parties.
 pub(crate) const NODE: NodeId = NodeId::from_u128(1);
@@ -51,6 +52,8 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 /// Within [`block_on`].
 pub(crate) fn connection() -> (Stream, Stream) {
+    // Under libFuzzer's `main` nobody ignores it. The handler outlasts what is returned.
+    drop(sure(signal(SignalKind::pipe())));
     let (near, far) = sure(UnixStream::pair());
     (sure(Stream::unix(near)), sure(Stream::unix(far)))
 }
