@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{sync::oneshot, time::timeout};
 
 /// Idle connections kept to one address: what a leader has under way to a follower at a
 /// time, and a question or two of the API.
@@ -75,6 +75,15 @@ impl Links {
             self.keep(address, idle);
             return Ok(answer);
         }
+        let mut fresh = self.dial(to, address).await?;
+        let answer = once(&mut fresh.stream, &request).await?;
+        self.keep(address, fresh);
+        Ok(answer)
+    }
+
+    /// Goes on when the caller gives up, for the next one: Raft waits no longer than a heartbeat, and with TLS a
+    /// connection takes four round trips.
+    async fn dial(&self, to: Option<NodeId>, address: &str) -> Result<Idle, String> {
         let cluster = self.identity.cluster();
         let hello = Hello {
             version: PROTOCOL_VERSION,
@@ -83,11 +92,15 @@ impl Links {
             to,
             purpose: Purpose::Meta,
         };
-        let dialled = self.identity.gate.dial(address, &hello).await;
-        let (mut stream, node) = dialled.map_err(|error| error.to_string())?;
-        let answer = once(&mut stream, &request).await?;
-        self.keep(address, Idle { stream, node, cluster });
-        Ok(answer)
+        let (links, address, (tell, told)) = (self.clone(), address.to_owned(), oneshot::channel());
+        tokio::spawn(async move {
+            let dialled = links.identity.gate.dial(&address, &hello).await;
+            let dialled = dialled.map(|(stream, node)| Idle { stream, node, cluster });
+            if let Err(Ok(unused)) = tell.send(dialled.map_err(|error| error.to_string())) {
+                links.keep(&address, unused);
+            }
+        });
+        told.await.map_err(|_| "the node stops")?
     }
 
     fn idle(&self) -> MutexGuard<'_, HashMap<String, Vec<Idle>>> {

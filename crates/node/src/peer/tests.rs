@@ -8,9 +8,11 @@ use holdfast_io::{
     net::{Address, Listener, Stream},
 };
 use holdfast_link::gate::opening::{Applicant, Reply};
+use holdfast_link::greeting;
 use holdfast_meta::{BoxFuture, Transport};
 use holdfast_trust::{Fingerprint, Wallet};
 use holdfast_types::VolumeId;
+use holdfast_wire::peer::Welcome;
 use std::{
     net::SocketAddr,
     sync::atomic::{AtomicUsize, Ordering},
@@ -190,4 +192,22 @@ async fn a_node_that_joined_greets_anew() {
     links.ask(node, address, &question(5), SOON).await.unwrap();
     assert_eq!(links.idle_connections(address), 1, "the old one is gone");
     other.stop().await;
+}
+
+#[tokio::test]
+async fn a_connection_that_takes_longer_than_its_caller_waits_is_there_for_the_next() {
+    let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let (address, links) = (listener.local_addr().to_string(), Links::new(identity(1, None)));
+    let (mut stream, _) = tokio::select! {
+        early = links.call(None, &address, Vec::new()) => panic!("{early:?}"),
+        accepted = listener.accept() => accepted.unwrap(),
+    };
+    greeting::hello(&mut stream).await.unwrap();
+    greeting::welcome(&mut stream, Welcome::Accepted { node: NodeId::from_u128(2) }).await.unwrap();
+    let kept = async {
+        while links.idle_connections(&address) == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(SOON, kept).await.unwrap();
 }
