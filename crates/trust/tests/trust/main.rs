@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod grants;
+mod possession;
 mod renewal;
 
 const NOW: u64 = 1_800_000_000;

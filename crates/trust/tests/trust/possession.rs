@@ -1,0 +1,34 @@
+//! Certificates are public. All that is judged by one rests on the proof of its key.
+
+use crate::NOW;
+use holdfast_io::net::tls;
+use holdfast_trust::{Possession, SERVER_NAME, Wallet};
+use rustls::{
+    CertificateError, ClientConnection, Connection, Error, ServerConnection, sign::CertifiedKey,
+};
+use std::sync::Arc;
+
+fn shake(client: CertifiedKey, server: CertifiedKey) -> Result<(), Error> {
+    let client = tls::client_config(Arc::new(Possession), Some(client.into()));
+    let server = tls::server_config(Arc::new(Possession), server.into());
+    let mut says =
+        Connection::from(ClientConnection::new(client, SERVER_NAME.try_into().unwrap())?);
+    let mut hears = Connection::from(ServerConnection::new(server)?);
+    while says.is_handshaking() || hears.is_handshaking() {
+        let mut bytes = Vec::new();
+        says.write_tls(&mut bytes).unwrap();
+        assert_eq!(hears.read_tls(&mut &bytes[..]).unwrap(), bytes.len());
+        hears.process_new_packets()?;
+        std::mem::swap(&mut says, &mut hears);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_certificate_without_its_key_passes_on_neither_side() {
+    let own = || Wallet::generate().unwrap().certify(&[], NOW).unwrap();
+    let borrowed = || CertifiedKey::new(own().cert, own().key);
+    assert_eq!(shake(own(), own()), Ok(()));
+    assert_eq!(shake(borrowed(), own()), Err(CertificateError::BadSignature.into()));
+    assert_eq!(shake(own(), borrowed()), Err(CertificateError::BadSignature.into()));
+}
