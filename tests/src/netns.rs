@@ -68,7 +68,8 @@ impl Network {
     /// A command that runs `program` in a node's namespace; the process is the program's own.
     #[must_use]
     pub fn command(&self, index: usize, program: impl AsRef<OsStr>) -> Command {
-        let mut command = command!("ip", "netns", "exec", self.space(index));
+        // `ip netns exec` would keep a copy of all mounts, and with it the devices of other tests.
+        let mut command = command!("nsenter", format!("--net=/run/netns/{}", self.space(index)));
         command.arg(program);
         command
     }

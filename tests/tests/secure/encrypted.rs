@@ -32,6 +32,9 @@ fn nodes_without_the_key_hold_rebuild_and_scrub_what_they_cannot_read() {
             && ids.len() == 3
             && ids.any(|id| !before.contains(&id))
     });
+    // Until then another node may be the one that reads.
+    soon("its engine ends", || rig.does("events").contains("volume demo: is whole"));
+    rig.does("volume detach demo");
     rig.does("volume scrub demo");
     soon("a scrub", || rig.shows("volume show demo")["scrub"]["age_s"].is_u64());
     assert_eq!(rig.shows("volume show demo")["scrub"]["different"], 0);
