@@ -37,7 +37,7 @@ const FINISH_MAX: Duration = Duration::from_secs(2);
 /// For the handshake, and for the header of each request.
 const HEADER_WAIT: Duration = Duration::from_secs(10);
 /// Many times what any client sends.
-const HEADER_BYTES_MAX: usize = 32 << 10;
+pub(crate) const HEADER_BYTES_MAX: usize = 32 << 10;
 /// Connections of a listener that have asked for something that they may. Others count as [`Handshakes`], and take
 /// no place from these.
 const CONNECTIONS_MAX: usize = 512;

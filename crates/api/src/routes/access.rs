@@ -3,16 +3,16 @@
 use super::Daemon;
 use crate::{
     Caller, Deed, Origin,
-    server::Visit,
+    server::{HEADER_BYTES_MAX, Visit},
     types::{ErrorBody, ErrorCode, Role},
 };
 use axum::{
     Extension,
     body::{Body, Bytes},
     extract::{MatchedPath, Request, State},
-    http::{HeaderMap, Method, header},
+    http::{HeaderMap, Method, StatusCode, header},
     middleware::Next,
-    response::Response,
+    response::{IntoResponse as _, Response},
 };
 use holdfast_trust::redact;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
@@ -110,6 +110,11 @@ pub(super) async fn check(
     request: Request,
     next: Next,
 ) -> Result<Response, ErrorBody> {
+    // hyper's own limit holds only for what does not come in one read.
+    let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    if fields.sum::<usize>() > HEADER_BYTES_MAX {
+        return Ok(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.into_response());
+    }
     let route = route.as_ref().map_or("", MatchedPath::as_str);
     if OPEN.contains(&route) {
         return Ok(next.run(request).await);
