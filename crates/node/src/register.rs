@@ -3,9 +3,12 @@
 
 use crate::{NodeError, abilities::all_understand, formatting, member::Member};
 use holdfast_engine::runtime::DiskStatus;
-use holdfast_meta::{Carrier, Command, Disk, Lineage, Memo, ProposeError, Rejected};
+use holdfast_meta::{Carrier, Command, Disk, Lineage, Memo, MetaStatus, ProposeError, Rejected};
 use holdfast_replica::VolumeReport;
-use std::path::Path;
+use std::{path::Path, time::Duration};
+
+/// A voter that was removed is let go within a second, and is not always told.
+const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// Brings the entries up to date. Whether all are; what cannot be asked now is tried again.
 ///
@@ -14,6 +17,10 @@ use std::path::Path;
 pub(crate) async fn register(member: &Member) -> Result<bool, NodeError> {
     let catalogue = member.catalogue();
     if catalogue.was_removed(member.me.id) {
+        // The group may need this node's vote to go on without it: with one or two voters it does.
+        let (me, mut group) = (member.me.id, member.meta.watch_status());
+        let has_left = |now: &MetaStatus| !now.voters.contains(&me) && now.leader != Some(me);
+        let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;
         return Err(NodeError::Removed { node: member.me.id });
     }
     if catalogue.node(member.me.id) != Some(&member.me) {

@@ -18,8 +18,7 @@ fn a_node_that_was_away_learns_the_key_of_a_leader_that_joined_meanwhile() {
     // Returns when the witness has heard of everything.
     rig.does("token create --role viewer");
     rig.kill(witness).unwrap();
-    // It is behind the new one now, which therefore takes the vote.
-    rig.does("token create --role viewer");
+    // The only voter stays until the only other node that runs has its vote.
     done(rig.ask(new, "node remove node1"));
     soon("the new one leads", || rig.ask(new, "status").out.contains("led by node4"));
     rig.kill(0).unwrap();
