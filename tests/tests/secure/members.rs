@@ -21,7 +21,7 @@ fn a_node_that_was_away_learns_the_key_of_a_leader_that_joined_meanwhile() {
     // The only voter stays until the only other node that runs has its vote.
     done(rig.ask(new, "node remove node1"));
     soon("the new one leads", || rig.ask(new, "status").out.contains("led by node4"));
-    rig.kill(0).unwrap();
+    soon("the old one ends", || rig.has_ended(0).unwrap());
 
     rig.start(away).unwrap();
     rig.logs_soon(away, "is not listed");
