@@ -6,7 +6,6 @@ use crate::{
     claims,
     clients::Machine,
     portals,
-    security::clients::is_near,
     serve::{Acceptor, until_stopped},
     served,
 };
@@ -97,7 +96,7 @@ impl Acceptor {
     pub(crate) async fn initiator(self, mut stream: Stream, peer: Address, mut place: Place) {
         let machine = Machine::of(&stream, &peer);
         let came_by = stream.local_ip();
-        let is_unproven = !is_near(&peer) && self.iscsi.secrets.is_none();
+        let is_unproven = !peer.is_local() && self.iscsi.secrets.is_none();
         let lacks_secret = is_unproven && self.member.security.gate.is_secure();
         let peer = peer.to_string();
         let asks = Peer { address: peer.clone(), machine };

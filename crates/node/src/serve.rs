@@ -102,7 +102,7 @@ impl Acceptor {
         let (member, connections) = (self.member.clone(), self.connections.clone());
         let machine = Machine::of(&stream, &peer);
         let (gate, required) = (&self.member.security.gate, clients::needs_tls(&member, &peer));
-        let is_near = clients::is_near(&peer);
+        let is_near = peer.is_local();
         let peer = peer.to_string();
         let asks = Peer { address: peer.clone(), machine };
         let admission = Admission::new(member, connections, place.ticket(), asks);

@@ -6,14 +6,9 @@ use holdfast_trust::{Fingerprint, Grants, Refusal, Right, key_of, now_s};
 use holdfast_types::VolumeId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Whether a client has come by loopback or a unix socket.
-pub(crate) fn is_near(peer: &Address) -> bool {
-    !matches!(peer, Address::Tcp(at) if !at.ip().to_canonical().is_loopback())
-}
-
 /// Whether a client of NBD has to begin TLS.
 pub(crate) fn needs_tls(member: &Member, peer: &Address) -> bool {
-    member.security.gate.is_secure() && !is_near(peer) && !member.security.exposure.nbd_plain
+    member.security.gate.is_secure() && !peer.is_local() && !member.security.exposure.nbd_plain
 }
 
 /// What a client has shown that has begun TLS. From then on that alone counts, wherever it comes from.
