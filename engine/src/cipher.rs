@@ -10,16 +10,16 @@
 //! Salt and count are the block's *version*. Each engine draws a salt and counts the blocks that it
 //! encrypts, so a nonce depends on nothing that is stored, or that a recovery can take back.
 
+use aws_lc_rs::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hmac,
+    rand::{SecureRandom, SystemRandom},
+};
 use holdfast_types::{
     BlockNo, VolumeId,
     mutant::{Mutant, active},
 };
-use holdfast_wire::{STAMP_BYTES, Stamp};
-use ring::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKey},
-    hmac,
-    rand::{SecureRandom, SystemRandom},
-};
+use holdfast_wire::Stamp;
 use std::{fmt, sync::Arc};
 use zeroize::Zeroizing;
 
@@ -86,14 +86,6 @@ impl Salt {
 /// A working key, with the salt and the upper bits of the count that it is for.
 struct Working(([u8; SALT_BYTES], u64), LessSafeKey);
 
-impl Drop for Working {
-    /// `ring` wipes nothing.
-    fn drop(&mut self) {
-        self.1 = expand(&[0; KEY_BYTES]);
-        std::hint::black_box(&self.1);
-    }
-}
-
 fn expand(key: &[u8]) -> LessSafeKey {
     let Ok(key) = UnboundKey::new(&AES_256_GCM, key) else { unreachable!("it has 32 bytes") };
     LessSafeKey::new(key)
@@ -139,9 +131,8 @@ impl Cipher {
     #[must_use]
     pub fn decrypt(&mut self, block: BlockNo, stamp: &Stamp, data: &mut [u8]) -> bool {
         let (key, nonce) = self.key_and_nonce(stamp);
-        let tag = Tag::from(part::<{ STAMP_BYTES - VERSION_BYTES }>(&stamp.0, VERSION_BYTES));
         let place = Aad::from(block.get().to_le_bytes());
-        key.open_in_place_separate_tag(nonce, place, tag, data, 0..).is_ok()
+        key.open_in_place_separate_tag(nonce, place, &stamp.0[VERSION_BYTES..], data).is_ok()
     }
 
     /// A number that only this engine knows.

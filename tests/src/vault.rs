@@ -68,9 +68,8 @@ fn certify(authority: &Path) -> std::result::Result<Arc<ServerConfig>, Box<dyn s
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(authority, made.cert.pem())?;
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    #[allow(deprecated, reason = "it lacks post-quantum key exchange, and is the one built in")]
     let config =
-        ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
     let config = config.with_safe_default_protocol_versions()?.with_no_client_auth();
     Ok(Arc::new(config.with_single_cert(vec![made.cert.into()], key)?))
 }

@@ -17,7 +17,7 @@ pub use keyring::Keyring;
 pub use source::Source;
 pub use wrapped::{WRAPPED_BYTES_MAX, wrapped_by};
 
-use ring::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use zeroize::Zeroizing;
 
 /// The length of a volume's key, and of a wrapping key.

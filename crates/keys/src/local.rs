@@ -7,9 +7,9 @@ use crate::outside::{self, Environment};
 use crate::source::Local;
 use crate::wrapped::Wrapped;
 use crate::{KEY_BYTES, KeyError, random};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use aws_lc_rs::{hkdf, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
-use ring::{hkdf, hmac};
 use std::collections::BTreeSet;
 use zeroize::Zeroizing;
 

@@ -1,8 +1,8 @@
 //! Private keys, and the hashes by which keys and secrets are known.
 
 use crate::Refusal;
+use aws_lc_rs::digest::{SHA256, digest};
 use rcgen::{KeyPair, PublicKeyData as _};
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use subtle::ConstantTimeEq as _;

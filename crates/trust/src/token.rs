@@ -1,8 +1,8 @@
 //! Tokens: a secret, and the authority of the cluster that it may be shown to.
 
 use crate::{Fingerprint, Refusal};
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 use zeroize::{Zeroize as _, Zeroizing};

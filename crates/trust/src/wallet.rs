@@ -4,7 +4,9 @@ use crate::{
     Authority, ClientFiles, Fingerprint, PrivateKey, Refusal, Roll, RollChange, certificate,
 };
 use holdfast_types::{NodeId, codec};
-use rustls::{crypto::ring::sign::any_ecdsa_type, pki_types::PrivateKeyDer, sign::CertifiedKey};
+use rustls::{
+    crypto::aws_lc_rs::sign::any_ecdsa_type, pki_types::PrivateKeyDer, sign::CertifiedKey,
+};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 

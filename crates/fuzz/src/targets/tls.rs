@@ -6,11 +6,11 @@
 
 use crate::parties::{MEMBER, STRANGER, block_on, connection, sure};
 use crate::{Input, Labels, Target};
-use holdfast_io::net::{Stream, tls};
-use holdfast_trust::{Possession, SERVER_NAME};
-use ring::aead::{
+use aws_lc_rs::aead::{
     AES_128_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey,
 };
+use holdfast_io::net::{Stream, tls};
+use holdfast_trust::{Possession, SERVER_NAME};
 use rustls::{
     ClientConfig, ClientConnection, Connection, ConnectionTrafficSecrets, ServerConnection,
     crypto::cipher, version::TLS12,

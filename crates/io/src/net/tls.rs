@@ -1,19 +1,24 @@
 //! TLS 1.3 (RFC 8446) inside a [`Stream`](super::Stream); for clients of NBD also TLS 1.2.
 //!
 //! rustls carries out the handshake and derives every key. The records behind the handshake are
-//! sealed and opened here, with ring, as a kernel with TLS would: many for one system call, and
-//! without an allocation (ADR 0035).
+//! sealed and opened here, as a kernel with TLS would: many for one system call, and
+//! without an allocation or a copy (ADR 0035).
 
+mod aead;
+mod carrier;
 mod handshake;
 mod incoming;
 mod keys;
+mod memory;
 mod messages;
 mod outgoing;
+mod pieces;
 mod record;
 mod session;
 mod spool;
 
 pub(super) use handshake::{accept, connect};
+pub use memory::MemoryEnd;
 pub(super) use session::Session;
 
 use rustls::{
@@ -22,7 +27,7 @@ use rustls::{
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{
         CryptoProvider,
-        ring::{self, cipher_suite},
+        aws_lc_rs::{self, cipher_suite},
     },
     server::{NoServerSessionStorage, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
@@ -96,9 +101,7 @@ pub fn provider() -> Arc<CryptoProvider> {
         cipher_suite::TLS13_AES_256_GCM_SHA384,
         cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
     ];
-    #[allow(deprecated, reason = "for its lack of post-quantum key exchange: ADR 0035")]
-    let ring = ring::default_provider();
-    Arc::new(CryptoProvider { cipher_suites, ..ring })
+    Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() })
 }
 
 fn only<S: ConfigSide>(

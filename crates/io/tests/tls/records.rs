@@ -1,16 +1,16 @@
 //! Our records against those of rustls, and against records made by hand.
 
 use crate::peers::{Party, cause, foreign, name, pattern, plain, unix};
+use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use holdfast_io::net::{
     Stream,
     tls::{nbd_server_config, provider},
 };
-use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use rustls::{
     CipherSuiteCommon, ClientConfig, ConnectionTrafficSecrets, Error, InvalidMessage,
     PeerMisbehaved, ServerConfig, ServerConnection, StreamOwned, SupportedCipherSuite,
     Tls13CipherSuite,
-    crypto::{CryptoProvider, ring::cipher_suite},
+    crypto::{CryptoProvider, aws_lc_rs::cipher_suite},
     server::NoClientAuth,
     sign::SingleCertAndKey,
 };
@@ -161,6 +161,19 @@ async fn nothing_of_a_changed_repeated_or_torn_record_is_read() {
         let mut read = Vec::new();
         ours.read_to_end(&mut read).await.unwrap_err();
         assert_eq!(read, b"one");
+    }
+}
+
+#[tokio::test]
+async fn what_is_not_data_leaves_no_trace_in_the_readers_buffers() {
+    for (second, flip) in [(&b"forged\x17"[..], 1), (b"\x18\0\0\x01\0\x16", 0)] {
+        let (ours, mut socket, mut records) = by_hand(&[b"one\x17", second]).await;
+        *records[1].last_mut().unwrap() ^= flip;
+        socket.write_all(&records.concat()).unwrap();
+        let mut room = [0; 12];
+        let mut pieces: Vec<_> = room.chunks_mut(2).map(IoSliceMut::new).collect();
+        assert_eq!(ours.read_vectored(&mut pieces).unwrap(), 3);
+        assert_eq!(&room, b"one\0\0\0\0\0\0\0\0\0");
     }
 }
 

@@ -84,8 +84,7 @@ async fn secure(
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities);
-    #[allow(deprecated, reason = "it lacks post-quantum key exchange, and is the one built in")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

@@ -38,6 +38,26 @@ pub(in crate::net) async fn accept(
     shake(stream, UnbufferedServerConnection::new(config).map(Box::new)).await
 }
 
+/// The keys of a client and a server with nothing between them.
+pub(super) fn face_to_face(
+    client: Arc<ClientConfig>,
+    name: ServerName<'static>,
+    server: Arc<ServerConfig>,
+) -> Result<[Keys; 2], Error> {
+    let mut client = UnbufferedClientConnection::new(client, name)?;
+    let mut server = UnbufferedServerConnection::new(server)?;
+    let (mut of_client, mut of_server) = (Exchange::default(), Exchange::default());
+    loop {
+        of_client.decide(&mut client)?;
+        if of_client.output.is_empty() {
+            return Ok([client.into_keys()?, server.into_keys()?]);
+        }
+        of_server.input.append(&mut of_client.output);
+        of_server.decide(&mut server)?;
+        of_client.input.append(&mut of_server.output);
+    }
+}
+
 /// What rustls has twice, for clients and for servers.
 trait Side<Data>: Deref<Target = UnbufferedConnectionCommon<Data>> {
     fn process<'c, 'i>(&'c mut self, input: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Data>;

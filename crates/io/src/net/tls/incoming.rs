@@ -1,16 +1,18 @@
-//! From the socket to the reader: records are opened where they landed, one at a time, and
-//! nothing of one is given out before its tag has been checked.
+//! From the socket to the reader: records are opened into its buffers, one at a time, and
+//! nothing of one counts as read before its tag has been checked.
 
-use super::{invalid, keys::Keys, messages::Messages, record::HEADER_BYTES, spool::Spool};
-use rustix::{
-    io::{Errno, retry_on_intr},
-    net::{RecvFlags, recv},
+use super::{
+    carrier::Carrier,
+    invalid,
+    keys::Keys,
+    messages::Messages,
+    pieces::Room,
+    record::{HEADER_BYTES, Opened},
+    spool::Spool,
 };
+use rustix::io::Errno;
 use rustls::{AlertDescription, ContentType, Error, InvalidMessage, PeerMisbehaved};
-use std::{
-    io::{self, IoSliceMut},
-    os::fd::OwnedFd,
-};
+use std::io::{self, IoSliceMut};
 
 /// Records in a row without data. A peer that sends more only keeps us busy.
 const EMPTY_RECORDS_MAX: u32 = 32;
@@ -31,7 +33,7 @@ pub(super) enum End {
 #[derive(Default)]
 pub(super) struct Incoming {
     spool: Spool,
-    /// So much at the front of the spool is decrypted data,
+    /// So much at the front of the spool is decrypted data that the reader had no room for,
     data_bytes: usize,
     /// and so much behind it is the rest of its record.
     trailer_bytes: usize,
@@ -55,33 +57,27 @@ impl Incoming {
     /// As readv(2). An end is told when the data before it has been read.
     pub(super) fn read(
         &mut self,
-        socket: &OwnedFd,
+        socket: &impl Carrier,
         keys: &mut Keys,
         bufs: &mut [IoSliceMut<'_>],
     ) -> io::Result<usize> {
-        let (mut read, mut calls, mut is_socket_empty) = (0, 0, false);
+        let (mut room, mut calls, mut is_socket_empty) = (Room::new(bufs), 0, false);
         self.is_drained = false;
-        'bufs: for buf in bufs {
-            let mut room = &mut buf[..];
-            while !room.is_empty() {
-                if self.has_data(keys) {
-                    let given = self.give(room);
-                    room = &mut room[given..];
-                    read += given;
-                } else if self.end.is_some() || (calls >= CALLS_MAX && read > 0) {
-                    break 'bufs;
-                } else if is_socket_empty {
-                    self.is_drained = true;
-                    break 'bufs;
-                } else {
-                    is_socket_empty = self.receive(socket);
-                    calls += 1;
+        while !room.is_full() && self.end.is_none() {
+            if self.data_bytes > 0 {
+                self.give(&mut room);
+            } else if !self.open_next(keys, &mut room) {
+                self.is_drained = is_socket_empty;
+                if is_socket_empty || (calls >= CALLS_MAX && room.filled() > 0) {
+                    break;
                 }
+                is_socket_empty = self.receive(socket);
+                calls += 1;
             }
         }
         self.spool.rest();
         match &self.end {
-            _ if read > 0 => Ok(read),
+            _ if room.filled() > 0 => Ok(room.filled()),
             None if self.is_drained => Err(io::ErrorKind::WouldBlock.into()),
             None | Some(End::Closed) => Ok(0),
             Some(End::Torn) => {
@@ -94,7 +90,7 @@ impl Incoming {
     }
 
     /// Finds an end that is next in the stream; data stays for the next read.
-    pub(super) fn look_ahead(&mut self, socket: &OwnedFd, keys: &mut Keys) {
+    pub(super) fn look_ahead(&mut self, socket: &impl Carrier, keys: &mut Keys) {
         self.is_drained = false;
         if !self.has_data(keys) && self.end.is_none() {
             self.receive(socket);
@@ -104,13 +100,13 @@ impl Incoming {
     }
 
     /// One system call; whether it left the socket empty.
-    fn receive(&mut self, socket: &OwnedFd) -> bool {
+    fn receive(&mut self, socket: &impl Carrier) -> bool {
         let room = self.spool.room();
         let wanted = room.len();
-        match retry_on_intr(|| recv(socket, &mut *room, RecvFlags::empty())) {
-            Ok((0, _)) if self.spool.is_empty() => self.end = Some(End::Closed),
-            Ok((0, _)) => self.end = Some(End::Torn),
-            Ok((received, _)) => {
+        match socket.receive(room) {
+            Ok(0) if self.spool.is_empty() => self.end = Some(End::Closed),
+            Ok(0) => self.end = Some(End::Torn),
+            Ok(received) => {
                 self.spool.filled(received);
                 return received < wanted;
             }
@@ -120,41 +116,57 @@ impl Incoming {
         true
     }
 
-    fn give(&mut self, room: &mut [u8]) -> usize {
-        let given = room.len().min(self.data_bytes);
-        room[..given].copy_from_slice(&self.spool.bytes()[..given]);
-        self.data_bytes -= given;
-        self.spool.consume(given + if self.data_bytes == 0 { self.trailer_bytes } else { 0 });
-        given
+    fn give(&mut self, room: &mut Room<'_, '_>) {
+        let data = &mut self.spool.bytes()[..self.data_bytes];
+        let given = room.beside(data, |data, free| free.copy_from_slice(data));
+        room.advance(given);
+        self.consume_data(given);
+    }
+
+    fn consume_data(&mut self, bytes: usize) {
+        self.data_bytes -= bytes;
+        self.spool.consume(bytes + if self.data_bytes == 0 { self.trailer_bytes } else { 0 });
     }
 
     /// Opens the spool's records up to the first with data.
     fn has_data(&mut self, keys: &mut Keys) -> bool {
-        while self.data_bytes == 0 && self.end.is_none() {
-            match self.open(keys) {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => self.end = Some(End::Protocol(error)),
-            }
-        }
+        let mut none = Room::new(&mut []);
+        while self.data_bytes == 0 && self.end.is_none() && self.open_next(keys, &mut none) {}
         self.data_bytes > 0
     }
 
+    /// Whether the spool had enough for a step: a whole record, or what ends the stream.
+    fn open_next(&mut self, keys: &mut Keys, room: &mut Room<'_, '_>) -> bool {
+        let mut none = Room::new(&mut []);
+        // Amid a message, data is refused: none of it may reach the reader.
+        let opened = if self.messages.is_amid() {
+            self.open(keys, &mut none)
+        } else {
+            self.open(keys, room)
+        };
+        opened.unwrap_or_else(|error| {
+            self.end = Some(End::Protocol(error));
+            true
+        })
+    }
+
     /// Whether there was a whole record.
-    fn open(&mut self, keys: &mut Keys) -> Result<bool, Error> {
+    fn open(&mut self, keys: &mut Keys, room: &mut Room<'_, '_>) -> Result<bool, Error> {
         let bytes = self.spool.bytes();
         let Some(len) = keys.opening.whole(bytes)? else { return Ok(false) };
-        match keys.opening.open(&mut bytes[..len])? {
+        let Opened { kind, given, rest } = keys.opening.open(&mut bytes[..len], room)?;
+        match (kind, rest) {
             (ContentType::Handshake, content) => self.messages.take(content, keys)?,
             _ if self.messages.is_amid() => {
                 return Err(PeerMisbehaved::MessageInterleavedWithHandshakeMessage.into());
             }
-            (ContentType::ApplicationData, []) => {}
+            (ContentType::ApplicationData, []) if given == 0 => {}
             (ContentType::ApplicationData, data) => {
-                self.data_bytes = data.len();
-                self.trailer_bytes = len - HEADER_BYTES - data.len();
+                self.data_bytes = given + data.len();
+                self.trailer_bytes = len - HEADER_BYTES - self.data_bytes;
                 self.empty_records = 0;
                 self.spool.consume(HEADER_BYTES);
+                self.consume_data(given);
                 return Ok(true);
             }
             (ContentType::Alert, &[_level, alert]) => match AlertDescription::from(alert) {

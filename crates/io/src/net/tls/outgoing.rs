@@ -6,21 +6,13 @@
 //! everything has nothing to flush.
 
 use super::{
-    invalid,
-    keys::Keys,
-    messages::OWN_KEY_UPDATE,
-    record::{CONTENT_BYTES_MAX, HEADER_BYTES},
-    spool::Spool,
-};
-use rustix::{
-    io::retry_on_intr,
-    net::{SendFlags, send},
+    carrier::Carrier, invalid, keys::Keys, messages::OWN_KEY_UPDATE, pieces::Source,
+    record::CONTENT_BYTES_MAX, spool::Spool,
 };
 use rustls::{AlertDescription, ContentType, Error};
 use std::{
     io::{self, IoSlice},
     mem,
-    os::fd::OwnedFd,
 };
 
 /// The levels of alerts (RFC 8446, 6).
@@ -40,31 +32,29 @@ impl Outgoing {
     /// As writev(2): it takes less than all only if the socket is full or broken.
     pub(super) fn write(
         &mut self,
-        socket: &OwnedFd,
+        socket: &impl Carrier,
         keys: &mut Keys,
         bufs: &[IoSlice<'_>],
     ) -> io::Result<usize> {
         if self.is_closed {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let total = bufs.iter().map(|buf| buf.len()).sum();
-        let mut source = Source { piece: &[], pieces: bufs, bytes: total };
+        let mut source = Source::new(bufs);
+        let total = source.bytes();
         if let Some(withheld) = self.withheld.filter(|_| total > 0) {
-            let mut first = [0];
-            source.copy_to(&mut first);
-            if first != [withheld] {
+            if source.take(1) != [withheld] {
                 let message = "a write was given up half way; nothing else can follow it";
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
             }
             self.flush(socket)?;
             self.withheld = None;
         }
-        while source.bytes > 0 {
+        while source.bytes() > 0 {
             let sealed = self.seal_data(keys, &mut source);
-            let last = sealed.inspect_err(|_| self.is_closed = true).map_err(invalid)?;
+            sealed.inspect_err(|_| self.is_closed = true).map_err(invalid)?;
             if let Err(error) = self.flush(socket) {
-                self.withheld = Some(last);
-                let written = total - source.bytes - 1;
+                self.withheld = source.last_taken();
+                let written = total - source.bytes() - 1;
                 let is_short = written > 0 && error.kind() == io::ErrorKind::WouldBlock;
                 return if is_short { Ok(written) } else { Err(error) };
             }
@@ -75,7 +65,7 @@ impl Outgoing {
     /// Says the last word, once. To be called again if it would block.
     pub(super) fn close(
         &mut self,
-        socket: &OwnedFd,
+        socket: &impl Carrier,
         keys: &mut Keys,
         alert: AlertDescription,
     ) -> io::Result<()> {
@@ -87,63 +77,37 @@ impl Outgoing {
         self.flush(socket)
     }
 
-    /// Fills the spool, which is empty; returns the last byte that went into it.
-    fn seal_data(&mut self, keys: &mut Keys, source: &mut Source<'_>) -> Result<u8, Error> {
+    /// Fills the spool, which is empty.
+    fn seal_data(&mut self, keys: &mut Keys, source: &mut Source<'_>) -> Result<(), Error> {
         if keys.is_due() {
             self.seal(keys, ContentType::Handshake, &OWN_KEY_UPDATE)?;
             keys.update_sealing()?;
         }
-        let mut last = 0;
-        while source.bytes > 0 {
-            let len = source.bytes.min(CONTENT_BYTES_MAX);
+        while source.bytes() > 0 {
+            let len = source.bytes().min(CONTENT_BYTES_MAX);
             let record_bytes = keys.sealing.record_bytes(len);
             let Some(record) = self.spool.room().get_mut(..record_bytes) else { break };
-            let content = &mut record[HEADER_BYTES..][..len];
-            source.copy_to(content);
-            last = content[len - 1];
-            keys.sealing.seal(ContentType::ApplicationData, record)?;
+            keys.sealing.seal(ContentType::ApplicationData, source, record)?;
             self.spool.filled(record_bytes);
         }
-        Ok(last)
+        Ok(())
     }
 
     fn seal(&mut self, keys: &mut Keys, kind: ContentType, content: &[u8]) -> Result<(), Error> {
         let record_bytes = keys.sealing.record_bytes(content.len());
         let record = &mut self.spool.room()[..record_bytes];
-        record[HEADER_BYTES..][..content.len()].copy_from_slice(content);
-        keys.sealing.seal(kind, record)?;
+        keys.sealing.seal(kind, &mut Source::new(&[IoSlice::new(content)]), record)?;
         self.spool.filled(record_bytes);
         Ok(())
     }
 
     /// Would block unless the socket takes all that is sealed.
-    fn flush(&mut self, socket: &OwnedFd) -> io::Result<()> {
+    fn flush(&mut self, socket: &impl Carrier) -> io::Result<()> {
         while !self.spool.is_empty() {
-            let sent = retry_on_intr(|| send(socket, self.spool.bytes(), SendFlags::NOSIGNAL))?;
+            let sent = socket.send(self.spool.bytes())?;
             self.spool.consume(sent);
         }
         self.spool.rest();
         Ok(())
-    }
-}
-
-/// What is left of a gathered write.
-struct Source<'a> {
-    piece: &'a [u8],
-    pieces: &'a [IoSlice<'a>],
-    bytes: usize,
-}
-
-impl Source<'_> {
-    fn copy_to(&mut self, mut room: &mut [u8]) {
-        self.bytes -= room.len();
-        while !room.is_empty() {
-            if self.piece.is_empty() {
-                (self.piece, self.pieces) = (&self.pieces[0], &self.pieces[1..]);
-            }
-            let len = room.len().min(self.piece.len());
-            room[..len].copy_from_slice(&self.piece[..len]);
-            (room, self.piece) = (&mut room[len..], &self.piece[len..]);
-        }
     }
 }

@@ -10,12 +10,13 @@
 //! With TLS 1.2 (RFC 5246, 6.2.3.3; RFC 7905) the kind stands in place of the 23, and the tag
 //! follows the content.
 
-use ring::aead::{self, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use super::{
+    aead::{Aead, Direction, Key, Message, NONCE_BYTES, TAG_BYTES},
+    pieces::{Room, Source},
+};
 use rustls::{ConnectionTrafficSecrets as Secrets, ContentType, Error, InvalidMessage};
-use smallvec::SmallVec;
 
 pub(super) const HEADER_BYTES: usize = 5;
-const TAG_BYTES: usize = 16;
 /// The most that the protocol allows.
 pub(super) const CONTENT_BYTES_MAX: usize = 1 << 14;
 /// Padding counts as content, so no record is longer.
@@ -27,27 +28,38 @@ pub(super) enum Version {
     Tls13,
 }
 
+/// A record whose tag is right.
+pub(super) struct Opened<'a> {
+    pub(super) kind: ContentType,
+    /// So much data has gone to the reader,
+    pub(super) given: usize,
+    /// and this content follows it, at its place in the record.
+    pub(super) rest: &'a [u8],
+}
+
 /// The key of one direction, and the number of its next record.
 pub(super) struct Cipher {
     version: Version,
-    key: LessSafeKey,
-    iv: [u8; NONCE_LEN],
+    aead: Aead,
+    iv: [u8; NONCE_BYTES],
     records: u64,
 }
 
 impl Cipher {
     pub(super) fn new(version: Version, (records, secrets): (u64, Secrets)) -> Result<Self, Error> {
         let unknown = || Error::General("the cipher is not one that is offered".to_owned());
-        let (algorithm, key, iv) = match &secrets {
-            Secrets::Chacha20Poly1305 { key, iv } => (&aead::CHACHA20_POLY1305, key, iv),
+        let (key, iv) = match &secrets {
+            Secrets::Chacha20Poly1305 { key, iv } => {
+                (key.as_ref().try_into().map(Key::Chacha20Poly1305), iv)
+            }
             _ if version == Version::Tls12 => return Err(unknown()),
-            Secrets::Aes128Gcm { key, iv } => (&aead::AES_128_GCM, key, iv),
-            Secrets::Aes256Gcm { key, iv } => (&aead::AES_256_GCM, key, iv),
+            Secrets::Aes128Gcm { key, iv } => (key.as_ref().try_into().map(Key::Aes128Gcm), iv),
+            Secrets::Aes256Gcm { key, iv } => (key.as_ref().try_into().map(Key::Aes256Gcm), iv),
             _ => return Err(unknown()),
         };
-        let key = UnboundKey::new(algorithm, key.as_ref()).map_err(|_| unknown())?;
+        let aead = key.ok().and_then(Aead::new).ok_or_else(unknown)?;
         let iv = iv.as_ref().try_into().map_err(|_| unknown())?;
-        Ok(Self { version, key: LessSafeKey::new(key), iv, records })
+        Ok(Self { version, aead, iv, records })
     }
 
     /// Records that this key has been used for.
@@ -57,7 +69,7 @@ impl Cipher {
 
     /// The length of a record with so much content.
     pub(super) fn record_bytes(&self, content_bytes: usize) -> usize {
-        HEADER_BYTES + content_bytes + usize::from(self.version == Version::Tls13) + TAG_BYTES
+        HEADER_BYTES + content_bytes + self.kind_bytes() + TAG_BYTES
     }
 
     /// The length of the record that `bytes` begin with, if all of it is there.
@@ -77,62 +89,96 @@ impl Cipher {
         }
     }
 
-    /// What the next record's tag covers beside its `encrypted_bytes`.
-    fn additional(&self, header: &[u8], encrypted_bytes: usize) -> Aad<SmallVec<[u8; 13]>> {
-        Aad::from(match self.version {
-            Version::Tls13 => SmallVec::from_slice(header),
-            Version::Tls12 => {
-                let mut data = SmallVec::from_slice(&self.records.to_be_bytes());
-                data.extend_from_slice(&header[..3]);
-                data.extend_from_slice(&(encrypted_bytes as u16).to_be_bytes());
-                data
-            }
-        })
+    /// What the kind takes of the encrypted part.
+    fn kind_bytes(&self) -> usize {
+        usize::from(self.version == Version::Tls13)
     }
 
-    /// Never the same twice.
-    fn next_nonce(&mut self) -> Option<Nonce> {
-        let mut nonce = self.iv;
-        for (byte, count) in nonce.iter_mut().rev().zip(self.records.to_le_bytes()) {
+    /// Begins the next record, under a nonce that is never the same twice.
+    fn begin(
+        &mut self,
+        direction: Direction,
+        header: &[u8],
+        encrypted_bytes: usize,
+    ) -> Option<Message<'_>> {
+        let (mut nonce, number) = (self.iv, self.records);
+        self.records = number.checked_add(1)?;
+        for (byte, count) in nonce.iter_mut().rev().zip(number.to_le_bytes()) {
             *byte ^= count;
         }
-        self.records = self.records.checked_add(1)?;
-        Some(Nonce::assume_unique_for_key(nonce))
+        if self.version == Version::Tls13 {
+            return Some(self.aead.begin(direction, &nonce, header));
+        }
+        let mut additional = [0; 13];
+        additional[..8].copy_from_slice(&number.to_be_bytes());
+        additional[8..11].copy_from_slice(&header[..3]);
+        additional[11..].copy_from_slice(&(encrypted_bytes as u16).to_be_bytes());
+        Some(self.aead.begin(direction, &nonce, &additional))
     }
 
-    /// Makes a record around the content, which is in its place.
-    pub(super) fn seal(&mut self, kind: ContentType, record: &mut [u8]) -> Result<(), Error> {
+    /// Makes a record of as much content as fills it.
+    pub(super) fn seal(
+        &mut self,
+        kind: ContentType,
+        content: &mut Source<'_>,
+        record: &mut [u8],
+    ) -> Result<(), Error> {
         assert!((self.record_bytes(0)..=RECORD_BYTES_MAX).contains(&record.len()));
         let (header, body) = record.split_at_mut(HEADER_BYTES);
         let [high, low] = (body.len() as u16).to_be_bytes();
-        header.copy_from_slice(&[ContentType::ApplicationData.into(), 3, 3, high, low]);
-        let (inner, tag) = body.split_at_mut(body.len() - TAG_BYTES);
-        match self.version {
-            Version::Tls12 => header[0] = kind.into(),
-            Version::Tls13 => inner[inner.len() - 1] = kind.into(),
+        let outer =
+            if self.version == Version::Tls12 { kind } else { ContentType::ApplicationData };
+        header.copy_from_slice(&[outer.into(), 3, 3, high, low]);
+        let (mut inner, tag) = body.split_at_mut(body.len() - TAG_BYTES);
+        let kind = &[kind.into()][..self.kind_bytes()];
+        let mut message =
+            self.begin(Direction::Encrypt, header, inner.len()).ok_or(Error::EncryptError)?;
+        while inner.len() > kind.len() {
+            let piece = content.take(inner.len() - kind.len());
+            message.pass(piece, &mut inner[..piece.len()]);
+            inner = &mut inner[piece.len()..];
         }
-        let additional = self.additional(header, inner.len());
-        let nonce = self.next_nonce().ok_or(Error::EncryptError)?;
-        let sealed = self.key.seal_in_place_separate_tag(nonce, additional, inner);
-        tag.copy_from_slice(sealed.map_err(|_| Error::EncryptError)?.as_ref());
+        message.pass(kind, inner);
+        tag.copy_from_slice(&message.tag().ok_or(Error::EncryptError)?);
         Ok(())
     }
 
-    /// Decrypts a [`Self::whole`] record where it is; its content begins behind the header.
+    /// Decrypts a [`Self::whole`] record into `room`, and where it is as far as it does not fit. Only its end
+    /// tells whether it is sound, and data without padding. If not, nothing of it stays in `room`.
     pub(super) fn open<'a>(
         &mut self,
         record: &'a mut [u8],
-    ) -> Result<(ContentType, &'a [u8]), Error> {
+        room: &mut Room<'_, '_>,
+    ) -> Result<Opened<'a>, Error> {
         let (header, body) = record.split_at_mut(HEADER_BYTES);
-        let additional = self.additional(header, body.len() - TAG_BYTES);
-        let nonce = self.next_nonce().ok_or(Error::DecryptError)?;
-        let opened = self.key.open_in_place(nonce, additional, body);
-        let inner = opened.map_err(|_| Error::DecryptError)?;
+        let (inner, tag) = body.split_last_chunk_mut().ok_or(Error::DecryptError)?;
+        let len = inner.len().saturating_sub(self.kind_bytes());
+        let mut message =
+            self.begin(Direction::Decrypt, header, inner.len()).ok_or(Error::DecryptError)?;
+        let given = room.beside(&mut inner[..len], |sealed, free| message.pass(sealed, free));
+        message.pass_in_place(&mut inner[given..]);
+        let is_sound = message.has_tag(*tag);
+        let kind = if self.version == Version::Tls12 { header.first() } else { inner.last() };
+        if is_sound && kind == Some(&ContentType::ApplicationData.into()) {
+            room.advance(given);
+            return Ok(Opened {
+                kind: ContentType::ApplicationData,
+                given,
+                rest: &inner[given..len],
+            });
+        }
+        room.beside(&mut inner[..given], |place, free| {
+            place.copy_from_slice(free);
+            free.fill(0);
+        });
+        if !is_sound {
+            return Err(Error::DecryptError);
+        }
         if self.version == Version::Tls12 {
-            return Ok((header[0].into(), inner));
+            return Ok(Opened { kind: header[0].into(), given: 0, rest: inner });
         }
         let kind_at = inner.iter().rposition(|byte| *byte != 0);
         let kind_at = kind_at.ok_or(InvalidMessage::InvalidContentType)?;
-        Ok((inner[kind_at].into(), &inner[..kind_at]))
+        Ok(Opened { kind: inner[kind_at].into(), given: 0, rest: &inner[..kind_at] })
     }
 }

@@ -63,16 +63,16 @@ impl Session {
 
     pub(in crate::net) fn read(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
         let State { keys, incoming, .. } = &mut *self.state();
-        incoming.read(&self.socket, keys, bufs)
+        incoming.read(&*self.socket, keys, bufs)
     }
 
     pub(in crate::net) fn write(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
         let State { keys, incoming, outgoing } = &mut *self.state();
         unless_failed(incoming)?;
-        let outcome = outgoing.write(&self.socket, keys, bufs);
+        let outcome = outgoing.write(&*self.socket, keys, bufs);
         if outcome.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
             // A peer that has refused us said why before it left.
-            incoming.look_ahead(&self.socket, keys);
+            incoming.look_ahead(&*self.socket, keys);
             unless_failed(incoming)?;
         }
         outcome
@@ -93,7 +93,7 @@ impl Session {
             },
             _ => AlertDescription::CloseNotify,
         };
-        outgoing.close(&self.socket, keys, alert)
+        outgoing.close(&*self.socket, keys, alert)
     }
 }
 
