@@ -174,6 +174,10 @@ counts! {
     blocks_rotted,
     /// Blocks that engines have encrypted.
     blocks_encrypted,
+    /// Messages that went through TLS.
+    messages_sealed,
+    /// Records of TLS that were refused for a flipped bit.
+    records_refused,
     /// Questions to members for the versions of blocks.
     polls,
     /// Copies of encrypted blocks that were forged, checksums included.

@@ -156,6 +156,8 @@ const CLUSTER: &[(&str, u64)] = &[
     ("losses_declared", 75),
     ("metadata_recovered", 25),
     ("blocks_encrypted", 500_000),
+    ("messages_sealed", 100_000),
+    ("records_refused", 20),
     ("polls", 4_500),
     ("remote_reads", 35_000),
     ("unknown_outcomes", 5_000),

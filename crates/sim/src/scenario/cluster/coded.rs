@@ -1,11 +1,13 @@
 //! Messages between nodes through the shipping frames: put into bytes, and back, as on a
 //! real connection. Some clusters do this with every message; the others pass them on
 //! as values, which is quicker. Now and then a bit flips on the way: that must be found,
-//! and ends the connection.
+//! and ends the connection. Where volumes are encrypted, these bytes and those of clients also go through TLS.
 
-use super::packet::Packet;
+use super::{packet::Packet, sealed::Sealed};
 use crate::{
+    counts::Counts,
     invariants::{Invariant::I9NoSilentCorruption, Violation},
+    net::EndId,
     rng::SimRng,
 };
 use holdfast_io::BufPool;
@@ -28,10 +30,11 @@ pub(super) struct Codec {
     from_replica: Decoder,
     question: Decoder,
     answer: Decoder,
+    sealed: Option<Sealed>,
 }
 
 impl Codec {
-    pub(super) fn new(pool: &BufPool, rng: SimRng) -> Self {
+    pub(super) fn new(pool: &BufPool, rng: SimRng, sealed: Option<Sealed>) -> Self {
         let decoder = |kinds| Decoder::new(pool.clone(), kinds);
         Self {
             rng,
@@ -42,11 +45,17 @@ impl Codec {
             from_replica: decoder(Kinds::FROM_REPLICA),
             question: decoder(Kinds::QUESTION),
             answer: decoder(Kinds::ANSWER),
+            sealed,
         }
     }
 
     /// What arrives of `packet`; `None`: what does is damaged, and was found to be.
-    pub(super) fn pass(&mut self, packet: Packet) -> Result<Option<Packet>, Violation> {
+    pub(super) fn pass(
+        &mut self,
+        from: EndId,
+        packet: Packet,
+        counts: &mut Counts,
+    ) -> Result<Option<Packet>, Violation> {
         let (frame, kinds, decoder) = match packet {
             Packet::ToReplica(message) => {
                 (Frame::ToReplica(message), Kinds::TO_REPLICA, &mut self.to_replica)
@@ -58,7 +67,12 @@ impl Codec {
                 (Frame::Question(message), Kinds::QUESTION, &mut self.question)
             }
             Packet::Answer(message) => (Frame::Answer(message), Kinds::ANSWER, &mut self.answer),
-            other => return Ok(Some(other)),
+            other => {
+                if let (Packet::Bytes(bytes), Some(sealed)) = (&other, &mut self.sealed) {
+                    counts.messages_sealed += u64::from(sealed.carry(from, bytes, None)?);
+                }
+                return Ok(Some(other));
+            }
         };
         self.queue.push(&frame).map_err(|error| lost(&frame, &error))?;
         self.sent.clear();
@@ -68,8 +82,15 @@ impl Codec {
             drop(pieces);
             self.queue.advance(bytes);
         }
-        if self.rng.per_million(FLIPS) {
-            let bit = self.rng.within(0..8 * self.sent.len() as u64) as usize;
+        let bits = 8 * self.sent.len() as u64;
+        let flip = self.rng.per_million(FLIPS).then(|| self.rng.within(0..bits) as usize);
+        if let Some(sealed) = &mut self.sealed {
+            if !sealed.carry(from, &self.sent, flip)? {
+                counts.records_refused += 1;
+                return Ok(None);
+            }
+            counts.messages_sealed += 1;
+        } else if let Some(bit) = flip {
             self.sent[bit / 8] ^= 1 << (bit % 8);
             // Whoever finds that closes the connection.
             return match decode(&mut Decoder::new(self.pool.clone(), kinds), &self.sent) {

@@ -16,7 +16,7 @@
 //! what the catalogue says. `blow` is what can go wrong, `plan` what will in this run;
 //! `care` builds replicas anew, `places` gives it reasons to move them; `resort` has what people decide when too much is lost; `storm`, `weather` and `harm` (disks) are how it does, `operate` carries that out,
 //! `scrub` reads and compares replicas, `rot` gives it something to find; `coded` puts messages into
-//! bytes and back; `watch` holds everything against the invariants, `calm` is the end.
+//! bytes and back, `sealed` takes those through TLS; `watch` holds everything against the invariants, `calm` is the end.
 
 mod blow;
 mod calm;
@@ -43,6 +43,7 @@ mod relay;
 mod resort;
 mod rot;
 mod scrub;
+mod sealed;
 mod shape;
 mod storm;
 mod talk;

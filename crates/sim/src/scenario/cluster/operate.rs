@@ -83,6 +83,9 @@ impl World {
         }
         let places = shape.nodes + shape.clients;
         let pool = BufPool::new(super::POOL_BYTES);
+        let sealed = (shape.coded && shape.encrypted.is_some())
+            .then(super::sealed::Sealed::new)
+            .transpose()?;
         let mut world = Self {
             sched: Schedule::default(),
             net: Network::new(seed, places),
@@ -94,7 +97,9 @@ impl World {
             moment: 0,
             last_write: 0,
             base: Instant::now(),
-            codec: shape.coded.then(|| super::coded::Codec::new(&pool, SimRng::of(seed, "coded"))),
+            codec: shape
+                .coded
+                .then(|| super::coded::Codec::new(&pool, SimRng::of(seed, "coded"), sealed)),
             garbled: None,
             pool,
             care: super::care::Care::default(),

@@ -40,7 +40,7 @@ impl World {
             self.garbled.get_or_insert(violation);
         }
         let packet = match &mut self.codec {
-            Some(codec) => match codec.pass(packet) {
+            Some(codec) => match codec.pass(end, packet, &mut self.counts) {
                 Ok(Some(packet)) => packet,
                 Ok(None) => {
                     self.counts.frames_damaged += 1;
