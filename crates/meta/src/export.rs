@@ -6,9 +6,10 @@
 
 use crate::raft::{State, snapshot};
 use crate::{Catalogue, Disk, Lineage, Node, Volume};
-use holdfast_types::{ClusterId, NodeId};
+use holdfast_types::{ClusterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::sync::Arc;
 
 /// Version of the file.
 const VERSION: u64 = 1;
@@ -80,6 +81,22 @@ impl Export {
     #[must_use]
     pub fn catalogue(&self) -> &Catalogue {
         &self.state.catalogue
+    }
+
+    /// The volumes whose keys are in this export, and are deleted by a `later` one. That has to have all that was agreed on when
+    /// this was written. A group that was recovered may only have forgotten a volume: it speaks for no other.
+    pub fn deleted_by(&self, later: &Self) -> impl Iterator<Item = VolumeId> {
+        // At index 0, a node that has just joined a recovered group still shows the old one's catalogue.
+        let same = (self.cluster, self.lineage) == (later.cluster, later.lineage)
+            && (1..=later.log_index).contains(&self.log_index);
+        self.catalogue()
+            .encrypted()
+            .filter(move |id| same && later.catalogue().wrapped_key(*id).is_none())
+    }
+
+    /// Has it say that an encrypted volume is deleted. Whether it had the key.
+    pub fn erase(&mut self, volume: VolumeId) -> bool {
+        Arc::make_mut(&mut self.state.catalogue).erase(volume)
     }
 
     /// The file.
@@ -161,7 +178,6 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::Command;
-    use std::sync::Arc;
 
     fn export() -> Export {
         let (cluster, node) = (ClusterId::from_u128(7), NodeId::from_u128(1));
@@ -193,6 +209,32 @@ mod tests {
         assert_eq!(back.to_text(), text);
         let laid_out_otherwise = text.replace('\n', "\r\n").replace("  ", "\t");
         assert!(Export::from_text(&laid_out_otherwise).is_ok());
+    }
+
+    #[test]
+    fn only_a_later_export_of_the_same_group_says_that_a_key_is_deleted() {
+        let golden: String =
+            include_str!("../golden/catalogue-v10.hex").split_whitespace().collect();
+        let mut old =
+            Export { state: snapshot::decode(&unhex(&golden).unwrap()).unwrap(), ..export() };
+        let volume = old.catalogue().encrypted().next().unwrap();
+        assert_eq!(old.deleted_by(&export()).collect::<Vec<_>>(), [volume]);
+        let others = [
+            old.clone(),
+            Export { log_index: 8, ..export() },
+            Export { lineage: Lineage(5), ..export() },
+            Export { cluster: ClusterId::from_u128(8), ..export() },
+        ];
+        for other in others {
+            assert_eq!(old.deleted_by(&other).count(), 0);
+        }
+        assert_eq!(Export { log_index: 0, ..old.clone() }.deleted_by(&export()).count(), 0);
+
+        let plain = old.catalogue().volumes().find(|it| it.id != volume).unwrap().id;
+        assert_eq!([plain, volume, volume].map(|id| old.erase(id)), [false, true, false]);
+        let back = Export::from_text(&old.to_text()).unwrap();
+        assert_eq!(back.catalogue().wrapped_key(volume), None);
+        assert_eq!(back.catalogue().volume(volume).unwrap().phase, crate::Phase::Deleting);
     }
 
     #[test]

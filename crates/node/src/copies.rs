@@ -1,6 +1,8 @@
 //! Copies of the catalogue in the data directory, for the day on which the metadata group is lost
 //! ([`holdfast_meta::Export`]): `catalogue/latest.json`, and the last of each day before.
 
+mod erase;
+
 use crate::{data_dir::DataDir, member::Member};
 use chrono::{DateTime, SecondsFormat};
 use holdfast_io::crashsafe;
@@ -97,10 +99,13 @@ pub(crate) fn now_text() -> String {
 pub(crate) async fn run(member: Member, dir: PathBuf) {
     let mut changes = member.meta.catalogue();
     let (mut day, mut failed) = (String::new(), false);
+    let mut eraser = erase::Eraser::default();
     loop {
         changes.mark_unchanged();
+        let is_erased = eraser.look(&member.meta, &dir).await;
         let at = now_text();
         if let Some(export) = member.meta.export(at.clone()) {
+            eraser.note(&export);
             let (dir, text) = (dir.clone(), at.clone());
             let kept = tokio::task::spawn_blocking(move || keep(&dir, &text, &export.to_text()));
             match kept.await {
@@ -113,7 +118,7 @@ pub(crate) async fn run(member: Member, dir: PathBuf) {
             }
         }
         sleep(PAUSE).await;
-        while timeout(LOOK, changes.changed()).await.is_err() {
+        while is_erased && timeout(LOOK, changes.changed()).await.is_err() {
             let has_begun = now_text().get(..10) != day.get(..10);
             if failed || has_begun {
                 break;

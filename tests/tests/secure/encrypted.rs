@@ -113,20 +113,30 @@ fn a_volume_without_encryption_shows_on_its_disk() {
 }
 
 #[test]
-fn deleting_a_volume_deletes_its_key_although_a_replica_is_away() {
+fn the_key_of_a_deleted_volume_leaves_every_file_also_of_a_node_that_was_away() {
     let rig = Rig::serving(secure(2).with(["--voters", "1"]));
-    let is_exported = |name| {
-        rig.does(&format!("cluster export {}", rig.path(name)));
-        let in_hex: String = WRAPPED.bytes().map(|byte| format!("{byte:02x}")).collect();
-        !files_with(&in_hex, rig.path(name)).is_empty()
-    };
-    rig.fill(0);
-    assert!(is_exported("before"));
+    let in_hex: String = WRAPPED.bytes().map(|byte| format!("{byte:02x}")).collect();
+    let keeping = |node| files_with(WRAPPED, rig.dir(node)) + &files_with(&in_hex, rig.dir(node));
+    let day = |node| rig.dir(node).join("catalogue/2026-01-01.json");
+    for node in 0..2 {
+        soon("a directory for copies", || rig.dir(node).join("catalogue").exists());
+        rig.does(&format!("cluster export {}", day(node).display()));
+        has(&keeping(node), "2026-01-01.json");
+        has(&keeping(node), "meta.redb");
+    }
     rig.does("volume detach demo");
     rig.stop(1).unwrap();
     rig.does("volume delete demo");
-    assert!(!is_exported("after"));
-    assert_eq!(files_with(WRAPPED, rig.dir(1).join("disk")), "");
+    soon("no key in the store", || !keeping(0).contains("meta.redb"));
+    rig.start(1).unwrap();
+    soon("no key at all", || (0..2).all(|node| keeping(node).is_empty()));
+
+    rig.does("volume create next --size 1MiB --replicas 1");
+    rig.kill(0).unwrap();
+    rig.start(0).unwrap();
+    soon("what went into the new store", || rig.ask(0, "volume show next").code == 0);
+    rig.kill(0).unwrap();
+    rig.does(&format!("cluster recover --majority-is-lost --from {}", day(0).display()));
 }
 
 #[test]

@@ -80,6 +80,20 @@ impl Catalogue {
         self.security.wrapped.get(&volume).map(String::as_str)
     }
 
+    /// The volumes that have a key.
+    #[must_use]
+    pub fn encrypted(&self) -> impl ExactSizeIterator<Item = VolumeId> {
+        self.security.wrapped.keys().copied()
+    }
+
+    /// Has an old copy say that an encrypted volume is deleted. Whether it had the key.
+    pub(crate) fn erase(&mut self, id: VolumeId) -> bool {
+        let has_key = self.security.wrapped.contains_key(&id);
+        let Some(volume) = self.volumes.get_mut(&id).filter(|_| has_key) else { return false };
+        volume.attached = None;
+        self.delete_volume(id).is_ok()
+    }
+
     pub(super) fn change_security(&mut self, change: &SecurityChange) -> Result<Outcome, Rejected> {
         match change {
             SecurityChange::Roll(change) => {

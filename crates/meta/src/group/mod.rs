@@ -3,6 +3,7 @@
 mod alone;
 mod attend;
 mod bootstrap;
+mod erase;
 mod form;
 mod handle;
 mod heal;
@@ -92,6 +93,7 @@ impl MetaGroup {
         let leaving = inner.clone();
         tasks.spawn(async move { drop(leaving.is_superseded().await) });
         tasks.spawn(inner.clone().make_good());
+        tasks.spawn(inner.clone().erase());
         Ok(Self { inner, tasks: Arc::new(Mutex::new(tasks)) })
     }
 

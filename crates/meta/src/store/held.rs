@@ -7,7 +7,7 @@
 //! that succeeds the node's part in the group stands still, as while there is no room.
 
 use super::file::{Room, StoreFile};
-use super::{LOG, ONE, create, value};
+use super::{LOG, ONE, create, prepare, publish, value};
 use redb::{Database, DatabaseError, ReadableDatabase as _, ReadableTable as _};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -104,6 +104,21 @@ impl Held {
         self.room.allow_waiting(false);
         let mut inside = self.inside.write().unwrap_or_else(PoisonError::into_inner);
         (inside.db, inside.closed) = (None, true);
+    }
+
+    /// Goes on in a new file that has nothing of what was removed from this one. Where that cannot be written, this one stays.
+    pub(super) fn rewrite(&self) -> Result<(), String> {
+        let mut inside = self.inside.write().unwrap_or_else(PoisonError::into_inner);
+        let (Some(path), Some(old)) = (&self.path, &inside.db) else {
+            return Err("it is not open".to_owned());
+        };
+        let dir = path.parent().unwrap_or(path);
+        let new = prepare(dir, |new| copy(old, new))?;
+        // From here on, a failure is that of the store: the next caller renews it.
+        (inside.db, inside.life) = (None, inside.life + 1);
+        publish(&new, dir, path)?;
+        inside.db = Some(open(path, &self.room)?);
+        Ok(())
     }
 
     /// Puts a new file in the place of database number `life`. Whether there is one.

@@ -2,7 +2,7 @@
 //! snapshot and applies the log behind it.
 
 use super::snapshots::{Reach, Snapshots, Stored};
-use super::{Store, StoreError};
+use super::{Store, StoreError, key};
 use crate::Catalogue;
 use crate::raft::{Applied, Entry, LogId, State, StorageError, StoredMembership, Types, snapshot};
 use openraft::storage::RaftStateMachine;
@@ -122,7 +122,18 @@ impl RaftStateMachine<Types> for Machine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let applied = entries.into_iter().map(|entry| self.state.apply(entry)).collect();
+        let (mut applied, mut unerased) = (Vec::new(), None);
+        for entry in entries {
+            let (index, keys) = (entry.log_id.index, self.state.catalogue.encrypted().len());
+            applied.push(self.state.apply(entry));
+            if self.state.catalogue.encrypted().len() < keys {
+                unerased = Some(index);
+            }
+        }
+        if let Some(index) = unerased {
+            let noted = self.store.run(move |store| store.put(key::UNERASED, &index)).await;
+            noted.map_err(|error| StorageIOError::write_state_machine(&error))?;
+        }
         self.publish();
         Ok(applied)
     }

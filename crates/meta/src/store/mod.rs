@@ -5,6 +5,7 @@
 //! in a new file. The bytes are described in `docs/format/meta.md`.
 
 mod anew;
+mod erase;
 mod file;
 mod held;
 mod log;
@@ -70,6 +71,8 @@ pub(crate) mod key {
     pub(crate) const LATER: &str = "later";
     /// Where members may be found, while the log lists none.
     pub(crate) const CONTACTS: &str = "contacts";
+    /// Up to this index there were keys that are deleted, and may still be in the file.
+    pub(crate) const UNERASED: &str = "unerased";
 }
 
 /// Why the store could not do it.
@@ -264,15 +267,27 @@ fn create(
     path: &Path,
     fill: impl FnOnce(&Database) -> Result<(), redb::Error>,
 ) -> Result<(), String> {
+    publish(&prepare(dir, fill)?, dir, path)
+}
+
+fn prepare(
+    dir: &Path,
+    fill: impl FnOnce(&Database) -> Result<(), redb::Error>,
+) -> Result<PathBuf, String> {
     let new = dir.join(format!("{FILE}{}", crashsafe::TEMPORARY_SUFFIX));
     // 1. What a crash left here was never completed.
     crashsafe::remove(&new).map_err(|error| error.to_string())?;
     // 2. Whole and durable before any name that readers know leads to it.
     let made = Database::builder().set_cache_size(CACHE_BYTES).create(&new);
     let made = made.map_err(redb::Error::from).and_then(|db| fill(&db));
-    made.map_err(|error| error.to_string())?;
+    // Half a file would only take the room that is lacking.
+    made.inspect_err(|_| drop(crashsafe::remove(&new))).map_err(|error| error.to_string())?;
+    Ok(new)
+}
+
+fn publish(new: &Path, dir: &Path, path: &Path) -> Result<(), String> {
     // 3. Its name; 4. durable.
-    std::fs::rename(&new, path).map_err(|error| error.to_string())?;
+    std::fs::rename(new, path).map_err(|error| error.to_string())?;
     crashsafe::sync_dir(dir).map_err(|error| error.to_string())
 }
 

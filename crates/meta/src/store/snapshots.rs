@@ -74,6 +74,8 @@ impl Snapshots {
             let Some(at) = at else { return Ok(()) };
             let new = value::encode(&LogIdForm::from(at));
             let mut one = txn.open_table(ONE)?;
+            // Nobody knows what was deleted by the entries that this node never sees.
+            one.insert(key::UNERASED, value::encode(&at.index).as_slice())?;
             let purged = one.insert(key::PURGED, new.as_slice())?.map(|old| old.value().to_vec());
             let mut log = txn.open_table(LOG)?;
             // What comes behind stays only if it follows the very entry that the snapshot ends with.
