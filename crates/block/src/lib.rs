@@ -44,4 +44,10 @@ pub trait BlockDevice {
     /// the session was closed first. Never blocks; the caller bounds how much it
     /// has under way (`Request::charge_bytes`).
     fn submit(&self, session: &Rc<Session>, request: Request);
+
+    /// A number that has changed when a request of any session has taken the space of blocks away; `None` if
+    /// that can happen unseen.
+    fn discards(&self) -> Option<u64> {
+        None
+    }
 }

@@ -17,6 +17,10 @@ impl Patience {
 }
 
 impl BlockDevice for Patience {
+    fn discards(&self) -> Option<u64> {
+        self.device.discards()
+    }
+
     fn geometry(&self) -> Geometry {
         self.device.geometry()
     }

@@ -39,6 +39,7 @@ mod command;
 mod control;
 mod demand;
 mod inquiry;
+mod mapped;
 mod mode;
 mod nexus;
 mod opcodes;

@@ -8,6 +8,7 @@ use super::{
     answer::{cut, explain},
     cdb::{self, Cdb},
     demand::{Demand, Misfit, demand},
+    mapped::Mapped,
     reserve::{self, Undecided},
     scan::Scan,
     seat::{Clearing, Decision, Seat},
@@ -76,6 +77,7 @@ pub struct Nexus {
     /// The volume's size when the initiator last asked for something.
     size_bytes: u64,
     scan: Scan,
+    mapped: Mapped,
 }
 
 impl Nexus {
@@ -87,6 +89,7 @@ impl Nexus {
             events: VecDeque::new(),
             managing: Vec::new(),
             scan: Scan::default(),
+            mapped: Mapped::default(),
             session,
             unit,
             seat,
@@ -122,6 +125,7 @@ impl Nexus {
         self.session = device.open();
         *self.seat.session.borrow_mut() = self.session.clone();
         self.device = device;
+        self.mapped = Mapped::default();
     }
 
     /// A command has come.

@@ -4,6 +4,7 @@
 use super::{
     cdb::{Blocks, Check, Same},
     inquiry::UNMAP_RANGES_MAX,
+    mapped::Look,
     sense::Sense,
 };
 use holdfast_block::{BlockError, Extent, Op, Payload, Reply, Segments};
@@ -27,7 +28,7 @@ pub(super) enum Step {
     /// Well.
     Done,
     /// With parameter data.
-    Status(Vec<Extent>),
+    Status(Look, Vec<Extent>),
     /// Not at all.
     Fail(Sense),
     /// As the device said.
@@ -41,7 +42,7 @@ pub(super) enum Work {
     Same(SameWrite),
     Unmap(VecDeque<(u64, u64)>),
     OrWrite(OrWrite),
-    Status,
+    Status(Look),
 }
 
 /// Reads blocks, and compares them with what was sent.
@@ -269,9 +270,11 @@ impl Work {
             Self::Same(same) => same.write(),
             Self::Unmap(ranges) => unmap_next(ranges),
             Self::OrWrite(or) => or.read(),
-            Self::Status => {
-                Step::Ask(Op::Status { offset: place.offset(), len: place.len(), one: false })
-            }
+            Self::Status(Look { asked, .. }) => Step::Ask(Op::Status {
+                offset: asked.start,
+                len: asked.end - asked.start,
+                one: false,
+            }),
         }
     }
 
@@ -296,8 +299,8 @@ impl Work {
             (Self::Same(same), _) => same.write(),
             (Self::Unmap(ranges), _) => unmap_next(ranges),
             (Self::OrWrite(or), Reply::Data(data)) => or.set(data),
-            (Self::Status, Reply::Status(extents)) => Step::Status(extents),
-            (Self::OrWrite(_) | Self::Status | Self::Verify(_), _) => Step::Done,
+            (Self::Status(look), Reply::Status(extents)) => Step::Status(look.clone(), extents),
+            (Self::OrWrite(_) | Self::Status(_) | Self::Verify(_), _) => Step::Done,
         }
     }
 }

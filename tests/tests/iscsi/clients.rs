@@ -67,6 +67,21 @@ fn qemu_reads_what_it_wrote_and_nbd_sees_the_same() {
 }
 
 #[test]
+fn a_session_sees_the_holes_that_another_client_makes() {
+    let (fixture, dir) = (serve(&[]), tempfile::tempdir().unwrap());
+    let bridge = Bridge::start(&url(&fixture, "demo"), &dir.path().join("bridge"));
+    let by_nbd =
+        |what| ok(&mut command!("qemu-io", "-d", "unmap", "-f", "raw", "-c", what, fixture.unix()));
+    let map = |uri: &str| ok(&mut command!("nbdinfo", "--map", "--totals", uri));
+    // QEMU remembers only the last run of data.
+    by_nbd("write 100M 4k");
+    for change in ["write 0 8M", "discard 3M 64k", "write -z -u 1M 4k", "write 3M 8k"] {
+        by_nbd(change);
+        assert_eq!(map(&bridge.uri), map(fixture.unix()), "{change}");
+    }
+}
+
+#[test]
 fn fio_verifies_through_a_bridge() {
     let fixture = serve(&[]);
     let bridge = Bridge::start(&url(&fixture, "demo"), &fixture.path("bridge.sock"));

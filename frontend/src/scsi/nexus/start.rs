@@ -70,9 +70,14 @@ impl Nexus {
                 (Work::or_write(place(blocks), data, pool), blocks)
             }
             (Cdb::LbaStatus { lba, .. }, _) => {
-                let left = geometry.size_bytes / block_bytes - lba;
-                let count = left.min(self.scan.ahead(lba) / block_bytes);
-                (Work::Status, Blocks { lba, count })
+                let last = geometry.size_bytes - block_bytes..geometry.size_bytes;
+                let look = self.mapped.look(
+                    lba * block_bytes,
+                    self.scan.ahead(lba),
+                    last,
+                    self.device.discards(),
+                );
+                (Work::Status(look), Blocks { lba, count: 0 })
             }
             (Cdb::Unmap { .. }, data) => {
                 let blocks = geometry.size_bytes / block_bytes;
@@ -108,7 +113,8 @@ impl Nexus {
             Step::Done => self.good(tag, Segments::new()),
             Step::Fail(sense) => self.refuse(tag, sense.into()),
             Step::Broken(error) => self.broken(tag, error),
-            Step::Status(extents) => {
+            Step::Status(look, extents) => {
+                let extents = self.mapped.answer(&look, extents, self.device.discards());
                 let Some(Ok(Cdb::LbaStatus { lba, alloc })) =
                     self.tasks.get(tag).map(|task| task.cdb)
                 else {
