@@ -2,32 +2,25 @@
 //! [`Shelf::flush`], acknowledged when they are on stable storage.
 //!
 //! Small writes go into the WAL with their payload. Writes of whole slots go
-//! straight into *fresh* slots of the data area, at the same time as their
-//! description goes into the WAL; the WAL counts the entry as durable only once
-//! the data is ([`holdfast_wal::Wal::release`]), so an acknowledgement is of both.
+//! straight into slots of the data area (`fresh`).
 //!
 //! Everything that goes to the WAL passes the *outbox* in order, records and
 //! control entries alike. It empties in the same turn unless the ring is short
 //! of space.
 
 use super::{
-    Event, Kind, Shelf,
+    Event, Shelf,
     control::Control,
     index::Does,
     log::{LogOp, LogRecord, Logged, Step},
-    meta::{Body, FreshSlots, Meta, MetaOp},
+    meta::{Body, Meta, MetaOp},
     pace::APPLY_IN_FLIGHT_MAX,
     replica::{VolIx, carry_charge, is_logged},
-    token,
 };
-use crate::store::PhysSlot;
-use holdfast_io::{Buf, DiskError, IoQueue, Op, OpResult};
-use holdfast_types::{
-    BlockRange, Lsn, SLOT_BLOCKS, SLOT_BYTES, VolumeId,
-    mutant::{self, Mutant},
-};
+use holdfast_io::{Buf, IoQueue};
+use holdfast_types::{Lsn, SLOT_BLOCKS, VolumeId};
 use holdfast_wal::{AppendError, Entry, EntryId, Position};
-use holdfast_wire::{Append, BlockCrcs, Record, RecordOp, Refusal, Stamps, StreamSession};
+use holdfast_wire::{Append, Record, RecordOp, Refusal, Stamps, StreamSession};
 
 /// Something that waits to go into the WAL.
 #[derive(Debug)]
@@ -63,17 +56,6 @@ pub(super) enum Pending {
         committed: Lsn,
     },
     Control(Control),
-}
-
-/// Data on its way into fresh slots.
-#[derive(Debug)]
-pub(super) struct FreshWrite {
-    volume: VolIx,
-    lsn: Lsn,
-    /// Operations in flight.
-    ops: u32,
-    /// Once it is in the WAL.
-    entry: Option<EntryId>,
 }
 
 impl Shelf {
@@ -191,86 +173,6 @@ impl Shelf {
                 entry.reserved = true;
                 self.space.reserved += 1;
             }
-        }
-    }
-
-    /// Decides where a write's data goes, and starts it if that is a fresh slot.
-    fn place_write(
-        &mut self,
-        at: VolIx,
-        lsn: Lsn,
-        range: BlockRange,
-        data: Buf,
-        crcs: BlockCrcs,
-    ) -> LogOp {
-        let Some(slots) = self.take_fresh_slots(range) else {
-            return LogOp::Write { range, crcs, payload: Some(data) };
-        };
-        self.intake.fresh_since_cut += slots.len() as u64;
-        let write = self.fresh.insert(FreshWrite { volume: at, lsn, ops: 0, entry: None });
-        let mut first = 0;
-        while first < slots.len() {
-            let mut end = first + 1;
-            while end < slots.len() && slots[end] == slots[end - 1] + 1 {
-                end += 1;
-            }
-            let (file, offset) = self.store.place(PhysSlot(slots[first]));
-            let mut bufs = self.spare_bufs.pop().unwrap_or_default();
-            bufs.push(data.slice(first * SLOT_BYTES..end * SLOT_BYTES));
-            self.ops.push(
-                token(Kind::Fresh, write, 0),
-                Op::Write { file, offset, bufs, durable: !mutant::active(Mutant::FreshNotSynced) },
-            );
-            if let Some(write) = self.fresh.get_mut(write) {
-                write.ops += 1;
-            }
-            first = end;
-        }
-        LogOp::Fresh { range, crcs, slots, payload: Some(data), writing: Some(write) }
-    }
-
-    /// Fresh slots for a write of whole slots, if there are any to spare.
-    fn take_fresh_slots(&mut self, range: BlockRange) -> Option<FreshSlots> {
-        let wanted = range.count / SLOT_BLOCKS as u64;
-        if !range.is_slot_aligned() || self.space.available(&self.store) < wanted {
-            return None;
-        }
-        let mut slots = FreshSlots::new();
-        while (slots.len() as u64) < wanted {
-            let Some(run) = self.store.alloc_run((wanted - slots.len() as u64) as u32) else {
-                for slot in slots {
-                    self.store.free_unused(PhysSlot(slot));
-                }
-                return None;
-            };
-            slots.extend((0..u64::from(run.count)).map(|i| run.start.0 + i));
-        }
-        Some(slots)
-    }
-
-    pub(super) fn fresh_written(&mut self, write: u32, result: Result<OpResult, DiskError>) {
-        match result {
-            Ok(OpResult::Written(bufs)) => self.keep_bufs(bufs),
-            Ok(other) => unreachable!("a write ended as {other:?}"),
-            Err(error) => return self.fail(error),
-        }
-        let Some(state) = self.fresh.get_mut(write) else { unreachable!("an unknown write ended") };
-        state.ops -= 1;
-        if state.ops > 0 {
-            return;
-        }
-        let Some(state) = self.fresh.remove(write) else { return };
-        if let Some(volume) = self.replicas.get_mut(state.volume)
-            && let Some(record) = volume.log.record_mut(state.lsn)
-            && let LogOp::Fresh { payload, writing, .. } = &mut record.op
-            && *writing == Some(write)
-        {
-            *payload = None;
-            *writing = None;
-        }
-        if let Some(entry) = state.entry {
-            self.wal.release(entry);
-            self.durable_advanced();
         }
     }
 

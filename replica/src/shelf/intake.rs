@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
 pub(super) struct Intake {
+    /// Data for fresh slots that has not started, oldest first.
+    pub(super) fresh_runs: VecDeque<super::fresh::FreshRun>,
     /// The meta of the entry that is being logged.
     pub(super) meta: Vec<u8>,
     pub(super) outbox: VecDeque<Outgoing>,

@@ -21,6 +21,7 @@ mod control;
 mod copy;
 mod digest;
 mod fill;
+mod fresh;
 mod full;
 mod give_back;
 mod history;
@@ -63,7 +64,7 @@ pub use taken::{DiskSpace, LogSpace};
 
 use self::{
     answers::Answers,
-    append::{FreshWrite, Outgoing, Pending},
+    append::{Outgoing, Pending},
     cache::{Counts, PayloadCache},
     carry::Carry,
     clients::Clients,
@@ -150,7 +151,7 @@ pub struct Shelf {
     intake: Intake,
     counts: Counts,
     cache: PayloadCache,
-    fresh: Slab<FreshWrite>,
+    fresh: Slab<fresh::FreshWrite>,
 
     reads: Reads,
     statuses: Slab<StatusTask>,
@@ -413,6 +414,7 @@ impl Shelf {
         self.turn_applied();
         self.trim_cache();
         self.flush_wal(queue);
+        self.start_fresh();
         self.store.flush(queue);
         for (token, op) in self.ops.drain() {
             queue.push(token, op);

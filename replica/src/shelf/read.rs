@@ -17,7 +17,7 @@ use super::{
     waiters::Waiter,
 };
 use crate::store::{Lookup, PhysSlot};
-use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
+use holdfast_io::{Buf, Completion, DiskError, FileId, IoQueue, Op, OpResult};
 use holdfast_types::{
     BLOCK_BYTES, BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId,
     block_crc,
@@ -129,6 +129,21 @@ pub(super) struct Reads {
 const SPARE_TASKS_MAX: usize = READS_IN_FLIGHT_MAX;
 
 impl Shelf {
+    /// Whether this is the good end of a disk operation for [`Self::read`].
+    #[must_use]
+    pub fn ends_read(completion: &Completion) -> bool {
+        let kind = |token: holdfast_io::Token| token.0 >> (2 * super::NUMBER_BITS);
+        kind(completion.token) == kind(token(Kind::Read, 0, 0)) && completion.result.is_ok()
+    }
+
+    /// All of [`Self::flush`] that is needed when reads have begun or ended, and nothing else has happened.
+    pub fn flush_reads(&mut self, queue: &mut IoQueue) {
+        self.store.flush(queue);
+        for (token, op) in self.ops.drain() {
+            queue.push(token, op);
+        }
+    }
+
     pub(super) fn take_read(
         &mut self,
         tag: Tag,

@@ -82,7 +82,7 @@ pub const HUNTS: &[Hunt] = &[
     Hunt {
         mutant: Mutant::FreshNotSynced,
         what: "a write to fresh slots counts when it is written, not when it is on stable storage",
-        places: &["replica/src/shelf/append.rs"],
+        places: &["replica/src/shelf/fresh.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },

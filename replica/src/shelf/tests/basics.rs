@@ -89,6 +89,32 @@ fn whole_slots_go_into_fresh_slots_and_never_through_the_log() {
 }
 
 #[test]
+fn fresh_slots_wait_for_their_frame_and_neighbours_are_one_operation() {
+    let (mut rig, mut writer) = start();
+    let mut queue = IoQueue::new();
+    rig.shelf.wal.set_window(1);
+    for nth in 0..4 {
+        writer.write(&mut rig, 64 * nth, 16, 100 * nth + 1);
+        rig.shelf.flush(&mut queue);
+    }
+    assert_eq!(rig.shelf.intake.fresh_runs.len(), 3, "one frame is under way");
+    rig.disk.submit(&mut queue);
+    rig.shelf.wal.set_window(2);
+    rig.shelf.flush(&mut queue);
+    assert_eq!(queue.len(), 2, "the next frame, and all its data");
+    assert_eq!(rig.shelf.fresh.len(), 4, "none counts as written");
+    rig.disk.submit(&mut queue);
+    writer.commit_all(&mut rig);
+    rig.crash();
+    let mut writer = Writer::attach(&mut rig, VOLUME, 2);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    writer.commit_all(&mut rig);
+    for nth in 0..4 {
+        assert_eq!(writer.read(&mut rig, 64 * nth + 15, 1), [100 * nth + 16]);
+    }
+}
+
+#[test]
 fn a_discard_frees_what_it_covers_and_leaves_no_trace_where_nothing_was() {
     let (mut rig, mut writer) = start();
     writer.write(&mut rig, 0, 64, 1);

@@ -16,10 +16,15 @@ fn start() -> (Rig, Writer) {
     (rig, writer)
 }
 
-/// Starts a write to a fresh slot and fails it, before anything else ends.
-fn fail_fresh_write(rig: &mut Rig, writer: &mut Writer, queue: &mut IoQueue) {
+/// Starts a write to a fresh slot and so many `small` ones, and fails the first before anything else ends.
+fn fail_fresh_write(rig: &mut Rig, writer: &mut Writer, small: u64) {
+    let queue = &mut IoQueue::new();
     writer.write(rig, 1024, 16, 1);
     rig.shelf.flush(queue);
+    for i in 0..small {
+        writer.write(rig, i, 1, i);
+        rig.shelf.flush(queue);
+    }
     let mut failing = None;
     for (token, op) in queue.drain().collect::<Vec<(Token, _)>>() {
         match (token.0 >> 56) as u8 {
@@ -46,12 +51,7 @@ fn fail_fresh_write(rig: &mut Rig, writer: &mut Writer, queue: &mut IoQueue) {
 fn what_waits_for_the_log_when_the_data_area_fails_stays_out_of_it() {
     let (mut rig, mut writer) = start();
     writer.commit_all(&mut rig);
-    let mut queue = IoQueue::new();
-    for i in 0..holdfast_wal::WINDOW_DEFAULT as u64 + 2 {
-        writer.write(&mut rig, i, 1, i);
-        rig.shelf.flush(&mut queue);
-    }
-    fail_fresh_write(&mut rig, &mut writer, &mut queue);
+    fail_fresh_write(&mut rig, &mut writer, holdfast_wal::WINDOW_DEFAULT as u64 + 2);
     let head = rig.shelf.wal.cut().position;
     rig.settle();
     assert_eq!(rig.shelf.wal.cut().position, head, "nothing is logged any more");
@@ -67,7 +67,7 @@ fn a_checkpoint_ends_with_the_disk() {
     while rig.shelf.round.phase != Phase::Checkpoint {
         rig.turn();
     }
-    fail_fresh_write(&mut rig, &mut writer, &mut IoQueue::new());
+    fail_fresh_write(&mut rig, &mut writer, 0);
     rig.settle();
     assert_eq!(rig.shelf.round.phase, Phase::Checkpoint, "it was completed");
 }
