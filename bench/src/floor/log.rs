@@ -1,7 +1,7 @@
 //! The log of one node: what waits becomes one frame, a block of header and the payloads,
 //! written durably with one vectored write to a ring that was written before.
 
-use super::inbox::Payload;
+use super::{Variant, inbox::Payload};
 use holdfast_io::{Buf, BufPool, Completion, Disk, FileId, IoQueue, Op, OpResult, OpenMode, Token};
 use std::{collections::VecDeque, io};
 
@@ -36,6 +36,7 @@ struct Flight {
 
 /// A ring of frames.
 pub(super) struct Log {
+    pub(super) variant: Variant,
     file: FileId,
     ring_bytes: u64,
     pool: BufPool,
@@ -52,8 +53,14 @@ pub(super) struct Log {
 
 impl Log {
     /// An empty log in a file of its own.
-    pub(super) fn create(disk: &mut dyn Disk, pool: &BufPool, ring_bytes: u64) -> io::Result<Self> {
+    pub(super) fn create(
+        disk: &mut dyn Disk,
+        pool: &BufPool,
+        ring_bytes: u64,
+        variant: Variant,
+    ) -> io::Result<Self> {
         Ok(Self {
+            variant,
             file: write_file(disk, pool, LOG_FILE, ring_bytes)?,
             ring_bytes,
             pool: pool.clone(),
@@ -71,6 +78,7 @@ impl Log {
 
     /// Adds a batch.
     pub(super) fn append(&mut self, payload: Payload) -> Serial {
+        payload.iter().for_each(|piece| self.variant.look_at(piece));
         self.waiting_bytes += payload.iter().map(|piece| piece.len()).sum::<usize>();
         self.waiting.push_back(payload);
         self.appended += 1;

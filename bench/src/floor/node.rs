@@ -55,7 +55,7 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
     let pool = BufPool::new(ARENA_BYTES);
     let mut disk = open_disk(&args.dir, BackendChoice::Auto, std::slice::from_ref(&pool))?;
     let ring_bytes = args.bytes.clamp(LOG_BYTES_MIN, LOG_BYTES_MAX);
-    let log = Log::create(disk.as_mut(), &pool, ring_bytes)?;
+    let log = Log::create(disk.as_mut(), &pool, ring_bytes, args.variant)?;
     let manner = Manner {
         spin: Duration::from_micros(args.variant.spin_us),
         sockets_first: args.variant.sockets_first,

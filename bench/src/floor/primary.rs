@@ -192,6 +192,7 @@ impl Primary {
             return Ok(());
         };
         let Some(read) = &mut self.reads[place] else { return Ok(()) };
+        self.log.variant.look_at(&buf);
         read.pieces[piece as usize] = Some(buf.freeze());
         read.missing -= 1;
         if read.missing > 0 {

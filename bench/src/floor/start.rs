@@ -2,6 +2,7 @@
 
 use super::node::READY;
 use clap::Args;
+use holdfast_types::{BLOCK_BYTES, block_crc};
 use std::{
     fs,
     io::{self, BufRead as _, BufReader},
@@ -9,7 +10,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// How a floor goes about it. The default is the product's way.
+/// How a floor goes about it.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct Variant {
     /// Looks for news for so many µs before it sleeps.
@@ -18,6 +19,20 @@ pub struct Variant {
     /// Sends to the other nodes before it submits to its own disk.
     #[arg(long)]
     pub sockets_first: bool,
+    /// Computes the checksum of each block that it logs or reads, and does nothing with it.
+    #[arg(long)]
+    pub checksums: bool,
+}
+
+impl Variant {
+    /// Does to payload what this variant does.
+    pub(super) fn look_at(self, payload: &[u8]) {
+        if self.checksums {
+            for block in payload.chunks_exact(BLOCK_BYTES) {
+                std::hint::black_box(block_crc(block));
+            }
+        }
+    }
 }
 
 /// Three processes that serve. They end when this is dropped.
@@ -100,6 +115,7 @@ impl Floor {
         if variant.sockets_first {
             command.arg("--sockets-first");
         }
+        command.args(variant.checksums.then_some("--checksums"));
         // It ends when its standard input does, with us at the latest.
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let stdout = child.stdout.take();

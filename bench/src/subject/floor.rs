@@ -13,14 +13,20 @@ pub struct Floor {
 }
 
 impl Floor {
-    /// Starts it, in the product's way.
+    /// Starts it, with `checksums` or without.
     ///
     /// # Errors
     /// When it does not serve.
-    pub fn start(layout: &Layout) -> Result<Floor> {
+    pub fn start(layout: &Layout, checksums: bool) -> Result<Floor> {
         let program = std::env::current_exe().map_err(Error::io("find this program"))?;
         let (bytes, volumes) = (layout.volume_bytes, layout.volumes);
-        let floor = floor::start(&program, &layout.dir, bytes, volumes, Variant::default());
+        let floor = floor::start(
+            &program,
+            &layout.dir,
+            bytes,
+            volumes,
+            Variant { checksums, ..Variant::default() },
+        );
         let floor = floor.map_err(Error::io("start the floor"))?;
         let volume = |number| Volume::nbd_uri(&floor.uri(number));
         let volumes = layout.numbers().map(volume).collect();

@@ -106,6 +106,8 @@ pub enum Kind {
     HoldfastX1,
     /// The system calls of a replicated write alone.
     Floor,
+    /// The same, and a checksum of every block.
+    FloorCrc,
     /// The files, without a server.
     Raw,
     /// qemu-nbd on one raw file: unreplicated.
@@ -145,6 +147,7 @@ impl Kind {
             Kind::HoldfastTls => "holdfast-tls",
             Kind::HoldfastEncrypted => "holdfast-encrypted",
             Kind::Floor => FLOOR,
+            Kind::FloorCrc => "floor-crc",
             Kind::Raw => "raw",
             Kind::QemuNbd => BASELINE,
             Kind::Quorum => "quorum",
@@ -180,6 +183,9 @@ impl Kind {
                 let setup = "three processes of the bench that send, log and acknowledge, and do nothing \
                              else; what is written is not read back";
                 ("floor, 3 copies", 3, true, setup)
+            }
+            Kind::FloorCrc => {
+                ("floor with checksums", 3, true, "the floor, and CRC-32 of every block")
             }
             Kind::Raw => (
                 "raw file",
@@ -263,7 +269,7 @@ impl Kind {
             | Kind::IscsiBridge
             | Kind::Libnbd
             | Kind::Device => "holdfast",
-            Kind::Floor => return Some(env!("CARGO_PKG_VERSION").to_owned()),
+            Kind::Floor | Kind::FloorCrc => return Some(env!("CARGO_PKG_VERSION").to_owned()),
             Kind::Raw => "fio",
             Kind::QemuNbd | Kind::Quorum | Kind::TgtAlikeBridge | Kind::TgtBridge => "qemu-nbd",
             Kind::Ceph => return ceph::version(),
@@ -291,7 +297,9 @@ impl Kind {
     #[must_use]
     pub fn needs(self) -> &'static [Needs] {
         match self {
-            Kind::HoldfastX3 | Kind::HoldfastX1 | Kind::Floor | Kind::Raw => &[FIO],
+            Kind::HoldfastX3 | Kind::HoldfastX1 | Kind::Floor | Kind::FloorCrc | Kind::Raw => {
+                &[FIO]
+            }
             Kind::HoldfastTls | Kind::HoldfastEncrypted | Kind::Libnbd | Kind::Device => &[FIO],
             Kind::QemuNbd | Kind::Quorum => &[FIO, QEMU],
             Kind::Ceph => &[FIO, ceph::NEEDS],
@@ -316,7 +324,7 @@ impl Kind {
             Kind::Libnbd | Kind::Device => 3 * holdfast,
             Kind::HoldfastTls | Kind::HoldfastEncrypted => 3 * holdfast,
             Kind::HoldfastX1 | Kind::IscsiX1Bridge => holdfast,
-            Kind::Floor => area_bytes + FLOOR_LOGS,
+            Kind::Floor | Kind::FloorCrc => area_bytes + FLOOR_LOGS,
             Kind::Raw | Kind::QemuNbd | Kind::TgtAlikeBridge | Kind::TgtBridge => area_bytes,
             Kind::Quorum => 3 * area_bytes,
             Kind::Ceph => ceph::room_bytes(area_bytes),
@@ -333,7 +341,9 @@ impl Kind {
             Kind::HoldfastTls => Box::new(holdfast::Nodes::three_with_tls(layout)?),
             Kind::HoldfastEncrypted => Box::new(holdfast::Nodes::three_with_encryption(layout)?),
             Kind::HoldfastX1 => Box::new(holdfast::Nodes::one(layout)?),
-            Kind::Floor => Box::new(floor::Floor::start(layout)?),
+            Kind::Floor | Kind::FloorCrc => {
+                Box::new(floor::Floor::start(layout, self == Kind::FloorCrc)?)
+            }
             Kind::Raw => Box::new(raw::Raw::new(layout)?),
             Kind::QemuNbd => Box::new(qemu::Plain::start(layout)?),
             Kind::Quorum => Box::new(qemu::Quorum::start(layout)?),
