@@ -66,6 +66,7 @@ async fn start_with(
             node: NODE,
             lease_ms: 1000,
             shrink_after_ms: 5000,
+            poll_us: 50,
             proposals,
         })
     };

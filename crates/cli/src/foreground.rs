@@ -211,6 +211,7 @@ fn timing(args: &TimingArgs) -> TimingConfig {
     TimingConfig {
         lease_ms: args.lease_ms.into(),
         shrink_after_ms: args.shrink_after_ms.into(),
+        poll_us: args.poll_us.into(),
         replace_after_ms: args.replace_after.0,
         scrub: ScrubConfig {
             every_ms: args.scrub_every.0,

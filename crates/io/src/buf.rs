@@ -93,6 +93,12 @@ impl BufPool {
         self.arena.stats()
     }
 
+    /// Asks for large pages, before the arena is used. Where memory is fragmented, a large buffer is else one
+    /// segment for each small page, and disks take it at half the speed.
+    pub(crate) fn prefer_large_pages(&self) {
+        self.arena.prefer_large_pages();
+    }
+
     /// The arena's name.
     #[must_use]
     pub fn arena(&self) -> ArenaId {

@@ -1,6 +1,6 @@
 //! One connection to another node, as the shard drives it.
 //!
-//! What is to be sent gathers until the end of the turn and then leaves with one
+//! What is to be sent gathers in a turn and then leaves with one
 //! gathered write, by the driver itself. What comes is decoded by the link's own task and handed to
 //! whoever runs it. What waits to be sent is bounded in bytes and in time: a peer that does
 //! not take it is cut off, and nobody waits for it.
@@ -94,7 +94,7 @@ impl Link {
         self.queue.borrow().bytes()
     }
 
-    /// Sends a frame at the end of the turn.
+    /// Sends a frame with what else the turn gathers.
     pub fn push(self: &Rc<Self>, frame: &Frame) {
         if self.is_over() || self.finishing.borrow().is_some() {
             return;

@@ -157,6 +157,8 @@ pub struct TimingConfig {
     pub lease_ms: u64,
     /// A replica that has not kept up for so long is taken out of its set.
     pub shrink_after_ms: u64,
+    /// For so long a busy shard looks for news before it sleeps.
+    pub poll_us: u64,
     /// A replica that was away for so long is built anew elsewhere, and another node votes instead of one
     /// that was.
     pub replace_after_ms: u64,
@@ -175,6 +177,7 @@ impl Default for TimingConfig {
         Self {
             lease_ms: 1000,
             shrink_after_ms: 5000,
+            poll_us: 100,
             replace_after_ms: 600_000,
             scrub: ScrubConfig::default(),
             io_timeout_ms: 0,

@@ -314,6 +314,7 @@ pub(crate) struct ShardSettings {
     pub(crate) node: NodeId,
     pub(crate) lease_ms: u64,
     pub(crate) shrink_after_ms: u64,
+    pub(crate) poll_us: u64,
     pub(crate) proposals: tokio::sync::mpsc::Sender<holdfast_engine::runtime::SetProposal>,
 }
 
@@ -339,8 +340,8 @@ pub(crate) fn open_all(
             Err(error) => return Err(error),
         }
     }
-    let ShardSettings { node, lease_ms, shrink_after_ms, proposals } = settings;
-    Ok(ShardParts { pool, disks, node, lease_ms, shrink_after_ms, proposals })
+    let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } = settings;
+    Ok(ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals })
 }
 
 #[cfg(test)]

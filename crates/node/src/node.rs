@@ -170,6 +170,7 @@ impl Running {
             node: data.node(),
             lease_ms: config.timing.lease_ms,
             shrink_after_ms: config.timing.shrink_after_ms,
+            poll_us: config.timing.poll_us,
             proposals: propose,
         };
         let (store, known) = (config.store.clone(), inventory.clone());

@@ -147,6 +147,7 @@ pub struct EngineCore {
     log: RecordLog,
     commit: Lsn,
     uncommitted_bytes: usize,
+    discards: u64,
     sessions: Sessions,
     ops: Ops,
     queues: Queues,
@@ -185,6 +186,7 @@ impl EngineCore {
             log: RecordLog::new(Lsn::ZERO),
             commit: Lsn::ZERO,
             uncommitted_bytes: 0,
+            discards: 0,
             sessions: Sessions::default(),
             ops: Ops::default(),
             queues: Queues::default(),
@@ -321,6 +323,12 @@ impl EngineCore {
     #[must_use]
     pub fn last_lsn(&self) -> Lsn {
         self.log.last()
+    }
+
+    /// Records of discards that it has committed.
+    #[must_use]
+    pub fn discards(&self) -> u64 {
+        self.discards
     }
 
     /// Requests submitted and not yet answered.

@@ -19,3 +19,14 @@ pub(super) struct Queues {
     /// Reads that wait for a complete member.
     pub(super) stalled: VecDeque<(OpId, Part)>,
 }
+
+impl Queues {
+    pub(super) fn are_empty(&self) -> bool {
+        let Self { committing, parked, ready, stalled, partial, unpark: _ } = self;
+        committing.is_empty()
+            && parked.is_empty()
+            && ready.is_empty()
+            && stalled.is_empty()
+            && partial.is_empty()
+    }
+}

@@ -15,6 +15,18 @@ use holdfast_wire::Refusal;
 pub const STATUS_BYTES_MAX: u64 = 128 << 20;
 
 impl EngineCore {
+    /// Whether nothing but plain reads is under way, and none of them waits in here. As long as that is so,
+    /// reads and their answers need neither credits nor [`Self::flush`].
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        self.state.name() == super::StateName::Serving
+            && self.all_is_committed()
+            && self.queues.are_empty()
+            && self.sessions.backlog_is_empty()
+            && self.mends.is_empty()
+            && matches!(self.secrecy, super::Secrecy::Plain)
+    }
+
     /// Sends a request's read to the next member to try.
     pub(super) fn fetch(&mut self, id: OpId, part: Part) {
         let (at, epoch) = (self.commit, self.epoch);

@@ -7,7 +7,7 @@ use super::state::StateName;
 use super::{Command, EngineCore, Link, MemberId, StopReason};
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
-use holdfast_wire::{Ack, Append, Credits, Record, Refusal, StreamSession};
+use holdfast_wire::{Ack, Append, Credits, Record, RecordOp, Refusal, StreamSession};
 use std::time::Duration;
 
 /// Payload of one append at most, unless it is a single record: bounds the frame
@@ -66,9 +66,10 @@ impl EngineCore {
         }
         let from = self.commit.next().max(self.past.epoch_start);
         let count = (held.get() - from.get() + 1) as usize;
-        let records = self.log.from(from).take(count);
-        let bytes: usize = records.map(|(record, _)| payload_bytes(record)).sum();
-        self.uncommitted_bytes -= bytes;
+        for (record, _) in self.log.from(from).take(count) {
+            self.uncommitted_bytes -= payload_bytes(record);
+            self.discards += u64::from(matches!(record.op, RecordOp::Discard { .. }));
+        }
         self.secrecy.committed(self.log.from(from).take(count).map(|(record, _)| record));
         self.commit = held;
         self.time.moved = self.time.now;

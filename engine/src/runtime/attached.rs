@@ -58,7 +58,7 @@ impl Attached {
         }
     }
 
-    /// Sends at the end of the turn.
+    /// Sends with what else the turn gathers.
     pub(super) fn send(&self, member: MemberId, frame: &Frame) {
         self.with_link(member, |link| link.push(frame));
     }

@@ -2,11 +2,15 @@
 
 use super::{DiskParts, DiskStatus, DiskWork};
 use crate::shard::PlaceNo;
-use holdfast_io::{Completion, Disk, DiskError};
+use holdfast_io::{Completion, Disk, DiskError, OpResult};
 use holdfast_replica::{RecoveryReport, Shelf};
 use holdfast_types::DiskId;
 use std::time::Instant;
 use tokio::task::AbortHandle;
+
+/// What a turn takes of a disk's ended reads. It is checked and sent while it is in the processor's cache, and
+/// clients read their sockets empty while the next is checked.
+const TURN_READ_BYTES: usize = 512 << 10;
 
 /// What carries out the operations of a disk's replicas.
 pub(super) struct Device {
@@ -15,6 +19,8 @@ pub(super) struct Device {
     pub(super) disk: Box<dyn Disk>,
     recovery: RecoveryReport,
     work: DiskWork,
+    /// Reads that have ended and wait for a turn, oldest first.
+    ended: Vec<Completion>,
     /// When [`Self::poll`] was called last.
     polled: Option<Instant>,
     /// It was said that writes wait for space.
@@ -30,10 +36,23 @@ impl Device {
         let id = shelf.disk_id();
         let (work, polled) = (DiskWork::default(), None);
         let fullness_told = false;
-        (Self { id, label, disk, recovery, work, polled, fullness_told, waker: None }, shelf)
+        (
+            Self {
+                id,
+                label,
+                disk,
+                recovery,
+                work,
+                ended: Vec::new(),
+                polled,
+                fullness_told,
+                waker: None,
+            },
+            shelf,
+        )
     }
 
-    /// Appends what has completed since the last call, and counts it. What was under way all the time was so since then.
+    /// Appends a turn's share of what has completed, and counts it. What was under way all the time was so since the last call.
     pub(super) fn poll(&mut self, now: Instant, done: &mut Vec<Completion>) {
         if let Some(before) = self.polled.replace(now) {
             let each = now.saturating_duration_since(before);
@@ -41,7 +60,8 @@ impl Device {
             self.work.took += each * u32::try_from(self.disk.in_flight()).unwrap_or(u32::MAX);
         }
         let before = done.len();
-        self.disk.poll(done);
+        self.disk.poll(&mut self.ended);
+        take_share(&mut self.ended, done);
         let ended = &done[before..];
         self.work.operations += ended.len() as u64;
         self.work.errors += ended.iter().filter(|ended| ended.result.is_err()).count() as u64;
@@ -96,6 +116,17 @@ impl Device {
     }
 }
 
+/// All but the reads beyond [`TURN_READ_BYTES`]: no commit waits behind those.
+fn take_share(ended: &mut Vec<Completion>, done: &mut Vec<Completion>) {
+    let mut bytes = 0;
+    done.extend(ended.extract_if(.., |ended| {
+        let Ok(OpResult::Read(read)) = &ended.result else { return true };
+        let fits = bytes < TURN_READ_BYTES;
+        bytes += read.len();
+        fits
+    }));
+}
+
 impl Drop for Device {
     fn drop(&mut self) {
         if let Some(waker) = &self.waker {
@@ -109,6 +140,15 @@ impl Drop for Device {
 pub(super) struct Devices(Vec<Option<Device>>);
 
 impl Devices {
+    /// Whether reads have ended that no turn has taken.
+    pub(super) fn hold_reads(&self) -> bool {
+        self.iter().any(|(_, device)| !device.ended.is_empty())
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.iter().map(|(_, device)| device.disk.in_flight()).sum()
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (PlaceNo, &Device)> {
         let places = self.0.iter().enumerate();
         places.filter_map(|(at, device)| Some((PlaceNo(at), device.as_ref()?)))
@@ -133,6 +173,27 @@ impl Devices {
     pub(super) fn remove(&mut self, place: PlaceNo) {
         if let Some(device) = self.0.get_mut(place.0) {
             *device = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_io::{BufPool, Token};
+
+    #[test]
+    fn large_reads_take_turns_and_hold_nothing_else_up() {
+        let pool = BufPool::new(0);
+        let read = |kib: usize| OpResult::Read(pool.alloc(kib << 10));
+        let results = [read(1024), read(256), read(256), read(4), OpResult::Done];
+        let end =
+            |(result, nth)| Completion { token: Token(nth), result: Ok(result), unwritten: None };
+        let mut ended: Vec<_> = results.into_iter().zip(0..).map(end).collect();
+        for turn in [&[0, 4][..], &[1, 2], &[3], &[]] {
+            let mut done = Vec::new();
+            take_share(&mut ended, &mut done);
+            assert_eq!(done.iter().map(|done| done.token.0).collect::<Vec<_>>(), turn);
         }
     }
 }

@@ -12,6 +12,8 @@ use super::{
     inbound::Inbound,
     peers::Peers,
     remote::{self, Remote},
+    vigil::Vigil,
+    wake::{let_others_run, look_at_sockets},
 };
 use crate::{
     core::MemberId,
@@ -26,7 +28,7 @@ use std::{
     collections::HashMap,
     future::poll_fn,
     rc::Rc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
@@ -39,6 +41,7 @@ pub(super) struct Inner {
     pub(super) name: String,
     pub(super) node: NodeId,
     pub(super) lease_ms: u64,
+    poll_us: u64,
     pub(super) proposals: mpsc::Sender<SetProposal>,
     pub(super) pool: BufPool,
     pub(super) agenda: Rc<Agenda>,
@@ -66,7 +69,7 @@ impl Inner {
         changed: watch::Sender<u64>,
         clock: Box<dyn Clock>,
     ) -> Self {
-        let ShardParts { pool, disks, node, lease_ms, shrink_after_ms, proposals } = parts;
+        let ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals } = parts;
         let now_ms = clock.now_ms();
         let config = ShardConfig { node, lease_ms, shrink_after_ms, pool: pool.clone() };
         let mut core = ShardCore::new(config, now_ms);
@@ -79,6 +82,7 @@ impl Inner {
             name,
             node,
             lease_ms,
+            poll_us,
             proposals,
             pool,
             agenda: core.agenda().clone(),
@@ -134,9 +138,57 @@ impl Inner {
         self.attached.borrow().get(&seat).cloned()
     }
 
-    /// The driver waits here until a turn is due.
-    pub(super) async fn woken(&self) {
-        poll_fn(|cx| self.agenda.poll_awake(cx)).await;
+    /// Takes turns as they are due, until the shard stops.
+    pub(super) async fn drive(self: Rc<Self>) {
+        let mut vigil = Vigil::new(Duration::from_micros(self.poll_us), Instant::now());
+        while !self.stopping.get() {
+            let sleeps = !self.agenda.is_awake();
+            poll_fn(|cx| self.agenda.poll_awake(cx)).await;
+            if sleeps {
+                // Connections that are ready add to the batch.
+                let_others_run().await;
+            }
+            self.turn();
+            // Clients get their answers.
+            let_others_run().await;
+            if self.devices.borrow().hold_reads() {
+                look_at_sockets().await;
+                self.agenda.wake();
+            } else if self.waits_for_little() {
+                self.stay_awake(&mut vigil).await;
+            }
+        }
+    }
+
+    /// Whether a client may be waiting here for one thing. With more under way, sleep gathers larger batches.
+    fn waits_for_little(&self) -> bool {
+        !self.attached.borrow().is_empty() && self.devices.borrow().in_flight() <= 1
+    }
+
+    /// Looks at disks and sockets until a turn is due, or it is time to sleep.
+    async fn stay_awake(&self, vigil: &mut Vigil) {
+        let mut looks = vigil.begins(Instant::now());
+        while looks && !self.agenda.is_awake() {
+            // Whom the shard waits for may need this very processor.
+            std::thread::yield_now();
+            let now = Instant::now();
+            looks = vigil.goes_on(now);
+            if self.take_completions(now) {
+                return self.agenda.wake();
+            }
+            look_at_sockets().await;
+        }
+    }
+
+    /// Hands the core what disks have completed; whether there was anything.
+    fn take_completions(&self, now: Instant) -> bool {
+        let (mut done, mut any) = (self.done.borrow_mut(), false);
+        for (place, device) in self.devices.borrow_mut().iter_mut() {
+            device.poll(now, &mut done);
+            any |= !done.is_empty();
+            self.core.borrow_mut().complete(place, &mut done);
+        }
+        any
     }
 
     /// Time has passed.
@@ -155,17 +207,13 @@ impl Inner {
     }
 
     /// One turn.
-    pub(super) fn turn(self: &Rc<Self>) {
-        let mut core = self.core.borrow_mut();
-        let mut devices = self.devices.borrow_mut();
+    fn turn(self: &Rc<Self>) {
         let now = self.now();
         // Once: what completes from here on wakes the driver again, after the
         // connections had their turn.
-        let mut done = self.done.borrow_mut();
-        for (place, device) in devices.iter_mut() {
-            device.poll(now.instant, &mut done);
-            core.complete(place, &mut done);
-        }
+        self.take_completions(now.instant);
+        let mut core = self.core.borrow_mut();
+        let mut devices = self.devices.borrow_mut();
         let end = core.turn(now, &mut Hands { inner: self, devices: &mut devices });
         self.outgoing.flush();
         match end {

@@ -30,6 +30,10 @@ pub(super) struct Hands<'a> {
 impl Witness for Hands<'_> {}
 
 impl Outlet for Hands<'_> {
+    fn send_gathered(&mut self) {
+        self.inner.outgoing.flush();
+    }
+
     fn submit(&mut self, place: PlaceNo, queue: &mut IoQueue) {
         match self.devices.get_mut(place) {
             Some(device) => device.disk.submit(queue),

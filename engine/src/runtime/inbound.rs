@@ -46,7 +46,7 @@ pub(super) struct Pull {
 }
 
 impl Inbound {
-    /// Sends at the end of the turn.
+    /// Sends with what else the turn gathers.
     pub(super) fn send(&self, conn: ConnId, frame: &Frame) {
         self.with_link(conn, |link| link.push(frame));
     }

@@ -21,6 +21,7 @@ mod remote;
 mod sets;
 mod shard;
 mod status;
+mod vigil;
 mod wake;
 mod yielding;
 
@@ -76,6 +77,8 @@ pub struct ShardParts {
     pub lease_ms: u64,
     /// A member that has not streamed for so many milliseconds is proposed out of its set.
     pub shrink_after_ms: u64,
+    /// For so many microseconds a busy shard looks for news before it sleeps.
+    pub poll_us: u64,
     /// Where engines ask for another replica set. Whoever receives asks the metadata
     /// group; bounded, and an engine whose question finds no room asks later.
     pub proposals: mpsc::Sender<SetProposal>,

@@ -313,19 +313,28 @@ fn run<E: Send>(
     built: oneshot::Sender<Result<(), SpawnError<E>>>,
     changed: watch::Sender<u64>,
 ) {
-    let start = || {
-        let parts = build().map_err(SpawnError::Build)?;
-        let mut runtime = runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_all().on_thread_unpark(wake_of_thread).build();
-        Ok((parts, runtime.map_err(SpawnError::Thread)?))
-    };
-    let (parts, runtime) = match start() {
-        Ok(started) => started,
-        Err(error) => {
-            // Whoever asked may be gone; then nobody misses the shard.
-            let _ = built.send(Err(error));
-            return;
+    // Whoever asked may be gone; then nobody misses the shard.
+    match build() {
+        Ok(parts) => {
+            let started = |how: io::Result<()>| drop(built.send(how.map_err(SpawnError::Thread)));
+            run_with(name, parts, queue, Box::new(started), changed);
         }
+        Err(error) => drop(built.send(Err(SpawnError::Build(error)))),
+    }
+}
+
+/// Not generic, or the executor's loop would be compiled with the caller, which builds for tests do not optimise.
+fn run_with(
+    name: String,
+    parts: ShardParts,
+    queue: mpsc::Receiver<Call>,
+    started: Box<dyn FnOnce(io::Result<()>) + '_>,
+    changed: watch::Sender<u64>,
+) {
+    let mut runtime = runtime::Builder::new_current_thread();
+    let runtime = match runtime.enable_all().on_thread_unpark(wake_of_thread).build() {
+        Ok(runtime) => runtime,
+        Err(error) => return started(Err(error)),
     };
     let tasks = LocalSet::new();
     tasks.block_on(&runtime, async move {
@@ -334,12 +343,10 @@ fn run<E: Send>(
         let shard = Shard { inner };
         match shard.listen_to_disks() {
             Ok(()) => {
-                let _ = built.send(Ok(()));
+                started(Ok(()));
                 shard.run_until_stopped(queue).await;
             }
-            Err(error) => {
-                let _ = built.send(Err(SpawnError::Thread(error)));
-            }
+            Err(error) => started(Err(error)),
         }
     });
 }
@@ -370,15 +377,7 @@ impl Shard {
         });
         // A task like the connections': waking one takes no look at the kernel, while the future
         // that the runtime itself waits for is polled only after one.
-        let inner = self.inner.clone();
-        let driver = spawn_local(async move {
-            while !inner.stopping.get() {
-                inner.woken().await;
-                // Connections that are ready add to the batch.
-                let_others_run().await;
-                inner.turn();
-            }
-        });
+        let driver = spawn_local(self.inner.clone().drive());
         if let Err(error) = driver.await
             && error.is_panic()
         {

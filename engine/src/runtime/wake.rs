@@ -24,8 +24,7 @@ pub(super) fn wake_of_thread() {
     });
 }
 
-/// Lets every task that is ready run once, without asking the kernel for news
-/// as `tokio::task::yield_now` does.
+/// Lets every task that is ready run once, without asking the kernel for news.
 pub(super) async fn let_others_run() {
     let mut yielded = false;
     poll_fn(|cx| {
@@ -36,4 +35,9 @@ pub(super) async fn let_others_run() {
         Poll::Pending
     })
     .await;
+}
+
+/// The same after the kernel was asked, which does not wait.
+pub(super) async fn look_at_sockets() {
+    tokio::task::yield_now().await;
 }

@@ -29,6 +29,11 @@ impl Agenda {
         }
     }
 
+    /// Whether a turn is due.
+    pub fn is_awake(&self) -> bool {
+        self.awake.get()
+    }
+
     /// Ready when a turn is due, once for all that asked for one since it was last.
     pub fn poll_awake(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.awake.take() {

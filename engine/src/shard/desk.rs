@@ -1,10 +1,13 @@
 //! An attached volume as frontends on its shard see it: a block device, and what waits for its
 //! engine's next turn.
 
-use super::agenda::{Agenda, SeatNo};
+use super::{
+    agenda::{Agenda, SeatNo},
+    turn::Moved,
+};
 use crate::core::{Event, REQUEST_BYTES_MAX};
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Geometry, Reply, Request, Session, SessionId,
+    BlockDevice, BlockError, Completion, Geometry, Op, Reply, Request, Session, SessionId,
 };
 use holdfast_types::{BLOCK_BYTES, IdMap, VolumeId};
 use std::{
@@ -30,6 +33,8 @@ pub struct Desk {
     read_only: bool,
     /// Committed size.
     blocks: Cell<u64>,
+    /// See [`BlockDevice::discards`].
+    discards: Cell<u64>,
     access: Cell<Access>,
     sessions: RefCell<IdMap<SessionId, Rc<Session>>>,
     last_session: Cell<u64>,
@@ -37,8 +42,8 @@ pub struct Desk {
     /// sessions have under way, and by what one read of each member's stream brings.
     inbox: RefCell<VecDeque<Event>>,
     agenda: Rc<Agenda>,
-    /// On the agenda already.
-    listed: Cell<bool>,
+    /// For what it is on the agenda.
+    listed: Cell<Moved>,
     /// Nothing was due when that was looked at last, and the engine had no turn since.
     rests: Cell<bool>,
 }
@@ -57,12 +62,13 @@ impl Desk {
             logical_block_bytes,
             read_only,
             blocks: Cell::new(blocks),
+            discards: Cell::new(0),
             access: Cell::new(Access::Everybody),
             sessions: RefCell::default(),
             last_session: Cell::new(0),
             inbox: RefCell::default(),
             agenda,
-            listed: Cell::new(false),
+            listed: Cell::default(),
             rests: Cell::new(false),
         }
     }
@@ -112,24 +118,38 @@ impl Desk {
         self.blocks.set(blocks);
     }
 
+    /// So many records of discards are committed.
+    pub(super) fn discarded(&self, records: u64) {
+        self.discards.set(records);
+    }
+
     /// Tells the engine something at its next turn.
     pub(super) fn tell(&self, event: Event) {
+        // Where nothing is being written, a flush changes as little as a read.
+        self.list_for(match &event {
+            Event::Request { request: Request { op: Op::Read { .. } | Op::Flush, .. }, .. }
+            | Event::ReadDone { result: Ok(_), .. } => Moved::Reads,
+            _ => Moved::More,
+        });
         self.inbox.borrow_mut().push_back(event);
-        self.list();
     }
 
     /// Has the shard look at this volume.
     pub(super) fn list(&self) {
-        if !self.listed.replace(true) {
+        self.list_for(Moved::More);
+    }
+
+    fn list_for(&self, what: Moved) {
+        if self.listed.replace(self.listed.get().max(what)) == Moved::Nothing {
             self.agenda.add(self.seat);
         }
     }
 
-    /// It is off the agenda: its engine has its turn.
-    pub(super) fn unlisted(&self) {
-        self.listed.set(false);
+    /// It is off the agenda: its engine has its turn, for this.
+    pub(super) fn unlisted(&self) -> Moved {
         // Not when it was listed: the time may be told between that and the turn.
         self.rests.set(false);
+        self.listed.take()
     }
 
     /// Whether a session has ended of which the engine does not know.
@@ -206,6 +226,10 @@ impl BlockDevice for Desk {
             max_request_bytes: REQUEST_BYTES_MAX,
             read_only: self.read_only,
         }
+    }
+
+    fn discards(&self) -> Option<u64> {
+        Some(self.discards.get())
     }
 
     fn open(&self) -> Rc<Session> {

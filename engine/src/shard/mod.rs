@@ -87,7 +87,7 @@ pub struct ShardCore {
     last_call: u64,
     ticks: u32,
     /// Shelves were called, or have completed something, since the last turn.
-    touched: bool,
+    touched: turn::Moved,
     buffers: Buffers,
 }
 
@@ -118,7 +118,7 @@ impl ShardCore {
             inbound: Inbound::default(),
             last_call: 0,
             ticks: 0,
-            touched: false,
+            touched: turn::Moved::Nothing,
             buffers: Buffers::default(),
         }
     }
@@ -173,7 +173,7 @@ impl ShardCore {
 
     /// A shelf was called outside of a turn: a turn is to look at what came of it.
     fn touch(&mut self) {
-        self.touched = true;
+        self.touched = turn::Moved::More;
         self.agenda.wake();
     }
 }

@@ -30,10 +30,12 @@ pub struct Nobody;
 impl Witness for Nobody {}
 
 /// Carries out what a shard wants. Nothing here may call the shard: what comes of it is said when
-/// the turn is over.
+/// the turn is over, or says [`Self::send_gathered`].
 pub trait Outlet: Witness {
     /// Starts operations on the disk in that place, all together, and empties the queue.
     fn submit(&mut self, place: PlaceNo, queue: &mut IoQueue);
+    /// Streams that gather what they are given send it now.
+    fn send_gathered(&mut self) {}
 
     /// What [`holdfast_io::Disk::room`] says of the disk in that place.
     fn room(&mut self, place: PlaceNo) -> Option<u64>;

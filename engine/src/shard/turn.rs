@@ -16,9 +16,11 @@
 //! - *The server comes before the engines here.* A replica that has promised itself to an engine
 //!   elsewhere says so first, and the one here answers no read any more.
 //! - *Disks come last*, with all that the round has gathered, in one operation of the log and one
-//!   system call each.
+//!   system call each. Streams send before: a commit waits for another node, whose way is the longer one.
+//! - *Reads take a short way.* While nothing else moves, engines and shelves look after nothing else: what time
+//!   alone brings, a tick starts, as when they are idle.
 //!
-//! A turn never waits. Streams and clients take what they were given when it is over.
+//! A turn never waits. Clients take what they were given when it is over.
 
 use super::{Now, Outlet, PlaceNo, SeatNo, ShardCore, commands::member_of};
 use crate::core::{Command, Event, StateName, StopReason};
@@ -41,12 +43,37 @@ pub enum TurnEnd {
     BrokenOff,
 }
 
+/// What has happened that shelves have to act on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Moved {
+    #[default]
+    Nothing,
+    Reads,
+    More,
+}
+
+impl Moved {
+    fn by(is_read: bool) -> Self {
+        if is_read { Self::Reads } else { Self::More }
+    }
+
+    fn more_if(any: bool) -> Self {
+        if any { Self::More } else { Self::Nothing }
+    }
+}
+
+impl std::ops::BitOrAssign for Moved {
+    fn bitor_assign(&mut self, other: Self) {
+        *self = other.max(*self);
+    }
+}
+
 impl ShardCore {
     /// Takes what a disk has completed since it was asked last. Before a turn.
     pub fn complete(&mut self, place: PlaceNo, done: &mut Vec<Completion>) {
-        self.touched |= !done.is_empty();
         let mut shelf = self.places.get_mut(place);
         for completion in done.drain(..) {
+            self.touched |= Moved::by(replica::Shelf::ends_read(&completion));
             if let Some(shelf) = &mut shelf {
                 shelf.complete(completion);
             }
@@ -56,42 +83,50 @@ impl ShardCore {
     /// One turn; see the module.
     pub fn turn(&mut self, now: Now, outlet: &mut impl Outlet) -> TurnEnd {
         let mut moved = std::mem::take(&mut self.touched);
-        moved |= self.take_arrivals(now, outlet);
+        moved |= Moved::more_if(self.take_arrivals(now, outlet));
         for _ in 0..ROUNDS_MAX {
             moved |= self.hear_shelves(now, outlet);
-            moved |= self.hear_server(outlet);
+            moved |= Moved::more_if(self.hear_server(outlet));
             while let Some(seat) = self.agenda.next() {
                 moved |= self.decide(seat, now, outlet);
             }
-            if !std::mem::take(&mut moved) {
+            let round = std::mem::take(&mut moved);
+            if round == Moved::Nothing {
                 let more = self.places.iter().any(|(_, shelf)| shelf.wants_turn());
-                self.touched |= more;
+                self.touched |= Moved::more_if(more);
                 return if more { TurnEnd::More } else { TurnEnd::Quiet };
             }
+            outlet.send_gathered();
             let queue = &mut self.buffers.queue;
             for (place, shelf) in self.places.iter_mut() {
-                shelf.flush(queue);
+                if round == Moved::Reads {
+                    shelf.flush_reads(queue);
+                } else {
+                    shelf.flush(queue);
+                }
                 if !queue.is_empty() {
                     outlet.submit(place, queue);
                 }
             }
         }
-        self.touched = true;
+        self.touched = Moved::More;
         TurnEnd::BrokenOff
     }
 
-    /// Passes on what the shelves say. Returns whether they said anything.
-    fn hear_shelves(&mut self, now: Now, outlet: &mut impl Outlet) -> bool {
-        let (mut any, mut changed) = (false, false);
+    /// Passes on what the shelves say.
+    fn hear_shelves(&mut self, now: Now, outlet: &mut impl Outlet) -> Moved {
+        let (mut moved, mut changed) = (Moved::Nothing, false);
         let events = &mut self.buffers.events;
         for (place, shelf) in self.places.iter_mut() {
             shelf.drain_events(events);
-            any |= !events.is_empty();
             for event in events.drain(..) {
                 outlet.shelf_says(place, shelf, &event);
                 changed |= matches!(event, replica::Event::VolumeChanged { .. });
                 // Remote engines' first; the rest is for those here.
-                if let Some(event) = self.server.event(event, shelf, now.boot_ms) {
+                let here = self.server.event(event, shelf, now.boot_ms);
+                moved |=
+                    Moved::by(matches!(here, Some(replica::Event::Read { result: Ok(_), .. })));
+                if let Some(event) = here {
                     let owed = (&self.server, self.node);
                     self.seats.hear_shelf(place, event, owed, now, outlet);
                 }
@@ -100,17 +135,17 @@ impl ShardCore {
         if changed {
             self.find_copies();
         }
-        any
+        moved
     }
 
-    /// Lets one engine decide, and carries out what it decided. Returns whether it is there.
-    fn decide(&mut self, seat: SeatNo, now: Now, outlet: &mut impl Outlet) -> bool {
+    /// Lets one engine decide, and carries out what it decided.
+    fn decide(&mut self, seat: SeatNo, now: Now, outlet: &mut impl Outlet) -> Moved {
         let Self { seats, places, server, leases, buffers, .. } = self;
-        let Some(seat) = seats.get_mut(seat) else { return false };
-        seat.desk.unlisted();
+        let Some(seat) = seats.get_mut(seat) else { return Moved::Nothing };
+        let is_short = seat.desk.unlisted() == Moved::Reads && seat.engine.only_reads();
         let mut shelf = seat.place().and_then(|place| places.get_mut(place));
         seat.engine.handle(Event::Tick { now: now.instant, boot_ms: now.boot_ms });
-        if let (Some(member), Some(shelf)) = (seat.local(), &shelf) {
+        if !is_short && let (Some(member), Some(shelf)) = (seat.local(), &shelf) {
             // Exact: everything that this disk's engines sequenced before is in its shelf.
             let held = shelf.credits_of(seat.desk.volume());
             let slots = held.slots.saturating_sub(server.slots_lent(shelf.disk_id()));
@@ -119,7 +154,12 @@ impl ShardCore {
         }
         seat.tell_leases(leases);
         seat.tell_waiting(outlet);
-        seat.engine.flush();
+        if !is_short {
+            seat.engine.flush();
+            seat.desk.discarded(seat.engine.discards());
+        } else if !seat.engine.only_reads() {
+            seat.desk.list();
+        }
         let commands = &mut buffers.commands;
         seat.engine.take_commands(commands);
         outlet.engine_wants(&seat.engine, commands);
@@ -128,6 +168,8 @@ impl ShardCore {
             // they come back and ask again.
             seat.desk.close_sessions();
         }
+        let is_of_read = |it: &Command| matches!(it, Command::Read { .. } | Command::Reply { .. });
+        let moved = Moved::by(is_short && commands.iter().all(is_of_read));
         for command in commands.drain(..) {
             match member_of(&command) {
                 None => seat.tell_others(command, outlet),
@@ -139,7 +181,7 @@ impl ShardCore {
                 Some(member) => seat.tell_elsewhere(member, command, now, outlet),
             }
         }
-        true
+        moved
     }
 }
 

@@ -375,6 +375,7 @@ fn open(
         node: node_id(n),
         lease_ms,
         shrink_after_ms,
+        poll_us: 50,
         proposals,
     })
 }

@@ -94,6 +94,11 @@ pub(crate) struct TimingArgs {
     #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = value_parser!(u32).range(500..=3_600_000), env = "HOLDFAST_SHRINK_AFTER_MS")]
     pub(crate) shrink_after_ms: u32,
 
+    /// A busy node looks for the next request for so many microseconds before it sleeps: less latency for
+    /// processor time that nobody else wants. 0 never does; take that under a limit of less than one CPU.
+    #[arg(long, value_name = "US", default_value_t = 100, value_parser = value_parser!(u32).range(0..=400), env = "HOLDFAST_POLL_US")]
+    pub(crate) poll_us: u32,
+
     /// A replica whose node is away for longer, or whose disk has failed, is built anew on another
     /// node, and another one votes in the metadata group: 90s, 10m, 2h, or never.
     #[arg(long, value_name = "TIME", default_value = "10m", env = "HOLDFAST_REPLACE_AFTER")]

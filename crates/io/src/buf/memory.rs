@@ -11,7 +11,7 @@ use super::{
     ALIGN, ArenaId, PoolStats,
     buddy::{Buddy, RUN_PAGES_MAX},
 };
-use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 use std::{
     alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error},
     cell::{Cell, RefCell},
@@ -89,6 +89,11 @@ impl Arena {
 
     pub(super) fn region(&self) -> (*mut u8, usize) {
         (self.base.as_ptr(), self.bytes)
+    }
+
+    pub(super) fn prefer_large_pages(&self) {
+        // SAFETY: the arena's own mapping, whose content this advice does not change. A kernel without them refuses.
+        let _ = unsafe { madvise(self.base.as_ptr().cast(), self.bytes, Advice::LinuxHugepage) };
     }
 
     pub(super) fn stats(&self) -> PoolStats {

@@ -82,6 +82,7 @@ pub fn open_disk_with_log(
     choice: BackendChoice,
     pools: &[BufPool],
 ) -> io::Result<Box<dyn Disk>> {
+    pools.iter().for_each(BufPool::prefer_large_pages);
     [Some(root), log_disk].into_iter().flatten().try_for_each(sectors::check)?;
     let root = Root::open(root, log_disk)?;
     let pools = (choice != BackendChoice::UringUnregistered).then_some(pools);

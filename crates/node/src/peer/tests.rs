@@ -78,6 +78,7 @@ async fn shard() -> ShardHandle {
             node: NodeId::from_u128(2),
             lease_ms: 1000,
             shrink_after_ms: 5000,
+            poll_us: 50,
             proposals,
         })
     };

@@ -183,6 +183,7 @@ fn open(root: &Path, n: usize) -> Result<ShardParts, ShelfError> {
         node: node(n),
         lease_ms: 3000,
         shrink_after_ms: 60_000,
+        poll_us: 50,
         proposals,
     })
 }
