@@ -12,10 +12,14 @@ const SHOW: [&str; 3] = ["volume", "show", VOLUME];
 
 /// Where a node listens for initiators.
 fn portal(cluster: &Cluster, node: usize) -> String {
-    let nodes = cluster.json(0, &["node", "list"]).unwrap();
-    let is_it = |one: &&Value| one["name"] == cluster.name(node);
-    let found = nodes.as_array().unwrap().iter().find(is_it).unwrap();
-    found["iscsi"].as_str().unwrap().to_owned()
+    let portal = |nodes: &Value| {
+        let found = nodes.as_array()?.iter().find(|one| one["name"] == cluster.name(node))?;
+        found["iscsi"].as_str().filter(|portal| !portal.is_empty()).map(str::to_owned)
+    };
+    // A node says it after it has joined.
+    let nodes =
+        cluster.wait(0, &["node", "list"], COME_UP_MAX, "a portal", |it| portal(it).is_some());
+    portal(&nodes.unwrap()).unwrap()
 }
 
 pub(super) fn url(cluster: &Cluster, node: usize) -> String {

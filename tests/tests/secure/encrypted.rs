@@ -116,20 +116,25 @@ fn a_volume_without_encryption_shows_on_its_disk() {
 fn the_key_of_a_deleted_volume_leaves_every_file_also_of_a_node_that_was_away() {
     let rig = Rig::serving(secure(2).with(["--voters", "1"]));
     let in_hex: String = WRAPPED.bytes().map(|byte| format!("{byte:02x}")).collect();
-    let keeping = |node| files_with(WRAPPED, rig.dir(node)) + &files_with(&in_hex, rig.dir(node));
     let day = |node| rig.dir(node).join("catalogue/2026-01-01.json");
+    let keeps = |node, folder, key: &str| {
+        let folder = rig.dir(node).join(folder);
+        folder.exists() && !files_with(key, folder).is_empty()
+    };
     for node in 0..2 {
-        soon("a directory for copies", || rig.dir(node).join("catalogue").exists());
-        rig.does(&format!("cluster export {}", day(node).display()));
-        has(&keeping(node), "2026-01-01.json");
-        has(&keeping(node), "meta.redb");
+        soon("a copy with the key", || keeps(node, "catalogue/latest.json", &in_hex));
+        fs::copy(rig.dir(node).join("catalogue/latest.json"), day(node)).unwrap();
+        assert!(keeps(node, "meta", WRAPPED));
     }
     rig.does("volume detach demo");
     rig.stop(1).unwrap();
     rig.does("volume delete demo");
-    soon("no key in the store", || !keeping(0).contains("meta.redb"));
+    soon("no key in the store", || !keeps(0, "meta", WRAPPED));
     rig.start(1).unwrap();
-    soon("no key at all", || (0..2).all(|node| keeping(node).is_empty()));
+    for node in 0..2 {
+        soon("no key", || !keeps(node, "meta", WRAPPED) && !keeps(node, "catalogue", &in_hex));
+        assert!(!keeps(node, ".", WRAPPED) && !keeps(node, ".", &in_hex));
+    }
 
     rig.does("volume create next --size 1MiB --replicas 1");
     rig.kill(0).unwrap();
