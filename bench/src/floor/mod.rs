@@ -2,7 +2,7 @@
 //!
 //! Three processes move the same bytes over the same sockets and disks as a volume with three
 //! replicas, with no logic at all between them: no checksums, no index, no apply, no failures.
-//! What they reach is the limit for any design of this shape on a machine.
+//! What they reach is the limit for any design of this shape that sleeps between requests.
 //!
 //! ```text
 //! client ──NBD, unix──▶ primary ──▶ log (O_DIRECT, RWF_DSYNC, io_uring)
