@@ -140,8 +140,9 @@ fn the_key_of_a_deleted_volume_leaves_every_file_also_of_a_node_that_was_away() 
     rig.kill(0).unwrap();
     rig.start(0).unwrap();
     soon("what went into the new store", || rig.ask(0, "volume show next").code == 0);
-    rig.kill(0).unwrap();
-    rig.does(&format!("cluster recover --majority-is-lost --from {}", day(0).display()));
+    (0..2).for_each(|node| rig.kill(node).unwrap());
+    let copy = day(0).display().to_string();
+    has(&rig.ask(0, &format!("cluster recover --from {copy}")).out, &format!("->  {copy}"));
 }
 
 #[test]
