@@ -141,7 +141,7 @@ impl Inner {
     /// Takes turns as they are due, until the shard stops.
     pub(super) async fn drive(self: Rc<Self>) {
         let mut vigil = Vigil::new(Duration::from_micros(self.poll_us), Instant::now());
-        while !self.stopping.get() {
+        loop {
             let sleeps = !self.agenda.is_awake();
             poll_fn(|cx| self.agenda.poll_awake(cx)).await;
             if sleeps {
@@ -149,6 +149,9 @@ impl Inner {
                 let_others_run().await;
             }
             self.turn();
+            if self.stopping.get() {
+                return;
+            }
             // Clients get their answers.
             let_others_run().await;
             if self.devices.borrow().hold_reads() {

@@ -30,7 +30,7 @@ pub struct Nobody;
 impl Witness for Nobody {}
 
 /// Carries out what a shard wants. Nothing here may call the shard: what comes of it is said when
-/// the turn is over, or says [`Self::send_gathered`].
+/// the turn is over.
 pub trait Outlet: Witness {
     /// Starts operations on the disk in that place, all together, and empties the queue.
     fn submit(&mut self, place: PlaceNo, queue: &mut IoQueue);
