@@ -26,6 +26,7 @@ mod directory;
 mod filesystem;
 mod holes;
 mod parts;
+mod queue;
 mod root;
 mod sectors;
 mod syncs;
@@ -245,6 +246,12 @@ pub trait Disk {
     /// enough: a write there can lack some. In order. `None` where nobody can tell. Blocks.
     fn holes(&mut self, _file: FileId) -> Option<Vec<Range<u64>>> {
         None
+    }
+
+    /// Whether a durable write of this file waits for a flush of its device or for a sync, of which one runs at a
+    /// time: such writes gain little from being under way together. A hint for speed only. Blocks.
+    fn flushes(&self, _file: FileId) -> bool {
+        false
     }
 
     /// What somebody who keeps data here must know: that it does not last, for one.

@@ -413,6 +413,10 @@ impl Disk for FaultDisk {
         Ok(len.max(self.place(file).withheld.end()))
     }
 
+    fn flushes(&self, file: FileId) -> bool {
+        self.inner.flushes(file)
+    }
+
     fn is_device(&self) -> bool {
         self.inner.is_device()
     }

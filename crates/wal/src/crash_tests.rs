@@ -58,6 +58,7 @@ impl Scenario {
         let (segment_bytes, segments) = [(512 << 10, 6), (1 << 20, 4)][rng.random_range(0..2)];
         let mut rig = Rig::with_config(Config { segment_bytes, segments });
         rig.wal.set_window(rng.random_range(1..=6));
+        rig.wal.set_flushing(seed.is_multiple_of(3));
         Self {
             identical: rng.random(),
             eager: [0, 1, 5][rng.random_range(0..3)],

@@ -22,6 +22,10 @@ const TOKEN_INDEX: Token = Token((TOKEN_OWNER as u64) << TOKEN_OWNER_SHIFT | 1 <
 /// flush behind the next write, few enough that batches grow under load.
 pub const WINDOW_DEFAULT: usize = 4;
 
+/// Where the disk flushes, a frame starts beside others only with so much waiting, by [`Entry::ring_bytes`]: a smaller one
+/// would be written long before its flush can begin, and leave those behind it to a frame of their own.
+const BESIDE_OTHERS_BYTES: u64 = 256 << 10;
+
 /// Encoded headers of entries already framed are dropped from the front of the
 /// staging buffer once they take this much.
 const STAGED_SLACK_BYTES: usize = 64 * 1024;
@@ -33,6 +37,7 @@ pub struct Wal {
     space: Space,
     condition: Condition,
     window: usize,
+    flushes: bool,
 
     /// Where the next frame goes.
     head: Position,
@@ -117,6 +122,7 @@ impl Wal {
             space: Space::new(ring.config, at.needed),
             condition: if at.damaged { Condition::Damaged } else { Condition::Sound },
             window: WINDOW_DEFAULT,
+            flushes: false,
             head: at.head,
             chain: at.chain,
             incarnation: at.incarnation,
@@ -147,6 +153,11 @@ impl Wal {
     pub fn set_window(&mut self, frames: usize) {
         assert!(frames > 0, "nothing would ever be written");
         self.window = frames;
+    }
+
+    /// Says whether writes of the ring wait for flushes ([`holdfast_io::Disk::flushes`]).
+    pub fn set_flushing(&mut self, flushes: bool) {
+        self.flushes = flushes;
     }
 
     /// Takes an entry, to be written by the next [`Self::flush`]es.
@@ -220,7 +231,7 @@ impl Wal {
         if !matches!(self.condition, Condition::Sound) {
             return;
         }
-        while self.writing < self.window && !self.waiting.is_empty() {
+        while self.writing < self.window && !self.waiting.is_empty() && !self.gathers() {
             let count = self.fitting();
             match count {
                 0 => self.write_empty(FrameKind::Seal, queue),
@@ -235,6 +246,14 @@ impl Wal {
         }
         let Self { indexer, pool, spare, .. } = self;
         indexer.write(self.durable_mark, TOKEN_INDEX, pool, spare, queue);
+    }
+
+    /// Whether what waits does so until the frames under way are written. Never an external entry: its data waits with it.
+    fn gathers(&self) -> bool {
+        self.flushes
+            && self.writing > 0
+            && self.waiting_bytes < BESIDE_OTHERS_BYTES
+            && self.holds.back().is_none_or(|external| *external <= self.last_framed)
     }
 
     /// Bytes from the head to the end of its segment.

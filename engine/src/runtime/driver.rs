@@ -165,7 +165,9 @@ impl Inner {
 
     /// Whether a client may be waiting here for one thing. With more under way, sleep gathers larger batches.
     fn waits_for_little(&self) -> bool {
-        !self.attached.borrow().is_empty() && self.devices.borrow().in_flight() <= 1
+        !self.attached.borrow().is_empty()
+            && self.devices.borrow().in_flight() <= 1
+            && self.core.borrow().shelves().all(|(_, shelf)| shelf.entries_under_way() <= 1)
     }
 
     /// Looks at disks and sockets until a turn is due, or it is time to sleep.

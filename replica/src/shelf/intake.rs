@@ -24,3 +24,11 @@ pub(super) struct Intake {
     /// The log is damaged and takes no entries.
     pub(super) damaged: bool,
 }
+
+impl super::Shelf {
+    /// Entries of the log that are not durable yet.
+    #[must_use]
+    pub fn entries_under_way(&self) -> usize {
+        self.intake.pending.len()
+    }
+}

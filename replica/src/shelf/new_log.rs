@@ -58,6 +58,8 @@ impl NewLog {
 #[derive(Debug)]
 struct Target {
     ring: Ring,
+    /// [`Disk::flushes`]: it may lie on another device.
+    flushes: bool,
     /// Only once the log in use has been written full: whoever hardly writes needs no larger one.
     once_used: bool,
     stage: Stage,
@@ -112,8 +114,12 @@ impl Shelf {
             return Ok(());
         }
         let ring = self.store.other_ring(disk, config, apart)?;
-        self.new_log.target =
-            ring.map(|ring| Target { ring, once_used, stage: Stage::Waiting(None) });
+        self.new_log.target = ring.map(|ring| Target {
+            ring,
+            flushes: disk.flushes(ring.file),
+            once_used,
+            stage: Stage::Waiting(None),
+        });
         Ok(())
     }
 
@@ -176,7 +182,7 @@ impl Shelf {
         let unapplied = self.counts.unapplied;
         let was_full = self.wal.cut().position.get() >= self.wal.ring().config.ring_bytes();
         let NewLog { target: Some(target), in_flight } = &mut self.new_log else { return };
-        let Target { ring, once_used, stage } = target;
+        let Target { ring, once_used, stage, .. } = target;
         match stage {
             Stage::Waiting(since_ms) => {
                 let waited = since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
@@ -293,9 +299,10 @@ impl Shelf {
 
     /// Both superblocks say that the log is in the new ring.
     pub(super) fn enter_new_log(&mut self) {
-        let Some(Target { ring, .. }) = self.new_log.target.take() else { return };
+        let Some(Target { ring, flushes, .. }) = self.new_log.target.take() else { return };
         let old = *self.wal.ring();
         self.wal.move_to(ring, &self.round.start);
+        self.wal.set_flushing(flushes);
         self.set_limits();
         self.give_back_ring(&old);
         let mib = ring.config.ring_bytes() >> 20;

@@ -47,7 +47,8 @@ impl Shelf {
         let (data, _) = store.place(PhysSlot(0));
         disk.run(Op::Sync { file: data })?;
         let mut replay = Replay::new(&store, pool.clone());
-        let (wal, end) = Wal::recover(disk, pool.clone(), log.ring, log.start, &mut replay)?;
+        let (mut wal, end) = Wal::recover(disk, pool.clone(), log.ring, log.start, &mut replay)?;
+        wal.set_flushing(disk.flushes(log.ring.file));
         let replayed = replay.finish(end.is_suspect())?;
         let volumes = settle_store(&mut store, replayed.replicas)?;
         let damaged = wal.is_damaged();

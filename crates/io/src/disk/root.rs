@@ -153,6 +153,17 @@ impl Root {
         directory.map_or(FileSystem::NONE, |directory| directory.file_system).durability
     }
 
+    /// See [`super::Disk::flushes`].
+    pub(super) fn flushes(&self, file: FileId) -> bool {
+        match self.durability(file) {
+            Durability::Write => {
+                fs::fstat(self.file(file).fd()).is_ok_and(|stat| super::queue::needs_flushes(&stat))
+            }
+            Durability::Sync => true,
+            Durability::Never => false,
+        }
+    }
+
     /// The device's length, if a file is the device.
     pub(super) fn device_of(&self, file: FileId) -> Option<u64> {
         self.device_bytes.filter(|_| !self.file(file).on_log_disk)

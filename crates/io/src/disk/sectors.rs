@@ -6,22 +6,14 @@
 //! whether it is given raw or as a directory of a file system on it.
 
 use crate::buf::ALIGN;
-use rustix::fs::{FileType, major, minor, stat};
-use std::{fs::read_to_string, io, path::Path};
+use rustix::fs::stat;
+use std::{io, path::Path};
 
 /// A disk whose sectors are a block or less can be used. What there is to say against others
 /// is found out when they are opened.
 pub(super) fn check(disk: &Path) -> io::Result<()> {
     let Ok(stat) = stat(disk) else { return Ok(()) };
-    let is_device = FileType::from_raw_mode(stat.st_mode) == FileType::BlockDevice;
-    // That of a file system on several devices, or on none, is no device's number.
-    let device = if is_device { stat.st_rdev } else { stat.st_dev };
-    let device = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-    // A partition has no queue of its own.
-    let size = ["queue", "../queue"]
-        .into_iter()
-        .find_map(|queue| read_to_string(format!("{device}/{queue}/logical_block_size")).ok());
-    match size.and_then(|size| size.trim().parse().ok()) {
+    match super::queue::attribute(&stat, "logical_block_size").and_then(|size| size.parse().ok()) {
         Some(bytes) => check_size(disk, bytes),
         None => Ok(()),
     }

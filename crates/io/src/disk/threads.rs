@@ -225,6 +225,10 @@ impl Disk for ThreadsDisk {
         self.root.len(file)
     }
 
+    fn flushes(&self, file: FileId) -> bool {
+        self.root.flushes(file)
+    }
+
     fn is_device(&self) -> bool {
         self.root.is_device()
     }

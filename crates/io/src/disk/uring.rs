@@ -349,6 +349,10 @@ impl Disk for UringDisk {
         self.root.len(file)
     }
 
+    fn flushes(&self, file: FileId) -> bool {
+        self.root.flushes(file)
+    }
+
     fn is_device(&self) -> bool {
         self.root.is_device()
     }

@@ -34,6 +34,10 @@ impl Disk for SimDisk {
         Ok(self.files[self.file(file)?].live.bytes())
     }
 
+    fn flushes(&self, _file: FileId) -> bool {
+        self.flushes
+    }
+
     fn is_device(&self) -> bool {
         self.options.device
     }

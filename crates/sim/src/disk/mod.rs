@@ -69,6 +69,8 @@ const STRAGGLER_PERCENT: u32 = 8;
 /// A seeded disk; see the module's documentation.
 pub struct SimDisk {
     rng: SimRng,
+    /// What it says to [`holdfast_io::Disk::flushes`]: a hint on which nothing may depend but speed.
+    flushes: bool,
     trace: Trace,
     options: DiskOptions,
     faults: Faults,
@@ -181,6 +183,7 @@ impl SimDisk {
     fn on(seed: u64, options: DiskOptions, trace: Trace, files: Vec<SimFile>) -> Self {
         Self {
             rng: SimRng::of(seed, "disk"),
+            flushes: SimRng::of(seed, "flushes").percent(50),
             trace,
             options,
             faults: Faults::NONE,

@@ -66,6 +66,26 @@ fn a_frame_is_durable_only_behind_all_earlier_ones() {
 }
 
 #[test]
+fn where_the_disk_flushes_small_entries_wait_for_the_frame_under_way() {
+    let mut rig = Rig::new(4);
+    rig.wal.set_flushing(true);
+    for n in 1..=6 {
+        rig.append(&[n], 1);
+        rig.flush();
+    }
+    assert_eq!(writes(&rig), [(4096, 2, 2 * 4096)], "the first does not wait");
+    rig.end(0);
+    rig.flush();
+    assert_eq!(writes(&rig), [(3 * 4096, 6, 6 * 4096)]);
+    rig.append(&[7], 64);
+    rig.flush();
+    assert_eq!(writes(&rig).len(), 2, "nor does a large one");
+    rig.append_external(&[8]);
+    rig.flush();
+    assert_eq!(writes(&rig).len(), 3, "nor one whose data lies elsewhere");
+}
+
+#[test]
 fn an_external_entry_holds_back_acks_and_marks_until_it_is_released() {
     let mut rig = Rig::new(4);
     let before = rig.wal.durable_mark();
