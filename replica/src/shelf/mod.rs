@@ -21,6 +21,7 @@ mod control;
 mod copy;
 mod digest;
 mod fill;
+mod find;
 mod fresh;
 mod full;
 mod give_back;

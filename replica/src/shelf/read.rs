@@ -13,16 +13,14 @@
 //! checksum have stayed the same over two reads is corrupt.
 
 use super::{
-    Event, Kind, ReadError, ReadSegments, Shelf, Tag, log::LogOp, replica::VolIx, token,
-    waiters::Waiter,
+    Event, Kind, ReadError, ReadSegments, Shelf, Tag, find::Found, log::LogOp, replica::VolIx,
+    token, waiters::Waiter,
 };
-use crate::store::{Lookup, PhysSlot};
 use holdfast_io::{Buf, Completion, DiskError, FileId, IoQueue, Op, OpResult};
 use holdfast_types::{
     BLOCK_BYTES, BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId,
     block_crc,
     mutant::{self, Mutant},
-    unbind_crc,
 };
 use holdfast_wire::{Refusal, Stamps};
 use smallvec::SmallVec;
@@ -104,22 +102,13 @@ enum Source {
     },
 }
 
-/// Where a block is found.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Found {
-    Zeroes,
-    /// Payload in memory of this record.
-    Record(Lsn),
-    /// On the disk, with the checksum of the payload.
-    Disk(FileId, u64, u32),
-}
-
 /// All reads of a shelf.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    pub(super) tasks: super::slab::Slab<ReadTask>,
+    pub(super) tasks: super::slab::Slab<Box<ReadTask>>,
     /// Emptied tasks, kept for their lists.
-    spare: Vec<ReadTask>,
+    #[expect(clippy::vec_box, reason = "a task changes its place four times in a read")]
+    spare: Vec<Box<ReadTask>>,
     /// Disk reads that wait: task and piece.
     queue: VecDeque<(u32, u32)>,
     in_flight: usize,
@@ -158,7 +147,8 @@ impl Shelf {
                 self.answers.events.push(Event::Read { tag, result: Err(refusal.into()) });
             }
             Ok(volume) => {
-                let mut task = self.reads.spare.pop().unwrap_or_else(ReadTask::empty);
+                let mut task =
+                    self.reads.spare.pop().unwrap_or_else(|| Box::new(ReadTask::empty()));
                 (task.tag, task.volume, task.epoch) = (tag, volume, epoch);
                 (task.at, task.range, task.wanted) = (at, range, wanted);
                 let task = self.reads.tasks.insert(task);
@@ -189,8 +179,7 @@ impl Shelf {
 
     /// Goes on looking blocks up; waits for a map leaf if need be.
     pub(super) fn resolve_read(&mut self, number: u32) {
-        let Some(task) = self.reads.tasks.get_mut(number) else { return };
-        let mut task = std::mem::replace(task, ReadTask::empty());
+        let Some(mut task) = self.reads.tasks.lend(number) else { return };
         let encrypted = self.volume(task.volume).filter(|volume| volume.encrypted);
         let stamps_at = encrypted.map(|volume| volume.seen(task.at));
         if stamps_at.is_some() && task.resolved == 0 {
@@ -201,15 +190,16 @@ impl Shelf {
             let first = block.index_in_slot();
             let count = (SLOT_BLOCKS - first).min((task.range.count - task.resolved) as usize);
             let mask = (((1u32 << count) - 1) << first) as BlockMask;
-            match self.find_blocks(task.volume, task.at, block.slot(), mask) {
+            let mut found = [Found::Zeroes; SLOT_BLOCKS];
+            match self.find_blocks(task.volume, task.at, block.slot(), mask, &mut found) {
                 Err(Refusal::Unknown) => break,
                 Err(_) => {
                     let waiter = Waiter::Read(number);
                     self.wait_for_leaf(task.volume, block.slot(), waiter);
-                    self.put_back(number, task);
+                    self.reads.tasks.put_back(number, task);
                     return;
                 }
-                Ok(found) => {
+                Ok(()) => {
                     if let Some(seen) = stamps_at {
                         let stamps =
                             self.find_stamps(task.volume, (Lsn::ZERO, seen), block.slot(), mask);
@@ -233,91 +223,12 @@ impl Shelf {
             }
         }
         let done = task.waiting == 0;
-        self.put_back(number, task);
+        self.reads.tasks.put_back(number, task);
         if done {
             self.answer_read(number);
         } else {
             self.start_reads();
         }
-    }
-
-    fn put_back(&mut self, number: u32, task: ReadTask) {
-        if let Some(place) = self.reads.tasks.get_mut(number) {
-            *place = task;
-        }
-    }
-
-    /// Finds the blocks `mask` of a slot. `Err(Unknown)`: the volume has gone;
-    /// any other: the map leaf is not in memory.
-    pub(super) fn find_blocks(
-        &mut self,
-        at: VolIx,
-        lsn: Lsn,
-        slot: SlotNo,
-        mask: BlockMask,
-    ) -> Result<[Found; SLOT_BLOCKS], Refusal> {
-        let mut found = [Found::Zeroes; SLOT_BLOCKS];
-        let Some(volume) = self.replicas.get(at) else {
-            return Err(Refusal::Unknown);
-        };
-        let seen = volume.seen(lsn);
-        let mut wanted = mask;
-        for (lsn, covers) in volume.index.chain(&self.nodes, slot, seen) {
-            let take = wanted & covers;
-            if take == 0 {
-                continue;
-            }
-            wanted &= !take;
-            let Some(record) = volume.log.record(lsn) else {
-                unreachable!("the index names records of the log")
-            };
-            for (i, found) in found.iter_mut().enumerate().filter(|(i, _)| take & (1 << i) != 0) {
-                let block = slot.first_block().get() + i as u64;
-                *found = match &record.op {
-                    LogOp::Write { payload: Some(_), .. }
-                    | LogOp::Fresh { payload: Some(_), .. } => Found::Record(lsn),
-                    LogOp::Write { range, crcs, payload: None } => {
-                        let nth = (block - range.start.get()) as usize;
-                        let Some(at) = record.logged.and_then(|logged| logged.payload_at) else {
-                            unreachable!("payload leaves memory when it is durable")
-                        };
-                        let at = at.plus((nth * BLOCK_BYTES) as u64);
-                        let ring = self.wal.ring();
-                        Found::Disk(ring.file, ring.offset(at), crcs[nth])
-                    }
-                    LogOp::Fresh { range, crcs, slots, payload: None, .. } => {
-                        let nth = (block - range.start.get()) as usize;
-                        let phys = PhysSlot(slots[nth / SLOT_BLOCKS]);
-                        let (file, offset) = self.store.place(phys);
-                        Found::Disk(file, offset + (i * BLOCK_BYTES) as u64, crcs[nth])
-                    }
-                    LogOp::Discard { .. } => Found::Zeroes,
-                    LogOp::EpochStart | LogOp::Resize { .. } => {
-                        unreachable!("it covers no block")
-                    }
-                };
-            }
-            if wanted == 0 {
-                return Ok(found);
-            }
-        }
-        match self.store.lookup(volume.id, slot) {
-            Lookup::Absent => {}
-            Lookup::Miss => return Err(Refusal::Behind { wanted: lsn }),
-            Lookup::Record(map) => {
-                if let Some(phys) = map.phys {
-                    let (file, offset) = self.store.place(phys);
-                    for (i, found) in found.iter_mut().enumerate() {
-                        if wanted & map.mask & (1 << i) != 0 {
-                            let block = BlockNo::new(slot.first_block().get() + i as u64);
-                            let crc = unbind_crc(map.crcs[i], volume.id, block);
-                            *found = Found::Disk(file, offset + (i * BLOCK_BYTES) as u64, crc);
-                        }
-                    }
-                }
-            }
-        }
-        Ok(found)
     }
 
     /// Adds the next block of a read, to the piece before where it continues it.
@@ -527,7 +438,7 @@ impl ReadTask {
                 });
             }
         }
-        *data = Some(blocks_of(&read, 0, *count));
+        *data = Some(read);
     }
 
     /// The data in address order.

@@ -34,6 +34,15 @@ impl<T> Slab<T> {
         self.places.get_mut(at as usize)?.as_mut()
     }
 
+    /// Takes the value out of a place that stays in use, until [`Self::put_back`].
+    pub(super) fn lend(&mut self, at: u32) -> Option<T> {
+        self.places.get_mut(at as usize)?.take()
+    }
+
+    pub(super) fn put_back(&mut self, at: u32, value: T) {
+        self.places[at as usize] = Some(value);
+    }
+
     /// Empties the place.
     pub(super) fn remove(&mut self, at: u32) -> Option<T> {
         let value = self.places.get_mut(at as usize)?.take()?;

@@ -1,0 +1,92 @@
+//! Where the blocks of a slot are: in the newest record that covers them, else where the map says.
+
+use super::{Shelf, log::LogOp, replica::VolIx};
+use crate::store::{Lookup, PhysSlot};
+use holdfast_io::FileId;
+use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, unbind_crc};
+use holdfast_wire::Refusal;
+
+/// Where a block is found.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Found {
+    Zeroes,
+    /// Payload in memory of this record.
+    Record(Lsn),
+    /// On the disk, with the checksum of the payload.
+    Disk(FileId, u64, u32),
+}
+
+impl Shelf {
+    /// Finds the blocks `mask` of a slot; `found` comes with zeroes. `Err(Unknown)`: the volume has gone;
+    /// any other: the map leaf is not in memory.
+    pub(super) fn find_blocks(
+        &mut self,
+        at: VolIx,
+        lsn: Lsn,
+        slot: SlotNo,
+        mask: BlockMask,
+        found: &mut [Found; SLOT_BLOCKS],
+    ) -> Result<(), Refusal> {
+        let Some(volume) = self.replicas.get(at) else {
+            return Err(Refusal::Unknown);
+        };
+        let seen = volume.seen(lsn);
+        let mut wanted = mask;
+        for (lsn, covers) in volume.index.chain(&self.nodes, slot, seen) {
+            let take = wanted & covers;
+            if take == 0 {
+                continue;
+            }
+            wanted &= !take;
+            let Some(record) = volume.log.record(lsn) else {
+                unreachable!("the index names records of the log")
+            };
+            for (i, found) in found.iter_mut().enumerate().filter(|(i, _)| take & (1 << i) != 0) {
+                let block = slot.first_block().get() + i as u64;
+                *found = match &record.op {
+                    LogOp::Write { payload: Some(_), .. }
+                    | LogOp::Fresh { payload: Some(_), .. } => Found::Record(lsn),
+                    LogOp::Write { range, crcs, payload: None } => {
+                        let nth = (block - range.start.get()) as usize;
+                        let Some(at) = record.logged.and_then(|logged| logged.payload_at) else {
+                            unreachable!("payload leaves memory when it is durable")
+                        };
+                        let at = at.plus((nth * BLOCK_BYTES) as u64);
+                        let ring = self.wal.ring();
+                        Found::Disk(ring.file, ring.offset(at), crcs[nth])
+                    }
+                    LogOp::Fresh { range, crcs, slots, payload: None, .. } => {
+                        let nth = (block - range.start.get()) as usize;
+                        let phys = PhysSlot(slots[nth / SLOT_BLOCKS]);
+                        let (file, offset) = self.store.place(phys);
+                        Found::Disk(file, offset + (i * BLOCK_BYTES) as u64, crcs[nth])
+                    }
+                    LogOp::Discard { .. } => Found::Zeroes,
+                    LogOp::EpochStart | LogOp::Resize { .. } => {
+                        unreachable!("it covers no block")
+                    }
+                };
+            }
+            if wanted == 0 {
+                return Ok(());
+            }
+        }
+        match self.store.lookup(volume.id, slot) {
+            Lookup::Absent => {}
+            Lookup::Miss => return Err(Refusal::Behind { wanted: lsn }),
+            Lookup::Record(map) => {
+                if let Some(phys) = map.phys {
+                    let (file, offset) = self.store.place(phys);
+                    for (i, found) in found.iter_mut().enumerate() {
+                        if wanted & map.mask & (1 << i) != 0 {
+                            let block = BlockNo::new(slot.first_block().get() + i as u64);
+                            let crc = unbind_crc(map.crcs[i], volume.id, block);
+                            *found = Found::Disk(file, offset + (i * BLOCK_BYTES) as u64, crc);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
