@@ -17,6 +17,10 @@ const LOW: u64 = 0x5555_5555_5555_5555;
 /// Runs that an allocation looks at before it takes the longest: keeps the
 /// search short on a fragmented disk.
 const LOOK_RUNS: usize = 8;
+/// Free slots in a row that take the largest record.
+const ROW_SLOTS: u32 = 4;
+/// Words that a search for the lowest row looks at before it leaves the rest to the next: a few microseconds.
+const LOOK_WORDS: usize = 2048;
 
 /// What a slot is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,8 @@ pub(super) struct Slots {
     free_in_page: Vec<u32>,
     /// No slot below is free.
     lowest_free: u64,
+    /// No row of free slots begins in a word below this one.
+    lowest_row: usize,
     /// Where the last search for a run ended.
     look_from: u64,
     /// The stored form.
@@ -71,6 +77,7 @@ impl Slots {
             totals: [0; 4],
             free_in_page: Vec::new(),
             lowest_free: 0,
+            lowest_row: 0,
             look_from: 0,
             tree,
         }
@@ -100,6 +107,7 @@ impl Slots {
             let end = ((page + 1) * SLOTS_PER_PAGE).min(count);
             self.free_in_page[page as usize] += (end - first) as u32;
         }
+        self.row_may_reach(self.count);
         self.totals[Use::Free as usize] += count - self.count;
         self.count = count;
     }
@@ -130,6 +138,7 @@ impl Slots {
         if to == Use::Free {
             self.free_in_page[page as usize] += 1;
             self.lowest_free = self.lowest_free.min(slot.0);
+            self.row_may_reach(slot.0);
         }
         if from.stored() != to.stored() {
             self.tree.touch(page);
@@ -173,15 +182,18 @@ impl Slots {
 
     /// Free slots next to each other, `max` if there is such a run near, else the longest of a few.
     ///
-    /// A single one is the lowest, so that holes are filled, places that were written before are
-    /// used again, and the file stays small. A search for more goes on where the last one ended: past
-    /// holes that were found too small, to where their neighbours have come free meanwhile.
+    /// They are the lowest, so that holes are filled, the file stays small, and places are used again that were
+    /// written before: a first write can cost a file system or a thin device twice as much. Where no row is in sight, the search goes
+    /// on where the last one ended: past holes that were found too small, to where their neighbours have come free meanwhile.
     pub(super) fn find_run(&mut self, max: u32) -> Option<PhysRun> {
         let lowest = self.next_free(self.lowest_free);
         self.lowest_free = lowest.unwrap_or(self.count);
         let lowest = lowest?;
         if max == 1 {
             return Some(PhysRun { start: PhysSlot(lowest), count: 1 });
+        }
+        if let Some(row) = self.find_row() {
+            self.look_from = row;
         }
         let mut best: Option<PhysRun> = None;
         for _ in 0..LOOK_RUNS {
@@ -198,6 +210,33 @@ impl Slots {
             }
         }
         best
+    }
+
+    /// A slot has come free, and may end a row.
+    fn row_may_reach(&mut self, slot: u64) {
+        let first = slot.saturating_sub(u64::from(ROW_SLOTS) - 1);
+        self.lowest_row = self.lowest_row.min((first / SLOTS_PER_WORD) as usize);
+    }
+
+    /// The lowest slot at which [`ROW_SLOTS`] free ones begin, unless that is far.
+    fn find_row(&mut self) -> Option<u64> {
+        let free =
+            |word: Option<&u64>| word.map_or(0, |word| u128::from(!(word | word >> 1) & LOW));
+        for _ in 0..LOOK_WORDS {
+            let (at, page) = (self.lowest_row, self.lowest_row / WORDS_PER_PAGE);
+            if *self.free_in_page.get(page)? == 0 {
+                self.lowest_row = (page + 1) * WORDS_PER_PAGE;
+                continue;
+            }
+            let both = free(self.words.get(at)) | free(self.words.get(at + 1)) << 64;
+            let rows = (0..ROW_SLOTS).fold(both, |rows, nth| rows & both >> (2 * nth)) as u64;
+            if rows != 0 {
+                let row = at as u64 * SLOTS_PER_WORD + u64::from(rows.trailing_zeros()) / 2;
+                return (row + u64::from(ROW_SLOTS) <= self.count).then_some(row);
+            }
+            self.lowest_row += 1;
+        }
+        None
     }
 
     fn next_free(&self, from: u64) -> Option<u64> {

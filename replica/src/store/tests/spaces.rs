@@ -199,7 +199,7 @@ fn a_whole_run_is_found_before_a_part_of_one() {
 }
 
 #[test]
-fn one_slot_fills_a_hole_and_a_run_is_looked_for_behind_the_last() {
+fn one_slot_fills_a_hole_and_a_run_takes_the_lowest_row() {
     let mut slots = slots::Slots::new(slots::Slots::empty_tree());
     slots.grow(1000);
     for slot in 0..1000 {
@@ -210,9 +210,13 @@ fn one_slot_fills_a_hole_and_a_run_is_looked_for_behind_the_last() {
     (600..700).for_each(|slot| slots.set(PhysSlot(slot), Use::Free));
     let single = |slots: &mut slots::Slots| slots.find_run(1).map(|run| run.start.0);
     assert_eq!(single(&mut slots), Some(0));
-    let looks = (1..).find(|_| slots.find_run(4).is_some_and(|run| run.count == 4)).unwrap();
-    assert!(looks <= 13, "{looks} searches past a hundred holes");
-    // None of them was taken, so the next begins behind.
-    assert_eq!(slots.find_run(4).map(|run| run.start.0), Some(604));
+    let run = |slots: &mut slots::Slots| slots.find_run(4).map(|run| (run.start.0, run.count));
+    assert_eq!(run(&mut slots), Some((600, 4)));
+    // Across two words, and its last slot comes free last.
+    (61..64).for_each(|slot| slots.set(PhysSlot(slot), Use::Free));
+    slots.set(PhysSlot(60), Use::Held);
+    assert_eq!(run(&mut slots), Some((600, 4)));
+    slots.set(PhysSlot(64), Use::Free);
+    assert_eq!(run(&mut slots), Some((61, 4)));
     assert_eq!(single(&mut slots), Some(0));
 }
