@@ -21,7 +21,7 @@ const EPOCH: Epoch = Epoch::new(1);
 /// touches each page of the map as often.
 const SCALE: u64 = 16;
 const AREA_SLOTS: u64 = 65536 / SCALE;
-/// Some rounds of blocks: one begins at a quarter of the limit, a block counts as two.
+/// Some rounds of blocks: one begins at a third of the limit, a block counts as two.
 const WRITES: u64 = 10 * 8192 / SCALE;
 /// Writes that come together: half of 32 in flight.
 const TOGETHER: u64 = 16;
@@ -258,4 +258,17 @@ fn large_writes_cost_what_they_are() {
     rig.drain();
     let ratio = rig.ratio("whole slots", writes * count * BLOCK);
     assert!(ratio < 1.05, "{ratio}");
+}
+
+/// What whole slots replace comes free while the writer goes on, however little of the log they take.
+#[test]
+fn writing_the_same_place_again_and_again_takes_little_space() {
+    let root = tempfile::tempdir().unwrap();
+    let mut rig = Rig::new(root.path(), 1 << 16);
+    let count = RECORD_BLOCKS_MAX as u64;
+    for i in 0..800 {
+        rig.batch(&[(i * count % 1024, count)], 0);
+    }
+    let used = rig.shelf.disk_space().used_bytes / MIB;
+    assert!(used < 120, "{used} MiB for 4 that were written fifty times");
 }

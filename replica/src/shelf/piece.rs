@@ -44,6 +44,9 @@ pub(super) struct Piece {
     /// The same in address order, once all is chosen.
     order: Vec<Leaf>,
     next: usize,
+    given_out: usize,
+    /// What its records count against the unapplied limit.
+    charge: u64,
     /// How far each volume is applied.
     targets: Vec<(VolIx, Lsn)>,
     /// Nothing below the cut will be needed after it.
@@ -53,6 +56,7 @@ pub(super) struct Piece {
 impl Piece {
     fn clear(&mut self) {
         (self.volume, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
+        (self.given_out, self.charge) = (0, 0);
         self.leaves.clear();
         self.order.clear();
         self.targets.clear();
@@ -74,6 +78,7 @@ impl Piece {
         leaf.slots &= leaf.slots - 1;
         let found = (leaf.volume, leaf.form.slot(leaf.leaf, nth));
         self.next += usize::from(leaf.slots == 0);
+        self.given_out += 1;
         Some(found)
     }
 
@@ -82,9 +87,9 @@ impl Piece {
         self.next == self.order.len()
     }
 
-    /// The part of it that was given out.
-    pub(super) fn progress(&self) -> f64 {
-        self.next as f64 / self.order.len().max(1) as f64
+    /// The share of its records' charge that falls to the slots that were given out.
+    pub(super) fn charge_given_out(&self) -> f64 {
+        self.charge as f64 * self.given_out as f64 / self.slots.max(1) as f64
     }
 }
 
@@ -134,6 +139,7 @@ impl Shelf {
                         break 'volumes;
                     }
                     chosen = chosen.next();
+                    piece.charge += record.op.charge();
                     looked += 1;
                     for (slot, _) in record.op.range().iter().flat_map(|range| range.slots()) {
                         let (leaf, nth) = form.place_of(slot);
@@ -185,6 +191,7 @@ impl Shelf {
                 left -= 1;
                 let Some((_, record)) = volume.log.pop_applied() else { break };
                 self.counts.remove(&mut volume.share, &record, true);
+                self.round.below.applied += record.op.charge();
             }
             volume.log.step(Step::Applied(target));
             self.round.piece.targets.pop();

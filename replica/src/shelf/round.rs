@@ -33,30 +33,14 @@ use super::{
     append::Pending,
     apply::SlotTask,
     log::VolumeLog,
-    pace::APPLY_IN_TURN_MAX,
+    pace::{APPLY_IN_TURN_MAX, Below},
     piece::{Piece, is_begun},
     replica::Replica,
 };
 use crate::store::LogInfo;
 use holdfast_types::mutant::{self, Mutant};
 use holdfast_wal::{EntryId, Start};
-use std::ops::RangeInclusive;
 
-/// A round begins when this part of the unapplied limit is settled. Until then the log is all
-/// that is written: it is the disk's write-back cache. The rest is for what comes while the
-/// round runs, so that appends never wait for it.
-const ROUND_AT_DIVISOR: u64 = 2;
-/// Or when an eighth of all slots, but 8 to 128 MiB of them, were filled afresh since the last: they
-/// take nearly nothing of that limit, and what they replace comes free with the round. Data that goes
-/// where data was before is spared what the file system does for a first write, and the data file
-/// stays small.
-const ROUND_AT_FRESH_SLOTS: RangeInclusive<u64> = 128..=2048;
-const ROUND_AT_FRESH_DIVISOR: u64 = 8;
-/// Or when this part of what an empty ring takes is used ...
-const RING_USED_DIVISOR: u64 = 2;
-/// ... and this part of the ring would be below the cut: what is carried forward
-/// takes space again, and a round that frees little is not worth its syncs.
-const RING_GAIN_DIVISOR: u64 = 4;
 /// Without new records for this long, what is left is applied.
 const IDLE_MS: u64 = 2000;
 /// A full data area looks for room to grow this often.
@@ -92,12 +76,13 @@ pub(super) struct Round {
     pub(super) start: Start,
     /// Entries logged since the last cut, at this one.
     pub(super) entries_at_cut: u64,
+    pub(super) below: Below,
     /// Controls that the checkpoint that runs makes durable.
     controls: usize,
     /// A damaged log is given up at its end.
     pub(super) anew: bool,
     pub(super) draining: bool,
-    idle: bool,
+    pub(super) idle: bool,
     pub(super) idle_since_ms: u64,
     growth_tried_ms: u64,
     pub(super) activity_seen: u64,
@@ -115,6 +100,7 @@ impl Round {
             stores: start,
             start,
             entries_at_cut: 0,
+            below: Below::default(),
             controls: 0,
             anew: false,
             draining: false,
@@ -183,6 +169,7 @@ impl Shelf {
 
     fn cut_here(&mut self) {
         self.round.cut = self.wal.cut();
+        self.measure_cut();
         self.round.upto = self.intake.placed_upto;
         // What no frame holds yet comes to lie above the cut.
         let above = self
@@ -194,7 +181,6 @@ impl Shelf {
         let counts =
             |pending: &Pending| matches!(pending, Pending::Record { .. } | Pending::Control(_));
         let above = above.filter(|(_, pending)| counts(pending));
-        self.intake.fresh_since_cut = 0;
         self.round.entries_at_cut = self.intake.entries_since_cut - above.count() as u64;
         self.round.phase = Phase::Marking;
         if self.wal.recorded_mark() < self.round.cut.position {
@@ -204,36 +190,8 @@ impl Shelf {
         self.note_commits(|_| true);
     }
 
-    fn round_is_wanted(&self) -> bool {
-        if self.is_leaving_log() && !self.may_leave_log() {
-            return false;
-        }
-        let Round { start, draining, idle, activity_seen, .. } = self.round;
-        let ring = self.wal.ring().config.ring_bytes();
-        let logged = self.wal.cut().position.since(start.position);
-        let short_of_ring = self.wal.free_bytes() < self.limits.ring_capacity / RING_USED_DIVISOR
-            && logged > ring / RING_GAIN_DIVISOR;
-        let freeing = self.store.deferred_slots() > 0
-            || self.space.holds()
-            // A removal frees as it goes, and ends with a checkpoint.
-            || self.store.is_removing();
-        let (least, most) = (*ROUND_AT_FRESH_SLOTS.start(), *ROUND_AT_FRESH_SLOTS.end());
-        let fresh_slots = (self.store.slots() / ROUND_AT_FRESH_DIVISOR).clamp(least, most);
-        let much = self.counts.settled >= self.limits.unapplied_max / ROUND_AT_DIVISOR
-            || self.intake.fresh_since_cut >= fresh_slots;
-        self.may_leave_log()
-            || (much || self.is_log_move_due()) && self.has_appliable()
-            || short_of_ring
-            || self.intake.blocked && self.intake.entries_since_cut > 0
-            || self.store.dirty_bytes() >= self.store.dirty_limit()
-            || self.is_room_awaited() && (freeing || self.has_appliable())
-            || self.is_round_awaited()
-            || self.is_memo_due()
-            || (draining || idle && self.time.activity == activity_seen) && self.has_work()
-    }
-
     /// Whether anything can be applied.
-    fn has_appliable(&self) -> bool {
+    pub(super) fn has_appliable(&self) -> bool {
         self.counts.settled > 0
             && self
                 .replicas
@@ -419,6 +377,7 @@ impl Shelf {
         }
         self.wal.note_recorded(&self.round.start);
         if self.round.piece.is_last {
+            self.round.below = Below::default();
             self.start_known();
             self.wal.recycle(self.round.start.position);
             self.intake.entries_since_cut -= self.round.entries_at_cut;

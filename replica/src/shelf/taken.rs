@@ -22,7 +22,7 @@ pub struct DiskSpace {
 pub struct LogSpace {
     /// Bytes that it has.
     pub size_bytes: u64,
-    /// Bytes that are free: blocks go to their places when half of it is full.
+    /// Bytes that are free: blocks go to their places when a third of it is full.
     pub free_bytes: u64,
 }
 

@@ -2,13 +2,14 @@
 
 use super::{
     super::{
+        ShelfOptions,
         pace::{APPLY_IN_FLIGHT_MAX, APPLY_IN_TURN_MAX},
         round::Phase,
     },
     rig::{MIB, Rig, Writer, options, range, write_op},
 };
 use holdfast_io::{BufPool, Disk as _};
-use holdfast_types::{RECORD_BLOCKS_MAX, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::RecordOp;
 
 const VOLUME: VolumeId = VolumeId::from_u128(5);
@@ -47,7 +48,7 @@ fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
 
 #[test]
 fn a_round_hurries_as_room_gets_short() {
-    let calm = at_a_time(4, |_| {});
+    let calm = at_a_time(3, |_| {});
     let urgent = at_a_time(7, |_| {});
     assert!(calm < APPLY_IN_FLIGHT_MAX * 2 / 3, "{calm} at a time, with room left");
     assert!(urgent > 2 * calm, "{urgent} at a time with hardly any left, {calm} with some");
@@ -61,6 +62,38 @@ fn a_round_hurries_when_nobody_writes_or_someone_waits() {
     };
     assert_eq!(at_a_time(3, quiet), APPLY_IN_FLIGHT_MAX);
     assert_eq!(at_a_time(3, |rig| rig.shelf.drain()), APPLY_IN_FLIGHT_MAX);
+}
+
+/// A device that does so much in a step, and a writer who gets what rounds leave of it.
+#[test]
+fn a_writer_who_never_pauses_keeps_a_level_rate() {
+    const IN_STEP: u64 = 24;
+    const SLOTS: u64 = 8192;
+    let options =
+        ShelfOptions { unapplied_bytes_max: u64::MAX, map_cache_bytes: 16 * MIB, ..options() };
+    let mut rig = Rig::with_log(7, 1024 * MIB, 96, options);
+    rig.create(VOLUME, SLOTS * SLOT_BLOCKS as u64);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    let (pool, mut written) = (BufPool::new(0), 0);
+    let block = |nth| write_op(&pool, nth % SLOTS * SLOT_BLOCKS as u64, 1, nth);
+    // So that no slot is new.
+    for start in (0..SLOTS).step_by(64) {
+        writer.append(&mut rig, (start..start + 64).map(block).collect());
+        writer.commit_all(&mut rig);
+        rig.drain();
+    }
+    let mut step = || {
+        let count = IN_STEP.saturating_sub(rig.shelf.round.tasks.len() as u64).max(1);
+        writer.append(&mut rig, (written..written + count).map(block).collect());
+        written += count;
+        rig.shelf.advance_commit(VOLUME, Lsn::new(rig.acked_lsn(VOLUME)));
+        rig.turn_with_all_ended();
+        count
+    };
+    let rates: Vec<u64> = (0..30).map(|_| (0..100).map(|_| step()).sum()).collect();
+    let (least, most) = (rates[5..].iter().min().unwrap(), rates[5..].iter().max().unwrap());
+    assert!(most * 10 < least * 12 && most * 2 <= rates[0], "{rates:?}");
 }
 
 #[test]

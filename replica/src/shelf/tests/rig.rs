@@ -84,8 +84,18 @@ impl Rig {
     }
 
     pub(super) fn with(seed: u64, available: u64, options: ShelfOptions) -> Self {
-        let mut disk = TestDisk::new(seed, available + 4 * MIB);
-        let format = FormatOptions { segment_bytes: MIB as u32, segments: 4, capacity_bytes: None };
+        Self::with_log(seed, available, 4, options)
+    }
+
+    /// With a log of so many MiB.
+    pub(super) fn with_log(
+        seed: u64,
+        available: u64,
+        segments: u32,
+        options: ShelfOptions,
+    ) -> Self {
+        let mut disk = TestDisk::new(seed, available + u64::from(segments) * MIB);
+        let format = FormatOptions { segment_bytes: MIB as u32, segments, capacity_bytes: None };
         Shelf::format(&mut disk, &format).unwrap();
         let (shelf, _) = Shelf::open(&mut disk, BufPool::new(0), options.clone()).unwrap();
         let (events, queue) = (Vec::new(), IoQueue::new());
@@ -113,6 +123,16 @@ impl Rig {
                 self.acks.insert(ack.volume, ack);
             }
         }
+    }
+
+    /// One turn, before which all has ended that was in flight.
+    pub(super) fn turn_with_all_ended(&mut self) {
+        let mut done = Vec::new();
+        while self.disk.in_flight() > 0 {
+            self.disk.poll(&mut done);
+        }
+        done.into_iter().for_each(|completion| self.shelf.complete(completion));
+        self.turn();
     }
 
     /// Turns until nothing is in flight.
