@@ -7,6 +7,7 @@ use super::{
     page::{BODY_BYTES, HEADER_BYTES, Page, TreeKind},
     tree::Tree,
 };
+use holdfast_types::{RECORD_BLOCKS_MAX, SLOT_BLOCKS};
 
 /// Slots that one slot-state page describes.
 pub(super) const SLOTS_PER_PAGE: u64 = (BODY_BYTES * 4) as u64;
@@ -18,7 +19,7 @@ const LOW: u64 = 0x5555_5555_5555_5555;
 /// search short on a fragmented disk.
 const LOOK_RUNS: usize = 8;
 /// Free slots in a row that take the largest record.
-const ROW_SLOTS: u32 = 4;
+const ROW_SLOTS: u32 = (RECORD_BLOCKS_MAX / SLOT_BLOCKS) as u32;
 /// Words that a search for the lowest row looks at before it leaves the rest to the next: a few microseconds.
 const LOOK_WORDS: usize = 2048;
 
@@ -49,6 +50,11 @@ impl Use {
     fn stored(self) -> Self {
         if self == Self::Held { Self::Free } else { self }
     }
+}
+
+/// The low bit of each free slot's pair.
+fn free_in(word: u64) -> u64 {
+    !(word | word >> 1) & LOW
 }
 
 /// State of all slots of a disk.
@@ -220,8 +226,7 @@ impl Slots {
 
     /// The lowest slot at which [`ROW_SLOTS`] free ones begin, unless that is far.
     fn find_row(&mut self) -> Option<u64> {
-        let free =
-            |word: Option<&u64>| word.map_or(0, |word| u128::from(!(word | word >> 1) & LOW));
+        let free = |word: Option<&u64>| word.map_or(0, |word| u128::from(free_in(*word)));
         for _ in 0..LOOK_WORDS {
             let (at, page) = (self.lowest_row, self.lowest_row / WORDS_PER_PAGE);
             if *self.free_in_page.get(page)? == 0 {
@@ -249,7 +254,7 @@ impl Slots {
             }
             let word = self.words[(slot / SLOTS_PER_WORD) as usize];
             let ahead = u64::MAX << (2 * (slot % SLOTS_PER_WORD));
-            let free = !(word | word >> 1) & LOW & ahead;
+            let free = free_in(word) & ahead;
             if free != 0 {
                 let found =
                     slot / SLOTS_PER_WORD * SLOTS_PER_WORD + u64::from(free.trailing_zeros()) / 2;
