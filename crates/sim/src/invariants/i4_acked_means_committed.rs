@@ -3,18 +3,18 @@
 
 use super::{Invariant::I4AckedMeansCommitted, Violation, ensure};
 use crate::model::{Lineage, Point, WriteId};
-use holdfast_types::VolumeId;
+use holdfast_types::{Epoch, VolumeId};
 
-/// A write is about to be acknowledged; `holders` of the `members` in force have said that
+/// A write is about to be acknowledged by the engine of `epoch`; `holders` of the `members` in force have said that
 /// they hold its records durably.
 pub fn check_acked(
     volume: VolumeId,
     lineage: &Lineage,
-    id: WriteId,
+    (id, epoch): (WriteId, Epoch),
     holders: &[usize],
     members: &[usize],
 ) -> Result<(), Violation> {
-    let record = lineage.record_of(id);
+    let record = lineage.record_of(id, epoch);
     let committed = record.is_some_and(|record| lineage.holds(lineage.committed(), record));
     ensure(I4AckedMeansCommitted, committed, || {
         format!("{volume}: write {} ({record:?}) is acknowledged, and not committed", id.0)

@@ -78,8 +78,8 @@ pub struct Lineage {
     blocks: Vec<Option<u32>>,
     /// How many there were at first.
     first_blocks: usize,
-    /// Writes, by number: the last record of each.
-    records_of: BTreeMap<WriteId, Point>,
+    /// The last record of each write, by the engine that made it: a relay sends what has no answer to the next one, too.
+    records_of: BTreeMap<(WriteId, Epoch), Lsn>,
 }
 
 impl Lineage {
@@ -149,11 +149,11 @@ impl Lineage {
         let ids = || block.chunks(SECTOR_BYTES).map(|sector| WriteId::named_in(sector).0);
         match ids().all(|id| id == first) {
             true => {
-                self.records_of.insert(first, at);
+                self.records_of.insert((first, at.epoch), at.lsn);
             }
             false => {
                 for id in ids() {
-                    self.records_of.entry(id).or_insert(at);
+                    self.records_of.entry((id, at.epoch)).or_insert(at.lsn);
                 }
             }
         }
@@ -268,10 +268,16 @@ impl Lineage {
         &self.blocks
     }
 
-    /// The last record of a write, if an engine has sent it.
+    /// The last record of a write, if the engine of `epoch` has sent one.
     #[must_use]
-    pub fn record_of(&self, id: WriteId) -> Option<Point> {
-        self.records_of.get(&id).copied()
+    pub fn record_of(&self, id: WriteId, epoch: Epoch) -> Option<Point> {
+        self.records_of.get(&(id, epoch)).map(|&lsn| Point { lsn, epoch })
+    }
+
+    /// Whether an engine before that of `epoch` has sent a record of the write.
+    #[must_use]
+    pub fn was_sent_before(&self, id: WriteId, epoch: Epoch) -> bool {
+        self.records_of.range((id, Epoch::ZERO)..(id, epoch)).next().is_some()
     }
 }
 
@@ -320,6 +326,24 @@ mod tests {
         assert_eq!(spans, [(1, 1), (3, 3)]);
         lineage.commit(point(3, 3));
         assert_eq!(lineage.blocks().len(), 303);
+    }
+
+    #[test]
+    fn a_part_of_a_block_that_is_sent_again_has_a_record_with_each_engine() {
+        let (old, new) = (WriteId(7), WriteId(8));
+        let (mut block, mut part) = ([0; BLOCK_BYTES], [0; BLOCK_BYTES]);
+        old.fill(BlockNo::new(0), &mut block);
+        new.fill(BlockNo::new(0), &mut part);
+        block[..SECTOR_BYTES].copy_from_slice(&part[..SECTOR_BYTES]);
+        let mut lineage = Lineage::new(10);
+        // The first engine's is never committed, and it goes on without knowing of the second.
+        for at in [point(5, 2), point(6, 3), point(6, 2)] {
+            lineage.note_writes(&block, at);
+        }
+        let record = |epoch| lineage.record_of(new, Epoch::new(epoch));
+        assert_eq!([record(2), record(3), record(4)], [Some(point(5, 2)), Some(point(6, 3)), None]);
+        assert!(lineage.was_sent_before(new, Epoch::new(3)));
+        assert!(!lineage.was_sent_before(new, Epoch::new(2)));
     }
 
     #[test]

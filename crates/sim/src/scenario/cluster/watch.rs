@@ -179,7 +179,7 @@ impl World {
                     let watched = self.volumes[index].engines.get_mut(&key);
                     let write = watched.and_then(|seen| seen.writes.remove(&(*session, *tag)));
                     if let (true, Some(id)) = (result.is_ok(), write) {
-                        self.watch_reply(index, id)?;
+                        self.watch_reply(index, id, engine.epoch())?;
                     }
                 }
                 _ => {}
@@ -218,7 +218,7 @@ impl World {
         }
         let moment = self.next_moment();
         let VolumeFacts { lineage, clients, .. } = &mut self.volumes[index];
-        let gone = |id| lineage.record_of(id).is_some_and(|record| record.epoch < epoch);
+        let gone = |id| lineage.was_sent_before(id, epoch);
         self.counts.writes_decided += clients.decide(moment, gone);
     }
 
@@ -262,19 +262,19 @@ impl World {
     }
 
     /// A request is about to be answered with success.
-    fn watch_reply(&mut self, index: usize, id: WriteId) -> Result<(), Violation> {
+    fn watch_reply(&mut self, index: usize, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
         let volume = &self.volumes[index];
         let Some(truth) = self.metadata.catalogue().volume(volume.id) else { return Ok(()) };
         let members: Vec<usize> =
             truth.set.members.iter().filter_map(|member| self.node_of(member.node)).collect();
-        let record = volume.lineage.record_of(id).unwrap_or_default();
+        let record = volume.lineage.record_of(id, epoch).unwrap_or_default();
         let holds = |node: &usize| {
             let held = volume.held.get(node).map(|held| held.durable).unwrap_or_default();
             volume.lineage.holds(held, record)
         };
         let holders: Vec<usize> = members.iter().copied().filter(holds).collect();
         let (id_of, lineage) = (volume.id, &volume.lineage);
-        i4_acked_means_committed::check_acked(id_of, lineage, id, &holders, &members)?;
+        i4_acked_means_committed::check_acked(id_of, lineage, (id, epoch), &holders, &members)?;
         if self.counts.writes_acked % COMPARE_EVERY == 7 {
             for node in holders {
                 self.compare_disk(index, node, record)?;

@@ -221,7 +221,7 @@ impl World {
                 let id = self.reigns[number].writes.remove(&tag);
                 if let (Some(id), true) = (id, result.is_ok()) {
                     self.counts.writes_acked += 1;
-                    self.check_reply(id)?;
+                    self.check_reply(id, self.reigns[number].core.epoch())?;
                 }
                 return Ok(());
             }

@@ -231,8 +231,8 @@ impl World {
     }
 
     /// A member acknowledged this write's records, says the engine: a quorum holds them.
-    fn check_reply(&self, id: WriteId) -> Result<(), Violation> {
-        let record = self.lineage.record_of(id).unwrap_or_default();
+    fn check_reply(&self, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
+        let record = self.lineage.record_of(id, epoch).unwrap_or_default();
         let Some(truth) = self.metadata.catalogue().volume(VOLUME) else {
             unreachable!("the volume is never deleted")
         };
@@ -242,7 +242,13 @@ impl World {
             .collect();
         let holds = |at: &usize| self.lineage.holds(self.replicas[*at].durable(), record);
         let holders: Vec<usize> = members.iter().copied().filter(holds).collect();
-        i4_acked_means_committed::check_acked(VOLUME, &self.lineage, id, &holders, &members)
+        i4_acked_means_committed::check_acked(
+            VOLUME,
+            &self.lineage,
+            (id, epoch),
+            &holders,
+            &members,
+        )
     }
 
     /// A last engine, and nothing goes wrong any more: in the end everybody has everything.
