@@ -11,6 +11,11 @@ const TEST_MAX: Duration = Duration::from_secs(60);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 /// The family that has all tests once.
 const ALL: &str = "ALL.";
+/// In libiscsi 1.19 this test ends before it has sent its reset, with every target: it asserts on a static variable
+/// that only the answer sets. So it runs twice in its process, and gets to its end the second time.
+const RUNS_TWICE: &str = "iSCSITMF.LUNResetSimpleAsync";
+/// What the first of the two runs fails by.
+const PREMATURE: &str = "CU_ASSERT_EQUAL(reconnect_succeeded,1)";
 
 /// How a test ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +43,8 @@ pub fn tests() -> Result<Vec<String>> {
 /// # Errors
 /// When the program cannot be run.
 pub fn run(test: &str, urls: &[String]) -> Result<Verdict> {
-    let mut command = command!("iscsi-test-cu", "--dataloss", "--test", format!("{ALL}{test}"));
+    let runs = vec![format!("{ALL}{test}"); if test == RUNS_TWICE { 2 } else { 1 }];
+    let mut command = command!("iscsi-test-cu", "--dataloss", "--test", runs.join(","));
     command.args(urls).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(Error::io("run iscsi-test-cu"))?;
     let streams = [
@@ -76,11 +82,16 @@ fn judge(code: Option<i32>, said: &str) -> Verdict {
         let line = said.lines().find_map(|line| line.trim().strip_prefix(what))?;
         Some(line.split_whitespace().filter_map(|word| word.parse().ok()).collect())
     };
+    let excused = u32::from(said.contains(PREMATURE));
     // Total, ran, passed, failed.
-    let passed = |counts: Option<Vec<u32>>| {
-        counts.is_some_and(|all| all.len() >= 4 && all[0] == all[1] && all[1] == all[2])
+    let passed = |counts: Option<Vec<u32>>| match counts.as_deref() {
+        Some(&[total, ran, passed, _, ..]) => {
+            passed >= excused && total == ran && ran == passed + excused
+        }
+        _ => false,
     };
-    if code != Some(0) || !passed(counts("tests ")) || !passed(counts("asserts ")) {
+    let ended_well = code.is_some_and(|code| code == 0 || excused > 0);
+    if !ended_well || !passed(counts("tests ")) || !passed(counts("asserts ")) {
         return Verdict::Failed(said.to_owned());
     }
     match said.contains("[SKIPPED]") {
@@ -100,6 +111,20 @@ mod tests {
              \x20              tests      1      1      1      0        0\n\
              \x20            asserts      3      3      {passed}      {failed}      n/a\n"
         )
+    }
+
+    #[test]
+    fn only_the_first_of_two_runs_may_end_early() {
+        let said = |tests: &str, asserts: &str| {
+            format!("    1. test.c:157  - {PREMATURE}\n tests {tests} 0\n asserts {asserts} n/a\n")
+        };
+        assert_eq!(judge(Some(1), &said("2 2 1 1", "23 23 22 1")), Verdict::Passed);
+        for (tests, asserts) in
+            [("1 1 0 1", "8 8 7 1"), ("2 2 0 2", "23 23 21 2"), ("2 2 1 1", "23 23 21 2")]
+        {
+            let verdict = judge(Some(1), &said(tests, asserts));
+            assert!(matches!(verdict, Verdict::Failed(_)), "{tests}, {asserts}");
+        }
     }
 
     #[test]

@@ -15,14 +15,6 @@ const LARGE_BLOCKS: &str = "GetLBAStatus.UnmapSingle";
 /// What is not supported, and may be skipped.
 const UNSUPPORTED: [&str; 5] =
     ["ExtendedCopy", "ReceiveCopyResults", "Sanitize", "NoMedia", "WriteAtomic16"];
-/// A test that fails with every target in libiscsi 1.19: it looks at what the answer says before the request has been sent.
-const BROKEN: (&str, &str) =
-    ("iSCSITMF.LUNResetSimpleAsync", "CU_ASSERT_EQUAL(reconnect_succeeded,1)");
-
-/// Whether the broken test failed for that reason alone.
-fn is_broken(test: &str, said: &str) -> bool {
-    test == BROKEN.0 && said.contains(BROKEN.1) && said.matches("CU_").count() == 1
-}
 
 #[test]
 fn every_test_of_libiscsi_passes() {
@@ -74,19 +66,18 @@ fn every_test_of_libiscsi_passes() {
     });
     let outcomes = outcomes.into_inner().unwrap();
     assert_eq!(outcomes.len(), all.len());
-    let mut skipped = BTreeSet::new();
+    let (mut passed, mut skipped) = (0, BTreeSet::new());
     let mut failed = Vec::new();
     for (test, verdict) in outcomes {
         match verdict {
-            Verdict::Passed => {}
+            Verdict::Passed => passed += 1,
             Verdict::Skipped => {
                 skipped.insert(test.split('.').next().unwrap());
             }
-            Verdict::Failed(said) if is_broken(test, &said) => {}
             Verdict::Failed(said) => failed.push(format!("{test}\n{said}")),
         }
     }
-    println!("{} tests, skipped: {skipped:?}", all.len());
+    println!("{} tests, {passed} passed, skipped: {skipped:?}", all.len());
     assert!(failed.is_empty(), "{} failed:\n{}", failed.len(), failed.join("\n"));
     assert!(skipped.is_subset(&BTreeSet::from(UNSUPPORTED)), "{skipped:?}");
 }
