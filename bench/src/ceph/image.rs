@@ -2,7 +2,7 @@
 
 use super::cluster::POOL;
 use super::config::Config;
-use crate::subject::Volume;
+use crate::subject::FioTarget;
 use holdfast_tests::{Result, tools};
 
 /// What an image can do. Without an exclusive lock several connections may write to one image, and
@@ -10,12 +10,12 @@ use holdfast_tests::{Result, tools};
 const FEATURES: &str = "layering";
 
 /// Makes an image of `bytes`.
-pub(super) fn make(config: &Config, number: u32, bytes: u64) -> Result<Volume> {
+pub(super) fn make(config: &Config, number: u32, bytes: u64) -> Result<FioTarget> {
     let (name, size) = (format!("volume{number}"), format!("{bytes}B"));
     let mut rbd = config.tool("rbd");
     rbd.args(["create", "--pool", POOL, "--image-feature", FEATURES, "--size", &size, &name]);
     tools::succeed(&mut rbd)?;
-    Ok(Volume {
+    Ok(FioTarget {
         fio_args: vec![
             "--ioengine=rbd".to_owned(),
             "--clientname=admin".to_owned(),

@@ -17,7 +17,7 @@ mod image;
 
 use crate::install;
 use crate::sampling::Process;
-use crate::subject::{Layout, Subject, Volume};
+use crate::subject::{FioTarget, Layout, Subject};
 use config::Config;
 use daemons::Daemons;
 use holdfast_tests::{Error, Result, command, tools};
@@ -38,7 +38,7 @@ const LOGS_BYTES: u64 = 512 << 20;
 /// A Ceph cluster that runs; dropped, it stops.
 #[derive(Debug)]
 pub struct Ceph {
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
     daemons: Daemons,
 }
 
@@ -77,7 +77,7 @@ impl Ceph {
 }
 
 impl Subject for Ceph {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 

@@ -7,7 +7,7 @@
 use super::pace::Logs;
 use crate::outcome::{Figures, Job, Latency};
 use crate::sampling::cpu_of_ended_children;
-use crate::subject::Volume;
+use crate::subject::FioTarget;
 use holdfast_tests::{Error, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -71,7 +71,7 @@ impl Length {
 ///
 /// # Errors
 /// When fio fails, or a server does not answer it.
-pub fn run(job: &Job, volumes: &[Volume], volume_bytes: u64, length: Length) -> Result<Figures> {
+pub fn run(job: &Job, volumes: &[FioTarget], volume_bytes: u64, length: Length) -> Result<Figures> {
     let mut fio = Command::new("fio");
     fio.args(["--output-format=json", "--group_reporting"]);
     if length.is_watched() {

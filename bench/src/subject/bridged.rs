@@ -4,7 +4,7 @@
 use super::holdfast::Nodes;
 use super::qemu::Server;
 use super::raw::file;
-use super::{Layout, Subject, Volume};
+use super::{FioTarget, Layout, Subject};
 use crate::sampling::Process;
 use holdfast_tests::{Error, Result, command, tools};
 use std::net::TcpListener;
@@ -28,7 +28,7 @@ pub struct Bridged {
     // Dropped before what they are in front of.
     bridges: Vec<Server>,
     nodes: Arc<Nodes>,
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
 }
 
 impl Bridged {
@@ -65,7 +65,7 @@ impl Bridged {
 }
 
 impl Subject for Bridged {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 
@@ -100,7 +100,7 @@ pub enum Promises {
 pub struct Tgt {
     bridges: Vec<Server>,
     daemon: Daemon,
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
 }
 
 /// A tgtd; killed when dropped.
@@ -195,7 +195,7 @@ impl Tgt {
 }
 
 impl Subject for Tgt {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 

@@ -1,7 +1,7 @@
 //! What a block device costs: the same volumes by libnbd, and as `/dev/holdfast/NAME`.
 
 use super::holdfast::{HERE, Nodes};
-use super::{Layout, Subject, Volume};
+use super::{FioTarget, Layout, Subject};
 use crate::sampling::Process;
 use holdfast_tests::{Error, Result};
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Reached {
     nodes: Arc<Nodes>,
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
     /// The volumes that have a device.
     attached: Vec<String>,
 }
@@ -41,14 +41,14 @@ impl Reached {
             }
             reached.nodes.cluster.cli(HERE, &["device", "attach", name, "--take-over"])?;
             reached.attached.push(name.clone());
-            *volume = Volume::direct(&path);
+            *volume = FioTarget::direct(&path);
         }
         Ok(reached)
     }
 }
 
 impl Subject for Reached {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 

@@ -1,6 +1,6 @@
 //! The program of ours that does nothing but the system calls.
 
-use super::{Layout, Subject, Volume};
+use super::{FioTarget, Layout, Subject};
 use crate::floor::{self, Variant};
 use crate::sampling::Process;
 use holdfast_tests::{Error, Result};
@@ -9,7 +9,7 @@ use holdfast_tests::{Error, Result};
 #[derive(Debug)]
 pub struct Floor {
     floor: floor::Floor,
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
 }
 
 impl Floor {
@@ -28,14 +28,14 @@ impl Floor {
             Variant { checksums, ..Variant::default() },
         );
         let floor = floor.map_err(Error::io("start the floor"))?;
-        let volume = |number| Volume::nbd_uri(&floor.uri(number));
+        let volume = |number| FioTarget::nbd_uri(&floor.uri(number));
         let volumes = layout.numbers().map(volume).collect();
         Ok(Floor { floor, volumes })
     }
 }
 
 impl Subject for Floor {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 

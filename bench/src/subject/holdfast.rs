@@ -1,6 +1,6 @@
 //! Holdfast as a user gets it: node processes with their defaults.
 
-use super::{HOLDFAST_LOG_BYTES, Layout, Subject, Volume};
+use super::{FioTarget, HOLDFAST_LOG_BYTES, Layout, Subject};
 use crate::sampling::Process;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::{Error, Result};
@@ -44,7 +44,7 @@ static SHARED: Mutex<BTreeMap<PathBuf, Weak<Nodes>>> = Mutex::new(BTreeMap::new(
 pub struct Nodes {
     pub(super) cluster: Cluster,
     pub(super) names: Vec<String>,
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
 }
 
 /// Three nodes as they come, but that they end with this process, whatever ends it: nothing
@@ -94,7 +94,7 @@ impl Nodes {
     pub(super) fn three_with_tls(layout: &Layout) -> Result<Nodes> {
         let cluster = Nodes::form(layout, Setup { first_address: address::TLS, ..setup() })?;
         cluster.cli(HERE, &["cluster", "secure"])?;
-        Nodes::serve(layout, cluster, &[])
+        Nodes::with_volumes(layout, cluster, &[])
     }
 
     /// Three whose volumes are encrypted.
@@ -103,7 +103,7 @@ impl Nodes {
         write_key(&key).map_err(Error::io("write a wrapping key"))?;
         let setup = setup().with(["--wrapping-key", &format!("file:{}", key.display())]);
         let cluster = Nodes::form(layout, Setup { first_address: address::ENCRYPTION, ..setup })?;
-        Nodes::serve(layout, cluster, &["--encrypted"])
+        Nodes::with_volumes(layout, cluster, &["--encrypted"])
     }
 
     /// Three more, beside any others.
@@ -150,7 +150,7 @@ impl Nodes {
     }
 
     fn start(layout: &Layout, setup: Setup) -> Result<Nodes> {
-        Nodes::serve(layout, Nodes::form(layout, setup)?, &[])
+        Nodes::with_volumes(layout, Nodes::form(layout, setup)?, &[])
     }
 
     fn form(layout: &Layout, setup: Setup) -> Result<Cluster> {
@@ -171,7 +171,7 @@ impl Nodes {
     }
 
     /// Creates the volumes, with these further `flags`, and attaches them.
-    fn serve(layout: &Layout, cluster: Cluster, flags: &[&str]) -> Result<Nodes> {
+    fn with_volumes(layout: &Layout, cluster: Cluster, flags: &[&str]) -> Result<Nodes> {
         let (replicas, size) = (cluster.len().to_string(), layout.volume_bytes.to_string());
         let socket = cluster.dir(HERE).join("nbd.sock");
         let (mut names, mut volumes) = (Vec::new(), Vec::new());
@@ -182,7 +182,7 @@ impl Nodes {
             cluster.cli(HERE, &["volume", "attach", &name, "--node", cluster.name(HERE)])?;
             let serves = |volume: &Value| volume["state"] == "serving";
             cluster.wait(HERE, &["volume", "show", &name], COME_UP_MAX, "a volume", serves)?;
-            volumes.push(Volume::nbd(&name, &socket));
+            volumes.push(FioTarget::nbd(&name, &socket));
             names.push(name);
         }
         Ok(Nodes { cluster, names, volumes })
@@ -190,7 +190,7 @@ impl Nodes {
 }
 
 impl Subject for Nodes {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 

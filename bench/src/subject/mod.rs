@@ -26,7 +26,7 @@ pub const HOLDFAST_LOG_BYTES: u64 = 4 << 30;
 /// A server that runs; it ends, and leaves only files behind, when dropped.
 pub trait Subject: Debug {
     /// How fio reaches each of its volumes.
-    fn volumes(&self) -> &[Volume];
+    fn volumes(&self) -> &[FioTarget];
 
     /// Its processes; none when there is no server.
     ///
@@ -43,33 +43,33 @@ pub trait Subject: Debug {
 
 /// How fio reaches a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Volume {
+pub struct FioTarget {
     /// Engine and address, the engine first.
     pub fio_args: Vec<String>,
     /// Variables that fio needs.
     pub environment: Vec<(String, String)>,
 }
 
-impl Volume {
+impl FioTarget {
     /// One on an NBD server's unix socket.
     #[must_use]
-    pub fn nbd(export: &str, socket: &Path) -> Volume {
-        Volume::nbd_uri(&format!("nbd+unix:///{export}?socket={}", socket.display()))
+    pub fn nbd(export: &str, socket: &Path) -> FioTarget {
+        FioTarget::nbd_uri(&format!("nbd+unix:///{export}?socket={}", socket.display()))
     }
 
     /// A file or a block device, past the page cache.
     #[must_use]
-    pub fn direct(path: &Path) -> Volume {
+    pub fn direct(path: &Path) -> FioTarget {
         let name = format!("--filename={}", path.display());
         let args = ["--ioengine=io_uring", "--direct=1", &name].map(str::to_owned);
-        Volume { fio_args: args.into(), environment: Vec::new() }
+        FioTarget { fio_args: args.into(), environment: Vec::new() }
     }
 
     /// One at an NBD URI.
     #[must_use]
-    pub fn nbd_uri(uri: &str) -> Volume {
+    pub fn nbd_uri(uri: &str) -> FioTarget {
         let fio_args = vec!["--ioengine=nbd".to_owned(), format!("--uri={uri}")];
-        Volume { fio_args, environment: Vec::new() }
+        FioTarget { fio_args, environment: Vec::new() }
     }
 }
 

@@ -1,7 +1,7 @@
 //! QEMU's NBD server: on a raw file, and in front of three others as a quorum.
 
 use super::raw::{file, make};
-use super::{Layout, Subject, Volume};
+use super::{FioTarget, Layout, Subject};
 use crate::sampling::Process;
 use holdfast_tests::{Error, Result, command};
 use std::fs::File;
@@ -78,8 +78,8 @@ impl Server {
         Ok(server)
     }
 
-    pub(super) fn volume(&self) -> Volume {
-        Volume::nbd(EXPORT, &self.socket)
+    pub(super) fn volume(&self) -> FioTarget {
+        FioTarget::nbd(EXPORT, &self.socket)
     }
 
     pub(super) fn process(&self) -> Process {
@@ -99,7 +99,7 @@ impl Drop for Server {
 #[derive(Debug)]
 pub struct Plain {
     servers: Vec<Server>,
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
 }
 
 impl Plain {
@@ -119,7 +119,7 @@ impl Plain {
 }
 
 impl Subject for Plain {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 
@@ -140,7 +140,7 @@ pub struct Quorum {
     // Dropped before what they are in front of.
     fronts: Vec<Server>,
     copies: Vec<Server>,
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
 }
 
 impl Quorum {
@@ -168,7 +168,7 @@ impl Quorum {
 }
 
 impl Subject for Quorum {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 

@@ -1,6 +1,6 @@
 //! The files themselves: what the disk gives.
 
-use super::{Layout, Subject, Volume};
+use super::{FioTarget, Layout, Subject};
 use crate::sampling::Process;
 use holdfast_tests::{Error, Result};
 use std::fs::OpenOptions;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// fio on files by io_uring, past the page cache.
 #[derive(Debug)]
 pub struct Raw {
-    volumes: Vec<Volume>,
+    volumes: Vec<FioTarget>,
 }
 
 impl Raw {
@@ -18,13 +18,13 @@ impl Raw {
     /// # Errors
     /// When they cannot be made.
     pub fn new(layout: &Layout) -> Result<Raw> {
-        let volume = |number| Ok(Volume::direct(&file(layout, number)?));
+        let volume = |number| Ok(FioTarget::direct(&file(layout, number)?));
         Ok(Raw { volumes: layout.numbers().map(volume).collect::<Result<_>>()? })
     }
 }
 
 impl Subject for Raw {
-    fn volumes(&self) -> &[Volume] {
+    fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
 

@@ -170,7 +170,7 @@ fn negotiated(export: String, geometry: Geometry) -> Negotiated {
 }
 
 /// Serves a node that relays a volume whose engine is here.
-pub(crate) async fn serve(
+pub(crate) async fn admit(
     member: &Member,
     connections: &Connections,
     mut stream: Stream,

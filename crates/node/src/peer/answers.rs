@@ -34,7 +34,12 @@ impl Answers for FromPeers {
         Box::pin(enrol::answer(&self.member, key, applicant, from))
     }
 
-    fn serve(&self, stream: Stream, from: relay::Passer, volume: VolumeId) -> BoxFuture<'_, ()> {
-        Box::pin(relay::serve(&self.member, &self.connections, stream, from, volume))
+    fn admit_relay(
+        &self,
+        stream: Stream,
+        from: relay::Passer,
+        volume: VolumeId,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(relay::admit(&self.member, &self.connections, stream, from, volume))
     }
 }

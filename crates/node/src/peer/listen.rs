@@ -42,7 +42,7 @@ pub(crate) trait Answers: Send + Sync + 'static {
         from: SocketAddr,
     ) -> BoxFuture<'_, Reply>;
     /// A node that passes on what its clients ask of a volume. It waits for a welcome.
-    fn serve(&self, stream: Stream, from: Passer, volume: VolumeId) -> BoxFuture<'_, ()>;
+    fn admit_relay(&self, stream: Stream, from: Passer, volume: VolumeId) -> BoxFuture<'_, ()>;
 }
 
 /// Accepts connections until the node stops.
@@ -134,7 +134,7 @@ impl PeerListener {
         };
         if let Some((volume, attachment, fence)) = passed {
             let from = Passer { node: hello.from, attachment, fence };
-            return self.answers.serve(stream, from, volume).await;
+            return self.answers.admit_relay(stream, from, volume).await;
         }
         if self.shard.accept(stream.detach(), hello).await.is_err() {
             tracing::debug!(peer, "the shard stopped before a connection reached it");

@@ -54,7 +54,7 @@ impl Answers for Echo {
         Box::pin(async { Reply::No(String::new()) })
     }
 
-    fn serve(&self, stream: Stream, _: Passer, _: VolumeId) -> BoxFuture<'_, ()> {
+    fn admit_relay(&self, stream: Stream, _: Passer, _: VolumeId) -> BoxFuture<'_, ()> {
         drop(stream);
         Box::pin(std::future::ready(()))
     }

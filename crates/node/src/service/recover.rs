@@ -2,7 +2,7 @@
 
 use super::{
     failure,
-    remains::{self, Copy, Verdict},
+    remains::{self, Remnant, Verdict},
 };
 use crate::{
     member::{Member, PROPOSE_MAX},
@@ -26,7 +26,7 @@ pub(super) async fn show(member: &Member, name: &str) -> Result<Recovery, ErrorB
     let volume = failure::volume(member, name)?;
     let copies = look(member, &volume).await;
     let verdict = judge(member, &volume, &copies);
-    let shown = |(copy, at): (&Copy, &holdfast_meta::Member)| {
+    let shown = |(copy, at): (&Remnant, &holdfast_meta::Member)| {
         let found = copy.found.as_ref().ok();
         RemainingReplica {
             id: copy.replica.to_string(),
@@ -116,7 +116,7 @@ pub(super) async fn recover(
 }
 
 /// Asks all nodes that have a replica, members first.
-async fn look(member: &Member, volume: &Volume) -> Vec<Copy> {
+async fn look(member: &Member, volume: &Volume) -> Vec<Remnant> {
     let mut asked = JoinSet::new();
     for (at, copy) in volume.set.all().copied().enumerate() {
         let (member, id) = (member.clone(), volume.id);
@@ -126,7 +126,7 @@ async fn look(member: &Member, volume: &Volume) -> Vec<Copy> {
         .set
         .all()
         .enumerate()
-        .map(|(at, copy)| Copy {
+        .map(|(at, copy)| Remnant {
             replica: copy.replica,
             node: name_of(member, copy.node),
             voter: at < volume.set.members.len(),
@@ -143,7 +143,7 @@ async fn look(member: &Member, volume: &Volume) -> Vec<Copy> {
 }
 
 /// Whether anything is lost; where the catalogue was brought back, also what it cannot know.
-fn judge(member: &Member, volume: &Volume, copies: &[Copy]) -> Verdict {
+fn judge(member: &Member, volume: &Volume, copies: &[Remnant]) -> Verdict {
     let catalogue = member.catalogue();
     let Some(doubt) = catalogue.doubt(volume.id) else { return remains::judge(copies) };
     if doubt.is_open {
@@ -166,9 +166,9 @@ fn judge(member: &Member, volume: &Volume, copies: &[Copy]) -> Verdict {
 fn choose<'a>(
     member: &Member,
     engine: Engine,
-    (verdict, copies): (&Verdict, &'a [Copy]),
+    (verdict, copies): (&Verdict, &'a [Remnant]),
     from: &str,
-) -> Result<&'a Copy, ErrorBody> {
+) -> Result<&'a Remnant, ErrorBody> {
     let conflict =
         |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     if let Engine::Serves(node) = engine {
@@ -224,7 +224,7 @@ async fn engine(member: &Member, volume: &Volume) -> Engine {
     }
 }
 
-fn in_words(kept: &Copy, copies: &[Copy]) -> String {
+fn in_words(kept: &Remnant, copies: &[Remnant]) -> String {
     let stays = kept.found.as_ref().map(|found| found.stays).unwrap_or_default();
     let (lsn, epoch) = (stays.lsn, stays.epoch);
     let mut said = format!(

@@ -6,7 +6,7 @@ use holdfast_types::{Lsn, ReplicaId};
 
 /// One replica of a volume, and what its node says that there is in it.
 #[derive(Clone, Debug)]
-pub(super) struct Copy {
+pub(super) struct Remnant {
     pub(super) replica: ReplicaId,
     /// The name of its node.
     pub(super) node: String,
@@ -14,7 +14,7 @@ pub(super) struct Copy {
     pub(super) found: Result<Remains, String>,
 }
 
-impl Copy {
+impl Remnant {
     /// The record that the volume would go on after, if it can from here.
     fn stays(&self) -> Option<LogEnd> {
         let usable = self.found.as_ref().ok().filter(|found| !found.mixed);
@@ -46,7 +46,7 @@ impl Verdict {
 }
 
 /// What was committed is on a majority of the members. So many of them as meet every majority know it.
-pub(super) fn judge(copies: &[Copy]) -> Verdict {
+pub(super) fn judge(copies: &[Remnant]) -> Verdict {
     let voters = copies.iter().filter(|copy| copy.voter);
     let (of, left) = (voters.clone().count(), voters.filter(|copy| copy.vouches()).count());
     let needed = of - of / 2;
@@ -58,13 +58,13 @@ pub(super) fn judge(copies: &[Copy]) -> Verdict {
 }
 
 /// The replica that goes furthest, by what makes one log better than another; of equals the first.
-pub(super) fn best(copies: &[Copy]) -> Option<&Copy> {
+pub(super) fn best(copies: &[Remnant]) -> Option<&Remnant> {
     let usable = copies.iter().rev().filter(|copy| copy.stays().is_some());
     usable.max_by_key(|copy| copy.stays())
 }
 
 /// What would be lost when the volume goes on from `copy`, in one sentence; none when it cannot.
-pub(super) fn loss(copy: &Copy, copies: &[Copy]) -> Option<String> {
+pub(super) fn loss(copy: &Remnant, copies: &[Remnant]) -> Option<String> {
     let stays = copy.stays()?;
     let after = |lsn: Lsn| format!("records {} to {lsn}", stays.lsn.next());
     let all = || copies.iter().filter_map(|other| Some((other, other.found.as_ref().ok()?)));
@@ -90,12 +90,12 @@ pub(super) fn loss(copy: &Copy, copies: &[Copy]) -> Option<String> {
 }
 
 /// The replica that somebody means by its id or the name of its node.
-pub(super) fn named<'a>(copies: &'a [Copy], text: &str) -> Result<&'a Copy, String> {
-    let by_id = |copy: &&Copy| copy.replica.to_string() == text;
+pub(super) fn named<'a>(copies: &'a [Remnant], text: &str) -> Result<&'a Remnant, String> {
+    let by_id = |copy: &&Remnant| copy.replica.to_string() == text;
     if let Some(copy) = copies.iter().find(by_id) {
         return Ok(copy);
     }
-    let on_node: Vec<&Copy> = copies.iter().filter(|copy| copy.node == text).collect();
+    let on_node: Vec<&Remnant> = copies.iter().filter(|copy| copy.node == text).collect();
     match on_node.as_slice() {
         [copy] => Ok(copy),
         [] => Err(format!("the volume has no replica {text}, nor one on a node of that name")),
@@ -118,15 +118,15 @@ mod tests {
         Remains { history, last, stays: last, commit, damaged: false, mixed: false }
     }
 
-    fn copy(n: u128, voter: bool, found: Option<Remains>) -> Copy {
+    fn copy(n: u128, voter: bool, found: Option<Remains>) -> Remnant {
         let found = found.ok_or_else(|| "away".to_owned());
-        Copy { replica: ReplicaId::from_u128(n), node: format!("node{n}"), voter, found }
+        Remnant { replica: ReplicaId::from_u128(n), node: format!("node{n}"), voter, found }
     }
 
     /// So many members, of which the first few answer.
     fn left(of: u128, answer: u128) -> bool {
         let voter = |n| copy(n, true, (n <= answer).then(|| remains(1, 5, 5)));
-        let copies: Vec<Copy> =
+        let copies: Vec<Remnant> =
             (1..=of).map(voter).chain([copy(9, false, Some(remains(1, 5, 5)))]).collect();
         matches!(judge(&copies), Verdict::Whole(_))
     }
