@@ -7,11 +7,11 @@
 
 use crate::{
     member::{Member, PROPOSE_MAX},
-    served,
+    relay, served,
 };
-use holdfast_meta::{Catalogue, Command, Volume};
+use holdfast_meta::{Command, Duty, Volume};
 use holdfast_types::{Epoch, NodeId, VolumeId};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Longest wait for the answers that are under way: a client's I/O stands still meanwhile.
@@ -66,10 +66,7 @@ pub(crate) async fn let_go(member: &Member, volume: VolumeId) {
     let relays: Vec<NodeId> = member.catalogue().relays(volume).collect();
     let gone = async {
         for node in relays {
-            let still = || async {
-                member.report(node).await.is_ok_and(|report| report.engine(volume).is_some())
-            };
-            while still().await {
+            while has_engine(member, node, volume).await {
                 sleep(LOOK_AGAIN).await;
             }
         }
@@ -89,28 +86,49 @@ pub(crate) async fn send_away(member: &Member) {
         return;
     }
     let Ok(status) = member.shard.status().await else { return };
-    let alive = |node: &NodeId| status.peers.iter().any(|peer| peer.node == *node && peer.alive);
+    let alive = |node: NodeId| status.peers.iter().any(|peer| peer.node == node && peer.alive);
+    let stays = |node: NodeId| alive(node) && catalogue.duty(node) != Duty::Draining;
+    let mut sent = Vec::new();
     for volume in leaving {
-        let copies = volume.set.members.iter().map(|copy| copy.node);
-        let Some(to) = copies.chain(catalogue.relays(volume.id)).find(alive) else { continue };
+        // With the moves so far, so that the engines spread.
+        let now = member.catalogue();
+        let Some(to) = now.next_home(volume, stays).or_else(|| now.next_home(volume, alive)) else {
+            continue;
+        };
         if let Err(error) = member.propose(Command::MoveEngine { volume: volume.id, to }).await {
-            return tracing::debug!(%error, "engines stay until the node has stopped");
+            tracing::debug!(%error, "engines stay until the node has stopped");
+            break;
         }
+        sent.push(volume.id);
     }
     let gone = async {
-        let mut catalogues = member.meta.catalogue();
-        let moves = |now: &Arc<Catalogue>| {
-            let at_home = |volume: &Volume| mine(&volume) && now.moves_to(volume.id).is_some();
-            now.volumes().any(at_home)
-        };
-        // The sender lives as long as the group.
-        let _ = catalogues.wait_for(|now| !moves(now)).await;
+        for volume in sent {
+            while is_leaving(member, volume).await {
+                sleep(LOOK_AGAIN).await;
+            }
+        }
     };
     if timeout(SEND_AWAY_MAX, gone).await.is_err() {
-        tracing::warn!(
-            "not all engines have gone to other nodes; their clients wait for the next start"
-        );
+        tracing::warn!("not all engines serve on other nodes yet; their clients wait");
     }
+}
+
+/// Whether a move still needs this node. That the catalogue names another is not the end: the engine here has yet to
+/// give its leases back, which the next one would have to wait out, and clients here wait for their answers.
+async fn is_leaving(member: &Member, volume: VolumeId) -> bool {
+    let catalogue = member.catalogue();
+    if catalogue.relays(volume).any(|node| node == member.me.id) {
+        return relay::is_connected(member, volume).await != Some(true);
+    }
+    let attached = catalogue.volume(volume).and_then(|now| now.attached);
+    match attached.is_some_and(|attached| attached.node == member.me.id) {
+        true => catalogue.moves_to(volume).is_some(),
+        false => has_engine(member, member.me.id, volume).await,
+    }
+}
+
+async fn has_engine(member: &Member, node: NodeId, volume: VolumeId) -> bool {
+    member.report(node).await.is_ok_and(|report| report.engine(volume).is_some())
 }
 
 async fn propose(

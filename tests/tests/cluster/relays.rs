@@ -88,3 +88,26 @@ fn a_node_relays_the_volume_whose_engine_was_taken_from_it() {
         });
     });
 }
+
+/// A host with two paths keeps an optimized one, and the engine there waits for no lease: it serves before the
+/// other's node has ended.
+#[test]
+fn a_node_that_stops_hands_its_engine_to_the_relay_first() {
+    on_cluster(Setup::three(), |cluster, _| {
+        cluster.cli(0, &["volume", "relay", VOLUME, "node3"]).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        LocalSet::new().block_on(&runtime, async {
+            for (fill, (from, to)) in (1..).zip([(0, 2), (2, 0), (0, 2)]) {
+                cluster.wait_whole(from).unwrap();
+                let (here, there) = (connect(cluster, from).await, connect(cluster, to).await);
+                write(&here, fill).await;
+                cluster.stop(from).unwrap();
+                let volume = cluster.json(to, &SHOW).unwrap();
+                assert!(attached_to(cluster.name(to))(&volume), "{volume}\n{}", cluster.logs());
+                assert!(there.read(0, LEN).await.unwrap().iter().all(|byte| *byte == fill));
+                cluster.start(from).unwrap();
+                write(&connect(cluster, from).await, 0).await;
+            }
+        });
+    });
+}

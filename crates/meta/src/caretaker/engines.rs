@@ -5,7 +5,7 @@
 //! place. It fences the old one like any other, should that be alive.
 
 use super::Case;
-use crate::{Command, Duty, Volume};
+use crate::{Command, Duty};
 use holdfast_types::NodeId;
 
 impl Case<'_> {
@@ -24,7 +24,8 @@ impl Case<'_> {
             // It is on its way.
             Some(_) => None,
             None if is_lost || is_drained => {
-                self.next_home(at).map(|to| Command::MoveEngine { volume, to })
+                let to = self.catalogue.next_home(self.volume, |node| self.can_take(node))?;
+                Some(Command::MoveEngine { volume, to })
             }
             None => None,
         }
@@ -36,16 +37,9 @@ impl Case<'_> {
             && disks.any(|disk| self.sight.disks.contains_key(&disk.id))
     }
 
-    /// A node with a replica that is there, and of those the one with the fewest engines.
-    fn next_home(&self, from: NodeId) -> Option<NodeId> {
-        let engines = |node: NodeId| {
-            let is_there = |volume: &&Volume| {
-                let at = volume.attached.map(|attached| attached.node);
-                self.catalogue.moves_to(volume.id).or(at) == Some(node)
-            };
-            self.catalogue.volumes().filter(is_there).count()
-        };
-        let able = self.present().filter(|copy| copy.node != from && self.works(copy.node));
-        able.min_by_key(|copy| (engines(copy.node), copy.replica)).map(|copy| copy.node)
+    /// Whether the engine can go there: not to a replica that is missing.
+    fn can_take(&self, node: NodeId) -> bool {
+        let relays = self.catalogue.relays(self.volume.id).any(|relay| relay == node);
+        self.works(node) && (relays || self.present().any(|copy| copy.node == node))
     }
 }

@@ -5,7 +5,7 @@
 //! clients stay: its node is told where it shall go, answers what is under way, lets go, and says so;
 //! from then on it relays. To attach a volume anew shuts all others out.
 
-use super::{Attachment, Catalogue};
+use super::{Attachment, Catalogue, Volume};
 use crate::{Outcome, Rejected};
 use holdfast_types::{Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -58,6 +58,26 @@ impl Catalogue {
     #[must_use]
     pub fn moves_to(&self, volume: VolumeId) -> Option<NodeId> {
         self.routes.moves.get(&volume).copied()
+    }
+
+    /// The node for an engine that has to leave its own, of those that are `able` to take it. One that relays comes
+    /// first: clients are there, and a host with several paths keeps one that is optimized. Then one with a
+    /// replica, and then the one with the fewest engines.
+    #[must_use]
+    pub fn next_home(&self, volume: &Volume, able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let home = |volume: &Volume| volume.attached.map(|attached| attached.node);
+        let engines = |node: NodeId| {
+            let is_there = |other: &&Volume| self.moves_to(other.id).or(home(other)) == Some(node);
+            self.volumes().filter(is_there).count()
+        };
+        let copies = || volume.set.members.iter().map(|copy| copy.node);
+        let rank = |node: &NodeId| {
+            let relays = self.relays(volume.id).any(|relay| relay == *node);
+            (!relays, !copies().any(|copy| copy == *node), engines(*node))
+        };
+        let others =
+            copies().chain(self.relays(volume.id)).filter(|node| Some(*node) != home(volume));
+        others.filter(|node| able(*node)).min_by_key(rank)
     }
 
     /// The attachment of a volume in use.

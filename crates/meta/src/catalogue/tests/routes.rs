@@ -47,6 +47,22 @@ fn an_engine_goes_when_it_has_let_go_and_its_node_relays() {
 }
 
 #[test]
+fn an_engine_that_has_to_leave_goes_where_clients_are() {
+    let mut catalogue = served();
+    let home = |catalogue: &Catalogue, away: &[u128]| {
+        let able = |node| !away.iter().any(|away| node_id(*away) == node);
+        catalogue.next_home(catalogue.volume(VOLUME).unwrap(), able)
+    };
+    assert_eq!(home(&catalogue, &[]), Some(node_id(2)), "to a replica");
+    assert_eq!(home(&catalogue, &[2, 3]), None, "neither home nor to a stranger");
+    catalogue.apply(&relay(4, true)).unwrap();
+    assert_eq!(home(&catalogue, &[]), Some(node_id(4)), "to a relay before a replica");
+    catalogue.apply(&relay(3, true)).unwrap();
+    assert_eq!(home(&catalogue, &[]), Some(node_id(3)), "to a node that is both");
+    assert_eq!(home(&catalogue, &[3, 4]), Some(node_id(2)));
+}
+
+#[test]
 fn who_is_to_stay_stays() {
     let mut catalogue = served();
     catalogue.apply(&to(2)).unwrap();
