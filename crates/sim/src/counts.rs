@@ -36,6 +36,16 @@ counts! {
     cuts_in_checkpoint,
     /// Power cuts while a disk was being formatted.
     cuts_in_format,
+    /// Logs that went on in another ring.
+    logs_moved,
+    /// Power cuts while a log was about to move.
+    cuts_in_log_move,
+    /// Those of them on a disk of the first release's format.
+    cuts_in_conversion,
+    /// Reads that waited until their place in the log was written again.
+    log_reads_overtaken,
+    /// Reads that waited until their slot was.
+    slot_reads_overtaken,
     /// Logs whose last frame had been written in part.
     torn_tails,
     /// Processes killed under power.

@@ -96,6 +96,10 @@ pub enum Mutant {
     IndexLacksNewest,
     /// The log moves to a new ring though some of it is not applied. Breaks I5.
     LogLeftUnapplied,
+    /// A log of the first release's format is given up before the superblocks name the one in its place. Breaks I5.
+    HalfConverted,
+    /// A read takes what it finds in a log segment that was reused meanwhile. Breaks I9.
+    ReusedSegmentRead,
     /// A bad copy of a block is written anew without asking what the good ones hold. Breaks I9.
     MendedBlind,
     /// A manager asks the metadata group to drop a replica that counts, and it does. Breaks I4.
@@ -189,6 +193,8 @@ impl Mutant {
         Self::ReadUnverified,
         Self::IndexLacksNewest,
         Self::LogLeftUnapplied,
+        Self::HalfConverted,
+        Self::ReusedSegmentRead,
         Self::MendedBlind,
         Self::DropsWhatCounts,
         Self::GivenBackBeforeCheckpoint,

@@ -293,7 +293,10 @@ impl Shelf {
             self.stay_in_log();
             return None;
         }
-        let ring = self.new_log.target.as_ref()?.ring;
+        let (old, ring) = (*self.wal.ring(), self.new_log.target.as_ref()?.ring);
+        if mutant::active(Mutant::HalfConverted) && !old.indexed {
+            self.give_back_ring(&old);
+        }
         Some(LogInfo { ring, start: ring.first() })
     }
 

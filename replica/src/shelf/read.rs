@@ -322,6 +322,11 @@ impl Shelf {
     fn answer_read(&mut self, number: u32) {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
         let (volume, epoch) = (task.volume, task.epoch);
+        if mutant::active(Mutant::ReusedSegmentRead) {
+            let ring = self.wal.ring();
+            let log = ring.base..ring.base + ring.bytes();
+            task.mismatches.retain(|bad| bad.file != ring.file || !log.contains(&bad.offset));
+        }
         let failed = task.error.is_some();
         if !failed && !task.mismatches.is_empty() && self.look_again(number) {
             return;

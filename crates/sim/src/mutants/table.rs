@@ -66,6 +66,20 @@ pub const HUNTS: &[Hunt] = &[
         breaks: I5NothingAcknowledgedIsLost,
     },
     Hunt {
+        mutant: Mutant::HalfConverted,
+        what: "a log of the first release's format is given up before the superblocks name the one in its place",
+        places: &["replica/src/shelf/new_log.rs"],
+        scenario: Scenario::Replica,
+        breaks: I5NothingAcknowledgedIsLost,
+    },
+    Hunt {
+        mutant: Mutant::ReusedSegmentRead,
+        what: "a read takes what it finds in a log segment that was reused meanwhile",
+        places: &["replica/src/shelf/read.rs"],
+        scenario: Scenario::Replica,
+        breaks: I9NoSilentCorruption,
+    },
+    Hunt {
         mutant: Mutant::SlotReusedBeforeCheckpoint,
         what: "a freed slot is given out before the checkpoint that holds the free is durable",
         places: &["replica/src/store/space.rs"],

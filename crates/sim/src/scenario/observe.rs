@@ -10,12 +10,24 @@ use std::collections::HashSet;
 const SEGMENT_BYTES: u64 = 1 << 20;
 const WAL: u8 = 0x57;
 const STORE: u8 = 0x53;
-const HOST: u8 = 0x48;
+const SHELF: u8 = 0x48;
+/// The second byte of the shelf's tokens for reads.
+const READ: u8 = 1;
 
 /// Whether a log that ends like this ends in a frame that was written in part.
 pub(in crate::scenario) fn is_torn(end: &str) -> bool {
     let torn = [Finding::BadChecksum, Finding::TornPayload, Finding::ExternalMissing];
     torn.iter().any(|finding| end.contains(&finding.to_string()))
+}
+
+/// Whether the operation is the log's.
+pub(in crate::scenario) fn is_of_log(token: Token) -> bool {
+    token.0 >> 56 == u64::from(WAL)
+}
+
+/// Whether it fetches data for a client.
+pub(in crate::scenario) fn is_client_read(token: Token) -> bool {
+    token.0 >> 48 == u64::from(u16::from_be_bytes([SHELF, READ]))
 }
 
 /// What was seen of one process's operations.
@@ -61,7 +73,7 @@ impl Observer {
                 self.checkpoint_steps.insert(token);
             }
             Op::Discard { .. } if owner == STORE => counts.given_back += 1,
-            Op::Write { durable: true, bufs, .. } if owner == HOST => {
+            Op::Write { durable: true, bufs, .. } if owner == SHELF => {
                 let bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
                 counts.fresh_writes += u64::from(bytes >= SLOT_BYTES);
             }

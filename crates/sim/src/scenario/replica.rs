@@ -11,7 +11,9 @@ mod damage;
 mod events;
 mod format;
 mod life;
+mod log_move;
 mod node;
+mod starved;
 
 pub use life::{enumerate, plan, run_seed};
 
@@ -112,7 +114,7 @@ impl World {
         let mut rng = SimRng::of(seed, "replica");
         let shape = Shape::draw(&mut rng);
         let pool = BufPool::new(POOL_BYTES);
-        let (disk, counts) = format::formatted(seed, &shape, &pool, &trace)?;
+        let (disk, counts) = format::ready(seed, &shape, &pool, &trace)?;
         Ok(Self {
             shape,
             disk,

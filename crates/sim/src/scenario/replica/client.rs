@@ -70,7 +70,8 @@ impl World {
                 }
             }
             180..188 => self.tell_commit(id),
-            188..190 => self.node().shelf.drain(),
+            // A shelf that drains is about to stop, and leaves its log where it is.
+            188..190 if self.node().shelf.new_log_progress().is_none() => self.node().shelf.drain(),
             190..196 => {
                 self.now_ms += self.rng.within(1..3000);
                 let now_ms = self.now_ms;

@@ -1,7 +1,7 @@
 //! Crashes and what must be true of the node that comes up after one.
 
 use super::{
-    MIB, Stop, World,
+    Stop, World,
     node::{Call, Node, Phase},
 };
 use crate::scenario::observe::is_torn;
@@ -12,7 +12,7 @@ use crate::{
     },
     model::Existence,
 };
-use holdfast_replica::{FsckOptions, Shelf, ShelfError, VolumeReport, WantedLog, fsck};
+use holdfast_replica::{FsckOptions, Shelf, ShelfError, VolumeReport, fsck};
 use holdfast_types::{BlockNo, BlockRange, VolumeId};
 
 /// Blocks of one read when everything is read.
@@ -89,24 +89,6 @@ impl World {
         self.shape_log(&mut shelf)?;
         self.node = Some(Node::new(shelf, errors));
         Ok(())
-    }
-
-    /// Sometimes the log is to have another shape, or the one that it has.
-    fn shape_log(&mut self, shelf: &mut Shelf) -> Result<(), Stop> {
-        if !self.rng.percent(30) {
-            return Ok(());
-        }
-        let wanted = WantedLog {
-            segment_bytes: MIB as u32,
-            segments: self.rng.within(4..8) as u32,
-            apart: self.rng.percent(30),
-            once_used: self.rng.percent(30),
-        };
-        match shelf.shape_log(&mut self.disk, &wanted) {
-            Ok(()) => Ok(()),
-            Err(_) if self.disk.is_off() => Err(Stop::PowerLost),
-            Err(error) => Err(i5_nothing_acknowledged_is_lost::check_opens(&error).into()),
-        }
     }
 
     /// What was unknown about volumes is known now.

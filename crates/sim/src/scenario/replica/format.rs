@@ -1,6 +1,7 @@
 //! Cuts of power while a disk is being formatted. What is left is a disk that is
 //! formatted, and empty, or one that is not and can be formatted again; whatever
-//! was half done, a node that comes up gets a sound disk out of it.
+//! was half done, a node that comes up gets a sound disk out of it. Some disks are
+//! then made to be as the first release left them.
 
 use super::Shape;
 use crate::{
@@ -14,8 +15,10 @@ use crate::{
     rng::SimRng,
     trace::Trace,
 };
-use holdfast_io::BufPool;
+use holdfast_io::{BufPool, Disk, Op, OpenMode};
 use holdfast_replica::{FsckOptions, Shelf, ShelfError, fsck};
+use holdfast_types::block_crc;
+use std::ops::Range;
 
 /// Disks whose format is cut, among a hundred.
 const CUT_PERCENT: u32 = 60;
@@ -24,8 +27,54 @@ const CUTS_MAX: u32 = 4;
 /// The last operations of a format write the superblocks: half of the cuts fall there.
 const LAST_COMPLETIONS: u64 = 6;
 
+/// Disks of the first release, among a hundred.
+const FIRST_RELEASE_PERCENT: u32 = 25;
+/// What a superblock of that release has, by `docs/format/store.md`.
+const SUPERBLOCK: &str = "superblock";
+const VERSION_AT: usize = 8;
+const FIRST_VERSION: u8 = 2;
+const CRC: Range<usize> = 12..16;
+const FLAGS_AT: usize = 40;
+const FLAG_INDEXED: u8 = 4;
+
+/// A disk that a node can open, of this release or of the first.
+pub(super) fn ready(
+    seed: u64,
+    shape: &Shape,
+    pool: &BufPool,
+    trace: &Trace,
+) -> Result<(SimDisk, Counts), Violation> {
+    let (mut disk, counts) = formatted(seed, shape, pool, trace)?;
+    if SimRng::of(seed, "release").percent(FIRST_RELEASE_PERCENT) {
+        check_formatted(turn_back(&mut disk, pool).is_some(), || {
+            "the superblock cannot be written anew".to_owned()
+        })?;
+    }
+    Ok((disk, counts))
+}
+
+/// Whether the disk has not been converted yet.
+pub(super) fn is_first_release(disk: &SimDisk) -> bool {
+    disk.content(SUPERBLOCK, 0).is_some_and(|page| page[VERSION_AT] == FIRST_VERSION)
+}
+
+/// Gives an empty disk the first release's format: its log has no indexes.
+fn turn_back(disk: &mut SimDisk, pool: &BufPool) -> Option<()> {
+    let mut page = disk.content(SUPERBLOCK, 0)?;
+    page[VERSION_AT] = FIRST_VERSION;
+    page[FLAGS_AT] &= !FLAG_INDEXED;
+    page[CRC].fill(0);
+    let crc = block_crc(&page);
+    page[CRC].copy_from_slice(&crc.to_le_bytes());
+    let mut copies = pool.alloc(2 * page.len());
+    copies.copy_from_slice(&page.repeat(2));
+    let file = disk.open(SUPERBLOCK, OpenMode::Existing).ok()?;
+    let write = Op::Write { file, offset: 0, bufs: vec![copies.freeze()], durable: true };
+    disk.run(write).ok().map(drop)
+}
+
 /// A disk that was formatted, now and then in several attempts.
-pub(super) fn formatted(
+fn formatted(
     seed: u64,
     shape: &Shape,
     pool: &BufPool,

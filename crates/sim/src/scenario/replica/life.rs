@@ -1,6 +1,6 @@
 //! Lives of a node: work until something ends it, recovery, the next life.
 
-use super::{Stop, World, crash::Crash};
+use super::{Stop, World, crash::Crash, log_move::LogMove};
 use crate::{
     counts::Counts,
     disk::Faults,
@@ -21,6 +21,8 @@ const EARLY_COMPLETIONS: std::ops::Range<u64> = 0..120;
 const WARM_UP_TURNS: std::ops::Range<u64> = 0..600;
 /// Of so many turns with cuts, one asks for a round and its checkpoint.
 const TURNS_PER_ROUND: u64 = 25;
+/// Stretches of work in which some reads wait until they are overtaken, among a hundred.
+const STARVING_PERCENT: u32 = 40;
 /// Attempts to come up, each ended by a planned fault, before giving up.
 const ATTEMPTS_MAX: u32 = 50;
 
@@ -155,18 +157,26 @@ impl World {
 
     fn work(&mut self, turns: std::ops::Range<u64>) -> Result<(), Stop> {
         let eager = self.rng.within(20..95) as u32;
-        for _ in 0..self.rng.within(turns).min(self.turns_max) {
+        let starves = self.rng.percent(STARVING_PERCENT);
+        self.node().starve_reads(starves);
+        let mut log_move = LogMove::draw(&mut self.rng);
+        let turns = self.rng.within(turns);
+        for turn in 0..self.turns_max {
+            if turn >= turns && !log_move.is_awaited(&self.node().shelf, turn - turns) {
+                break;
+            }
             while self.rng.percent(eager) {
                 self.act()?;
             }
-            self.turn()?;
+            self.turn_beside(&mut log_move)?;
         }
+        self.node().starve_reads(false);
         Ok(())
     }
 
     /// What is left of this world after a power cut at this very moment; the
     /// world itself goes on.
-    fn fork(&self, seed: u64) -> Self {
+    pub(super) fn fork(&self, seed: u64) -> Self {
         let in_checkpoint = self.node.as_ref().is_some_and(|node| node.observer.in_checkpoint());
         let disk = self.disk.power_cut(seed);
         let fate = disk.counts();
@@ -194,7 +204,7 @@ impl World {
     }
 
     /// After a cut: recovers, perhaps through a second cut, and checks everything.
-    fn after_cut(&mut self, second: bool) -> Result<(), Violation> {
+    pub(super) fn after_cut(&mut self, second: bool) -> Result<(), Violation> {
         if self.rng.percent(25) {
             self.quietly(Self::inspect_crashed)?;
         }

@@ -1,7 +1,7 @@
 //! The process that runs the shelf, and what it keeps in memory: it all goes with
 //! a crash.
 
-use super::{Stop, World};
+use super::{Stop, World, starved::Starved};
 use crate::invariants::{i7_applied_is_committed, i10_bounded};
 use crate::scenario::observe::Observer;
 use holdfast_io::{Completion, Disk, IoQueue};
@@ -64,6 +64,8 @@ pub(super) struct Node {
     pub(super) events: Vec<Event>,
     /// Operations that the disk had failed before this process began.
     pub(super) old_errors: u64,
+    /// While reads are made to wait.
+    starved: Option<Starved>,
     queue: IoQueue,
     observed: IoQueue,
     done: Vec<Completion>,
@@ -79,6 +81,7 @@ impl Node {
             observer: Observer::default(),
             events: Vec::new(),
             old_errors,
+            starved: None,
             queue: IoQueue::new(),
             observed: IoQueue::new(),
             done: Vec::new(),
@@ -91,6 +94,13 @@ impl Node {
         let tag = Tag(self.last_tag);
         self.calls.insert(tag, call);
         tag
+    }
+
+    /// Begins or ends making some reads wait.
+    pub(super) fn starve_reads(&mut self, starves: bool) {
+        if let Some(before) = std::mem::replace(&mut self.starved, starves.then(Starved::default)) {
+            before.end(&mut self.observed);
+        }
     }
 
     /// The lowest LSN that a read in flight of `volume` is at.
@@ -134,12 +144,17 @@ impl World {
     /// One turn of the node: what it wants goes to the disk, which ends at most
     /// one operation; then its events. Says whether anything happened.
     pub(super) fn turn(&mut self) -> Result<bool, Stop> {
-        let Self { node: Some(node), disk, counts, .. } = self else { panic!("the node is down") };
+        let Self { node: Some(node), disk, counts, rng, .. } = self else {
+            panic!("the node is down")
+        };
         node.shelf.flush(&mut node.queue);
         let submitted = !node.queue.is_empty();
         for (token, op) in node.queue.drain() {
             node.observer.submitted(disk, token, &op, counts);
-            node.observed.push(token, op);
+            match &mut node.starved {
+                Some(starved) => starved.submit(token, op, rng, &mut node.observed),
+                None => node.observed.push(token, op),
+            }
         }
         disk.submit(&mut node.observed);
         i7_applied_is_committed::check_order(disk.misuse())?;
@@ -151,6 +166,9 @@ impl World {
         let completed = !node.done.is_empty();
         for completion in node.done.drain(..) {
             node.observer.completed(completion.token);
+            if let Some(starved) = &mut node.starved {
+                starved.completed(completion.token, &mut node.observed, counts);
+            }
             node.shelf.complete(completion);
         }
         self.now_ms += match completed {
