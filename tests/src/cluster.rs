@@ -6,15 +6,15 @@
 //! [`Setup::in_namespaces`] each node has a network namespace of its own instead;
 //! clients then reach it through its unix sockets, which namespaces do not divide.
 
+mod commands;
 mod secure;
+mod volume;
 
 pub use secure::wrapping_key;
 
 use crate::daemon::{Daemon, binary};
-use crate::nbd::Endpoint;
 use crate::netns::Network;
-use crate::verify::client::Target;
-use crate::{Error, Result, tools};
+use crate::{Error, Result};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::ffi::OsString;
@@ -24,7 +24,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Where nodes listen for each other.
 pub const PEER_PORT: u16 = 7600;
@@ -32,8 +32,6 @@ pub const PEER_PORT: u16 = 7600;
 pub const API_PORT: u16 = 7610;
 /// Where NBD is on TCP.
 pub const NBD_PORT: u16 = 10809;
-/// Between looks at whether something has come to be.
-const POLL: Duration = Duration::from_millis(50);
 /// A cluster that has not formed, or a volume that is not served, by then never will be.
 pub const COME_UP_MAX: Duration = Duration::from_secs(60);
 /// The volume of [`Cluster::with_volume`].
@@ -165,18 +163,6 @@ impl Cluster {
             self.log(0).contains("ready node")
         })
         .map(drop)
-    }
-
-    /// Creates [`VOLUME`] with these further arguments, and attaches it on the first node.
-    ///
-    /// # Errors
-    /// When it is not served.
-    pub fn create_volume(&self, args: &[&str]) -> Result<()> {
-        let replicas = self.len().min(3).to_string();
-        let mut create = [&["volume", "create", VOLUME, "--replicas", &replicas], args].concat();
-        create.extend(self.setup.secure.then_some("--encrypted"));
-        self.cli(0, &create)?;
-        self.attach(0)
     }
 
     /// How many nodes.
@@ -429,92 +415,6 @@ impl Cluster {
         out
     }
 
-    /// Runs a client command against a node; its standard output.
-    ///
-    /// # Errors
-    /// When it fails, with what it said.
-    pub fn cli(&self, index: usize, args: &[&str]) -> Result<String> {
-        tools::succeed(&mut self.cli_command(index, args)?)
-    }
-
-    /// The same, whatever the exit code.
-    ///
-    /// # Errors
-    /// When it cannot be started.
-    pub fn try_cli(&self, index: usize, args: &[&str]) -> Result<tools::Said> {
-        tools::run(&mut self.cli_command(index, args)?)
-    }
-
-    /// Runs a command on a stopped node's data, whatever its exit code.
-    ///
-    /// # Errors
-    /// When it cannot be started.
-    pub fn offline(&self, index: usize, args: &[OsString]) -> Result<tools::Said> {
-        let mut command = Command::new(binary()?);
-        tools::run(command.args(args).arg("--data-dir").arg(&self.nodes[index].dir))
-    }
-
-    /// Runs a command that concerns no node; its standard output.
-    ///
-    /// # Errors
-    /// When it fails, with what it said.
-    pub fn here(&self, args: &[&str]) -> Result<String> {
-        tools::succeed(Command::new(binary()?).args(args))
-    }
-
-    /// The same for one that answers with JSON.
-    ///
-    /// # Errors
-    /// When it fails, or says something else.
-    pub fn json_here(&self, args: &[&str]) -> Result<Value> {
-        let out = self.here(&[args, &["-o", "json"]].concat())?;
-        serde_json::from_str(&out).map_err(|error| Error::Tool(format!("{error} in:\n{out}")))
-    }
-
-    fn cli_command(&self, index: usize, args: &[&str]) -> Result<Command> {
-        let mut command = Command::new(binary()?);
-        command.args(args).arg("--data-dir").arg(&self.nodes[index].dir);
-        Ok(command)
-    }
-
-    /// A client command's answer as JSON.
-    ///
-    /// # Errors
-    /// When it fails, or says something else.
-    pub fn json(&self, index: usize, args: &[&str]) -> Result<Value> {
-        let mut all = args.to_vec();
-        all.extend(["-o", "json"]);
-        let out = self.cli(index, &all)?;
-        serde_json::from_str(&out).map_err(|error| Error::Tool(format!("{error} in:\n{out}")))
-    }
-
-    /// Waits until `done` says so of what the node answers to `args`.
-    ///
-    /// # Errors
-    /// With the last answer and the logs, when it does not in `within`.
-    pub fn wait(
-        &self,
-        index: usize,
-        args: &[&str],
-        within: Duration,
-        what: &str,
-        done: impl Fn(&Value) -> bool,
-    ) -> Result<Value> {
-        let deadline = Instant::now() + within;
-        loop {
-            let answer = self.json(index, args);
-            match answer {
-                Ok(answer) if done(&answer) => return Ok(answer),
-                other if Instant::now() > deadline => {
-                    let last = other.map_or_else(|error| error.to_string(), |v| v.to_string());
-                    let logs = self.logs();
-                    return Err(Error::Server(format!("waited for: {what}\nlast: {last}\n{logs}")));
-                }
-                _ => std::thread::sleep(POLL),
-            }
-        }
-    }
-
     /// Waits until every node is online with a disk, and as many vote as should.
     ///
     /// # Errors
@@ -542,109 +442,6 @@ impl Cluster {
         let default = if self.nodes.len() < 5 { 3 } else { 5 };
         let mut args = self.setup.args.iter().skip_while(|arg| *arg != "--voters").skip(1);
         args.next().and_then(|count| count.to_str()?.parse().ok()).unwrap_or(default)
-    }
-
-    /// Attaches the volume on a node, through that node, and waits until it is served there.
-    ///
-    /// # Errors
-    /// When it is not.
-    pub fn attach(&self, index: usize) -> Result<()> {
-        self.cli(index, &["volume", "attach", VOLUME, "--node", self.name(index)])?;
-        self.wait_served(index)
-    }
-
-    /// Waits until the volume is served on that node.
-    ///
-    /// # Errors
-    /// When it is not.
-    pub fn wait_served(&self, index: usize) -> Result<()> {
-        let name = self.name(index).to_owned();
-        let served = |volume: &Value| {
-            volume["state"] == "serving" && volume["attached"]["node"] == name.as_str()
-        };
-        self.wait(index, &["volume", "show", VOLUME], COME_UP_MAX, "a served volume", served)?;
-        Ok(())
-    }
-
-    /// The nodes that have a replica of the volume, as another one says.
-    ///
-    /// # Errors
-    /// When it does not say.
-    pub fn holders(&self, index: usize) -> Result<Vec<usize>> {
-        let volume = self.json(index, &["volume", "show", VOLUME])?;
-        let replicas = volume["replicas"].as_array().cloned().unwrap_or_default();
-        let at = |replica: &Value| {
-            self.nodes.iter().position(|node| replica["node"] == node.name.as_str())
-        };
-        Ok(replicas.iter().filter_map(at).collect())
-    }
-
-    /// Waits until no replica has anything left to apply.
-    ///
-    /// # Errors
-    /// When that takes too long.
-    pub fn wait_applied(&self, index: usize, within: Duration) -> Result<()> {
-        let applied = |volume: &Value| {
-            let done = |replica: &Value| replica["applied_lsn"] == volume["commit_lsn"];
-            volume["replicas"].as_array().is_some_and(|all| all.iter().all(done))
-        };
-        self.wait(index, &["volume", "show", VOLUME], within, "all applied", applied)?;
-        Ok(())
-    }
-
-    /// Waits until every replica is a member again and level with the engine.
-    ///
-    /// # Errors
-    /// When that takes too long.
-    pub fn wait_whole(&self, index: usize) -> Result<()> {
-        let whole = |volume: &Value| {
-            let level = |replica: &Value| {
-                replica["voter"] == true && replica["state"] == "streaming" && replica["lag"] == 0
-            };
-            let all = volume["replicas"].as_array();
-            volume["state"] == "serving" && all.is_some_and(|all| all.iter().all(level))
-        };
-        self.wait(index, &["volume", "show", VOLUME], COME_UP_MAX, "all replicas level", whole)?;
-        Ok(())
-    }
-
-    /// Where clients find the volume on a node: its unix socket.
-    #[must_use]
-    pub fn target(&self, index: usize) -> Target {
-        let socket = self.nodes[index].dir.join("nbd.sock");
-        Target { endpoints: vec![Endpoint::Unix(socket)], name: VOLUME.to_owned() }
-    }
-
-    /// The same over TCP; not from outside of a namespace.
-    #[must_use]
-    pub fn tcp_target(&self, index: usize) -> Target {
-        let at = (self.nodes[index].address(), NBD_PORT).into();
-        Target { endpoints: vec![Endpoint::Tcp(at)], name: VOLUME.to_owned() }
-    }
-
-    /// `holdfast replica verify`: exit code and report.
-    ///
-    /// # Errors
-    /// When it says nothing that can be understood.
-    pub fn verify(&self, index: usize) -> Result<(i32, Value)> {
-        let said = self.try_cli(index, &["replica", "verify", VOLUME, "-o", "json"])?;
-        let report = serde_json::from_str(&said.out)
-            .map_err(|error| Error::Tool(format!("{error}: {}\n{}", said.out, said.err)))?;
-        Ok((said.code, report))
-    }
-
-    /// Insists that all replicas are level, present and the same; the blocks compared.
-    ///
-    /// # Errors
-    /// With the report, when they are not.
-    pub fn identical(&self, index: usize) -> Result<u64> {
-        self.wait_whole(index)?;
-        let (code, report) = self.verify(index)?;
-        let replicas = report["replicas"].as_array().map_or(0, Vec::len);
-        if code != 0 || report["verdict"] != "identical" || replicas != self.nodes.len().min(3) {
-            return Err(Error::Server(format!("exit code {code}\n{report:#}\n{}", self.logs())));
-        }
-        Ok(report["blocks_compared"].as_u64().unwrap_or(0))
     }
 }
 
