@@ -58,7 +58,7 @@ impl ShardHandle {
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
-        let (reply, answer) = oneshot::channel();
+        let (reply, mut answer) = oneshot::channel();
         self.spawn(move |shard| {
             let task = task(shard);
             async move {
@@ -67,7 +67,20 @@ impl ShardHandle {
             }
         })
         .await?;
-        answer.await.map_err(|_| ShardGone)
+        // A call that is sent while the thread drops its queue can stay in there, and with it `reply`, for as long
+        // as there is a handle: tokio takes a place in the queue and fills it in two steps.
+        tokio::select! {
+            biased;
+            answer = &mut answer => return answer.map_err(|_| ShardGone),
+            () = self.ended() => {}
+        }
+        answer.try_recv().map_err(|_| ShardGone)
+    }
+
+    /// Resolves when the thread has let go of its disks.
+    async fn ended(&self) {
+        // Nothing is ever sent; it ends with the thread.
+        let _ = self.end.clone().changed().await;
     }
 
     /// Creates an empty replica on a disk. Durable on return.
@@ -283,13 +296,27 @@ impl ShardHandle {
     }
 
     /// Detaches every volume, lets the disks apply and checkpoint, and ends the
-    /// thread. Returns when it has ended.
+    /// thread. Returns when it has ended, also if that was by itself.
     pub async fn shutdown(&self) -> Result<(), ShardGone> {
-        self.run(|shard| async move { shard.drain().await }).await?;
-        self.spawn(|shard| async move { shard.stop() }).await?;
-        // Nothing is ever sent; it ends with the thread.
-        let mut end = self.end.clone();
-        while end.changed().await.is_ok() {}
-        Ok(())
+        let drained = self.run(|shard| async move { shard.drain().await }).await;
+        let stopped = self.spawn(|shard| async move { shard.stop() }).await;
+        self.ended().await;
+        drained.and(stopped)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn a_call_that_stays_in_the_queue_of_a_shard_that_has_ended_is_not_waited_for() {
+        let (calls, _queue) = mpsc::channel(1);
+        let (thread, end) = watch::channel(());
+        let shard = ShardHandle::new(calls, end, watch::channel(0).1);
+        drop(thread);
+        let answer = tokio::time::timeout(Duration::from_secs(5), shard.status()).await;
+        assert!(matches!(answer, Ok(Err(ShardGone))));
     }
 }
