@@ -1,6 +1,6 @@
 //! Who is measured together: as many side by side as there is room for.
 
-use crate::subject::{HOLDFAST_LOG_BYTES, Kind};
+use crate::subject::Kind;
 
 /// Left free for everything else on the disk.
 const RESERVE_BYTES: u64 = 1 << 30;
@@ -93,11 +93,11 @@ pub fn fitting_area(
     kinds: &[Kind],
     area_bytes: u64,
     step_bytes: u64,
+    log_bytes: u64,
     free_bytes: u64,
 ) -> Option<u64> {
     let room = free_bytes.saturating_sub(RESERVE_BYTES);
-    let fits =
-        |area: &u64| kinds.iter().all(|kind| kind.room_bytes(*area, HOLDFAST_LOG_BYTES) <= room);
+    let fits = |area: &u64| kinds.iter().all(|kind| kind.room_bytes(*area, log_bytes) <= room);
     (1..=area_bytes / step_bytes).rev().map(|steps| steps * step_bytes).find(fits)
 }
 
@@ -119,6 +119,7 @@ fn by_importance(kinds: &[Kind]) -> Vec<Kind> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::subject::HOLDFAST_LOG_BYTES;
 
     const GIB: u64 = 1 << 30;
     const AREA: u64 = 4 * GIB;
@@ -144,9 +145,14 @@ mod tests {
 
     #[test]
     fn takes_the_largest_area_that_fits() {
-        let fitting = |free_bytes| fitting_area(&ALL, 10 * GIB, GIB, free_bytes);
+        let fitting =
+            |free_bytes| fitting_area(&ALL, 10 * GIB, GIB, HOLDFAST_LOG_BYTES, free_bytes);
         assert_eq!(fitting(100 * GIB), Some(10 * GIB));
         let less = fitting(29 * GIB).unwrap();
+        assert!(
+            fitting_area(&ALL, 10 * GIB, GIB, GIB, 29 * GIB) > Some(less),
+            "with a smaller log"
+        );
         assert!(
             less < 10 * GIB && divide(&ALL, less, HOLDFAST_LOG_BYTES, 29 * GIB).is_ok(),
             "{less}"

@@ -4,7 +4,7 @@ use crate::blocks::fitting_area;
 use crate::compare::{Choice, Syscalls, VOLUME_STEP_BYTES, compare, free_bytes};
 use crate::job;
 use crate::outcome::{Outcome, Plan, Sustained};
-use crate::subject::Kind;
+use crate::subject::{Kind, holdfast};
 use holdfast_tests::{Error, Result};
 use std::path::Path;
 
@@ -32,7 +32,9 @@ pub struct Ask {
 /// When there is too little room, or files cannot be made or removed.
 pub fn sustain(dir: &Path, ask: &Ask, progress: &mut dyn FnMut(&str)) -> Result<Outcome> {
     let free_bytes = free_bytes(dir)?;
-    let area_bytes = fitting_area(&ask.kinds, ask.area_bytes, VOLUME_STEP_BYTES, free_bytes);
+    let log_bytes = holdfast::log_bytes(&ask.holdfast_args);
+    let area_bytes =
+        fitting_area(&ask.kinds, ask.area_bytes, VOLUME_STEP_BYTES, log_bytes, free_bytes);
     let (step_mib, free_mib) = (VOLUME_STEP_BYTES >> 20, free_bytes >> 20);
     let area_bytes = area_bytes.ok_or_else(|| {
         Error::Tool(format!(
