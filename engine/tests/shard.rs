@@ -7,7 +7,9 @@ use holdfast_engine::runtime::{
     AttachError, AttachVolume, DiskParts, MemberSpec, Replicas, Shard, ShardHandle, ShardParts,
     StateName, StopReason,
 };
-use holdfast_io::{BackendChoice, BufPool, FaultConfig, FaultDisk, open_disk};
+use holdfast_io::{
+    BackendChoice, BootClock, BufPool, Clock as _, FaultConfig, FaultDisk, open_disk,
+};
 use holdfast_replica::{FormatOptions, NewVolume, Shelf, ShelfError, ShelfOptions, SpareSpace};
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
 use rand::{Rng, SeedableRng};
@@ -27,14 +29,27 @@ fn scratch() -> TempDir {
 }
 
 async fn start(root: &Path, backend: BackendChoice, faults: Option<&str>) -> (ShardHandle, DiskId) {
-    start_with(root, backend, faults, None).await
+    start_with(root, backend, faults, Setting::default()).await
+}
+
+#[derive(Clone, Copy)]
+struct Setting {
+    capacity_bytes: Option<u64>,
+    lease_ms: u64,
+    locked_ms: u64,
+}
+
+impl Default for Setting {
+    fn default() -> Self {
+        Self { capacity_bytes: None, lease_ms: 1000, locked_ms: BootClock::default().now_ms() }
+    }
 }
 
 async fn start_with(
     root: &Path,
     backend: BackendChoice,
     faults: Option<&str>,
-    capacity_bytes: Option<u64>,
+    Setting { capacity_bytes, lease_ms, locked_ms }: Setting,
 ) -> (ShardHandle, DiskId) {
     let root = root.to_owned();
     let faults = faults.map(|text| FaultConfig::parse(text).unwrap());
@@ -62,9 +77,9 @@ async fn start_with(
         let (proposals, _) = tokio::sync::mpsc::channel(1);
         Ok::<_, ShelfError>(ShardParts {
             pool,
-            disks: vec![DiskParts { label, disk, shelf, recovery }],
+            disks: vec![DiskParts { label, disk, shelf, recovery, locked_ms }],
             node: NODE,
-            lease_ms: 1000,
+            lease_ms,
             shrink_after_ms: 5000,
             poll_us: 50,
             proposals,
@@ -199,6 +214,25 @@ async fn a_shard_that_is_dropped_loses_nothing_acknowledged() {
         // It may have ended already.
         let _ = shard.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn an_owed_lease_runs_from_when_the_disk_was_locked() {
+    // Far more than an attach waits for; all but the last of it has passed while the disk was opened.
+    const LEASE_MS: u64 = 600_000;
+    const LEFT_MS: u64 = 700;
+    let (root, clock) = (scratch(), BootClock::default());
+    let (shard, disk) = start(root.path(), BackendChoice::Auto, None).await;
+    shard.create_replica(disk, replica(1)).await.unwrap();
+    shard.attach(attach(disk, 1, 1)).await.unwrap();
+    shard.shutdown().await.unwrap();
+
+    let locked_ms = clock.now_ms() + LEFT_MS - LEASE_MS;
+    let setting = Setting { lease_ms: LEASE_MS, locked_ms, ..Setting::default() };
+    let (shard, disk) = start_with(root.path(), BackendChoice::Auto, None, setting).await;
+    shard.attach(attach(disk, 1, 2)).await.unwrap();
+    assert!(clock.now_ms() >= locked_ms + LEASE_MS, "served while the lease may have held");
+    shard.shutdown().await.unwrap();
 }
 
 #[tokio::test]
@@ -365,8 +399,9 @@ async fn writes_far_beyond_the_log_wait_for_it() {
 
 #[tokio::test]
 async fn a_full_disk_says_so_and_takes_writes_again_after_a_discard() {
+    let small = Setting { capacity_bytes: Some(24 << 20), ..Setting::default() };
     let root = scratch();
-    let (shard, disk) = start_with(root.path(), BackendChoice::Auto, None, Some(24 << 20)).await;
+    let (shard, disk) = start_with(root.path(), BackendChoice::Auto, None, small).await;
     shard.create_replica(disk, replica(1)).await.unwrap();
     shard.attach(attach(disk, 1, 1)).await.unwrap();
     let work = shard.run(|shard| async move {

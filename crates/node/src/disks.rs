@@ -4,7 +4,8 @@
 use crate::{DiskConfig, LogShape, NodeError, StoreConfig, formatting, log_size};
 use holdfast_engine::runtime::{DiskParts, ShardParts};
 use holdfast_io::{
-    BackendChoice, BufPool, DirLock, Disk, crashsafe, dirlock::LOCK_FILE, fault, limits,
+    BackendChoice, BootClock, BufPool, Clock as _, DirLock, Disk, crashsafe, dirlock::LOCK_FILE,
+    fault, limits,
 };
 use holdfast_meta::{Catalogue, Member};
 use holdfast_replica::{Shelf, ShelfError, ShelfOptions, SpareSpace, WantedLog};
@@ -254,6 +255,8 @@ pub(crate) fn open(
     let log_disk = store.log_disk.as_ref().map(|log_disk| &*log_disk.path);
     let disk = holdfast_io::open_disk_with_log(&path, log_disk, store.backend, &pools);
     let mut disk = disk.map_err(open_failed)?;
+    // A directory was locked when it was prepared, a device just now.
+    let locked_ms = BootClock::default().now_ms();
     if let Some(faults) = &store.fault {
         let faults = fault::FaultConfig::parse(faults)
             .map_err(|reason| open_failed(io::Error::new(io::ErrorKind::InvalidInput, reason)))?;
@@ -299,7 +302,7 @@ pub(crate) fn open(
         tracing::warn!(disk = %shelf.disk_id(), path = %path.display(), "{warning}");
     }
     inventory.add(shelf.disk_id(), extent.capacity_bytes, took, lock);
-    Ok(DiskParts { label: path.display().to_string(), disk, shelf, recovery })
+    Ok(DiskParts { label: path.display().to_string(), disk, shelf, recovery, locked_ms })
 }
 
 /// Volumes of which the catalogue has a replica on this node that is not among those `held`.

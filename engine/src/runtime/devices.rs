@@ -32,7 +32,7 @@ pub(super) struct Device {
 impl Device {
     /// With the replicas on it, which are the core's.
     pub(super) fn new(parts: DiskParts) -> (Self, Shelf) {
-        let DiskParts { label, disk, shelf, recovery } = parts;
+        let DiskParts { label, disk, shelf, recovery, locked_ms: _ } = parts;
         let id = shelf.disk_id();
         let (work, polled) = (DiskWork::default(), None);
         let fullness_told = false;

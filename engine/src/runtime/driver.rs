@@ -70,13 +70,15 @@ impl Inner {
         clock: Box<dyn Clock>,
     ) -> Self {
         let ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals } = parts;
-        let now_ms = clock.now_ms();
+        // The node's last process was gone before any of its disks could be locked.
+        let started_ms = disks.iter().map(|parts| parts.locked_ms).fold(clock.now_ms(), u64::min);
         let config = ShardConfig { node, lease_ms, shrink_after_ms, pool: pool.clone() };
-        let mut core = ShardCore::new(config, now_ms);
+        let mut core = ShardCore::new(config, started_ms);
         let mut devices = Devices::default();
         for parts in disks {
+            let locked_ms = parts.locked_ms;
             let (device, shelf) = Device::new(parts);
-            devices.put(core.add_disk(shelf, now_ms), device);
+            devices.put(core.add_disk(shelf, locked_ms), device);
         }
         Self {
             name,

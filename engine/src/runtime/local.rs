@@ -196,6 +196,7 @@ impl Shard {
             return Err(DiskChangeError::Present(id));
         }
         listen(&mut device, &inner.agenda).map_err(DiskChangeError::Unusable)?;
+        // Not from when it was locked: this process may have granted leases since.
         let place = core.add_disk(shelf, inner.clock.now_ms());
         inner.devices.borrow_mut().put(place, device);
         Ok(id)

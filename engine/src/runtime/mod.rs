@@ -94,4 +94,7 @@ pub struct DiskParts {
     pub shelf: Shelf,
     /// What opening found.
     pub recovery: RecoveryReport,
+    /// Since when no other process can use the disk, by [`holdfast_io::BootClock`]. What its replicas
+    /// owe of earlier leases is counted from then, and so runs out while their log is read.
+    pub locked_ms: u64,
 }

@@ -101,9 +101,9 @@ struct Buffers {
 }
 
 impl ShardCore {
-    /// A shard without disks.
+    /// A shard without disks, of a node whose last process had ended by `started_ms`.
     #[must_use]
-    pub fn new(config: ShardConfig, now_ms: u64) -> Self {
+    pub fn new(config: ShardConfig, started_ms: u64) -> Self {
         let ShardConfig { node, lease_ms, shrink_after_ms, pool } = config;
         Self {
             node,
@@ -113,7 +113,7 @@ impl ShardCore {
             agenda: Rc::default(),
             places: Places::default(),
             seats: Seats::default(),
-            server: Server::new(node, lease_ms, now_ms),
+            server: Server::new(node, lease_ms, started_ms),
             leases: LeaseHolder::new(),
             inbound: Inbound::default(),
             last_call: 0,

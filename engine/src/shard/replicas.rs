@@ -8,9 +8,10 @@ use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId}
 use std::sync::Arc;
 
 impl ShardCore {
-    /// Takes a disk in: a shelf that was opened and asked for nothing yet.
-    pub fn add_disk(&mut self, shelf: Shelf, now_ms: u64) -> PlaceNo {
-        self.server.adopt(&shelf, now_ms);
+    /// Takes a disk in: a shelf that was opened and asked for nothing yet, and for whose
+    /// replicas no lease was granted after `since_ms`.
+    pub fn add_disk(&mut self, shelf: Shelf, since_ms: u64) -> PlaceNo {
+        self.server.adopt(&shelf, since_ms);
         let place = self.places.add(shelf);
         self.find_copies();
         self.touch();

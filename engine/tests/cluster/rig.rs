@@ -7,7 +7,7 @@ use holdfast_engine::runtime::{
     SetProposal, Shard, ShardHandle, ShardParts, VolumeStatus,
 };
 use holdfast_io::{
-    BackendChoice, BufPool,
+    BackendChoice, BootClock, BufPool, Clock as _,
     net::{Address, Listener},
     open_disk,
 };
@@ -371,7 +371,13 @@ fn open(
     let label = root.display().to_string();
     Ok(ShardParts {
         pool,
-        disks: vec![DiskParts { label, disk, shelf, recovery }],
+        disks: vec![DiskParts {
+            label,
+            disk,
+            shelf,
+            recovery,
+            locked_ms: BootClock::default().now_ms(),
+        }],
         node: node_id(n),
         lease_ms,
         shrink_after_ms,

@@ -10,7 +10,7 @@ use holdfast_frontend::{
     nbd::{self, Connections, Limits},
 };
 use holdfast_io::{
-    BackendChoice, BufPool, counting,
+    BackendChoice, BootClock, BufPool, Clock as _, counting,
     net::{Address, Listener},
     open_disk,
 };
@@ -179,7 +179,13 @@ fn open(root: &Path, n: usize) -> Result<ShardParts, ShelfError> {
     let (proposals, _) = mpsc::channel(1);
     Ok(ShardParts {
         pool,
-        disks: vec![DiskParts { label, disk, shelf, recovery }],
+        disks: vec![DiskParts {
+            label,
+            disk,
+            shelf,
+            recovery,
+            locked_ms: BootClock::default().now_ms(),
+        }],
         node: node(n),
         lease_ms: 3000,
         shrink_after_ms: 60_000,
