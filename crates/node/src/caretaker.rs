@@ -10,6 +10,7 @@ use crate::{
     member::{Member, PROPOSE_MAX},
     node::name_of,
     peer::{LocalMember, Report},
+    security::volume_keys,
     space::LocalSpace,
 };
 use holdfast_meta::{
@@ -94,7 +95,7 @@ impl Caretaker {
         let (reports, spaces) = self.ask(&catalogue).await;
         self.note_nodes(reports.keys().copied().collect());
         let sight = self.sight(&catalogue, &reports, &spaces);
-        let commands = plan(&catalogue, &sight, self.member.rules, ReplicaId::random);
+        let commands = self.plan(&catalogue, sight).await;
         if commands.is_empty() {
             return false;
         }
@@ -125,6 +126,26 @@ impl Caretaker {
             }
         }
         changed
+    }
+
+    /// What comes next. Only nodes that an engine is about to go to are asked for keys: a server may keep those.
+    async fn plan(&self, catalogue: &Catalogue, mut sight: Sight) -> Vec<Command> {
+        let mut asked = BTreeSet::new();
+        loop {
+            let commands = plan(catalogue, &sight, self.member.rules, ReplicaId::random);
+            let homes = commands.iter().filter_map(|command| match command {
+                Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
+                    Some((*volume, *to))
+                }
+                _ => None,
+            });
+            let new: Vec<_> = homes.filter(|home| asked.insert(*home)).collect();
+            let mut keyless = volume_keys::keyless(&self.member, new).await;
+            if keyless.is_empty() {
+                return commands;
+            }
+            sight.keyless.append(&mut keyless);
+        }
     }
 
     async fn ask(&self, catalogue: &Catalogue) -> (BTreeMap<NodeId, Report>, Vec<LocalSpace>) {

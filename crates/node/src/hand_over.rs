@@ -7,11 +7,13 @@
 
 use crate::{
     member::{Member, PROPOSE_MAX},
-    relay, served,
+    relay,
+    security::volume_keys,
+    served,
 };
 use holdfast_meta::{Command, Duty, Volume};
 use holdfast_types::{Epoch, NodeId, VolumeId};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// Longest wait for the answers that are under way: a client's I/O stands still meanwhile.
@@ -22,6 +24,8 @@ const AGREE_MAX: Duration = Duration::from_secs(2);
 const LET_GO_MAX: Duration = Duration::from_millis(250);
 /// Between two looks at that.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// Longest wait for nodes to say whether they have keys, before this one stops.
+const KEYS_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for engines to go before a node stops.
 const SEND_AWAY_MAX: Duration = Duration::from_secs(3);
 
@@ -37,7 +41,7 @@ pub(crate) async fn hand_over(
     if !status.peers.iter().any(|peer| peer.node == to && peer.alive) {
         return Err("the node does not answer".to_owned());
     }
-    crate::security::volume_keys::can_serve(member, to, volume).await?;
+    volume_keys::can_serve(member, to, volume).await?;
     // Nothing stands still for a metadata group that cannot agree.
     member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| error.to_string())?;
     let handed = match pause(member, volume).await {
@@ -88,11 +92,21 @@ pub(crate) async fn send_away(member: &Member) {
     let Ok(status) = member.shard.status().await else { return };
     let alive = |node: NodeId| status.peers.iter().any(|peer| peer.node == node && peer.alive);
     let stays = |node: NodeId| alive(node) && catalogue.duty(node) != Duty::Draining;
+    let homes = leaving.iter().flat_map(|volume| {
+        let nodes = volume.set.all().map(|copy| copy.node).chain(catalogue.relays(volume.id));
+        nodes.filter(|node| alive(*node)).map(|node| (volume.id, node))
+    });
+    let homes: BTreeSet<_> = homes.collect();
+    // Without an answer in time, the hand-over finds out.
+    let keyless = timeout(KEYS_MAX, volume_keys::keyless(member, homes)).await.unwrap_or_default();
     let mut sent = Vec::new();
     for volume in leaving {
+        let has_key = |node| !keyless.contains(&(volume.id, node));
         // With the moves so far, so that the engines spread.
         let now = member.catalogue();
-        let Some(to) = now.next_home(volume, stays).or_else(|| now.next_home(volume, alive)) else {
+        let best = now.next_home(volume, |node| stays(node) && has_key(node));
+        let Some(to) = best.or_else(|| now.next_home(volume, |node| alive(node) && has_key(node)))
+        else {
             continue;
         };
         if let Err(error) = member.propose(Command::MoveEngine { volume: volume.id, to }).await {

@@ -61,6 +61,38 @@ fn the_wrapping_key_changes_under_a_client_once_every_node_has_the_new_one() {
     });
 }
 
+/// The engine has to `leave` the second node, while the first relays for a client; where it serves then.
+fn next_home(relay_has_key: bool, leave: impl Fn(&Rig) + Sync) -> String {
+    let rig = Rig::serving(secure(3).with(["--shrink-after-ms", "1000"]));
+    let mut home = String::new();
+    rig.under_load(|| {
+        rig.does("volume move demo node2");
+        if !relay_has_key {
+            fs::write(rig.wrapping_keys(0), wrapping_key()).unwrap();
+        }
+        leave(&rig);
+        soon("another engine", || {
+            let volume = rig.shows("volume show demo");
+            volume["attached"]["node"].as_str().unwrap().clone_into(&mut home);
+            volume["state"] == "serving" && home != "node2"
+        });
+    });
+    home
+}
+
+#[test]
+fn an_engine_that_is_lost_or_stopped_passes_over_a_relay_without_the_key() {
+    assert_eq!(next_home(false, |rig| rig.kill(1).unwrap()), "node3");
+    assert_eq!(next_home(false, |rig| rig.stop(1).unwrap()), "node3");
+}
+
+#[test]
+fn a_drain_sends_the_engine_to_a_relay_if_that_has_the_key() {
+    let drain = |rig: &Rig| drop(rig.does("node drain node2 --no-wait"));
+    assert_eq!(next_home(true, drain), "node1");
+    assert_eq!(next_home(false, drain), "node3");
+}
+
 #[test]
 fn a_key_goes_from_a_variable_to_vault_and_a_node_waits_for_that() {
     let rig = Rig::prepare(plain(1));

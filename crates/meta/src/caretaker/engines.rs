@@ -31,9 +31,11 @@ impl Case<'_> {
         }
     }
 
+    /// Whether an engine there could serve.
     fn works(&self, node: NodeId) -> bool {
         let mut disks = self.catalogue.disks().filter(|disk| disk.node == node);
         self.catalogue.duty(node) != Duty::Draining
+            && !self.sight.keyless.contains(&(self.volume.id, node))
             && disks.any(|disk| self.sight.disks.contains_key(&disk.id))
     }
 

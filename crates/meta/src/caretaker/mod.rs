@@ -55,6 +55,8 @@ pub struct Sight {
     pub spaces: BTreeMap<DiskId, Space>,
     /// What replicas take on their disks, about, as far as that is known.
     pub held_bytes: BTreeMap<ReplicaId, u64>,
+    /// Nodes that were asked for the key of an encrypted volume, and cannot unwrap it.
+    pub keyless: BTreeSet<(VolumeId, NodeId)>,
 }
 
 /// By which rules.

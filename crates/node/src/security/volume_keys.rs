@@ -5,7 +5,8 @@ use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
 use holdfast_meta::{Command, SecurityChange};
 use holdfast_types::{NodeId, VolumeId};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
 /// Longer than a server of keys is given.
@@ -80,6 +81,23 @@ pub(crate) async fn can_serve(
         Some(wrapped) => unwraps(member, node, volume, wrapped).await,
         None => Ok(()),
     }
+}
+
+/// Those of the nodes that could not serve the volume named with them. All are asked at once.
+pub(crate) async fn keyless(
+    member: &Member,
+    homes: impl IntoIterator<Item = (VolumeId, NodeId)>,
+) -> BTreeSet<(VolumeId, NodeId)> {
+    let (catalogue, mut asked) = (member.catalogue(), JoinSet::new());
+    for (volume, node) in homes {
+        if catalogue.wrapped_key(volume).is_some() {
+            let member = member.clone();
+            asked.spawn(async move {
+                can_serve(&member, node, volume).await.is_err().then_some((volume, node))
+            });
+        }
+    }
+    asked.join_all().await.into_iter().flatten().collect()
 }
 
 /// Wraps a volume's key by this node's first wrapping key, unless one of `nodes` would lose the volume by that.
