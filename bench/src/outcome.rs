@@ -8,6 +8,7 @@
 //!         └ scale?   ─ facts[], curves[]
 //! ```
 
+use crate::figures::middle;
 use serde::{Deserialize, Serialize};
 
 /// Whom every other column is compared with, where it took part: what unreplicated
@@ -210,12 +211,18 @@ impl JobOutcome {
         self.results.iter().find(|result| result.column == id)
     }
 
-    /// Operations a second of the column `id` to those of the column `to`.
+    /// Operations a second of the column `id` to those of the column `to`: the median of the rounds' ratios, since a
+    /// disk's speed changes less within a round than between them. Where a round is missing, the ratio of the medians.
     #[must_use]
     pub fn ratio(&self, id: &str, to: &str) -> Option<f64> {
-        let iops = |id| Some(self.of(id)?.median.as_ref()?.iops);
-        let (own, base) = (iops(id)?, iops(to)?);
-        (base > 0.0).then(|| own / base)
+        let (own, base) = (self.of(id)?, self.of(to)?);
+        let ratio = |own: &Figures, base: &Figures| (base.iops > 0.0).then(|| own.iops / base.iops);
+        let is_whole = |result: &JobResult| result.failed.is_none() && !result.samples.is_empty();
+        if !is_whole(own) || !is_whole(base) || own.samples.len() != base.samples.len() {
+            return ratio(own.median.as_ref()?, base.median.as_ref()?);
+        }
+        let rounds = own.samples.iter().zip(&base.samples);
+        rounds.map(|(own, base)| ratio(own, base)).collect::<Option<_>>().map(middle)
     }
 }
 
@@ -397,4 +404,35 @@ pub struct Series {
     pub name: String,
     /// In ascending x.
     pub points: Vec<(f64, f64)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{figures::median, job};
+
+    fn result(column: &str, iops: &[f64]) -> JobResult {
+        let samples: Vec<_> =
+            iops.iter().map(|&iops| Figures { iops, ..Figures::default() }).collect();
+        let (column, median) = (column.to_owned(), median(&samples));
+        JobResult {
+            column,
+            median,
+            samples,
+            failed: None,
+            ratio_to_qemu_nbd: None,
+            ratio_to_floor: None,
+        }
+    }
+
+    #[test]
+    fn a_ratio_is_that_of_the_middle_round_and_not_of_two_different_rounds() {
+        let ratio = |own: &[f64]| {
+            let results = vec![result("own", own), result(FLOOR, &[100.0, 400.0, 500.0])];
+            JobOutcome::new(job::sustained(), results).results[0].ratio_to_floor
+        };
+        // The disk became faster between the two turns of the second round.
+        assert_eq!(ratio(&[90.0, 100.0, 450.0]), Some(0.9));
+        assert_eq!(ratio(&[200.0]), Some(0.5), "which round is missing is not known");
+    }
 }

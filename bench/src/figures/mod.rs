@@ -138,7 +138,7 @@ pub fn median(samples: &[Figures]) -> Option<Figures> {
 }
 
 /// The median of one value at least.
-fn middle(mut values: Vec<f64>) -> f64 {
+pub(crate) fn middle(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     match values.len() % 2 {

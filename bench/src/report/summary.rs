@@ -72,8 +72,11 @@ pub(super) fn legend(block: &Block) -> String {
     let titles: Vec<&str> = references(block).iter().map(|column| column.title.as_str()).collect();
     match titles[..] {
         [] => format!("Medians; {turns}."),
-        [one] => format!("Medians; in brackets the ratio to {one}; {turns}."),
-        _ => format!("Medians; in brackets the ratios to {}; {turns}.", titles.join(" and to ")),
+        [one] => format!("Medians; in brackets that of the rounds' ratios to {one}; {turns}."),
+        _ => format!(
+            "Medians; in brackets those of the rounds' ratios to {}; {turns}.",
+            titles.join(" and to ")
+        ),
     }
 }
 
