@@ -9,6 +9,7 @@
 //! (`docs/format/wire.md`); [`plain`] does for those without payload.
 
 mod body;
+mod bounds;
 pub mod catchup;
 mod crcs;
 mod credits;

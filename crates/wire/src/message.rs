@@ -24,16 +24,15 @@
 use crate::{
     Ack, Append, BlockCrcs, Fence, FromReplica, ReadSegments, Record, Stamps, StreamSession,
     StreamTag, ToReplica,
-    body::{BLOCKS_MAX, COUNTER_MAX, Put as _, Reader, Wrong},
-    catchup::{Answer, CatchUp, CatchUpError, Opened, Question, SlotCopy},
+    body::{BLOCKS_MAX, Put as _, Reader, Wrong},
+    catchup::{Answer, SlotCopy},
     frame::{Frame, Kind},
     payload::{PIECE_BLOCKS_MAX, Payload},
     records,
 };
 use holdfast_io::Buf;
 use holdfast_types::{
-    BLOCK_BYTES, EpochSpan, Generation, Lsn, RECORD_BYTES_MAX, SLOT_BLOCKS, SlotNo, block_crc,
-    codec,
+    BLOCK_BYTES, Generation, Lsn, RECORD_BYTES_MAX, SLOT_BLOCKS, SlotNo, block_crc, codec,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use smallvec::SmallVec;
@@ -416,110 +415,4 @@ pub(crate) fn place(frame: &mut Frame, payload: &mut Payload) {
         Frame::Answer(Answer::Records { records, .. }) => records::place(records, payload),
         _ => {}
     }
-}
-
-/// Whether the numbers of a serde message are ones that the other side can calculate with. Those of
-/// fixed layouts are looked at as they are taken up.
-pub(crate) fn check(frame: &Frame) -> Result<(), Wrong> {
-    let mut highest = 0;
-    let mut counter = |value: u64| highest = highest.max(value);
-    match frame {
-        Frame::Hello(_) | Frame::Welcome(_) | Frame::Meta(_) => {}
-        Frame::Renew(renew) => {
-            counter(renew.seq);
-            renew.confirmed.iter().for_each(|(_, epoch)| counter(epoch.get()));
-        }
-        Frame::Grant(grant) => {
-            counter(grant.seq);
-            counter(grant.lease_ms);
-            grant.fenced.iter().for_each(|(_, epoch)| counter(epoch.get()));
-        }
-        Frame::ToReplica(message) => match message {
-            ToReplica::Fence(fence, _) => counter(fence.epoch.get()),
-            ToReplica::Truncate(truncate) => {
-                counter(truncate.epoch.get());
-                counter(truncate.last.get());
-            }
-            ToReplica::CatchUp(CatchUp { epoch, settle, .. }) => {
-                counter(epoch.get());
-                counter(settle.get());
-            }
-            _ => {}
-        },
-        Frame::FromReplica(message) => match message {
-            FromReplica::Promised(Ok(promise)) => {
-                counter(promise.epoch.get());
-                counter(promise.last_epoch.get());
-                counter(promise.last_lsn.get());
-                counter(promise.applied_lsn.get());
-                counter(promise.fetched_lsn.get());
-                counter(promise.lease_owed_ms);
-                counter(promise.blocks);
-                spans(&promise.epochs, &mut counter)?;
-            }
-            FromReplica::Promised(Err(refusal))
-            | FromReplica::Truncated(Err(refusal))
-            | FromReplica::Refused(_, refusal)
-            | FromReplica::CaughtUp(_, Err(CatchUpError::Refused(refusal))) => {
-                use crate::Refusal;
-                match refusal {
-                    Refusal::Fenced { promised } => counter(promised.get()),
-                    Refusal::Mismatch { last, last_epoch } => {
-                        counter(last.get());
-                        counter(last_epoch.get());
-                    }
-                    Refusal::Behind { wanted } => counter(wanted.get()),
-                    _ => {}
-                }
-            }
-            FromReplica::CaughtUp(_, Ok(last)) => counter(last.get()),
-            FromReplica::StatusDone { result: Ok(runs), .. } => {
-                let blocks = runs.iter().try_fold(0u64, |sum, (run, _)| sum.checked_add(*run));
-                counter(blocks.unwrap_or(u64::MAX));
-            }
-            _ => {}
-        },
-        Frame::Question(question) => match question {
-            Question::Open { above, settle } => {
-                counter(above.get());
-                counter(settle.get());
-            }
-            Question::Slots { from, above } => {
-                if from.get() >= BLOCKS_MAX / SLOT_BLOCKS as u64 {
-                    return Err(format!("slot {from}"));
-                }
-                counter(above.get());
-            }
-            Question::Records { from } => counter(from.get()),
-        },
-        Frame::Answer(Answer::Opened(Opened {
-            applied,
-            applied_epoch,
-            epochs,
-            blocks,
-            commit,
-        })) => {
-            counter(applied.get());
-            counter(applied_epoch.get());
-            counter(commit.get());
-            counter(*blocks);
-            spans(epochs, &mut counter)?;
-        }
-        Frame::Answer(_) => {}
-    }
-    if highest >= COUNTER_MAX { Err(format!("a number of {highest}")) } else { Ok(()) }
-}
-
-/// An epoch history ascends in both columns.
-fn spans(epochs: &[EpochSpan], counter: &mut impl FnMut(u64)) -> Result<(), Wrong> {
-    for pair in epochs.windows(2) {
-        if pair[0].epoch >= pair[1].epoch || pair[0].first >= pair[1].first {
-            return Err("an epoch history that does not ascend".to_owned());
-        }
-    }
-    if let Some(last) = epochs.last() {
-        counter(last.epoch.get());
-        counter(last.first.get());
-    }
-    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Frames without payload, in one piece: for those who need no buffers of a shard.
 
 use crate::{
+    bounds,
     frame::{self, Frame, FrameError, Header, Kinds},
     message,
     payload::Payload,
@@ -66,7 +67,7 @@ pub fn decode(header: &[u8; HEADER_BYTES], body: &[u8], kinds: Kinds) -> Result<
     let malformed = |why| FrameError::Malformed { kind, why };
     let mut payload = Payload::default();
     let frame = message::take(kind, body, &mut payload, Vec::new()).map_err(malformed)?;
-    message::check(&frame).map_err(malformed)?;
+    bounds::check(&frame).map_err(malformed)?;
     if payload.bytes() > 0 {
         return Err(malformed("its payload is missing".to_owned()));
     }

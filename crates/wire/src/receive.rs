@@ -3,7 +3,7 @@
 //! its buffers. Nothing is handed out before its checksums were compared.
 
 use crate::{
-    Record,
+    Record, bounds,
     frame::{Frame, FrameError, HEADER_BYTES, Header, Kind, Kinds},
     message,
     payload::Payload,
@@ -137,7 +137,7 @@ impl Decoder {
             _ => Vec::new(),
         };
         let frame = message::take(kind, body, &mut self.payload, records)
-            .and_then(|frame| message::check(&frame).map(|()| frame))
+            .and_then(|frame| bounds::check(&frame).map(|()| frame))
             .and_then(|frame| match self.payload.bytes() {
                 bytes if bytes == header.payload_bytes => Ok(frame),
                 bytes => Err(format!("{bytes} bytes of payload in {}", header.payload_bytes)),

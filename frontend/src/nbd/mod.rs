@@ -21,6 +21,7 @@
 //! the NetworkBlockDevice project; extended headers are described on its branch
 //! `extension-ext-header`.
 
+mod answers;
 mod constraints;
 mod failure;
 mod greeting;

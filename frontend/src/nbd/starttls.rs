@@ -1,7 +1,8 @@
 //! Which options may come before TLS, and when it begins ("TLS support", "NBD_OPT_STARTTLS").
 
 use super::{
-    handshake::{HandshakeEnd, Step, acknowledge, refuse},
+    answers::{acknowledge, refuse},
+    handshake::{HandshakeEnd, Step},
     proto::{option, option_reply as reply},
 };
 
