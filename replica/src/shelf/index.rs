@@ -105,6 +105,9 @@ impl Nodes {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotEntry {
     head: u32,
+    /// Of the node at the head, so that the next record need not look at it: it is cold by then.
+    newest_lsn: Lsn,
+    newest_mask: BlockMask,
     /// Unapplied records that store data in the slot.
     pub(super) writes: u32,
     /// Writes that were granted space ahead of their append.
@@ -114,7 +117,21 @@ pub(super) struct SlotEntry {
 }
 
 impl SlotEntry {
-    const EMPTY: Self = Self { head: NIL, writes: 0, grants: 0, reserved: false };
+    const EMPTY: Self = Self {
+        head: NIL,
+        newest_lsn: Lsn::ZERO,
+        newest_mask: 0,
+        writes: 0,
+        grants: 0,
+        reserved: false,
+    };
+
+    fn set_head(&mut self, nodes: &Nodes, head: u32) {
+        let node = (head != NIL).then(|| &nodes.slab[head as usize]);
+        self.head = head;
+        (self.newest_lsn, self.newest_mask) =
+            node.map_or((Lsn::ZERO, 0), |node| (node.lsn, node.mask));
+    }
 
     /// Whether applying, or an append that was granted, may need a place for the slot.
     pub(super) fn wants_space(&self) -> bool {
@@ -163,11 +180,11 @@ impl SlotIndex {
     ) -> &mut SlotEntry {
         let entry = self.slots.entry(slot).or_insert(SlotEntry::EMPTY);
         let next = entry.head;
-        if next != NIL {
-            assert!(nodes.slab[next as usize].lsn < lsn, "records are indexed in LSN order");
-        }
-        let uncovered = nodes.uncovered(next, mask, does);
-        entry.head = nodes.take(Node { lsn, next, uncovered, mask, does });
+        assert!(entry.newest_lsn < lsn, "records are indexed in LSN order");
+        let is_covered = entry.newest_mask & !mask == 0;
+        let uncovered = if is_covered { nodes.uncovered(next, mask, does) } else { next };
+        let head = nodes.take(Node { lsn, next, uncovered, mask, does });
+        entry.set_head(nodes, head);
         entry.writes += u32::from(does.stores_data());
         entry
     }
@@ -184,7 +201,7 @@ impl SlotIndex {
         };
         let node = nodes.give(entry.head);
         assert_eq!(node.lsn, lsn, "the newest record of a slot is truncated first");
-        entry.head = node.next;
+        entry.set_head(nodes, node.next);
         entry.writes -= u32::from(node.does.stores_data());
         entry
     }
@@ -210,7 +227,7 @@ impl SlotIndex {
             at = nodes.slab[at as usize].next;
         }
         match last_kept {
-            NIL => entry.head = NIL,
+            NIL => entry.set_head(nodes, NIL),
             kept => nodes.slab[kept as usize].next = NIL,
         }
         while at != NIL {

@@ -76,7 +76,7 @@ struct ReserveCall {
 impl Space {
     /// Whether the slot is known to have a place that can be written in place.
     pub(super) fn is_mapped(&self, store: &mut Store, volume: VolumeId, slot: SlotNo) -> bool {
-        matches!(store.lookup(volume, slot), Lookup::Record(map) if map.phys.is_some())
+        store.is_known_placed(volume, slot)
     }
 
     /// Free slots that nothing is spoken for.

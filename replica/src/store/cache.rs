@@ -10,6 +10,8 @@ pub(super) type Key = (u32, u64);
 struct Frame {
     key: Key,
     page: Box<Page>,
+    /// A bit for each record of the page that names a place: every small write asks, and the page is cold.
+    placed: u64,
     live: bool,
     dirty: bool,
     /// Loaded and not yet looked at.
@@ -44,19 +46,26 @@ impl Cache {
 
     /// The leaf, for looking at.
     pub(super) fn get(&mut self, key: Key) -> Option<&Page> {
-        let frame = &mut self.frames[*self.by_key.get(&key)? as usize];
-        frame.fresh = false;
-        frame.referenced = true;
-        Some(&frame.page)
+        Some(&self.look_at(key)?.page)
     }
 
     /// The leaf, for changing: dirty from here on.
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Page> {
+        let frame = self.look_at(key)?;
+        frame.dirty = true;
+        Some(&mut frame.page)
+    }
+
+    /// Which records of the leaf name a place. Whoever changes one says so here.
+    pub(super) fn placed(&mut self, key: Key) -> Option<&mut u64> {
+        Some(&mut self.look_at(key)?.placed)
+    }
+
+    fn look_at(&mut self, key: Key) -> Option<&mut Frame> {
         let frame = &mut self.frames[*self.by_key.get(&key)? as usize];
         frame.fresh = false;
         frame.referenced = true;
-        frame.dirty = true;
-        Some(&mut frame.page)
+        Some(frame)
     }
 
     /// The leaf, without leaving a trace.
@@ -80,9 +89,9 @@ impl Cache {
         self.by_key.get(&key).is_some_and(|at| self.frames[*at as usize].pins > 0)
     }
 
-    /// Takes in a leaf: what was read, or an empty one. `fresh`: it stays until
+    /// Takes in a leaf: what was read, with its [`Self::placed`], or an empty one. `fresh`: it stays until
     /// it is looked at.
-    pub(super) fn insert(&mut self, key: Key, from: Option<&[u8]>, fresh: bool) {
+    pub(super) fn insert(&mut self, key: Key, from: Option<(&[u8], u64)>, fresh: bool) {
         assert!(!self.contains(key), "leaf {key:?} is in memory already");
         while self.by_key.len() >= self.limit && self.evict() {}
         let at = match self.unused.pop() {
@@ -91,6 +100,7 @@ impl Cache {
                 self.frames.push(Frame {
                     key,
                     page: blank(),
+                    placed: 0,
                     live: false,
                     dirty: false,
                     fresh: false,
@@ -102,10 +112,11 @@ impl Cache {
         };
         let frame = &mut self.frames[at as usize];
         match from {
-            Some(bytes) => frame.page.copy_from_slice(bytes),
+            Some((bytes, _)) => frame.page.copy_from_slice(bytes),
             None => frame.page.fill(0),
         }
         frame.key = key;
+        frame.placed = from.map_or(0, |(_, placed)| placed);
         frame.live = true;
         frame.dirty = false;
         frame.fresh = fresh;

@@ -73,6 +73,17 @@ impl LeafForm {
         record.start + RECORD_BYTES..record.end
     }
 
+    /// The bit that stands for `slot` among the records of its leaf.
+    pub(super) fn bit_of(self, slot: SlotNo) -> u64 {
+        1 << self.place_of(slot).1
+    }
+
+    /// The bits of those records of a leaf page that name a place.
+    pub(super) fn placed(self, leaf: u64, page: &[u8]) -> u64 {
+        let placed = self.decode(leaf, page).filter(|(_, record)| record.phys.is_some());
+        placed.fold(0, |bits, (slot, _)| bits | self.bit_of(slot))
+    }
+
     /// The records of a leaf page, with the slots they belong to.
     pub(super) fn decode(
         self,

@@ -55,6 +55,13 @@ impl Store {
         if self.has_leaf(key) { Lookup::Miss } else { Lookup::Absent }
     }
 
+    /// Whether [`Self::lookup`] would find a record that names a place.
+    pub(crate) fn is_known_placed(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
+        let key = self.key(volume, slot);
+        let bit = self.form(key.0).bit_of(slot);
+        self.cache.placed(key).is_some_and(|placed| *placed & bit != 0)
+    }
+
     /// The stamps of a slot of an encrypted volume, by block; none if its leaf does not exist.
     ///
     /// # Panics
@@ -139,7 +146,8 @@ impl Store {
                 tracing::warn!(%volume, "{why}");
                 return failed(None);
             }
-            self.cache.insert(key, Some(&page), true);
+            let placed = self.form(key.0).placed(key.1, &page);
+            self.cache.insert(key, Some((&page, placed)), true);
         }
         Some(StoreEvent::LeafLoaded { volume, leaf })
     }
@@ -200,8 +208,12 @@ impl Store {
             Some(record) => record.encode(at),
             None => at.fill(0),
         }
+        let (new, bit) = (record.and_then(|record| record.phys), self.form(key.0).bit_of(slot));
+        let Some(placed) = self.cache.placed(key) else { unreachable!("just made resident") };
+        assert_eq!(*placed & bit != 0, old.is_some(), "what is kept beside leaf {key:?}");
+        *placed = if new.is_some() { *placed | bit } else { *placed & !bit };
         self.touch_leaf(key);
-        self.replace_place(old, record.and_then(|record| record.phys));
+        self.replace_place(old, new);
     }
 
     /// Puts an empty leaf in the place of one that is damaged. What that mapped is lost; its slots stay taken
