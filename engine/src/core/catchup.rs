@@ -10,17 +10,40 @@
 //! Also before the volume is served: the only complete log may be one member's, and the
 //! epoch's first record needs a quorum of complete ones.
 
-use super::{CatchUp, Command, EngineCore, Link, MemberId, StateName};
+use super::{CatchUp, Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
+use super::{Sender, State, StateName, Time, Volume, member::Member};
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Refusal, StreamSession};
 
-impl EngineCore {
+/// What follows from a member's attempt to fetch.
+#[must_use]
+pub(super) enum Fetched {
+    Nothing,
+    /// Its log is a prefix of the engine's: it can join.
+    Prefix,
+    Refused(Refusal),
+    /// These hold a best log that cannot be fetched, and are to leave for now.
+    DoWithout(MemberSet),
+}
+
+/// Leads members that are behind to where the window begins.
+pub(super) struct CatchUps<'a> {
+    pub(super) volume: &'a Volume,
+    pub(super) state: &'a State,
+    pub(super) time: &'a Time,
+    pub(super) log: &'a Log,
+    pub(super) set: &'a ReplicaSet,
+    pub(super) members: &'a mut Members,
+    pub(super) out: &'a mut Output,
+}
+
+impl CatchUps<'_> {
     /// Has members fetch what they lack, if there are others that have it.
     pub(super) fn drive_catch_up(&mut self) {
         let now = self.time.now;
-        let idle = |member: &super::member::Member| {
+        let idle = |member: &Member| {
             member.is(Link::Behind)
                 && !member.suspect
                 && member.fetches.is_none()
@@ -30,17 +53,17 @@ impl EngineCore {
         if behind.is_empty() || self.state.name() == StateName::Fencing {
             return;
         }
-        let settle = self.commit;
+        let settle = self.log.commit();
         let complete = self.members.iter().filter(|member| member.is_complete(settle));
         let sources: Vec<MemberId> = complete.map(|member| member.id).collect();
         if sources.is_empty() {
             return;
         }
         for id in behind.iter() {
-            self.append_nothing(id);
+            self.sender().append_nothing(id);
             let Some(member) = self.members.get_mut(id) else { continue };
             member.fetches = Some(settle);
-            let (session, epoch, sources) = (member.session, self.epoch, sources.clone());
+            let (session, epoch, sources) = (member.session, self.volume.epoch, sources.clone());
             let catch_up = CatchUp { session, epoch, settle, sources };
             self.out.push(Command::CatchUp { member: id, catch_up });
         }
@@ -51,18 +74,18 @@ impl EngineCore {
         id: MemberId,
         session: StreamSession,
         result: Result<Lsn, CatchUpError>,
-    ) {
+    ) -> Fetched {
         let (now, end) = (self.time.now, self.log.last());
-        let Some(member) = self.members.get_mut(id) else { return };
+        let Some(member) = self.members.get_mut(id) else { return Fetched::Nothing };
         if !member.is(Link::Behind) || member.session != session || member.fetches.is_none() {
-            return;
+            return Fetched::Nothing;
         }
         member.fetches = None;
         match result {
             Ok(last) if last > end || last.next() < member.next => {
                 // That is not the log that it was led along.
-                let last_epoch = self.epoch;
-                self.member_refused(id, Refusal::Mismatch { last, last_epoch });
+                let last_epoch = self.volume.epoch;
+                Fetched::Refused(Refusal::Mismatch { last, last_epoch })
             }
             Ok(last) => {
                 if last.next() == member.next {
@@ -72,45 +95,54 @@ impl EngineCore {
                 }
                 member.refused = None;
                 member.next = last.next();
-                self.join(id);
-                if active(Mutant::CountedBeforeWhole)
-                    && let Some(member) = self.members.get_mut(id)
-                    && member.is(Link::Streaming)
-                {
-                    member.matched = end;
-                    self.advance_commit();
-                }
-                self.start_epoch();
+                Fetched::Prefix
             }
             Err(CatchUpError::NoSource(_)) => {
                 member.retry_later(now);
                 if member.keeps_failing() {
-                    self.do_without_best_log();
+                    return self.do_without_best_log();
                 }
+                Fetched::Nothing
             }
             Err(CatchUpError::Full) => {
                 member.refused = Some(Refusal::Full);
                 member.retry_later(now);
+                Fetched::Nothing
             }
-            Err(CatchUpError::Refused(refusal)) => self.member_refused(id, refusal),
+            Err(CatchUpError::Refused(refusal)) => Fetched::Refused(refusal),
         }
+    }
+
+    /// A member has joined with what it fetched. It counts for no more than that, but in a mutant.
+    pub(super) fn joined(&mut self, id: MemberId) -> Count {
+        if active(Mutant::CountedBeforeWhole)
+            && let Some(member) = self.members.get_mut(id)
+            && member.is(Link::Streaming)
+        {
+            member.matched = self.log.last();
+            return Count::Changed;
+        }
+        Count::Same
     }
 
     /// The best log cannot be fetched: a block of its last records may be bad, with no other copy. If those
     /// that lack it meet every commit quorum, what none of them has was never committed. Recovery then goes on
     /// as if the connections to its holders were lost; they are asked again in a moment, and truncated.
-    fn do_without_best_log(&mut self) {
+    fn do_without_best_log(&mut self) -> Fetched {
         let behind = self.members.which(|member| member.is(Link::Behind) && !member.suspect);
         if self.state.name() != StateName::Recovering
-            || !self.set.quorums.meets_every_commit(behind.and(self.set.quorums.voters()))
+            || !self.set.quorums().meets_every_commit(behind.and(self.set.quorums().voters()))
         {
-            return;
+            return Fetched::Nothing;
         }
-        for id in self.members.which(|member| member.is(Link::Streaming)).iter() {
-            if let Some(holder) = self.members.get_mut(id) {
-                holder.retry_later(self.time.now);
-            }
-            self.leave(id, Link::Down);
+        for holder in self.members.iter_mut().filter(|member| member.is(Link::Streaming)) {
+            holder.retry_later(self.time.now);
         }
+        Fetched::DoWithout(self.members.streaming())
+    }
+
+    fn sender(&mut self) -> Sender<'_> {
+        let Self { volume, state, time, log, set, members, out, .. } = self;
+        Sender { volume, state, time, log, set, members, out }
     }
 }

@@ -2,21 +2,21 @@
 //! committed or gone ([`conflict`](super::conflict)).
 
 use super::{
-    EngineCore, cut,
+    Requests, cut,
     ops::{Body, Compare, OpId},
 };
 use holdfast_block::BlockError;
 use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 
-impl EngineCore {
+impl Requests {
     /// The write goes on if `there`, which are all the blocks that it touches, is what was named.
-    pub(super) fn compare(&mut self, id: OpId, there: &[Buf]) {
-        let Some(write) = self.ops.write_mut(id) else { return };
-        let Some(compare) = write.compare.as_deref() else { return };
+    pub(super) fn compare(&mut self, id: OpId, there: &[Buf]) -> Result<(), BlockError> {
+        let Some(write) = self.ops.write_mut(id) else { return Ok(()) };
+        let Some(compare) = write.compare.as_deref() else { return Ok(()) };
         let lead = (write.offset - write.range.start.offset()) as usize;
         if let Some(at) = difference(compare, there, lead) {
-            return self.finish(id, Err(BlockError::Miscompare { at }));
+            return Err(BlockError::Miscompare { at });
         }
         // What it does not write of its first and last block stays as it is.
         let Body::Filling(pieces) = &mut write.body else {
@@ -42,6 +42,7 @@ impl EngineCore {
         }
         write.reading = 0;
         self.make_ready(id);
+        Ok(())
     }
 }
 

@@ -3,30 +3,29 @@
 //! us a lease, none of them lets a later engine serve; and every later
 //! engine has to ask one of them.
 
-use super::{Command, EngineCore, MemberId};
+use super::{Command, MemberId, Members, Output, Quorums, member::Member};
+use holdfast_types::Epoch;
 use holdfast_types::mutant::{Mutant, active};
 
-impl EngineCore {
+impl Members {
     pub(super) fn lease(&mut self, id: MemberId, until_ms: u64) {
-        if let Some(member) = self.members.get_mut(id) {
+        if let Some(member) = self.get_mut(id) {
             member.lease_until_ms = until_ms;
         }
     }
 
     /// The engine is done: whoever comes next need not wait for it.
-    pub(super) fn release(&mut self) {
-        let epoch = self.epoch;
-        let owing = self.members.iter().filter(|m| m.has_promised && m.is_reachable());
-        let commands = owing.map(|m| Command::Release { member: m.id, epoch });
-        self.out.extend(commands);
+    pub(super) fn release(&self, epoch: Epoch, out: &mut Output) {
+        for member in self.iter().filter(|m| m.has_promised && m.is_reachable()) {
+            out.push(Command::Release { member: member.id, epoch });
+        }
     }
 
     /// Whether reads may be answered at `now_ms`. A lease until then is over. That of a suspect
     /// replica does not count: it may have lost a promise.
-    pub(super) fn is_leased(&self, now_ms: u64) -> bool {
-        let owed =
-            |m: &super::member::Member| m.has_promised && !m.suspect && now_ms < m.lease_until_ms;
-        let owing = self.members.which(owed);
-        self.set.quorums.commits(owing) || !owing.is_empty() && active(Mutant::LeaseFromOne)
+    pub(super) fn is_leased(&self, quorums: Quorums, now_ms: u64) -> bool {
+        let owed = |m: &Member| m.has_promised && !m.suspect && now_ms < m.lease_until_ms;
+        let owing = self.which(owed);
+        quorums.commits(owing) || !owing.is_empty() && active(Mutant::LeaseFromOne)
     }
 }

@@ -1,98 +1,163 @@
-//! The records of this epoch that some member may still need: the uncommitted
-//! ones, and behind them those that a member has not confirmed.
+//! The log as its engine knows it: where it ends, how far it is committed, which epochs it is of and what size
+//! it gives the volume. Of its records, those in the window are here.
 
-use holdfast_types::Lsn;
-use holdfast_wire::{Credits, Record, RecordOp};
-use std::collections::VecDeque;
+use super::window::{Window, payload_bytes};
+use super::{Command, Output, past::Past, size::Size};
+use holdfast_types::{Epoch, Lsn};
+use holdfast_wire::{Promise, Record, RecordOp};
 
-/// Records in LSN order without gaps.
+/// Records with an LSN and without a commit, in one volume: what a quorum that
+/// is about to be lost can leave undecided.
+pub const UNCOMMITTED_RECORDS_MAX: u64 = 8192;
+/// Their payload: two of the largest requests.
+pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
+/// Committed records are kept for members that have not confirmed them up to
+/// this much payload in all, uncommitted ones included; then the slow member is left behind.
+pub const WINDOW_BYTES_MAX: usize = 2 * UNCOMMITTED_BYTES_MAX;
+/// And up to this many.
+pub const WINDOW_RECORDS_MAX: usize = 4 * UNCOMMITTED_RECORDS_MAX as usize;
+
 #[derive(Debug)]
-pub(super) struct RecordLog {
-    /// LSN of the first record held, or of the next to come when none is.
-    first: Lsn,
-    records: VecDeque<Costed>,
-    bytes: usize,
-    /// What all records below `first` cost.
-    spent: Credits,
+pub(super) struct Log {
+    window: Window,
+    commit: Lsn,
+    uncommitted_bytes: usize,
+    /// Records of discards that this engine has committed.
+    discards: u64,
+    past: Past,
+    size: Size,
 }
 
-/// A record, and what all up to it cost, itself included.
-#[derive(Debug)]
-struct Costed {
-    record: Record,
-    spent: Credits,
-}
-
-impl RecordLog {
-    /// Empty; the next record is the one after `last`.
-    pub(super) fn new(last: Lsn) -> Self {
-        let spent = Credits::NONE;
-        Self { first: last.next(), records: VecDeque::new(), bytes: 0, spent }
+impl Log {
+    /// Before the best log is known; the volume is to have so many blocks.
+    pub(super) fn new(blocks: u64) -> Self {
+        Self {
+            window: Window::new(Lsn::ZERO),
+            commit: Lsn::ZERO,
+            uncommitted_bytes: 0,
+            discards: 0,
+            past: Past::default(),
+            size: Size::of(blocks),
+        }
     }
 
-    pub(super) fn first(&self) -> Lsn {
-        self.first
+    pub(super) fn window(&self) -> &Window {
+        &self.window
     }
 
-    /// LSN of the last record ever pushed.
+    pub(super) fn past(&self) -> &Past {
+        &self.past
+    }
+
+    pub(super) fn size(&self) -> &Size {
+        &self.size
+    }
+
     pub(super) fn last(&self) -> Lsn {
-        Lsn::new(self.first.get() + self.records.len() as u64 - 1)
+        self.window.last()
     }
 
-    /// Payload bytes held.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn commit(&self) -> Lsn {
+        self.commit
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.records.len()
+    pub(super) fn discards(&self) -> u64 {
+        self.discards
     }
 
-    /// What all records up to `lsn` cost a member; for one that left the window,
-    /// what all that left it did.
-    pub(super) fn spent_at(&self, lsn: Lsn) -> Credits {
-        match lsn.get().checked_sub(self.first.get()) {
-            None => self.spent,
-            Some(at) => self.records.get(at as usize).map_or(self.spent(), |costed| costed.spent),
+    /// All that was given an LSN is committed.
+    pub(super) fn all_is_committed(&self) -> bool {
+        self.last() <= self.commit
+    }
+
+    /// Goes on from the end of the best log.
+    pub(super) fn adopt(&mut self, best: &Promise) {
+        self.past.adopt(best);
+        self.size.adopt(best.blocks);
+        self.window = Window::new(best.last_lsn);
+    }
+
+    /// See [`Past::take_history`].
+    pub(super) fn take_history(&mut self, promise: &Promise) -> Lsn {
+        self.past.take_history(promise)
+    }
+
+    /// Writes the epoch's first records.
+    pub(super) fn start_epoch(&mut self, epoch: Epoch) {
+        self.window.push(Record { lsn: self.past.epoch_start(), epoch, op: RecordOp::EpochStart });
+        if self.size.is_to_grow() {
+            self.append_size(epoch);
+        }
+        self.past.started(epoch, self.last());
+    }
+
+    /// Whether one more record, of so many bytes, may be without a commit.
+    pub(super) fn takes(&self, bytes: u64) -> bool {
+        let records = self.last().get() - self.commit.get();
+        records < UNCOMMITTED_RECORDS_MAX
+            && self.uncommitted_bytes + bytes as usize <= UNCOMMITTED_BYTES_MAX
+    }
+
+    /// Gives out the next LSN.
+    pub(super) fn append(&mut self, epoch: Epoch, op: RecordOp) -> Lsn {
+        let lsn = self.last().next();
+        let record = Record { lsn, epoch, op };
+        self.uncommitted_bytes += payload_bytes(&record);
+        self.window.push(record);
+        lsn
+    }
+
+    /// Takes the records of earlier epochs for committed up to `lsn`.
+    pub(super) fn inherit_commit(&mut self, lsn: Lsn) {
+        self.commit = self.commit.max(lsn);
+    }
+
+    /// A quorum holds all up to `held`, which is of this epoch. Returns the first record that is committed by that.
+    pub(super) fn commit_up_to(&mut self, held: Lsn) -> Lsn {
+        let from = self.commit.next().max(self.past.epoch_start());
+        for record in self.window.between(from, held) {
+            self.uncommitted_bytes -= payload_bytes(record);
+            self.discards += u64::from(matches!(record.op, RecordOp::Discard { .. }));
+        }
+        self.commit = held;
+        from
+    }
+
+    /// Lets go of committed records: those up to `confirmed`, and more while the window is too large.
+    pub(super) fn trim(&mut self, confirmed: Lsn) {
+        while self.window.first() <= self.commit
+            && (self.window.first() <= confirmed
+                || self.window.bytes() > WINDOW_BYTES_MAX
+                || self.window.len() > WINDOW_RECORDS_MAX)
+        {
+            self.window.pop();
         }
     }
 
-    /// What all records cost.
-    pub(super) fn spent(&self) -> Credits {
-        self.records.back().map_or(self.spent, |costed| costed.spent)
+    /// Lets go of all records.
+    pub(super) fn close(&mut self) {
+        self.window = Window::new(self.last());
     }
 
-    /// # Panics
-    /// If `record` is not the next.
-    pub(super) fn push(&mut self, record: Record) {
-        assert_eq!(record.lsn, self.last().next(), "LSNs have no gaps");
-        self.bytes += payload_bytes(&record);
-        let spent = self.spent().plus(Credits::of(&record.op));
-        self.records.push_back(Costed { record, spent });
-    }
-
-    /// The records from `from` on, each with what all up to it cost.
-    ///
-    /// # Panics
-    /// If `from` is no longer held.
-    pub(super) fn from(&self, from: Lsn) -> impl Iterator<Item = (&Record, Credits)> {
-        assert!(from >= self.first, "LSN {from} left the window, which starts at {}", self.first);
-        let records = self.records.range((from.get() - self.first.get()) as usize..);
-        records.map(|costed| (&costed.record, costed.spent))
-    }
-
-    pub(super) fn pop(&mut self) {
-        if let Some(Costed { record, spent }) = self.records.pop_front() {
-            self.bytes -= payload_bytes(&record);
-            self.first = self.first.next();
-            self.spent = spent;
+    /// The volume is to have so many blocks. One that is served and has them says so at once.
+    pub(super) fn resize(&mut self, blocks: u64, serves: bool, out: &mut Output) {
+        if serves && blocks <= self.size.committed() {
+            out.push(Command::Resized { blocks: self.size.committed() });
         }
+        self.size.want(blocks);
     }
-}
 
-pub(super) fn payload_bytes(record: &Record) -> usize {
-    match &record.op {
-        RecordOp::Write { range, .. } => range.bytes() as usize,
-        RecordOp::Discard { .. } | RecordOp::EpochStart | RecordOp::Resize { .. } => 0,
+    /// Gives the size that is wanted an LSN.
+    pub(super) fn append_size(&mut self, epoch: Epoch) {
+        let blocks = self.size.wanted();
+        let lsn = self.append(epoch, RecordOp::Resize { blocks });
+        self.size.logged(lsn, blocks);
+    }
+
+    /// Tells of the sizes that are committed by now.
+    pub(super) fn announce_sizes(&mut self, out: &mut Output) {
+        while let Some(blocks) = self.size.next_committed(self.commit) {
+            out.push(Command::Resized { blocks });
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! What an engine knows of one member of the replica set.
 
-use super::{MemberId, MemberSet, pace::Pace};
+use super::{MemberId, pace::Pace};
 use holdfast_types::Lsn;
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
@@ -232,51 +232,5 @@ impl Member {
     /// Whether it is to be left alone.
     pub(super) fn rests(&self, now: Option<Instant>) -> bool {
         self.retry_at.is_some() && self.retry_at > now
-    }
-}
-
-/// The members, the nearest first.
-#[derive(Debug, Default)]
-pub(super) struct Members(Vec<Member>);
-
-impl Members {
-    pub(super) fn new(ids: &[MemberId], now: Instant) -> Self {
-        Self(ids.iter().map(|id| Member::new(*id, now)).collect())
-    }
-
-    pub(super) fn get(&self, id: MemberId) -> Option<&Member> {
-        self.0.iter().find(|member| member.id == id)
-    }
-
-    pub(super) fn get_mut(&mut self, id: MemberId) -> Option<&mut Member> {
-        self.0.iter_mut().find(|member| member.id == id)
-    }
-
-    /// One more; `near`: reads prefer it.
-    pub(super) fn add(&mut self, member: Member, near: bool) {
-        let at = if near { 0 } else { self.0.len() };
-        self.0.insert(at, member);
-    }
-
-    pub(super) fn remove(&mut self, id: MemberId) {
-        self.0.retain(|member| member.id != id);
-    }
-
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Member> + Clone {
-        self.0.iter()
-    }
-
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
-        self.0.iter_mut()
-    }
-
-    /// Those for which `test` holds.
-    pub(super) fn which(&self, test: impl Fn(&Member) -> bool) -> MemberSet {
-        self.0.iter().filter(|member| test(member)).map(|member| member.id).collect()
-    }
-
-    /// Those that take appends and count.
-    pub(super) fn streaming(&self) -> MemberSet {
-        self.which(|member| member.is(Link::Streaming))
     }
 }

@@ -3,7 +3,7 @@
 //! place among the writes of clients, and is committed as they are.
 
 use super::ops::{Body, Fetch, Kind, Op, Reserve, Stage, Write};
-use super::{Command, EngineCore};
+use super::{Admission, Command};
 use holdfast_block::{Context, Priority, SessionId};
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Lsn};
@@ -28,34 +28,34 @@ impl Mends {
         self.waiting.is_empty()
     }
 
-    pub(super) fn clear(&mut self) {
-        self.waiting.clear();
-    }
-}
-
-impl EngineCore {
-    /// A member has a bad copy of this block.
-    pub(super) fn mend_later(&mut self, block: BlockNo) {
-        let inside = block.get() < self.size.committed;
-        let waiting = &mut self.mends.waiting;
+    /// A member has a bad copy of this block, of a volume that has so many.
+    pub(super) fn add(&mut self, block: BlockNo, blocks: u64) {
+        let inside = block.get() < blocks;
+        let waiting = &mut self.waiting;
         if inside && waiting.len() < WAITING_MAX && !waiting.contains(&block) {
             waiting.push_back(block);
         }
     }
 
+    pub(super) fn clear(&mut self) {
+        self.waiting.clear();
+    }
+}
+
+impl Admission<'_> {
     /// Begins to write some of them anew.
     pub(super) fn mend(&mut self) {
-        if !self.serves() || self.ops.len() >= super::OPS_MAX / 2 {
+        if !self.state.serves() || self.requests.ops.len() >= super::OPS_MAX / 2 {
             return;
         }
         let Some(now) = self.time.now else { return };
         for _ in 0..AT_A_TIME {
-            let Some(block) = self.mends.waiting.pop_front() else { return };
+            let Some(block) = self.requests.mends.waiting.pop_front() else { return };
             let range = BlockRange::new(block, 1);
             let context = Context { arrived: now, priority: Priority::Background, patience: None };
             let good = Fetch::new(block.offset(), BLOCK_BYTES as u64);
             let write = Write {
-                body: Body::Filling([self.pool.alloc(BLOCK_BYTES)].into_iter().collect()),
+                body: Body::Filling([self.volume.pool.alloc(BLOCK_BYTES)].into_iter().collect()),
                 offset: block.offset(),
                 len: 0,
                 range,
@@ -72,7 +72,7 @@ impl EngineCore {
             };
             self.out.push(Command::Mends { block });
             // Nobody waits for an answer.
-            let id = self.ops.insert(Op {
+            let id = self.requests.ops.insert(Op {
                 session: NOBODY,
                 tag: 0,
                 charge_bytes: 0,

@@ -4,7 +4,7 @@
 //!
 //! Judged against the quorum and not by the clock alone: on a machine where everything is slow, nobody is.
 
-use super::{EngineCore, Link, MemberSet};
+use super::{Link, MemberSet, Members};
 use holdfast_types::Lsn;
 use std::time::{Duration, Instant};
 
@@ -61,26 +61,25 @@ impl Pace {
     }
 }
 
-impl EngineCore {
+impl Members {
     /// Notes who has yet to confirm what was committed just now.
-    pub(super) fn await_the_others(&mut self) {
-        let (Some(now), commit) = (self.time.now, self.commit) else { return };
-        for member in self.members.iter_mut().filter(|member| member.is(Link::Streaming)) {
+    pub(super) fn await_the_others(&mut self, commit: Lsn, now: Option<Instant>) {
+        let Some(now) = now else { return };
+        for member in self.iter_mut().filter(|member| member.is(Link::Streaming)) {
             member.pace.committed(member.matched, commit, now);
         }
     }
 
     /// Looks at how every member keeps up.
-    pub(super) fn watch_pace(&mut self, now: Instant) {
-        let shrink_after = self.set.shrink_after;
-        for member in self.members.iter_mut().filter(|member| member.is(Link::Streaming)) {
+    pub(super) fn watch_pace(&mut self, now: Instant, shrink_after: Duration) {
+        for member in self.iter_mut().filter(|member| member.is(Link::Streaming)) {
             member.pace.look(member.matched, now, shrink_after);
         }
     }
 
     /// Members that stream and keep up.
     pub(super) fn brisk(&self) -> MemberSet {
-        self.members.which(|member| member.is(Link::Streaming) && !member.pace.is_slow())
+        self.which(|member| member.is(Link::Streaming) && !member.pace.is_slow())
     }
 }
 

@@ -4,7 +4,7 @@
 //! nothing has moved for a time in which disks that work finish something.
 
 use super::{
-    EngineCore, Link,
+    Answers, Link, Log, Members, Output, ReplicaSet, Requests, Time,
     ops::{Kind, OpId},
 };
 use holdfast_block::{BlockError, Context, Op as Ask};
@@ -41,8 +41,8 @@ impl From<Context> for Wait {
 
 impl Wait {
     /// For how long it was at that moment.
-    pub(super) fn until(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.arrived)
+    pub(super) fn until(&self, now: Option<Instant>) -> Duration {
+        now.map_or(Duration::ZERO, |now| now.saturating_duration_since(self.arrived))
     }
 
     /// For ever, from now on.
@@ -89,7 +89,16 @@ impl Obstacles {
     }
 }
 
-impl EngineCore {
+/// When to look at those that wait.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// No request times out before this.
+    next_expiry: Option<Instant>,
+    /// When a read was last answered, a record committed, or room made for more.
+    moved: Option<Instant>,
+}
+
+impl Watch {
     /// A request came that is not to wait for ever.
     pub(super) fn note_wait(&mut self, context: &Context) {
         self.look_at(context.patience.map(|patience| context.arrived + patience));
@@ -97,33 +106,54 @@ impl EngineCore {
 
     fn look_at(&mut self, at: Option<Instant>) {
         if let Some(at) = at {
-            self.time.next_expiry = Some(self.time.next_expiry.map_or(at, |next| next.min(at)));
+            self.next_expiry = Some(self.next_expiry.map_or(at, |next| next.min(at)));
         }
     }
 
+    /// Something of the volume was done.
+    pub(super) fn moved(&mut self, now: Option<Instant>) {
+        self.moved = now;
+    }
+
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.next_expiry.is_some_and(|at| now >= at)
+    }
+}
+
+/// Gives up the requests that have waited for too long.
+pub(super) struct Patience<'a> {
+    pub(super) time: &'a Time,
+    pub(super) log: &'a Log,
+    pub(super) members: &'a Members,
+    pub(super) set: &'a ReplicaSet,
+    pub(super) requests: &'a mut Requests,
+    pub(super) out: &'a mut Output,
+}
+
+impl Patience<'_> {
     /// Answers what has waited for too long.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.time.next_expiry = None;
+        self.requests.watch.next_expiry = None;
         let obstacles = Obstacles {
             now,
             without_quorum: self.without_quorum(now),
             without_lease: self.without_lease(),
-            moved: self.time.moved,
+            moved: self.requests.watch.moved,
         };
-        let ids: Vec<OpId> = self.ops.iter().map(|(id, _)| id).collect();
+        let ids: Vec<OpId> = self.requests.ops.iter().map(|(id, _)| id).collect();
         for id in ids {
-            let Some(op) = self.ops.get(id) else { continue };
+            let Some(op) = self.requests.ops.get(id) else { continue };
             let need = match op.kind {
                 Kind::Read(_) | Kind::Status { .. } => Need::Read,
                 Kind::Write(_) | Kind::Flush(_) => Need::Write,
             };
             match obstacles.judge(op.wait, need) {
-                Ok(at) => self.look_at(at),
-                Err(error) => self.abandon(id, error),
+                Ok(at) => self.requests.watch.look_at(at),
+                Err(error) => self.answers().abandon(id, error),
             }
         }
         let mut next = None::<Instant>;
-        let late = self.sessions.take_waiting_if(|request| {
+        let late = self.requests.sessions.take_waiting_if(|request| {
             let need = match request.op {
                 Ask::Read { .. } | Ask::Status { .. } => Need::Read,
                 _ => Need::Write,
@@ -136,16 +166,16 @@ impl EngineCore {
                 Err(_) => true,
             }
         });
-        self.look_at(next);
+        self.requests.watch.look_at(next);
         for (session, tag) in late {
-            self.refuse(session, tag, BlockError::TimedOut);
+            self.answers().refuse(session, tag, BlockError::TimedOut);
         }
     }
 
     /// For how long no majority has taken records; `None` while one does.
     fn without_quorum(&self, now: Instant) -> Option<Duration> {
         let mut there = self.members.streaming();
-        if self.set.quorums.commits(there) {
+        if self.set.quorums().commits(there) {
             return None;
         }
         // The last to leave is the one without whom there was none any more.
@@ -154,7 +184,7 @@ impl EngineCore {
         gone.sort_by_key(|member| std::cmp::Reverse(member.absent_since));
         for member in gone {
             there.insert(member.id);
-            if self.set.quorums.commits(there) {
+            if self.set.quorums().commits(there) {
                 let since = member.absent_since;
                 return since.map(|since| now.saturating_duration_since(since)).or(Some(ALWAYS));
             }
@@ -164,12 +194,19 @@ impl EngineCore {
 
     /// For how long reads have not been covered by leases; `None` while they are.
     fn without_lease(&self) -> Option<Duration> {
-        if self.is_leased(self.time.boot_ms) {
+        if self.members.is_leased(self.set.quorums(), self.time.boot_ms) {
             return None;
         }
         let ends = self.members.iter().map(|member| member.lease_until_ms);
-        let over =
-            ends.filter(|end| (1..=self.time.boot_ms).contains(end) && self.is_leased(end - 1));
+        let over = ends.filter(|end| {
+            (1..=self.time.boot_ms).contains(end)
+                && self.members.is_leased(self.set.quorums(), end - 1)
+        });
         Some(Duration::from_millis(self.time.boot_ms - over.max().unwrap_or(0)))
+    }
+
+    fn answers(&mut self) -> Answers<'_> {
+        let Self { time, log, requests, out, .. } = self;
+        Answers { time, log, requests, out }
     }
 }

@@ -2,7 +2,8 @@
 //! all that is committed; from the next one when that fails.
 
 use super::ops::{Fetch, Kind, OpId, Part, Write};
-use super::{Command, EngineCore, Link, MemberId, OpTag, StopReason};
+use super::{Answers, Command, Link, Log, MemberId, Members, OpTag, Output, ReplicaSet, Requests};
+use super::{Secrecy, StopReason, Time, Volume, member::Member};
 use holdfast_block::{BlockError, Extent, Reply, Segments};
 use holdfast_replica::{Extents, ReadError, ReadSegments};
 use holdfast_types::mutant::{Mutant, active};
@@ -14,56 +15,57 @@ use holdfast_wire::Refusal;
 /// extents to name.
 pub const STATUS_BYTES_MAX: u64 = 128 << 20;
 
-impl EngineCore {
-    /// Whether nothing but plain reads is under way, and none of them waits in here. As long as that is so,
-    /// reads and their answers need neither credits nor [`Self::flush`].
-    #[must_use]
-    pub fn only_reads(&self) -> bool {
-        self.state.name() == super::StateName::Serving
-            && self.all_is_committed()
-            && self.queues.are_empty()
-            && self.sessions.backlog_is_empty()
-            && self.mends.is_empty()
-            && matches!(self.secrecy, super::Secrecy::Plain)
-    }
+/// Reads for requests, and for writes that depend on what is there.
+pub(super) struct Reader<'a> {
+    pub(super) volume: &'a Volume,
+    pub(super) time: &'a Time,
+    pub(super) log: &'a Log,
+    pub(super) members: &'a Members,
+    pub(super) set: &'a ReplicaSet,
+    pub(super) secrecy: &'a mut Secrecy,
+    pub(super) requests: &'a mut Requests,
+    pub(super) out: &'a mut Output,
+}
 
+impl Reader<'_> {
     /// Sends a request's read to the next member to try.
     pub(super) fn fetch(&mut self, id: OpId, part: Part) {
-        let (at, epoch) = (self.commit, self.epoch);
+        let (at, epoch) = (self.log.commit(), self.volume.epoch);
         // The reads of a sub-block write need no lease: if another engine took over,
         // the write is not committed.
-        let waits = part == Part::Whole && !self.is_leased(self.time.boot_ms);
+        let waits =
+            part == Part::Whole && !self.members.is_leased(self.set.quorums(), self.time.boot_ms);
         if !waits && !self.expect_versions(id, part) {
             return;
         }
-        let voters = self.set.quorums.voters();
-        let Some(op) = self.ops.get_mut(id) else { return };
+        let voters = self.set.quorums().voters();
+        let Some(op) = self.requests.ops.get_mut(id) else { return };
         if waits {
-            self.queues.stalled.push_back((id, part));
+            self.requests.queues.stalled.push_back((id, part));
             return;
         }
         let is_status = matches!(op.kind, Kind::Status { .. });
         let Some(fetch) = fetch_of(&mut op.kind, part) else { return };
-        let complete = |member: &&super::member::Member| {
+        let complete = |member: &&Member| {
             let lags = member.is(Link::Behind) && active(Mutant::LaggingRead);
             (member.is_complete(at) || lags) && !fetch.tried.contains(member.id)
         };
-        let brisk = |member: &&super::member::Member| complete(member) && !member.pace.is_slow();
+        let brisk = |member: &&Member| complete(member) && !member.pace.is_slow();
         let nearest =
             self.members.iter().find(brisk).or_else(|| self.members.iter().find(complete));
         let Some(member) = nearest.map(|member| member.id) else {
             let tried = fetch.tried;
             // One that is away may return; a client that cannot wait has a deadline.
-            let hope = |member: &super::member::Member| {
+            let hope = |member: &Member| {
                 let waits = member.is(Link::Streaming) || voters.contains(member.id);
                 waits && !member.is(Link::Lost) && !tried.contains(member.id)
             };
             if self.members.iter().any(hope) {
-                self.queues.stalled.push_back((id, part));
+                self.requests.queues.stalled.push_back((id, part));
             } else if self.secrecy.is_locked() {
                 self.write_copy(id);
             } else {
-                self.fail(id, BlockError::Io);
+                self.answers().finish(id, Err(BlockError::Io));
             }
             return;
         };
@@ -78,8 +80,8 @@ impl EngineCore {
 
     /// Tries again what found no complete member.
     pub(super) fn retry_stalled(&mut self) {
-        for _ in 0..self.queues.stalled.len() {
-            let Some((id, part)) = self.queues.stalled.pop_front() else { return };
+        for _ in 0..self.requests.queues.stalled.len() {
+            let Some((id, part)) = self.requests.queues.stalled.pop_front() else { return };
             self.fetch(id, part);
         }
     }
@@ -89,36 +91,41 @@ impl EngineCore {
         member: MemberId,
         tag: OpTag,
         mut result: Result<ReadSegments, ReadError>,
-    ) {
+    ) -> Result<(), StopReason> {
         let (id, part) = (tag.id(), tag.part());
-        let Some(fetch) = self.answered(member, id, part) else { return };
+        let Some(fetch) = self.answered(member, id, part) else { return Ok(()) };
         let (offset, len, range, bad) = (fetch.offset, fetch.len, fetch.blocks(), fetch.bad);
         if let Ok(read) = &mut result
             && bytes(read) == range.bytes()
             && !self.open_answer(member, (id, part), read)
         {
-            return;
+            return Ok(());
         }
         match result {
             Ok(segments) if bytes(&segments) == range.bytes() => match part {
-                Part::Whole if self.ops.write(id).is_some() => self.compare(id, &segments),
+                Part::Whole if self.requests.ops.write(id).is_some() => {
+                    if let Err(error) = self.requests.compare(id, &segments) {
+                        self.answers().finish(id, Err(error));
+                    }
+                }
                 Part::Whole => {
                     let lead = (offset - range.start.offset()) as usize;
                     let data = trim(segments.data, lead, len as usize);
-                    self.finish(id, Ok(Reply::Data(data)));
+                    self.answers().finish(id, Ok(Reply::Data(data)));
                     // Another member has it, as is known now. A write of a part heals it by itself.
                     bad.into_iter().for_each(|block| self.mend_later(block));
                 }
                 Part::Head | Part::Tail => {
                     match segments.iter().find(|segment| segment.len() == BLOCK_BYTES) {
-                        Some(block) => self.fill_edge(id, part, block),
+                        Some(block) => self.requests.fill_edge(id, part, block, &self.volume.pool),
                         None => self.try_another(member, id, part, None),
                     }
                 }
             },
             Ok(_) => self.try_another(member, id, part, None),
-            Err(error) => self.try_another(member, id, part, Some(&error)),
+            Err(error) => self.failed(member, id, part, &error)?,
         }
+        Ok(())
     }
 
     pub(super) fn status_done(
@@ -126,12 +133,14 @@ impl EngineCore {
         member: MemberId,
         tag: OpTag,
         result: Result<Extents, ReadError>,
-    ) {
+    ) -> Result<(), StopReason> {
         let id = tag.id();
-        let Some(fetch) = self.answered(member, id, Part::Whole) else { return };
+        let Some(fetch) = self.answered(member, id, Part::Whole) else { return Ok(()) };
         let (offset, len) = (fetch.offset, fetch.len);
         let skip = offset - fetch.blocks().start.offset();
-        let Some(Kind::Status { one, .. }) = self.ops.get(id).map(|op| &op.kind) else { return };
+        let Some(Kind::Status { one, .. }) = self.requests.ops.get(id).map(|op| &op.kind) else {
+            return Ok(());
+        };
         let one = *one;
         match result {
             Ok(extents) => {
@@ -139,22 +148,40 @@ impl EngineCore {
                 if extents.is_empty() {
                     self.try_another(member, id, Part::Whole, None);
                 } else {
-                    self.finish(id, Ok(Reply::Status(extents)));
+                    self.answers().finish(id, Ok(Reply::Status(extents)));
                 }
             }
-            Err(error) => self.try_another(member, id, Part::Whole, Some(&error)),
+            Err(error) => self.failed(member, id, Part::Whole, &error)?,
         }
+        Ok(())
     }
 
     /// The read that `member` was asked for, if it is still the one asked.
     fn answered(&mut self, member: MemberId, id: OpId, part: Part) -> Option<&Fetch> {
-        let fetch = fetch_of(&mut self.ops.get_mut(id)?.kind, part)?;
+        let fetch = fetch_of(&mut self.requests.ops.get_mut(id)?.kind, part)?;
         if fetch.on != Some(member) {
             return None;
         }
         fetch.on = None;
-        self.time.moved = self.time.now;
+        self.requests.watch.moved(self.time.now);
         Some(fetch)
+    }
+
+    /// A member answers with an error: another is asked, unless the epoch is over.
+    fn failed(
+        &mut self,
+        member: MemberId,
+        id: OpId,
+        part: Part,
+        error: &ReadError,
+    ) -> Result<(), StopReason> {
+        if let ReadError::Refused(Refusal::Fenced { promised }) = *error
+            && promised > self.volume.epoch
+        {
+            return Err(StopReason::Fenced { promised });
+        }
+        self.try_another(member, id, part, Some(error));
+        Ok(())
     }
 
     pub(super) fn try_another(
@@ -164,13 +191,8 @@ impl EngineCore {
         part: Part,
         error: Option<&ReadError>,
     ) {
-        if let Some(ReadError::Refused(Refusal::Fenced { promised })) = error
-            && *promised > self.epoch
-        {
-            self.stop(StopReason::Fenced { promised: *promised });
-            return;
-        }
-        let Some(fetch) = self.ops.get_mut(id).and_then(|op| fetch_of(&mut op.kind, part)) else {
+        let Some(fetch) = self.requests.ops.get_mut(id).and_then(|op| fetch_of(&mut op.kind, part))
+        else {
             return;
         };
         fetch.tried.insert(member);
@@ -178,7 +200,7 @@ impl EngineCore {
             fetch.bad = Some(BlockNo::new(*block));
         }
         if matches!(error, Some(ReadError::Corrupt { .. } | ReadError::Disk(_))) {
-            self.counters.failed_reads += 1;
+            self.requests.tally.read_failed();
         }
         self.fetch(id, part);
     }
@@ -186,7 +208,7 @@ impl EngineCore {
     /// A member went away: what it was asked for goes to another.
     pub(super) fn fetches_left_by(&mut self, member: MemberId) {
         let mut left = Vec::new();
-        for (id, op) in self.ops.iter() {
+        for (id, op) in self.requests.ops.iter() {
             for part in [Part::Whole, Part::Head, Part::Tail] {
                 if peek(&op.kind, part).is_some_and(|fetch| fetch.on == Some(member)) {
                     left.push((id, part));
@@ -194,7 +216,7 @@ impl EngineCore {
             }
         }
         for (id, part) in left {
-            let Some(op) = self.ops.get_mut(id) else { continue };
+            let Some(op) = self.requests.ops.get_mut(id) else { continue };
             if let Some(fetch) = fetch_of(&mut op.kind, part) {
                 fetch.on = None;
             }
@@ -202,9 +224,13 @@ impl EngineCore {
         }
     }
 
-    /// A request's read failed everywhere.
-    fn fail(&mut self, id: OpId, error: BlockError) {
-        self.finish(id, Err(error));
+    pub(super) fn mend_later(&mut self, block: BlockNo) {
+        self.requests.mends.add(block, self.log.size().committed());
+    }
+
+    pub(super) fn answers(&mut self) -> Answers<'_> {
+        let Self { time, log, requests, out, .. } = self;
+        Answers { time, log, requests, out }
     }
 }
 

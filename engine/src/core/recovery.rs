@@ -2,185 +2,52 @@
 //! brought in line with it, the epoch's first record. `design.md` §3, *Attach
 //! and recovery*.
 
-use super::member::Member;
-use super::sets::Change;
-use super::{
-    Attach, Command, EngineCore, Link, MemberId, MemberSet, Members, Quorums, RecordLog, StateName,
-    StopReason,
-};
+use super::{Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
+use super::{State, StateName, StopReason, Time, Volume, member::Member};
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, Epoch, EpochSpan, Lsn};
-use holdfast_wire::{Fence, Promise, Record, RecordOp, Refusal, StreamSession, Truncate};
+use holdfast_wire::{Promise, Refusal, Truncate};
 
-impl EngineCore {
-    pub(super) fn attach(&mut self, attach: Attach) {
-        let known: MemberSet = attach.members.iter().copied().collect();
-        let wanted = attach.current.union(attach.next.unwrap_or_default());
-        assert_eq!(wanted.without(known), MemberSet::EMPTY, "a set names an unknown member");
-        self.state.step(StateName::Fencing);
-        self.epoch = attach.epoch;
-        self.set.generation = attach.generation;
-        self.set.quorums = Quorums::new(attach.current, attach.next);
-        self.set.change = attach.next.map(Change::proposed);
-        self.members = Members::new(&attach.members, attach.now);
-        self.time.now = Some(attach.now);
-        self.time.boot_ms = attach.boot_ms;
-        self.time.serve_after_ms = attach.boot_ms;
-    }
+/// What follows from an answer to a fence.
+#[must_use]
+pub(super) enum Promised {
+    /// Nobody waits for it.
+    Stale,
+    Refused(Refusal),
+    /// The logs of these members can be compared with the engine's now.
+    Level(MemberSet),
+}
 
-    /// Asks a member for its promise, on a stream of its own.
-    fn fence(&mut self, id: MemberId) {
+/// Finds the best log, and brings the members' logs in line with it.
+pub(super) struct Recovery<'a> {
+    pub(super) volume: &'a Volume,
+    pub(super) time: &'a Time,
+    pub(super) set: &'a ReplicaSet,
+    pub(super) state: &'a mut State,
+    pub(super) log: &'a mut Log,
+    pub(super) members: &'a mut Members,
+    pub(super) out: &'a mut Output,
+}
+
+impl Recovery<'_> {
+    pub(super) fn promised(
+        &mut self,
+        id: MemberId,
+        result: Result<Promise, Refusal>,
+    ) -> Result<Promised, StopReason> {
         let now = self.time.now;
-        let Some(member) = self.members.get_mut(id) else { return };
-        member.step(Link::Fencing, now);
-        self.streams += 1;
-        member.session = StreamSession(self.streams);
-        let session = member.session;
-        let (volume, history, epoch, node) = (self.volume, self.history, self.epoch, self.node);
-        let fence = Fence { volume, history, epoch, node, encrypted: self.secrecy.is_encrypted() };
-        self.out.push(Command::Fence { member: id, fence, session });
-    }
-
-    pub(super) fn member_up(&mut self, id: MemberId) {
-        let Some(member) = self.members.get_mut(id) else { return };
-        // Its node has started anew, perhaps with a disk that works.
-        let heals = member.lost == Some(Refusal::DiskFailed);
-        if member.is(Link::Down) || heals {
-            member.lost = None;
-            self.fence(id);
-        }
-    }
-
-    pub(super) fn member_down(&mut self, id: MemberId) {
-        let Some(member) = self.members.get_mut(id) else { return };
-        // Whatever it refused, now it cannot be reached: it is asked when it can.
-        member.retry_never();
-        member.refused = None;
-        member.forget_credits();
-        self.leave(id, Link::Down);
-    }
-
-    /// Starts over with a member that can be reached.
-    pub(super) fn refence(&mut self, id: MemberId) {
-        self.leave(id, Link::Down);
-        self.member_up(id);
-    }
-
-    /// The member does not take part any more, for now or for good.
-    pub(super) fn leave(&mut self, id: MemberId, to: Link) {
-        let now = self.time.now;
-        let Some(member) = self.members.get_mut(id) else { return };
-        if member.is(to) || member.is(Link::Lost) {
-            return;
-        }
-        member.step(to, now);
-        self.polls_left_by(id);
-        self.fetches_left_by(id);
-        self.reserves_left_by(id);
-        self.choose_again();
-    }
-
-    /// The member refuses what it was asked for.
-    pub(super) fn member_refused(&mut self, id: MemberId, refusal: Refusal) {
-        match refusal {
-            Refusal::Fenced { promised } if promised > self.epoch => self.member_lost(id, refusal),
-            Refusal::History { .. } | Refusal::DiskFailed | Refusal::Encryption => {
-                self.member_lost(id, refusal)
-            }
-            // What it was asked for may become possible: it is asked again.
-            Refusal::Fenced { .. }
-            | Refusal::Mismatch { .. }
-            | Refusal::Unknown
-            | Refusal::Suspect
-            | Refusal::Full
-            | Refusal::Behind { .. } => {
-                let now = self.time.now;
-                let Some(member) = self.members.get_mut(id) else { return };
-                member.refused = Some(refusal);
-                // A replica below its promise has forgotten it, a suspect one that refuses does
-                // not know, and one that is not on its disk may be on one that is away.
-                let forgot =
-                    matches!(refusal, Refusal::Fenced { .. } | Refusal::Suspect | Refusal::Unknown);
-                member.has_promised &= !forgot;
-                member.retry_later(now);
-                self.leave(id, Link::Down);
-            }
-        }
-    }
-
-    /// Asks those again that refused some time ago, and those whose log was suspect: out of
-    /// the set they start over.
-    pub(super) fn retry_members(&mut self) {
-        let now = self.time.now;
-        let waits = |m: &Member| m.is(Link::Down) || m.is(Link::Behind) && m.suspect;
-        let due = self.members.which(|m| waits(m) && m.retry_is_due(now));
-        for id in due.iter() {
-            self.refence(id);
-        }
-    }
-
-    pub(super) fn member_lost(&mut self, id: MemberId, refusal: Refusal) {
-        if let Refusal::Fenced { promised } = refusal
-            && promised > self.epoch
-        {
-            self.stop(StopReason::Fenced { promised });
-            return;
-        }
-        let Some(member) = self.members.get_mut(id) else { return };
-        if member.is(Link::Lost) {
-            return;
-        }
-        member.lost = Some(refusal);
-        member.has_promised = false;
-        if !self.stop_without_quorum(id) {
-            self.leave(id, Link::Lost);
-        }
-    }
-
-    /// Stops the engine if those that may still count are no commit quorum, and would
-    /// be none of a set without one of the others either.
-    fn stop_without_quorum(&mut self, last_straw: MemberId) -> bool {
-        let suspect = self.suspects();
-        let lost = self.members.which(|member| member.lost.is_some());
-        let alive = self.members.which(|_| true).without(lost).without(suspect);
-        if self.may_commit_with(alive) {
-            return false;
-        }
-        let refusal = self.members.get(last_straw).and_then(|member| member.lost);
-        let reason = match refusal {
-            _ if !suspect.is_empty() => StopReason::Suspect,
-            Some(refusal) => {
-                StopReason::NoQuorum { member: last_straw, cause: refusal.to_string() }
-            }
-            None => unreachable!("only a lost or suspect member takes a quorum away"),
-        };
-        self.stop(reason);
-        true
-    }
-
-    /// Members whose log may have lost what it acknowledged. Their promise
-    /// counts, their log does not.
-    pub(super) fn suspects(&self) -> MemberSet {
-        self.members.which(|member| member.suspect)
-    }
-
-    pub(super) fn promised(&mut self, id: MemberId, result: Result<Promise, Refusal>) {
-        let now = self.time.now;
-        let Some(member) = self.members.get_mut(id) else { return };
+        let Some(member) = self.members.get_mut(id) else { return Ok(Promised::Stale) };
         if !member.is(Link::Fencing) {
-            return;
+            return Ok(Promised::Stale);
         }
         let promise = match result {
-            Ok(promise) if promise.epoch == self.epoch => promise,
-            Ok(_) => return,
-            Err(refusal) => {
-                self.member_refused(id, refusal);
-                return;
-            }
+            Ok(promise) if promise.epoch == self.volume.epoch => promise,
+            Ok(_) => return Ok(Promised::Stale),
+            Err(refusal) => return Ok(Promised::Refused(refusal)),
         };
-        if self.set.quorums.voters().contains(id) {
+        if self.set.quorums().voters().contains(id) {
             let until_ms = self.time.boot_ms.saturating_add(promise.lease_owed_ms);
-            self.time.serve_after_ms = self.time.serve_after_ms.max(until_ms);
+            self.state.wait_for_lease(until_ms);
         }
         member.step(Link::Promised, now);
         member.has_promised = true;
@@ -189,29 +56,32 @@ impl EngineCore {
         member.suspect = lacks || !is_coherent(&promise);
         let suspect = member.suspect;
         member.promise = Some(promise);
-        if suspect && self.stop_without_quorum(id) {
-            return;
+        if suspect {
+            self.members.check_quorum(self.set, id)?;
         }
-        match self.state.name() {
-            StateName::Fencing => self.choose_best_log(),
+        Ok(Promised::Level(match self.state.name() {
+            StateName::Fencing => self.choose_best_log()?,
             StateName::Recovering
             | StateName::Starting
             | StateName::Serving
-            | StateName::Draining => self.level(id),
-            StateName::Idle | StateName::Stopped => {}
-        }
-        self.start_epoch();
+            | StateName::Draining => MemberSet::from_iter([id]),
+            StateName::Idle | StateName::Stopped => MemberSet::EMPTY,
+        }))
     }
 
     /// Once promises fence off every other engine, and the logs among them
     /// intersect every commit quorum, the best log holds all that is committed.
-    fn choose_best_log(&mut self) {
+    /// Returns the members whose logs are to be compared with it.
+    pub(super) fn choose_best_log(&mut self) -> Result<MemberSet, StopReason> {
+        if self.state.name() != StateName::Fencing {
+            return Ok(MemberSet::EMPTY);
+        }
         let promised = self.members.which(|member| member.is(Link::Promised));
-        let logs = promised.and(self.set.quorums.voters()).without(self.suspects());
+        let logs = promised.and(self.set.quorums().voters()).without(self.members.suspects());
         let one = active(Mutant::RecoversFromOne) && !logs.is_empty();
-        let meets = |have| one || self.set.quorums.meets_every_commit(have);
+        let meets = |have| one || self.set.quorums().meets_every_commit(have);
         if !meets(promised) || !meets(logs) {
-            return;
+            return Ok(MemberSet::EMPTY);
         }
         let best = self
             .members
@@ -226,68 +96,53 @@ impl EngineCore {
         // What is applied is committed (I7).
         let applied = self.members.iter().filter_map(|member| member.promise.as_ref());
         let applied = applied.map(|promise| promise.applied_lsn).max().unwrap_or(Lsn::ZERO);
-        if best.last_lsn < best.fetched_lsn || best.last_lsn < self.commit {
-            let held = best.fetched_lsn.max(self.commit);
+        if best.last_lsn < best.fetched_lsn || best.last_lsn < self.log.commit() {
+            let held = best.fetched_lsn.max(self.log.commit());
             let last = best.last_lsn;
             let detail = format!("the best log ends at LSN {last}, but {held} was committed");
-            self.stop(StopReason::Contradiction { member: id, detail });
-            return;
+            return Err(StopReason::Contradiction { member: id, detail });
         }
-        self.past.spans.clone_from(&best.epochs);
-        self.past.spans_from = best.epochs.first().map_or(best.last_lsn.next(), |span| span.first);
-        self.size.committed = best.blocks;
-        self.size.logged = best.blocks;
-        self.commit = self.commit.max(applied.min(best.last_lsn));
-        self.log = RecordLog::new(best.last_lsn);
-        self.past.epoch_start = best.last_lsn.next();
+        self.log.adopt(best);
+        self.log.inherit_commit(applied.min(best.last_lsn));
         self.state.step(StateName::Recovering);
-        for member in promised.iter() {
-            self.level(member);
-        }
+        Ok(promised)
     }
 
     /// As long as nothing of this epoch is written, the best log may be another one:
-    /// when all that hold it are gone, those that are left are asked anew.
-    fn choose_again(&mut self) {
+    /// when all that hold it are gone, those that are left are asked anew. Returns them.
+    #[must_use]
+    pub(super) fn choose_again(&mut self) -> Option<MemberSet> {
         if self.state.name() != StateName::Recovering {
-            return;
+            return None;
         }
-        let first = self.log.first();
+        let first = self.log.window().first();
         let holds = |member: &Member| match member.link() {
             Link::Streaming | Link::Promised => true,
             Link::Truncating => member.next >= first,
             Link::Down | Link::Fencing | Link::Behind | Link::Lost => false,
         };
         if self.members.iter().any(holds) {
-            return;
+            return None;
         }
-        self.give_up_change();
         self.state.step(StateName::Fencing);
-        let others = self.members.which(|m| matches!(m.link(), Link::Truncating | Link::Behind));
-        for id in others.iter() {
-            self.refence(id);
-        }
+        Some(self.members.which(|m| matches!(m.link(), Link::Truncating | Link::Behind)))
     }
 
     /// Compares a promised member's log with the engine's and has it dropped
     /// from where they part.
-    fn level(&mut self, id: MemberId) {
-        if self.state.name() == StateName::Stopped {
-            return;
-        }
-        let (volume, epoch, last, now) = (self.volume, self.epoch, self.log.last(), self.time.now);
-        let Some(member) = self.members.get_mut(id) else { return };
-        let Some(promise) = &member.promise else { return };
+    pub(super) fn level(&mut self, id: MemberId) -> Result<Count, StopReason> {
+        let (volume, epoch, last, now) =
+            (self.volume.id, self.volume.epoch, self.log.last(), self.time.now);
+        let Some(member) = self.members.get_mut(id) else { return Ok(Count::Same) };
+        let Some(promise) = &member.promise else { return Ok(Count::Same) };
         if member.suspect {
             member.step(Link::Behind, now);
             member.retry_later(now);
-            return;
+            return Ok(Count::Same);
         }
-        // What was taken over from others does not say where it ends.
-        let taken = self.past.spans.partition_point(|span| span.first < self.past.spans_from);
-        let known = &self.past.spans[taken..];
+        let known = self.log.past().known();
         let common = match is_far_behind(known, promise) {
-            true => take_history(&mut self.past.spans, promise),
+            true => self.log.take_history(promise),
             false => divergence(known, last, promise),
         };
         if common < promise.applied_lsn {
@@ -295,8 +150,7 @@ impl EngineCore {
                 "it applied LSN {}, but the best log parts from it after {common}",
                 promise.applied_lsn
             );
-            self.stop(StopReason::Contradiction { member: id, detail });
-            return;
+            return Err(StopReason::Contradiction { member: id, detail });
         }
         let sent = member.next == common.next() && active(Mutant::TruncationNotResent);
         let tail = promise.last_lsn > common && !sent;
@@ -305,33 +159,23 @@ impl EngineCore {
             member.step(Link::Truncating, now);
             let truncate = Truncate { volume, epoch, last: common };
             self.out.push(Command::Truncate { member: id, truncate });
+            Ok(Count::Same)
         } else {
-            self.join(id);
+            Ok(self.join(id))
         }
-    }
-
-    pub(super) fn truncated(&mut self, id: MemberId, result: Result<(), Refusal>) {
-        if !self.members.get(id).is_some_and(|member| member.is(Link::Truncating)) {
-            return;
-        }
-        match result {
-            Ok(()) => self.join(id),
-            Err(refusal) => self.member_refused(id, refusal),
-        }
-        self.start_epoch();
     }
 
     /// The member's log is a prefix of the engine's, up to before `next`: stream the
     /// rest if it is here, else it has to be fetched.
-    pub(super) fn join(&mut self, id: MemberId) {
-        let (first, now) = (self.log.first(), self.time.now);
-        let Some(member) = self.members.get_mut(id) else { return };
+    pub(super) fn join(&mut self, id: MemberId) -> Count {
+        let (first, now) = (self.log.window().first(), self.time.now);
+        let Some(member) = self.members.get_mut(id) else { return Count::Same };
         member.promise = None;
         if member.next < first {
             if !member.is(Link::Behind) {
                 member.step(Link::Behind, now);
             }
-            return;
+            return Count::Same;
         }
         member.step(Link::Streaming, now);
         member.told = Lsn::ZERO;
@@ -339,48 +183,34 @@ impl EngineCore {
             Some(matched) => matched,
             None => unreachable!("LSNs to send start at 1"),
         };
-        self.advance_commit();
-    }
-
-    /// The quorums are others now, or other members are among them.
-    pub(super) fn quorum_moved(&mut self) {
-        self.advance_commit();
-        self.trim();
-        if self.state.name() == StateName::Fencing {
-            self.choose_best_log();
-        }
-        self.start_epoch();
+        Count::Changed
     }
 
     /// Writes the epoch's first record once it can be committed.
     pub(super) fn start_epoch(&mut self) {
         if self.state.name() != StateName::Recovering
-            || !self.set.quorums.commits(self.members.streaming())
+            || !self.set.quorums().commits(self.members.streaming())
         {
             return;
         }
         self.state.step(StateName::Starting);
-        self.past.spans.push(EpochSpan { epoch: self.epoch, first: self.past.epoch_start });
-        let op = RecordOp::EpochStart;
-        self.log.push(Record { lsn: self.past.epoch_start, epoch: self.epoch, op });
-        if self.size.wanted > self.size.logged {
-            self.log_size();
-        }
-        self.past.start_last = self.log.last();
+        self.log.start_epoch(self.volume.epoch);
     }
 
     /// Serves once the epoch's first records are committed and no earlier engine
     /// can still be serving reads under a lease.
     pub(super) fn begin_to_serve(&mut self) {
-        let started = self.commit >= self.past.start_last || active(Mutant::ServesBeforeEpochStart);
+        let started = self.log.commit() >= self.log.past().start_last()
+            || active(Mutant::ServesBeforeEpochStart);
         if self.state.name() == StateName::Starting
             && started
-            && (self.time.boot_ms >= self.time.serve_after_ms || active(Mutant::OwedLeaseIgnored))
+            && (self.state.may_lead(self.time.boot_ms) || active(Mutant::OwedLeaseIgnored))
         {
             self.state.step(StateName::Serving);
             self.out.push(Command::Serving);
-            if self.size.wanted < self.size.committed {
-                self.out.push(Command::Resized { blocks: self.size.committed });
+            let size = self.log.size();
+            if size.wanted() < size.committed() {
+                self.out.push(Command::Resized { blocks: size.committed() });
             }
         }
     }
@@ -399,32 +229,12 @@ fn is_coherent(promise: &Promise) -> bool {
     ascending && inside && ends && begins && sizes && sane && *last_epoch <= promise.epoch
 }
 
-/// Epoch of the record `lsn`; zero before the first.
-pub(super) fn epoch_at(spans: &[EpochSpan], lsn: Lsn) -> Epoch {
-    let span = spans.iter().rev().find(|span| span.first <= lsn);
-    span.map_or(Epoch::ZERO, |span| span.epoch)
-}
-
 /// Logs forget the oldest epochs of their history: a member that was away for very many of
 /// them shares none that is left.
 fn is_far_behind(spans: &[EpochSpan], promise: &Promise) -> bool {
     let shared = |span: &EpochSpan| promise.epochs.iter().any(|their| their.epoch == span.epoch);
     let oldest = spans.first().is_some_and(|span| span.first > promise.applied_lsn);
     oldest && !spans.iter().any(shared)
-}
-
-/// What a member has applied is committed, so its history up to there is ours as well:
-/// it is all that the logs are known to share. It says the epoch of the member's last
-/// record, and no more: between it and the history that is left, others are missing.
-fn take_history(spans: &mut Vec<EpochSpan>, promise: &Promise) -> Lsn {
-    for span in promise.epochs.iter().filter(|span| span.first <= promise.applied_lsn) {
-        let at = spans.partition_point(|held| held.first < span.first);
-        let before = spans[..at].last().is_none_or(|held| held.epoch < span.epoch);
-        if before && spans.get(at).is_none_or(|held| span.epoch < held.epoch) {
-            spans.insert(at, *span);
-        }
-    }
-    promise.applied_lsn
 }
 
 /// The last LSN up to which two logs are the same: the end, in the shorter one,

@@ -2,8 +2,9 @@
 //! number may be wanted. Whoever is new only receives, until `sets` takes it in; whoever is dropped
 //! counts for nothing, so that nothing depends on when the engine hears of it.
 
-use super::{Command, EngineCore, Link, MemberId, MemberSet, member::Member};
+use super::{MemberId, MemberSet, Members, ReplicaSet, member::Member};
 use holdfast_types::Generation;
+use std::time::Instant;
 
 /// What the replica set is to become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,41 +25,18 @@ pub struct Roster {
     pub generation: Generation,
     /// New ones, which are down until [`Event::MemberUp`](super::Event::MemberUp); and whether reads should prefer them.
     pub joined: Vec<(MemberId, bool)>,
-    /// Those that are no part of the volume any more. [`Command::Dropped`] follows for each.
+    /// Those that are no part of the volume any more. [`Command::Dropped`](super::Command::Dropped) follows for each.
     pub dropped: MemberSet,
     /// What is wanted.
     pub aim: Aim,
 }
 
-impl EngineCore {
-    pub(super) fn follow_roster(&mut self, roster: Roster) {
-        let Some(now) = self.time.now else { return };
-        for (id, near) in roster.joined {
-            self.members.add(Member::new(id, now), near);
+impl Roster {
+    /// Adds the new members, and tells the set what is wanted.
+    pub(super) fn apply(self, members: &mut Members, set: &mut ReplicaSet, now: Instant) {
+        for (id, near) in self.joined {
+            members.add(Member::new(id, now), near);
         }
-        self.set.aim = roster.aim;
-        self.set.dropped = self.set.dropped.union(roster.dropped);
-        // One that was asked for is void now, and the answer says so.
-        if self.set.change.is_none() {
-            self.set.generation = self.set.generation.max(roster.generation);
-        }
-        self.let_dropped_go();
-    }
-
-    /// Forgets members that were dropped, as soon as no set names them.
-    pub(super) fn let_dropped_go(&mut self) {
-        if self.set.dropped.is_empty() {
-            return;
-        }
-        if !self.set.quorums.voters().and(self.set.dropped).is_empty() {
-            self.give_up_change();
-        }
-        let going = self.set.dropped.without(self.set.quorums.voters());
-        self.set.dropped = self.set.dropped.without(going);
-        for id in going.iter() {
-            self.leave(id, Link::Down);
-            self.members.remove(id);
-            self.out.push(Command::Dropped { member: id });
-        }
+        set.follow(self.generation, self.aim, self.dropped);
     }
 }

@@ -20,8 +20,8 @@
 use super::member::Member;
 use super::quorum::majority_of;
 use super::{
-    Aim, Command, EngineCore, Link, MEMBERS_MAX, MemberId, MemberSet, Quorums, StateName,
-    StopReason,
+    Aim, Attach, Command, Count, Link, Log, MEMBERS_MAX, MemberId, MemberSet, Members, Output,
+    Quorums, State, StateName, StopReason, Time,
 };
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{Generation, Lsn};
@@ -40,16 +40,16 @@ const LEVEL_MAX: Duration = Duration::from_millis(500);
 /// Who holds the volume, and how that changes.
 #[derive(Debug)]
 pub(super) struct ReplicaSet {
-    pub(super) generation: Generation,
-    pub(super) aim: Aim,
+    generation: Generation,
+    aim: Aim,
     /// Not part of the volume any more, and named by a set that is in force or asked for.
-    pub(super) dropped: MemberSet,
-    pub(super) shrink_after: Duration,
-    pub(super) quorums: Quorums,
+    dropped: MemberSet,
+    shrink_after: Duration,
+    quorums: Quorums,
     /// A change that is under way.
-    pub(super) change: Option<Change>,
+    change: Option<Change>,
     /// No further change before.
-    pub(super) change_after: Option<Instant>,
+    change_after: Option<Instant>,
 }
 
 impl ReplicaSet {
@@ -65,11 +65,143 @@ impl ReplicaSet {
             change_after: None,
         }
     }
+
+    pub(super) fn attach(&mut self, attach: &Attach) {
+        let known: MemberSet = attach.members.iter().copied().collect();
+        let wanted = attach.current.union(attach.next.unwrap_or_default());
+        assert_eq!(wanted.without(known), MemberSet::EMPTY, "a set names an unknown member");
+        self.generation = attach.generation;
+        self.quorums = Quorums::new(attach.current, attach.next);
+        self.change = attach.next.map(Change::proposed);
+    }
+
+    pub(super) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub(super) fn quorums(&self) -> Quorums {
+        self.quorums
+    }
+
+    pub(super) fn shrink_after(&self) -> Duration {
+        self.shrink_after
+    }
+
+    pub(super) fn is_changing(&self) -> bool {
+        self.change.is_some()
+    }
+
+    /// Whether the set is what it should be, with all members of the volume in it; `able` can be.
+    pub(super) fn is_as_wanted(&self, members: &Members, able: MemberSet) -> bool {
+        let current = self.quorums.current();
+        current == able
+            && able == members.which(|_| true)
+            && current.len() <= u32::from(self.aim.replicas)
+            && self.aim.leaving.is_empty()
+    }
+
+    fn members_min(&self) -> u32 {
+        u32::from(self.aim.min_replicas).max(1)
+    }
+
+    /// Members of which the set may lose one: at the minimum those with a damaged log only.
+    fn dispensable(&self, suspects: MemberSet) -> MemberSet {
+        let current = self.quorums.current();
+        match current.len() {
+            0 | 1 => MemberSet::EMPTY,
+            all if all > self.members_min() => current,
+            _ => current.and(suspects),
+        }
+    }
+
+    /// Whether what is written would be committed on fewer copies than the smallest set that
+    /// the user wants does.
+    pub(super) fn is_short_of_copies(&self) -> bool {
+        majority_of(self.quorums.current().len()) < majority_of(self.members_min())
+    }
+
+    /// Whether a commit quorum of `alive` is there, or can be once the set is a smaller one.
+    pub(super) fn may_commit_with(&self, alive: MemberSet, suspects: MemberSet) -> bool {
+        let current = self.quorums.current();
+        if self.quorums.commits(alive) {
+            return true;
+        }
+        if let Some(change) = self.change.filter(|change| change.proposed) {
+            return Quorums::new(change.members, None).commits(alive);
+        }
+        self.dispensable(suspects).without(alive).iter().any(|gone| {
+            let rest = current.without([gone].into_iter().collect());
+            Quorums::new(rest, None).commits(alive)
+        })
+    }
+
+    /// Takes the metadata group's answer; `false` if none was awaited.
+    pub(super) fn set_decided(
+        &mut self,
+        generation: Generation,
+        members: MemberSet,
+        accepted: bool,
+        now: Option<Instant>,
+    ) -> Result<bool, StopReason> {
+        let Some(change) = self.change.filter(|change| change.proposed) else { return Ok(false) };
+        if accepted && members == change.members && generation > self.generation {
+            self.settle_set(members);
+        } else if members == self.quorums.current() {
+            self.change_later(now);
+            self.settle_set(members);
+        } else {
+            return Err(StopReason::SetChanged { generation });
+        }
+        self.generation = self.generation.max(generation);
+        Ok(true)
+    }
+
+    /// Leaves the set alone for a while.
+    fn change_later(&mut self, now: Option<Instant>) {
+        self.change_after = now.map(|now| now + self.shrink_after);
+    }
+
+    /// The set stays as it is, if no one was asked to change it.
+    pub(super) fn give_up_change(&mut self) -> Count {
+        if self.change.is_some_and(|change| !change.proposed) {
+            self.settle_set(self.quorums.current());
+            return Count::Changed;
+        }
+        Count::Same
+    }
+
+    fn settle_set(&mut self, members: MemberSet) {
+        self.change = None;
+        self.quorums = Quorums::new(members, None);
+    }
+
+    /// Takes over what the catalogue has at `generation`.
+    pub(super) fn follow(&mut self, generation: Generation, aim: Aim, dropped: MemberSet) {
+        self.aim = aim;
+        self.dropped = self.dropped.union(dropped);
+        // One that was asked for is void now, and the answer says so.
+        if self.change.is_none() {
+            self.generation = self.generation.max(generation);
+        }
+    }
+
+    /// Whether a set that is in force or to come names a member that was dropped.
+    pub(super) fn names_dropped(&self) -> bool {
+        !self.quorums.voters().and(self.dropped).is_empty()
+    }
+
+    /// Takes the members that were dropped and that no set names.
+    #[must_use]
+    pub(super) fn take_dropped(&mut self) -> MemberSet {
+        let going = self.dropped.without(self.quorums.voters());
+        self.dropped = self.dropped.without(going);
+        going
+    }
 }
 
 /// A change of the replica set under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Change {
+struct Change {
     members: MemberSet,
     /// The metadata group was asked.
     proposed: bool,
@@ -79,24 +211,35 @@ pub(super) struct Change {
 
 impl Change {
     /// One that the metadata group was asked for.
-    pub(super) fn proposed(members: MemberSet) -> Self {
+    fn proposed(members: MemberSet) -> Self {
         Self { members, proposed: true, until: None }
     }
 }
 
-impl EngineCore {
-    /// Begins, proposes or gives up a change of the set.
-    pub(super) fn change_set(&mut self) {
+/// Decides which set to ask for, and when.
+pub(super) struct SetChanger<'a> {
+    pub(super) state: &'a State,
+    pub(super) time: &'a Time,
+    pub(super) log: &'a Log,
+    pub(super) members: &'a Members,
+    pub(super) set: &'a mut ReplicaSet,
+    pub(super) out: &'a mut Output,
+}
+
+impl SetChanger<'_> {
+    /// Begins, proposes or gives up a change of the set. [`Count::Changed`] if it gave one up.
+    pub(super) fn change_set(&mut self) -> Count {
         let name = self.state.name();
         if matches!(name, StateName::Idle | StateName::Fencing | StateName::Stopped) {
-            return;
+            return Count::Same;
         }
         let streaming = self.members.streaming();
         match self.set.change {
             Some(change) if change.proposed => {}
             Some(change) => {
                 // Before the epoch has started, all of the best log may be committed.
-                let held = self.commit.max(self.past.epoch_start.prev().unwrap_or(Lsn::ZERO));
+                let inherited = self.log.past().epoch_start().prev().unwrap_or(Lsn::ZERO);
+                let held = self.log.commit().max(inherited);
                 let complete = self.members.which(|m| {
                     m.is(Link::Streaming)
                         && (m.matched >= held || active(Mutant::ProposedIncomplete))
@@ -108,46 +251,39 @@ impl EngineCore {
                     let (generation, members) = (self.set.generation, change.members);
                     self.out.push(Command::ProposeSet { generation, members });
                 } else if change.until <= self.time.now {
-                    self.change_later();
-                    self.give_up_change();
+                    self.set.change_later(self.time.now);
+                    return self.set.give_up_change();
                 } else if !next.commits(streaming) || !newcomers.without(streaming).is_empty() {
-                    self.give_up_change();
+                    return self.set.give_up_change();
                 }
             }
-            None if self.is_as_wanted(self.brisk()) => {}
-            None => self.begin_change(streaming),
+            None if self.set.is_as_wanted(self.members, self.members.brisk()) => {}
+            None => return self.begin_change(streaming),
         }
+        Count::Same
     }
 
-    /// Whether the set is what it should be, with all members of the volume in it; `able` can be.
-    pub(super) fn is_as_wanted(&self, able: MemberSet) -> bool {
-        let current = self.set.quorums.current();
-        current == able
-            && able == self.members.which(|_| true)
-            && current.len() <= u32::from(self.set.aim.replicas)
-            && self.set.aim.leaving.is_empty()
-    }
-
-    fn begin_change(&mut self, streaming: MemberSet) {
+    fn begin_change(&mut self, streaming: MemberSet) -> Count {
         // An earlier engine that still serves reads counts with the set as it was.
-        let may_lead = self.time.boot_ms >= self.time.serve_after_ms;
+        let may_lead = self.state.may_lead(self.time.boot_ms);
         if !may_lead || self.set.change_after > self.time.now {
-            return;
+            return Count::Same;
         }
         let members = self.smaller_set(streaming).or_else(|| self.larger_set());
         if let Some(members) = members {
             let until = self.time.now.map(|now| now + LEVEL_MAX);
             self.set.change = Some(Change { members, proposed: false, until });
             self.set.quorums = Quorums::new(self.set.quorums.current(), Some(members));
-            self.change_set();
+            return self.change_set();
         }
+        Count::Same
     }
 
     /// The set without a member that is absent for long enough: one with a damaged log first,
     /// whatever the minimum is, then the one that is absent for longest, then a slow one.
     fn smaller_set(&self, streaming: MemberSet) -> Option<MemberSet> {
         let current = self.set.quorums.current();
-        let dispensable = self.dispensable();
+        let dispensable = self.set.dispensable(self.members.suspects());
         let now = self.time.now?;
         let gone = |member: &&Member| {
             let since = |at| now.saturating_duration_since(at) >= self.set.shrink_after;
@@ -163,7 +299,7 @@ impl EngineCore {
         let ids = gone.into_iter().map(|member| member.id).chain(spare);
         let smaller = ids.map(without).find(|set| Quorums::new(*set, None).commits(streaming));
         // The rest has to do without any slow one: else it would be worse off.
-        let brisk = self.brisk();
+        let brisk = self.members.brisk();
         let slow = streaming.without(brisk).and(dispensable);
         smaller.or_else(|| {
             slow.iter().map(without).find(|set| Quorums::new(*set, None).commits(brisk))
@@ -198,82 +334,7 @@ impl EngineCore {
                 && !member.pace.is_slow()
                 && last.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
         };
-        let learner = self.members.iter().find(level).filter(|_| self.serves())?;
+        let learner = self.members.iter().find(level).filter(|_| self.state.serves())?;
         Some(current.union([learner.id].into_iter().collect()))
-    }
-
-    fn members_min(&self) -> u32 {
-        u32::from(self.set.aim.min_replicas).max(1)
-    }
-
-    /// Members of which the set may lose one: at the minimum those with a damaged log only.
-    fn dispensable(&self) -> MemberSet {
-        let current = self.set.quorums.current();
-        match current.len() {
-            0 | 1 => MemberSet::EMPTY,
-            all if all > self.members_min() => current,
-            _ => current.and(self.suspects()),
-        }
-    }
-
-    /// Whether what is written would be committed on fewer copies than the smallest set that
-    /// the user wants does.
-    pub(super) fn is_short_of_copies(&self) -> bool {
-        majority_of(self.set.quorums.current().len()) < majority_of(self.members_min())
-    }
-
-    pub(super) fn set_decided(
-        &mut self,
-        generation: Generation,
-        members: MemberSet,
-        accepted: bool,
-    ) {
-        let Some(change) = self.set.change.filter(|change| change.proposed) else { return };
-        if accepted && members == change.members && generation > self.set.generation {
-            self.settle_set(members);
-        } else if members == self.set.quorums.current() {
-            self.change_later();
-            self.settle_set(members);
-        } else {
-            self.stop(StopReason::SetChanged { generation });
-            return;
-        }
-        self.set.generation = self.set.generation.max(generation);
-        self.let_dropped_go();
-        self.quorum_moved();
-    }
-
-    /// Leaves the set alone for a while.
-    fn change_later(&mut self) {
-        self.set.change_after = self.time.now.map(|now| now + self.set.shrink_after);
-    }
-
-    /// The set stays as it is, if no one was asked to change it.
-    pub(super) fn give_up_change(&mut self) {
-        if self.set.change.is_some_and(|change| !change.proposed) {
-            self.settle_set(self.set.quorums.current());
-            self.advance_commit();
-            self.start_epoch();
-        }
-    }
-
-    fn settle_set(&mut self, members: MemberSet) {
-        self.set.change = None;
-        self.set.quorums = Quorums::new(members, None);
-    }
-
-    /// Whether a commit quorum of `alive` is there, or can be once the set is a smaller one.
-    pub(super) fn may_commit_with(&self, alive: MemberSet) -> bool {
-        let current = self.set.quorums.current();
-        if self.set.quorums.commits(alive) {
-            return true;
-        }
-        if let Some(change) = self.set.change.filter(|change| change.proposed) {
-            return Quorums::new(change.members, None).commits(alive);
-        }
-        self.dispensable().without(alive).iter().any(|gone| {
-            let rest = current.without([gone].into_iter().collect());
-            Quorums::new(rest, None).commits(alive)
-        })
     }
 }

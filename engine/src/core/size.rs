@@ -1,74 +1,59 @@
 //! The volume's size: a record of the log says it, and it only grows. Requests are
 //! checked against the size that is committed.
 
-use super::{Command, EngineCore};
 use holdfast_types::Lsn;
-use holdfast_wire::{Record, RecordOp};
 use std::collections::VecDeque;
 
 /// The volume's size, in blocks.
 #[derive(Debug)]
 pub(super) struct Size {
-    pub(super) committed: u64,
+    committed: u64,
     /// As of the last record.
-    pub(super) logged: u64,
+    logged: u64,
     /// To grow to.
-    pub(super) wanted: u64,
+    wanted: u64,
     /// Records that change it and are not committed.
-    pub(super) pending: VecDeque<(Lsn, u64)>,
+    pending: VecDeque<(Lsn, u64)>,
 }
 
 impl Size {
     pub(super) fn of(blocks: u64) -> Self {
         Self { committed: blocks, logged: blocks, wanted: blocks, pending: VecDeque::new() }
     }
-}
 
-impl EngineCore {
-    /// Committed size in blocks: before it is served, that of its log.
-    #[must_use]
-    pub fn blocks(&self) -> u64 {
-        self.size.committed
+    pub(super) fn committed(&self) -> u64 {
+        self.committed
     }
 
-    pub(super) fn resize(&mut self, blocks: u64) {
-        if self.serves() && blocks <= self.size.committed {
-            self.out.push(Command::Resized { blocks: self.size.committed });
-        }
-        self.size.wanted = self.size.wanted.max(blocks);
+    pub(super) fn wanted(&self) -> u64 {
+        self.wanted
     }
 
-    /// Gives the size that is wanted an LSN.
-    pub(super) fn sequence_size(&mut self) {
-        if self.serves()
-            && self.size.wanted > self.size.logged
-            && self.window_takes(0)
-            && self.set.quorums.commits(self.members.streaming())
-        {
-            self.log_size();
-        }
+    /// More is wanted than any record says.
+    pub(super) fn is_to_grow(&self) -> bool {
+        self.wanted > self.logged
     }
 
-    pub(super) fn log_size(&mut self) {
-        let (lsn, blocks) = (self.log.last().next(), self.size.wanted);
-        self.log.push(Record { lsn, epoch: self.epoch, op: RecordOp::Resize { blocks } });
-        self.size.logged = blocks;
-        self.size.pending.push_back((lsn, blocks));
+    /// The best log has so many.
+    pub(super) fn adopt(&mut self, blocks: u64) {
+        (self.committed, self.logged) = (blocks, blocks);
     }
 
-    pub(super) fn sizes_committed(&mut self) {
-        while let Some((lsn, blocks)) = self.size.pending.front().copied() {
-            if lsn > self.commit {
-                return;
-            }
-            self.size.pending.pop_front();
-            self.size.committed = blocks;
-            self.out.push(Command::Resized { blocks });
-        }
+    pub(super) fn want(&mut self, blocks: u64) {
+        self.wanted = self.wanted.max(blocks);
     }
 
-    /// All that was given an LSN is committed.
-    pub(super) fn all_is_committed(&self) -> bool {
-        self.log.last() <= self.commit
+    /// The record `lsn` says so many.
+    pub(super) fn logged(&mut self, lsn: Lsn, blocks: u64) {
+        self.logged = blocks;
+        self.pending.push_back((lsn, blocks));
+    }
+
+    /// Takes on the next size whose record is at or below `commit`.
+    pub(super) fn next_committed(&mut self, commit: Lsn) -> Option<u64> {
+        let (_, blocks) = self.pending.front().copied().filter(|(lsn, _)| *lsn <= commit)?;
+        self.pending.pop_front();
+        self.committed = blocks;
+        Some(blocks)
     }
 }

@@ -1,8 +1,9 @@
 //! Where an engine stands, and the one table of legal steps.
 
 use super::MemberId;
+use holdfast_block::BlockError;
 use holdfast_types::{Epoch, Generation};
-use std::fmt;
+use std::{fmt, time::Instant};
 
 /// Where an engine stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,22 +46,75 @@ const STEPS: &[(StateName, StateName)] = {
 
 /// Holds the state; the only way to change it is [`State::step`].
 #[derive(Debug)]
-pub(super) struct State(StateName);
+pub(super) struct State {
+    name: StateName,
+    /// No earlier engine can hold a lease from here on.
+    serve_after_ms: u64,
+    /// Stop then, if draining.
+    drain_by: Option<Instant>,
+    /// What requests are answered with once stopped.
+    stop_error: BlockError,
+}
 
 impl State {
     pub(super) fn new() -> Self {
-        Self(StateName::Idle)
+        Self {
+            name: StateName::Idle,
+            serve_after_ms: 0,
+            drain_by: None,
+            stop_error: BlockError::Stopped,
+        }
     }
 
     pub(super) fn name(&self) -> StateName {
-        self.0
+        self.name
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        matches!(self.name, StateName::Serving | StateName::Draining)
     }
 
     /// # Panics
     /// If the table has no such step.
     pub(super) fn step(&mut self, to: StateName) {
-        assert!(STEPS.contains(&(self.0, to)), "no step from {:?} to {to:?}", self.0);
-        self.0 = to;
+        assert!(STEPS.contains(&(self.name, to)), "no step from {:?} to {to:?}", self.name);
+        self.name = to;
+    }
+
+    /// An earlier engine may hold a lease until then.
+    pub(super) fn wait_for_lease(&mut self, until_ms: u64) {
+        self.serve_after_ms = self.serve_after_ms.max(until_ms);
+    }
+
+    /// Whether no earlier engine can hold a lease any more.
+    pub(super) fn may_lead(&self, boot_ms: u64) -> bool {
+        boot_ms >= self.serve_after_ms
+    }
+
+    pub(super) fn drain(&mut self, deadline: Instant) {
+        self.step(StateName::Draining);
+        self.drain_by = Some(deadline);
+    }
+
+    /// Whether it drains, and is to stop by now.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.name == StateName::Draining && self.drain_by.is_some_and(|at| now >= at)
+    }
+
+    pub(super) fn stop(&mut self, reason: &StopReason) {
+        self.step(StateName::Stopped);
+        self.stop_error = match reason {
+            StopReason::Detached | StopReason::Fenced { .. } | StopReason::SetChanged { .. } => {
+                BlockError::Stopped
+            }
+            StopReason::Suspect
+            | StopReason::NoQuorum { .. }
+            | StopReason::Contradiction { .. } => BlockError::Io,
+        };
+    }
+
+    pub(super) fn stop_error(&self) -> BlockError {
+        self.stop_error
     }
 }
 

@@ -3,20 +3,20 @@
 //! have to be the same.
 
 use crate::core::{
-    EngineCore, MemberId,
+    MemberId, Reader,
     ops::{Body, OpId, Part},
 };
 use holdfast_block::BlockError;
 use holdfast_replica::ReadSegments;
 use holdfast_types::mutant::{Mutant, active};
 
-impl EngineCore {
+impl Reader<'_> {
     /// Keeps the first copy, compares others with it, and asks the next member.
     pub(super) fn compare_copy(&mut self, member: MemberId, id: OpId, read: &ReadSegments) {
-        let Some(write) = self.ops.write_mut(id) else { return };
+        let Some(write) = self.requests.ops.write_mut(id) else { return };
         let (Body::Filling(kept), [copy], [_]) = (&mut write.body, &read[..], &read.stamps[..])
         else {
-            return self.finish(id, Err(BlockError::Io));
+            return self.answers().finish(id, Err(BlockError::Io));
         };
         if write.stamps.is_empty() {
             kept[0].copy_from_slice(copy);
@@ -29,16 +29,18 @@ impl EngineCore {
         }
         let block = write.range.start;
         self.forged(None, block);
-        self.finish(id, Err(BlockError::Io));
+        self.answers().finish(id, Err(BlockError::Io));
     }
 
     /// Every member was asked.
     pub(in crate::core) fn write_copy(&mut self, id: OpId) {
-        let Some(stamps) = self.ops.write(id).map(|write| write.stamps.clone()) else { return };
+        let Some(stamps) = self.requests.ops.write(id).map(|write| write.stamps.clone()) else {
+            return;
+        };
         if stamps.is_empty() {
-            self.finish(id, Err(BlockError::Io));
-        } else if !self.mend_hole(id, &stamps) {
-            self.make_ready(id);
+            self.answers().finish(id, Err(BlockError::Io));
+        } else if !self.requests.mend_hole(id, &stamps) {
+            self.requests.make_ready(id);
         }
     }
 }

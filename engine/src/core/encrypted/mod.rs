@@ -9,6 +9,7 @@ mod poll;
 mod read;
 mod write;
 
+pub(super) use poll::Poller;
 pub(super) use read::Expected;
 
 use crate::cipher::{Cipher, Encryption, Salt};

@@ -10,7 +10,8 @@ use super::{
     ledger::{Ledger, UNKNOWN},
 };
 use crate::core::{
-    Command, EngineCore, Link, MEMBERS_MAX, MemberId, MemberSet, OpTag, StopReason,
+    Command, Link, Log, MEMBERS_MAX, MemberId, MemberSet, Members, OpTag, Output, Reader, Requests,
+    StopReason, Time, Volume,
     member::Member,
     ops::{OpId, Part},
 };
@@ -81,32 +82,22 @@ impl Poll {
     }
 }
 
-impl EngineCore {
-    /// Has a read wait until the versions of its blocks are known.
-    pub(super) fn poll(&mut self, reader: (OpId, Part), wanted: BlockRange) {
-        let Secrecy::Keyed(keyed) = &mut self.secrecy else { return };
-        let has_room = keyed.polls.open.len() < POLLS_MAX;
-        let Some(mut range) = has_room.then(|| keyed.ledger.pin(wanted)).flatten() else {
-            return self.queues.stalled.push_back(reader);
-        };
-        range.count = range.count.min(self.size.committed - range.start.get());
-        keyed.polls.begun += 1;
-        keyed.polls.open.push(Poll {
-            tag: OpTag::of_poll(keyed.polls.begun),
-            reader,
-            wanted,
-            range,
-            asked: MemberSet::EMPTY,
-            heard: MemberSet::EMPTY,
-            answers: SmallVec::new(),
-            news: false,
-        });
-    }
+/// Asks the members, and notes what they answer.
+pub(in crate::core) struct Poller<'a> {
+    pub(in crate::core) volume: &'a Volume,
+    pub(in crate::core) time: &'a Time,
+    pub(in crate::core) log: &'a Log,
+    pub(in crate::core) members: &'a mut Members,
+    pub(in crate::core) secrecy: &'a mut Secrecy,
+    pub(in crate::core) requests: &'a mut Requests,
+    pub(in crate::core) out: &'a mut Output,
+}
 
+impl Poller<'_> {
     /// Asks the members that can answer by now, and were not asked.
     pub(in crate::core) fn ask_polls(&mut self) {
-        let Secrecy::Keyed(keyed) = &mut self.secrecy else { return };
-        let (epoch, at) = (self.epoch, self.commit);
+        let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return };
+        let (epoch, at) = (self.volume.epoch, self.log.commit());
         // The question follows the records on the stream: they need not be durable yet.
         let able = |m: &&mut Member| m.is(Link::Streaming) && m.introduced && m.sent() >= at;
         for member in self.members.iter_mut().filter(able) {
@@ -126,47 +117,77 @@ impl EngineCore {
         member: MemberId,
         tag: OpTag,
         result: Result<ReadSegments, ReadError>,
-    ) {
-        let Secrecy::Keyed(keyed) = &mut self.secrecy else { return };
+    ) -> Result<(), StopReason> {
+        let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return Ok(()) };
         if let Some(member) = self.members.get_mut(member) {
             member.polled = member.polled.saturating_sub(1);
         }
         let waits =
             |poll: &&mut Poll| poll.tag == tag && poll.asked.without(poll.heard).contains(member);
-        let Some(poll) = keyed.polls.open.iter_mut().find(waits) else { return };
+        let Some(poll) = keyed.polls.open.iter_mut().find(waits) else { return Ok(()) };
         poll.heard.insert(member);
         poll.news = true;
-        self.time.moved = self.time.now;
+        self.requests.watch.moved(self.time.now);
         match result {
             Ok(read) if read.stamps.len() as u64 == poll.range.count => {
                 poll.answers.push((member, read.stamps))
             }
-            Err(ReadError::Refused(Refusal::Fenced { promised })) if promised > self.epoch => {
-                self.stop(StopReason::Fenced { promised });
+            Err(ReadError::Refused(Refusal::Fenced { promised }))
+                if promised > self.volume.epoch =>
+            {
+                return Err(StopReason::Fenced { promised });
             }
-            Err(ReadError::Corrupt { .. } | ReadError::Disk(_)) => self.counters.failed_reads += 1,
+            Err(ReadError::Corrupt { .. } | ReadError::Disk(_)) => {
+                self.requests.tally.read_failed()
+            }
             Ok(_) | Err(_) => {}
         }
+        Ok(())
     }
+}
 
+impl Secrecy {
     /// A member went away: it is asked again when it is back.
     pub(in crate::core) fn polls_left_by(&mut self, member: MemberId) {
-        let Secrecy::Keyed(keyed) = &mut self.secrecy else { return };
+        let Self::Keyed(keyed) = self else { return };
         for poll in &mut keyed.polls.open {
             poll.asked.remove(member);
             poll.heard.remove(member);
             poll.answers.retain(|(by, _)| *by != member);
         }
     }
+}
+
+impl Reader<'_> {
+    /// Has a read wait until the versions of its blocks are known.
+    pub(super) fn poll(&mut self, reader: (OpId, Part), wanted: BlockRange) {
+        let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return };
+        let has_room = keyed.polls.open.len() < POLLS_MAX;
+        let Some(mut range) = has_room.then(|| keyed.ledger.pin(wanted)).flatten() else {
+            return self.requests.queues.stalled.push_back(reader);
+        };
+        range.count = range.count.min(self.log.size().committed() - range.start.get());
+        keyed.polls.begun += 1;
+        keyed.polls.open.push(Poll {
+            tag: OpTag::of_poll(keyed.polls.begun),
+            reader,
+            wanted,
+            range,
+            asked: MemberSet::EMPTY,
+            heard: MemberSet::EMPTY,
+            answers: SmallVec::new(),
+            news: false,
+        });
+    }
 
     /// Counts answers, and lets the reads go on, or fail, whose polls are over.
     pub(in crate::core) fn count_polls(&mut self) {
         let mut outvoted = Vec::new();
         let mut at = 0;
-        while let Secrecy::Keyed(keyed) = &mut self.secrecy
+        while let Secrecy::Keyed(keyed) = &mut *self.secrecy
             && let Some(poll) = keyed.polls.open.get_mut(at)
         {
-            let quorums = &self.set.quorums;
+            let quorums = self.set.quorums();
             let may_answer = self.members.which(|m| !m.is(Link::Lost)).and(quorums.voters());
             let is_over = may_answer.without(poll.heard).is_empty();
             let answers = poll.answers.len();
@@ -180,7 +201,7 @@ impl EngineCore {
                 is_known = keyed.ledger.marks(poll.wanted).all(|mark| mark != UNKNOWN);
             }
             let (id, part) = poll.reader;
-            if !is_known && !is_over && self.ops.get(id).is_some() {
+            if !is_known && !is_over && self.requests.ops.get(id).is_some() {
                 at += 1;
                 continue;
             }
@@ -194,7 +215,7 @@ impl EngineCore {
             if is_over && answers > 1 {
                 self.forged(None, BlockNo::new(wanted.start.get() + nth as u64));
             }
-            self.finish(id, Err(BlockError::Io));
+            self.answers().finish(id, Err(BlockError::Io));
         }
         for (members, block) in outvoted {
             members.iter().for_each(|member| self.forged(Some(member), block));

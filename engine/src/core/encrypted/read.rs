@@ -3,7 +3,7 @@
 
 use super::{Keyed, Secrecy, change, ledger::HOLE};
 use crate::core::{
-    Command, EngineCore, MemberId, REQUEST_BYTES_MAX,
+    Command, MemberId, REQUEST_BYTES_MAX, Reader,
     ops::{Fetch, Kind, OpId, Part},
     read::{clip, fetch_of},
 };
@@ -90,12 +90,12 @@ impl Keyed {
     }
 }
 
-impl EngineCore {
+impl Reader<'_> {
     /// Notes what a member will have to answer; `false` if none is to be asked now. What is allocated
     /// is answered here: one member could call data a hole.
     pub(in crate::core) fn expect_versions(&mut self, id: OpId, part: Part) -> bool {
-        let Secrecy::Keyed(keyed) = &self.secrecy else { return true };
-        let Some(op) = self.ops.get_mut(id) else { return false };
+        let Secrecy::Keyed(keyed) = &*self.secrecy else { return true };
+        let Some(op) = self.requests.ops.get_mut(id) else { return false };
         let status = if let Kind::Status { one, .. } = op.kind { Some(one) } else { None };
         let Some(fetch) = fetch_of(&mut op.kind, part) else { return false };
         // A status says how far it got.
@@ -115,7 +115,7 @@ impl EngineCore {
             }
         }
         let extents = clip(&runs, fetch.offset - range.start.offset(), fetch.len, one);
-        self.finish(id, Ok(Reply::Status(extents)));
+        self.answers().finish(id, Ok(Reply::Status(extents)));
         false
     }
 
@@ -126,7 +126,7 @@ impl EngineCore {
         (id, part): (OpId, Part),
         read: &mut ReadSegments,
     ) -> bool {
-        let keyed = match &mut self.secrecy {
+        let keyed = match &mut *self.secrecy {
             Secrecy::Plain => return true,
             Secrecy::Keyed(keyed) => keyed,
             Secrecy::Locked => {
@@ -134,13 +134,13 @@ impl EngineCore {
                 return false;
             }
         };
-        let fetch = self.ops.get_mut(id).and_then(|op| fetch_of(&mut op.kind, part));
+        let fetch = self.requests.ops.get_mut(id).and_then(|op| fetch_of(&mut op.kind, part));
         let Some(fetch) = fetch else { return false };
         let range = fetch.blocks();
         let versions = keyed.check_versions(fetch, &read.stamps);
         let unclear = std::mem::take(&mut fetch.expected.unclear);
-        match versions.and_then(|()| keyed.decrypt(&self.pool, range, read)) {
-            Ok(()) => return !self.mend_hole(id, &read.stamps),
+        match versions.and_then(|()| keyed.decrypt(&self.volume.pool, range, read)) {
+            Ok(()) => return !self.requests.mend_hole(id, &read.stamps),
             Err(Doubt::Unclear) if unclear < UNCLEAR_MAX => {
                 fetch.expected.unclear = unclear + 1;
                 self.fetch(id, part);
@@ -156,8 +156,7 @@ impl EngineCore {
     }
 
     pub(super) fn forged(&mut self, member: Option<MemberId>, block: BlockNo) {
-        self.counters.forged_blocks += 1;
-        let count = self.counters.forged_blocks;
+        let count = self.requests.tally.forged();
         if count <= REPORTED_MAX || count.is_power_of_two() {
             self.out.push(Command::Forged { member, block });
         }

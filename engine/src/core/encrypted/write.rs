@@ -2,7 +2,7 @@
 
 use super::{Secrecy, change};
 use crate::core::{
-    EngineCore, cut,
+    Requests, cut,
     ops::{Body, OpId, Write},
 };
 use holdfast_io::{Buf, BufPool};
@@ -56,7 +56,7 @@ impl Secrecy {
     }
 }
 
-impl EngineCore {
+impl Requests {
     /// If this is a mend that has found a hole, it goes on as a discard: a hole proves no key.
     pub(super) fn mend_hole(&mut self, id: OpId, found: &[Stamp]) -> bool {
         let write =

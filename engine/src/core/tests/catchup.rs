@@ -105,9 +105,9 @@ fn the_window_is_kept_for_it_only_as_far_as_its_bound() {
         rig.ack_now(0, lsn);
         rig.ack_now(1, lsn);
         rig.turn();
-        assert!(rig.core.log.len() <= WINDOW_RECORDS_MAX + 1000);
+        assert!(rig.core.log.window().len() <= WINDOW_RECORDS_MAX + 1000);
     }
-    assert!(rig.core.log.first() > Lsn::new(14));
+    assert!(rig.core.log.window().first() > Lsn::new(14));
     rig.caught_up(2, 4, 13);
     assert_eq!(rig.turn().len(), 2, "it fetches again");
 }

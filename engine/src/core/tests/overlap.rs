@@ -83,7 +83,7 @@ fn the_overlap_matrix() {
             rig.ack(0, 11 + rig.records.len() as u64);
             rig.turn();
         }
-        assert!(rig.core.queues.partial.is_empty() && rig.core.queues.parked.is_empty());
+        assert!(rig.core.requests.conflicts.is_empty());
     }
 }
 

@@ -343,8 +343,8 @@ fn a_member_that_falls_behind_the_window_is_not_waited_for() {
         let told: Vec<_> = said.iter().filter(|line| line.starts_with("commit")).collect();
         assert_eq!(told.len(), if round < 2 { 3 } else { 2 }, "{told:?}");
     }
-    assert!(rig.core.log.bytes() <= crate::core::WINDOW_BYTES_MAX);
-    assert!(rig.core.log.len() <= crate::core::WINDOW_RECORDS_MAX);
+    assert!(rig.core.log.window().bytes() <= crate::core::WINDOW_BYTES_MAX);
+    assert!(rig.core.log.window().len() <= crate::core::WINDOW_RECORDS_MAX);
 }
 
 #[test]

@@ -1,0 +1,41 @@
+//! Blocks that a write covers in part are filled in with what is there.
+
+use super::ops::{Body, OpId, Part};
+use super::{Requests, cut};
+use holdfast_io::{Buf, BufPool};
+use holdfast_types::{BLOCK_BYTES, BlockNo};
+
+impl Requests {
+    /// A partial block was read: put what the client did not write into its place.
+    pub(super) fn fill_edge(&mut self, id: OpId, part: Part, old: &Buf, pool: &BufPool) {
+        let Some(write) = self.ops.write_mut(id) else { return };
+        let block = match part {
+            Part::Tail => BlockNo::new(write.end().get() - 1),
+            Part::Head | Part::Whole => write.range.start,
+        };
+        let from = write.offset.max(block.offset()) - block.offset();
+        let to =
+            (write.offset + write.len).min(block.offset() + BLOCK_BYTES as u64) - block.offset();
+        let (from, to) = (from as usize, to as usize);
+        match &mut write.body {
+            Body::Filling(pieces) => {
+                let (piece, at) = cut::place(write.range.start, block);
+                let new = &mut pieces[piece][at..at + BLOCK_BYTES];
+                new[..from].copy_from_slice(&old[..from]);
+                new[to..].copy_from_slice(&old[to..]);
+            }
+            Body::Zero { head, tail, .. } => {
+                let mut new = pool.alloc(BLOCK_BYTES);
+                new.copy_from_slice(old);
+                new[from..to].fill(0);
+                let edge = if part == Part::Tail { tail } else { head };
+                *edge = Some(new.freeze());
+            }
+            Body::Data(_) | Body::Discard => unreachable!("has no partial blocks left"),
+        }
+        write.reading -= 1;
+        if write.reading == 0 {
+            self.make_ready(id);
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The commands that wait to be taken, and the lists that appends are made of.
+
+use super::{Command, MEMBERS_MAX};
+use holdfast_wire::Record;
+
+/// Lists kept: one a member and turn suffices.
+const SPARE_MAX: usize = MEMBERS_MAX as usize;
+
+#[derive(Default)]
+pub(super) struct Output {
+    commands: Vec<Command>,
+    /// Emptied lists of records, to be filled again.
+    spare: Vec<Vec<Record>>,
+}
+
+impl Output {
+    pub(super) fn push(&mut self, command: Command) {
+        self.commands.push(command);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    pub(super) fn take(&mut self, into: &mut Vec<Command>) {
+        into.append(&mut self.commands);
+    }
+
+    /// An empty list for an append.
+    pub(super) fn list(&mut self) -> Vec<Record> {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    pub(super) fn recycle(&mut self, mut records: Vec<Record>) {
+        records.clear();
+        if self.spare.len() < SPARE_MAX {
+            self.spare.push(records);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! All that was asked of the volume and has not ended.
+
+use super::ops::{Body, OpId, Ops, Part, Stage};
+use super::{Command, Output, conflict::Conflicts, mend::Mends, patience::Watch};
+use super::{queues::Queues, sessions::Sessions, tally::Tally};
+use holdfast_types::BlockRange;
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    pub(super) sessions: Sessions,
+    pub(super) ops: Ops,
+    pub(super) conflicts: Conflicts,
+    pub(super) queues: Queues,
+    pub(super) mends: Mends,
+    pub(super) watch: Watch,
+    pub(super) tally: Tally,
+}
+
+impl Requests {
+    /// Submitted and not yet answered.
+    pub(super) fn in_flight(&self) -> usize {
+        self.ops.len() + self.sessions.waiting()
+    }
+
+    pub(super) fn are_drained(&self) -> bool {
+        self.ops.is_empty() && self.sessions.backlog_is_empty()
+    }
+
+    /// Whether nothing waits in here: what is under way is with the members.
+    pub(super) fn none_waits(&self) -> bool {
+        self.queues.are_empty()
+            && self.conflicts.is_empty()
+            && self.sessions.backlog_is_empty()
+            && self.mends.is_empty()
+    }
+
+    /// The data is whole; it waits for its LSNs.
+    pub(super) fn make_ready(&mut self, id: OpId) {
+        let Some(write) = self.ops.write_mut(id) else { return };
+        if let Body::Filling(pieces) = &mut write.body {
+            write.body = Body::Data(pieces.drain(..).map(holdfast_io::BufMut::freeze).collect());
+        }
+        write.stage = Stage::Ready;
+        self.queues.ready.push_back(id);
+    }
+
+    /// Gives back what was set aside for blocks that got no LSN.
+    pub(super) fn unreserve(&mut self, id: OpId, out: &mut Output) {
+        let Some(write) = self.ops.write_mut(id) else { return };
+        let reserve = std::mem::take(&mut write.reserve);
+        if reserve.until > write.next {
+            let range = BlockRange::new(write.next, reserve.until.get() - write.next.get());
+            for member in reserve.asked.union(reserve.granted).iter() {
+                let tag = id.tag(Part::Whole);
+                out.push(Command::Unreserve { member, tag, range });
+            }
+        }
+    }
+}

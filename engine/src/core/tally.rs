@@ -1,0 +1,96 @@
+//! What a volume has done, and how long that took.
+
+use super::Latencies;
+use super::ops::{Body, Kind};
+use holdfast_block::{BlockError, Reply};
+use std::time::Duration;
+
+/// What a volume has done since it was attached. All grow only.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VolumeCounters {
+    /// Reads answered with data.
+    pub reads: u64,
+    /// Bytes of them.
+    pub read_bytes: u64,
+    /// Writes acknowledged.
+    pub writes: u64,
+    /// Bytes of them.
+    pub write_bytes: u64,
+    /// Flushes answered.
+    pub flushes: u64,
+    /// Discards and write-zeroes acknowledged.
+    pub discards: u64,
+    /// Requests answered with an error.
+    pub errors: u64,
+    /// Reads that a replica failed because of a bad block or its disk; another replica
+    /// answers them, if there is one.
+    pub failed_reads: u64,
+    /// Copies of an encrypted volume's blocks that matched their checksums, and were of another version
+    /// than the present one, or did not decrypt.
+    pub forged_blocks: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    counters: VolumeCounters,
+    latencies: Latencies,
+}
+
+impl Tally {
+    pub(super) fn counters(&self) -> VolumeCounters {
+        self.counters
+    }
+
+    pub(super) fn latencies(&self) -> &Latencies {
+        &self.latencies
+    }
+
+    /// A request that was under way is answered.
+    pub(super) fn answered(
+        &mut self,
+        kind: &Kind,
+        result: &Result<Reply, BlockError>,
+        took: Duration,
+    ) {
+        let (counters, latencies) = (&mut self.counters, &mut self.latencies);
+        match (kind, result) {
+            // An answer like any other.
+            (_, Err(BlockError::Miscompare { .. })) => {}
+            (_, Err(_)) => counters.errors += 1,
+            (Kind::Read(fetch), Ok(_)) => {
+                counters.reads += 1;
+                counters.read_bytes += fetch.len;
+                latencies.reads.note(took);
+            }
+            (Kind::Write(write), Ok(_)) => match write.body {
+                Body::Filling(_) | Body::Data(_) => {
+                    counters.writes += 1;
+                    counters.write_bytes += write.len;
+                    latencies.writes.note(took);
+                }
+                Body::Discard | Body::Zero { .. } => counters.discards += 1,
+            },
+            (Kind::Flush(_), Ok(_)) => self.flushed(took),
+            (Kind::Status { .. }, Ok(_)) => {}
+        }
+    }
+
+    pub(super) fn flushed(&mut self, took: Duration) {
+        self.counters.flushes += 1;
+        self.latencies.flushes.note(took);
+    }
+
+    pub(super) fn error(&mut self) {
+        self.counters.errors += 1;
+    }
+
+    pub(super) fn read_failed(&mut self) {
+        self.counters.failed_reads += 1;
+    }
+
+    /// One more forged copy; returns how many there were.
+    pub(super) fn forged(&mut self) -> u64 {
+        self.counters.forged_blocks += 1;
+        self.counters.forged_blocks
+    }
+}

@@ -1,0 +1,67 @@
+//! What the volume is, and in which epoch this engine writes it. Nothing here changes once it is attached.
+
+use super::{Config, REQUEST_BYTES_MAX};
+use holdfast_block::{BlockError, Op as Ask};
+use holdfast_io::BufPool;
+use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, NodeId, VolumeId, block_crc};
+
+pub(super) struct Volume {
+    pub(super) id: VolumeId,
+    pub(super) history: HistoryId,
+    pub(super) node: NodeId,
+    pub(super) epoch: Epoch,
+    pub(super) pool: BufPool,
+    pub(super) zero_crc: u32,
+    logical_block_bytes: u64,
+    read_only: bool,
+}
+
+impl Volume {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            id: config.volume,
+            history: config.history,
+            node: config.node,
+            epoch: Epoch::ZERO,
+            pool: config.pool.clone(),
+            zero_crc: block_crc(&[0; BLOCK_BYTES]),
+            logical_block_bytes: u64::from(config.logical_block_bytes),
+            read_only: config.read_only,
+        }
+    }
+
+    /// Whether the request is one that this volume takes while it has so many blocks.
+    pub(super) fn check(&self, op: &Ask, blocks: u64) -> Result<(), BlockError> {
+        let (offset, len, largest, writes) = match op {
+            Ask::Flush => return Ok(()),
+            Ask::Read { offset, len } => {
+                (*offset, u64::from(*len), u64::from(REQUEST_BYTES_MAX), false)
+            }
+            Ask::Status { len: 0, .. } => return Err(BlockError::Invalid),
+            Ask::Status { offset, len, .. } => (*offset, *len, u64::MAX, false),
+            Ask::Write { offset, data } => {
+                (*offset, data.len as u64, u64::from(REQUEST_BYTES_MAX), true)
+            }
+            Ask::CompareAndWrite { offset, compare, data } => {
+                let compared: usize = compare.iter().map(|piece| piece.len()).sum();
+                if compared != data.len {
+                    return Err(BlockError::Invalid);
+                }
+                (*offset, data.len as u64, u64::from(REQUEST_BYTES_MAX), true)
+            }
+            Ask::Discard { offset, len } | Ask::WriteZeroes { offset, len, .. } => {
+                (*offset, *len, u64::MAX, true)
+            }
+        };
+        if writes && self.read_only {
+            return Err(BlockError::ReadOnly);
+        }
+        let size = blocks * BLOCK_BYTES as u64;
+        let inside = offset.checked_add(len).is_some_and(|end| end <= size);
+        let unit = self.logical_block_bytes;
+        if !inside || len > largest || !offset.is_multiple_of(unit) || !len.is_multiple_of(unit) {
+            return Err(BlockError::Invalid);
+        }
+        Ok(())
+    }
+}
