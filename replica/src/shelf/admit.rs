@@ -3,9 +3,9 @@
 //! a remote peer's message, so both are answered by a refusal.
 
 use super::{
-    Shelf,
+    append::Appender,
     index::SlotEntry,
-    log::charge_on_arrival,
+    record::charge_on_arrival,
     replica::{Replica, VolIx},
 };
 use crate::store::Lookup;
@@ -19,8 +19,6 @@ const OVERRUN_BYTES_MAX: u64 = 64 << 20;
 /// What may be unsettled, as parts of the limit: more than one engine is told of, less
 /// than what makes others wait.
 const UNSETTLED_MAX: (u64, u64) = (3, 2);
-/// But it has to fit into the ring twice, or nothing behind it would ever be logged.
-const RING_PER_UNSETTLED: u64 = 2;
 /// Data goes into fresh slots while so many others are free, or a part of them on a small disk:
 /// what an engine has under way at most, in records.
 const SPARE_SLOTS: u64 = 8192;
@@ -28,7 +26,7 @@ const SPARE_PART: u64 = 8;
 /// Records that an epoch begins with: its start, and the volume's new size.
 const BEGIN_RECORDS_MAX: usize = 2;
 
-impl Shelf {
+impl Appender<'_> {
     /// Whether there is room for new records. Engines on several nodes may each have been
     /// told of the same room, so even one that minds its credits can be refused.
     pub(super) fn may_take(
@@ -42,7 +40,7 @@ impl Shelf {
             return Err(Refusal::Encryption);
         }
         // The store is about to say that the log goes on elsewhere.
-        if self.fills.is_jumping(at) {
+        if self.jumps.is_jumping(at) {
             return Err(volume.log.mismatch());
         }
         // What begins an epoch settles all before it, so it must pass; and it comes
@@ -51,19 +49,14 @@ impl Shelf {
             && first.epoch > volume.log.last_epoch()
             && new.len() <= BEGIN_RECORDS_MAX;
         let charge: u64 = new.iter().map(|record| charge_on_arrival(&record.op)).sum();
-        let memory =
-            self.counts.unapplied + charge > 2 * self.limits.unapplied_max + OVERRUN_BYTES_MAX;
-        let unsettled = self.counts.unapplied - self.counts.settled;
+        let (counts, limits) = (self.replicas.counts(), self.journal.limits());
+        let memory = counts.unapplied + charge > 2 * limits.unapplied_max + OVERRUN_BYTES_MAX;
+        let unsettled = counts.unapplied - counts.settled;
         let (parts, of) = UNSETTLED_MAX;
-        let limit = (self.limits.unapplied_max * parts / of).min(self.unsettled_max());
+        let limit = (limits.unapplied_max * parts / of).min(limits.unsettled_max());
         // However small the limit, what comes alone passes.
         let ring = unsettled > 0 && unsettled + charge > limit;
         if !begins && (memory || ring) { Err(Refusal::Full) } else { Ok(()) }
-    }
-
-    /// What may be unsettled, since it has to fit into the ring a second time.
-    pub(super) fn unsettled_max(&self) -> u64 {
-        self.limits.ring_capacity / RING_PER_UNSETTLED
     }
 
     /// Whether there are slots for the data of new records: applying must never lack one. An
@@ -74,14 +67,14 @@ impl Shelf {
     /// that are free for other records. They may all come at once and from another
     /// engine, that has to bring a quorum what one replica alone holds.
     pub(super) fn may_place(&mut self, at: VolIx, new: &[Record]) -> Result<bool, Refusal> {
-        let available = self.space.available(&self.store);
+        let available = self.storage.available();
         let writes = || {
             new.iter().filter_map(|record| match &record.op {
                 RecordOp::Write { range, .. } => Some(*range),
                 _ => None,
             })
         };
-        let spare = SPARE_SLOTS.min(self.store.slots() / SPARE_PART);
+        let spare = SPARE_SLOTS.min(self.storage.store.slots() / SPARE_PART);
         if writes().map(|range| range.slots().count() as u64).sum::<u64>() + spare <= available {
             return Ok(true);
         }
@@ -94,18 +87,18 @@ impl Shelf {
             if volume.index.get(slot).is_some_and(spoken_for) {
                 continue;
             }
-            match self.store.lookup(volume.id, slot) {
+            match self.storage.store.lookup(volume.id, slot) {
                 Lookup::Record(map) if map.phys.is_some() => continue,
                 // It may well have a place: that is known when it is asked again.
-                Lookup::Miss => self.store.load(volume.id, slot),
+                Lookup::Miss => self.storage.store.load(volume.id, slot),
                 Lookup::Record(_) | Lookup::Absent => {}
             }
             lacking.insert(slot);
         }
         if lacking.len() as u64 > available {
-            self.review_reserved();
-            if lacking.len() as u64 > self.space.available(&self.store) {
-                return Err(self.space.refuse());
+            self.storage.review_reserved(self.replicas);
+            if lacking.len() as u64 > self.storage.available() {
+                return Err(self.storage.space.refuse());
             }
         }
         Ok(false)

@@ -7,13 +7,27 @@
 //! still in the log, which is known to be durable up to there, and reads are
 //! served from the log until the map record says otherwise.
 
-use super::{Kind, Shelf, log::LogOp, replica::VolIx, token, waiters::Waiter};
+use super::{
+    find::{Finder, bits},
+    health::Failure,
+    out::Out,
+    pace::APPLY_IN_TURN_MAX,
+    piece::Piece,
+    record::LogOp,
+    replica::VolIx,
+    replicas::Replicas,
+    slab::Slab,
+    storage::Storage,
+    token::{Kind, token},
+    waiters::Waiter,
+};
 use crate::store::{Lookup, MapRecord, PhysSlot};
 use holdfast_io::{Buf, DiskError, DiskErrorKind, Op, OpResult};
 use holdfast_types::{
     BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, block_crc, bound_crc,
     mutant::{self, Mutant},
 };
+use holdfast_wal::Ring;
 use smallvec::SmallVec;
 
 /// A slot that is being applied.
@@ -52,7 +66,7 @@ struct LogRead {
 }
 
 impl SlotTask {
-    pub(super) fn new(volume: VolIx, slot: SlotNo, target: Lsn) -> Self {
+    fn new(volume: VolIx, slot: SlotNo, target: Lsn) -> Self {
         Self {
             volume,
             slot,
@@ -78,23 +92,53 @@ impl SlotTask {
     }
 }
 
-impl Shelf {
+/// Applies the slots of a piece. An error is a failure of the disk, for the caller to take up.
+pub(super) struct Applier<'a> {
+    pub(super) piece: &'a mut Piece,
+    pub(super) tasks: &'a mut Slab<SlotTask>,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) storage: &'a mut Storage,
+    pub(super) out: &'a mut Out,
+    pub(super) ring: &'a Ring,
+}
+
+impl Applier<'_> {
+    fn finder(&mut self) -> Finder<'_> {
+        Finder { store: &mut self.storage.store, replicas: self.replicas, ring: self.ring }
+    }
+
+    /// Starts slots of the piece, until there are `at_a_time`.
+    pub(super) fn apply_more(&mut self, at_a_time: usize) -> Result<(), DiskError> {
+        let mut in_turn = APPLY_IN_TURN_MAX;
+        while self.tasks.len() < at_a_time && in_turn > 0 {
+            let Some((at, slot)) = self.piece.next_slot() else { break };
+            in_turn -= 1;
+            let target = self.piece.target(at);
+            let task = self.tasks.insert(SlotTask::new(at, slot, target));
+            self.start_apply(task)?;
+        }
+        Ok(())
+    }
+
     /// Merges the slot's settled records; waits for its map leaf if need be.
-    pub(super) fn start_apply(&mut self, number: u32) {
-        let Some(task) = self.round.tasks.get_mut(number) else { return };
+    pub(super) fn start_apply(&mut self, number: u32) -> Result<(), DiskError> {
+        let Some(task) = self.tasks.get_mut(number) else { return Ok(()) };
         let (at, slot) = (task.volume, task.slot);
         let Some(volume) = self.replicas.get(at) else {
             unreachable!("no volume is forgotten while a piece is applied")
         };
         let id = volume.id;
-        let map = match self.store.lookup(id, slot) {
-            Lookup::Miss => return self.wait_for_leaf(at, slot, Waiter::Apply(number)),
+        let map = match self.storage.store.lookup(id, slot) {
+            Lookup::Miss => {
+                self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Apply(number));
+                return Ok(());
+            }
             Lookup::Absent => None,
             Lookup::Record(record) => Some(record),
         };
-        self.store.pin(id, slot);
+        self.storage.store.pin(id, slot);
         let mut merge = Merge::over(map);
-        for (lsn, covers) in volume.index.chain(&self.nodes, slot, task.target) {
+        for (lsn, covers) in self.replicas.chain(volume, slot, task.target) {
             let Some(record) = volume.log.record(lsn) else {
                 unreachable!("the index names records of the log")
             };
@@ -116,7 +160,7 @@ impl Shelf {
                                 let Some(payload_at) = logged else {
                                     unreachable!("payload leaves memory when it is durable")
                                 };
-                                let offset = self.wal.ring().offset(payload_at.plus(bytes as u64));
+                                let offset = self.ring.offset(payload_at.plus(bytes as u64));
                                 task.read_from_log(i, offset);
                             }
                         }
@@ -152,26 +196,28 @@ impl Shelf {
             // A fresh slot that is not needed for its data is as good as a new one.
             let spare = task.superseded.pop();
             let taken = spare
-                .or_else(|| self.store.alloc_run(1).map(|run| run.start))
-                .or_else(|| self.store.alloc_hollow());
+                .or_else(|| self.storage.store.alloc_run(1).map(|run| run.start))
+                .or_else(|| self.storage.store.alloc_hollow());
             if taken.is_none() {
-                return self.fail(no_space(slot));
+                return Err(no_space(slot));
             }
             merge.place = taken;
         }
         task.outcome = merge.outcome();
         if task.reads.is_empty() {
-            return self.write_slot(number);
+            self.write_slot(number);
+            return Ok(());
         }
-        let file = self.wal.ring().file;
+        let file = self.ring.file;
         task.waiting = task.reads.len() as u32;
         for (i, read) in task.reads.iter().enumerate() {
-            let buf = self.pool.alloc(read.count * BLOCK_BYTES);
-            self.ops.push(
+            let buf = self.out.pool.alloc(read.count * BLOCK_BYTES);
+            self.out.ops.push(
                 token(Kind::ApplyRead, number, i as u32),
                 Op::Read { file, offset: read.offset, buf },
             );
         }
+        Ok(())
     }
 
     /// Payload that was only in the log has come.
@@ -180,13 +226,12 @@ impl Shelf {
         number: u32,
         nth: u32,
         result: Result<OpResult, DiskError>,
-    ) {
-        let read = match result {
-            Ok(OpResult::Read(buf)) => buf.freeze(),
-            Ok(other) => unreachable!("a read ended as {other:?}"),
-            Err(error) => return self.fail(error),
+    ) -> Result<(), Failure> {
+        let read = match result? {
+            OpResult::Read(buf) => buf.freeze(),
+            other => unreachable!("a read ended as {other:?}"),
         };
-        let Some(task) = self.round.tasks.get_mut(number) else {
+        let Some(task) = self.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
         };
         let Some(volume) = self.replicas.get(task.volume) else {
@@ -201,7 +246,7 @@ impl Shelf {
             let bytes = read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES);
             let block = BlockNo::new(task.slot.first_block().get() + i as u64);
             if bound_crc(block_crc(&bytes), volume.id, block) != map.crcs[i] {
-                return self.fail_payload(run.offset + (k * BLOCK_BYTES) as u64);
+                return Err(Failure::Payload(run.offset + (k * BLOCK_BYTES) as u64));
             }
             task.data[i] = Some(bytes);
         }
@@ -209,24 +254,14 @@ impl Shelf {
         if task.waiting == 0 {
             self.write_slot(number);
         }
-    }
-
-    /// What is durable in the log does not match its checksum any more: the disk has failed, and
-    /// its next start has to find that out too.
-    pub(super) fn fail_payload(&mut self, offset: u64) {
-        if self.failed.is_none()
-            && let Some((token, op)) = self.wal.distrust(offset)
-        {
-            self.ops.push(token, op);
-        }
-        self.fail(bad_payload(offset));
+        Ok(())
     }
 
     /// Writes the slot's new blocks, neighbours together.
     fn write_slot(&mut self, number: u32) {
-        let Some(task) = self.round.tasks.get_mut(number) else { return };
+        let Some(task) = self.tasks.get_mut(number) else { return };
         if let Outcome::Becomes(MapRecord { phys: Some(place), .. }) = task.outcome {
-            let (file, base) = self.store.place(place);
+            let (file, base) = self.storage.store.place(place);
             let mut i = 0;
             while i < SLOT_BLOCKS {
                 if task.data[i].is_none() {
@@ -234,7 +269,7 @@ impl Shelf {
                     continue;
                 }
                 let offset = base + (i * BLOCK_BYTES) as u64;
-                let mut bufs = self.spare_bufs.pop().unwrap_or_default();
+                let mut bufs = self.out.bufs();
                 // Once in a list's life, and not whenever more neighbours come together.
                 bufs.reserve(SLOT_BLOCKS);
                 while let Some(data) = task.data.get_mut(i).and_then(Option::take) {
@@ -242,7 +277,7 @@ impl Shelf {
                     i += 1;
                 }
                 task.waiting += 1;
-                self.ops.push(
+                self.out.ops.push(
                     token(Kind::ApplyWrite, number, 0),
                     Op::Write { file, offset, bufs, durable: false },
                 );
@@ -253,45 +288,49 @@ impl Shelf {
         }
     }
 
-    pub(super) fn apply_written(&mut self, number: u32, result: Result<OpResult, DiskError>) {
-        match result {
-            Ok(OpResult::Written(bufs)) => self.keep_bufs(bufs),
-            Ok(other) => unreachable!("a write ended as {other:?}"),
-            Err(error) => return self.fail(error),
-        }
-        let Some(task) = self.round.tasks.get_mut(number) else {
+    pub(super) fn apply_written(
+        &mut self,
+        number: u32,
+        result: Result<OpResult, DiskError>,
+    ) -> Result<(), DiskError> {
+        self.out.written(result)?;
+        let Some(task) = self.tasks.get_mut(number) else {
             unreachable!("a write without a task ended")
         };
         task.waiting -= 1;
         if task.waiting == 0 {
             self.slot_applied(number);
         }
+        Ok(())
     }
 
     /// The slot's data is where it belongs: map and index follow, at once.
     fn slot_applied(&mut self, number: u32) {
-        let Some(task) = self.round.tasks.remove(number) else { return };
+        let Some(task) = self.tasks.remove(number) else { return };
         let (at, slot) = (task.volume, task.slot);
-        let stamps = self.is_encrypted(at).then(|| self.slot_stamps(at, task.target, slot));
-        let Some(volume) = self.replicas.get_mut(at) else {
+        let stamps = self
+            .replicas
+            .is_encrypted(at)
+            .then(|| self.finder().slot_stamps(at, task.target, slot));
+        let Some(volume) = self.replicas.get(at) else {
             unreachable!("no volume is forgotten while a piece is applied")
         };
         let has_place = match task.outcome {
             Outcome::Stays(has_place) => has_place,
             Outcome::Becomes(record) => {
-                self.store.update(volume.id, slot, Some(record));
+                self.storage.store.update(volume.id, slot, Some(record));
                 if let Some(stamps) = &stamps {
-                    self.store.set_stamps(volume.id, slot, stamps);
+                    self.storage.store.set_stamps(volume.id, slot, stamps);
                 }
                 record.phys.is_some()
             }
         };
-        self.store.unpin(volume.id, slot);
+        self.storage.store.unpin(volume.id, slot);
         for place in task.superseded {
-            self.store.free_deferred(place);
+            self.storage.store.free_deferred(place);
         }
-        volume.index.remove_upto(&mut self.nodes, slot, task.target);
-        self.settle_space(at, slot, has_place);
+        self.replicas.slot_applied(at, slot, task.target);
+        self.storage.space.settle(self.replicas, at, slot, has_place);
     }
 }
 
@@ -381,10 +420,6 @@ impl Merge {
     }
 }
 
-pub(super) fn bits(mask: BlockMask) -> impl Iterator<Item = usize> {
-    (0..SLOT_BLOCKS).filter(move |i| mask & (1 << i) != 0)
-}
-
 fn no_space(slot: SlotNo) -> DiskError {
     DiskError {
         op: "allocate",
@@ -393,16 +428,5 @@ fn no_space(slot: SlotNo) -> DiskError {
         len: holdfast_types::SLOT_BYTES as u64,
         kind: DiskErrorKind::NoSpace,
         message: format!("no free slot for slot {slot}, though one was reserved"),
-    }
-}
-
-fn bad_payload(offset: u64) -> DiskError {
-    DiskError {
-        op: "read",
-        file: "wal".to_owned(),
-        offset,
-        len: BLOCK_BYTES as u64,
-        kind: DiskErrorKind::Io,
-        message: "a logged block does not match its checksum".to_owned(),
     }
 }

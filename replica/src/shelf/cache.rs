@@ -2,9 +2,9 @@
 //! payload that is kept in memory beside the log.
 
 use super::{
-    Shelf,
-    log::{LogOp, LogRecord},
+    record::{LogOp, LogRecord},
     replica::{VolIx, carry_charge, is_logged},
+    replicas::Numbered,
 };
 use holdfast_io::Buf;
 use holdfast_types::Lsn;
@@ -18,14 +18,9 @@ const CACHE_SWEEP_MIN: usize = 4096;
 #[derive(Debug)]
 pub(super) struct PayloadCache {
     /// Durable ones, oldest first; some have gone meanwhile.
-    pub(super) droppable: VecDeque<(VolIx, Lsn, EntryId)>,
+    droppable: VecDeque<(VolIx, Lsn, EntryId)>,
     sweep_at: usize,
-}
-
-impl Default for PayloadCache {
-    fn default() -> Self {
-        Self { droppable: VecDeque::new(), sweep_at: CACHE_SWEEP_MIN }
-    }
+    bytes_max: u64,
 }
 
 /// Sums over all unapplied records, in bytes.
@@ -53,6 +48,24 @@ pub(super) struct Share {
 }
 
 impl Counts {
+    /// Takes a record in that comes into the log, not settled yet; what it is charged.
+    pub(super) fn add(&mut self, share: &mut Share, op: &LogOp) -> u64 {
+        if let LogOp::Write { payload: Some(payload), .. } = op {
+            self.cached += payload.len() as u64;
+        }
+        let charge = op.charge();
+        self.unapplied += charge;
+        self.active += u64::from(share.unapplied == 0);
+        share.unapplied += charge;
+        charge
+    }
+
+    /// Records of this charge are settled.
+    pub(super) fn settle(&mut self, share: &mut Share, charge: u64) {
+        self.settled += charge;
+        share.settled += charge;
+    }
+
     /// Takes a record out that leaves the log.
     pub(super) fn remove(&mut self, share: &mut Share, record: &LogRecord, settled: bool) {
         let charge = record.op.charge();
@@ -71,40 +84,55 @@ impl Counts {
     }
 }
 
-impl Shelf {
+impl PayloadCache {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self { droppable: VecDeque::new(), sweep_at: CACHE_SWEEP_MIN, bytes_max }
+    }
+
+    /// The record is durable in `entry`: its payload can be read back from there.
+    pub(super) fn note_durable(&mut self, at: VolIx, lsn: Lsn, entry: EntryId, op: &LogOp) {
+        if let LogOp::Write { payload: Some(_), .. } = op {
+            self.droppable.push_back((at, lsn, entry));
+        }
+    }
+
     /// Drops payload that can be read back from the WAL, oldest first, until the
     /// rest fits the cache.
-    pub(super) fn trim_cache(&mut self) {
-        while self.counts.cached > self.options.payload_cache_bytes {
-            let Some((at, lsn, entry)) = self.cache.droppable.pop_front() else { break };
-            if let Some(payload) = self.cached_payload(at, lsn, entry) {
+    pub(super) fn trim(&mut self, all: &mut Numbered, counts: &mut Counts) {
+        while counts.cached > self.bytes_max {
+            let Some((at, lsn, entry)) = self.droppable.pop_front() else { break };
+            if let Some(payload) = cached_payload(all, at, lsn, entry) {
                 let bytes = payload.take().map_or(0, |payload| payload.len() as u64);
-                self.counts.cached -= bytes;
+                counts.cached -= bytes;
             }
         }
         // Most of what was applied leaves from the front; what a stuck volume
         // holds back is swept when the list has doubled.
-        while let Some((at, lsn, entry)) = self.cache.droppable.front().copied()
-            && self.cached_payload(at, lsn, entry).is_none()
+        while let Some((at, lsn, entry)) = self.droppable.front().copied()
+            && cached_payload(all, at, lsn, entry).is_none()
         {
-            self.cache.droppable.pop_front();
+            self.droppable.pop_front();
         }
-        if self.cache.droppable.len() > self.cache.sweep_at {
-            let mut droppable = std::mem::take(&mut self.cache.droppable);
-            droppable.retain(|(at, lsn, entry)| self.cached_payload(*at, *lsn, *entry).is_some());
-            self.cache.sweep_at = (2 * droppable.len()).max(CACHE_SWEEP_MIN);
-            self.cache.droppable = droppable;
+        if self.droppable.len() > self.sweep_at {
+            self.droppable
+                .retain(|(at, lsn, entry)| cached_payload(all, *at, *lsn, *entry).is_some());
+            self.sweep_at = (2 * self.droppable.len()).max(CACHE_SWEEP_MIN);
         }
     }
+}
 
-    fn cached_payload(&mut self, at: VolIx, lsn: Lsn, entry: EntryId) -> Option<&mut Option<Buf>> {
-        let record = self.replicas.get_mut(at)?.log.record_mut(lsn)?;
-        if record.logged?.entry != entry {
-            return None;
-        }
-        match &mut record.op {
-            LogOp::Write { payload, .. } if payload.is_some() => Some(payload),
-            _ => None,
-        }
+fn cached_payload(
+    all: &mut Numbered,
+    at: VolIx,
+    lsn: Lsn,
+    entry: EntryId,
+) -> Option<&mut Option<Buf>> {
+    let record = all.get_mut(at)?.log.record_mut(lsn)?;
+    if record.logged?.entry != entry {
+        return None;
+    }
+    match &mut record.op {
+        LogOp::Write { payload, .. } if payload.is_some() => Some(payload),
+        _ => None,
     }
 }

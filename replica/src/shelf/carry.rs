@@ -5,11 +5,17 @@
 //! original. What is only in the log is read back first.
 
 use super::{
-    Kind, Shelf,
-    append::{Pending, record_crcs, record_meta},
-    log::LogOp,
+    clock::Clock,
+    health::Failure,
+    intake::Pending,
+    journal::Journal,
+    new_log::NewLog,
+    out::Out,
+    record::{LogOp, record_crcs, record_meta},
     replica::{VolIx, is_logged_upto},
-    token,
+    replicas::Replicas,
+    slab::Slab,
+    token::{Kind, token},
 };
 use holdfast_io::{Buf, DiskError, Op, OpResult};
 use holdfast_types::{
@@ -31,7 +37,7 @@ pub(super) struct Carry {
     /// Where to go on looking: volume and the LSN looked at last.
     volume: u32,
     lsn: Lsn,
-    tasks: super::slab::Slab<CarryTask>,
+    tasks: Slab<CarryTask>,
     /// Tasks whose payload has come.
     ready: Vec<u32>,
 }
@@ -44,20 +50,42 @@ struct CarryTask {
     payload: Option<Buf>,
 }
 
-impl Shelf {
-    pub(super) fn begin_carry(&mut self) {
-        (self.carry.volume, self.carry.lsn) = (0, Lsn::ZERO);
-    }
+/// Why carrying cannot go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stuck {
+    /// It waits for the disk.
+    Waits,
+    /// The log has no room for a copy.
+    Full,
+}
 
-    /// Logs again what can be, reads back what must be; goes on to the barrier
-    /// when nothing is left.
-    pub(super) fn carry_more(&mut self) {
+impl Carry {
+    pub(super) fn begin(&mut self) {
+        (self.volume, self.lsn) = (0, Lsn::ZERO);
+    }
+}
+
+/// Carries records forward.
+pub(super) struct Carrier<'a> {
+    pub(super) carry: &'a mut Carry,
+    pub(super) journal: &'a mut Journal,
+    pub(super) new_log: &'a mut NewLog,
+    pub(super) out: &'a mut Out,
+    pub(super) replicas: &'a Replicas,
+    pub(super) clock: &'a Clock,
+    /// The entries that lie below the cut.
+    pub(super) upto: EntryId,
+}
+
+impl Carrier<'_> {
+    /// Logs again what can be, reads back what must be; `Ok` when nothing is left.
+    pub(super) fn carry_more(&mut self) -> Result<(), Stuck> {
         while let Some(number) = self.carry.ready.pop() {
             let Some(task) = self.carry.tasks.get_mut(number) else { continue };
             let (at, lsn, of, payload) = (task.volume, task.lsn, task.of, task.payload.clone());
-            if !self.log_copy(at, lsn, of, payload) {
+            if let Err(stuck) = self.log_copy(at, lsn, of, payload) {
                 self.carry.ready.push(number);
-                return;
+                return Err(stuck);
             }
             self.carry.tasks.remove(number);
         }
@@ -70,20 +98,16 @@ impl Shelf {
             };
             // What cannot be applied yet keeps the log where it is.
             if !mutant::active(Mutant::LogLeftUnapplied) {
-                self.stay_in_log();
+                self.new_log.stay(self.clock.now_ms());
             }
-            if !self.carry_one(at, lsn, of) {
-                return;
-            }
+            self.carry_one(at, lsn, of)?;
             self.carry.lsn = lsn;
         }
-        if self.carry.tasks.is_empty() && self.failed.is_none() {
-            self.enter_barrier();
-        }
+        if self.carry.tasks.is_empty() { Ok(()) } else { Err(Stuck::Waits) }
     }
 
     fn next_to_carry(&self, at: VolIx) -> Option<(Lsn, EntryId)> {
-        let volume = self.volume(at).filter(|volume| volume.deleted.is_none())?;
+        let volume = self.replicas.get(at).filter(|volume| volume.deleted.is_none())?;
         if mutant::active(Mutant::CarrySkipped) {
             return None;
         }
@@ -92,17 +116,17 @@ impl Shelf {
             lsn = lsn.next();
             let record = volume.log.record(lsn)?;
             if let Some(logged) = record.logged
-                && is_logged_upto(record, self.round.upto)
+                && is_logged_upto(record, self.upto)
             {
                 return Some((lsn, logged.entry));
             }
         }
     }
 
-    /// Starts to carry a record; `false` if that has to wait.
-    fn carry_one(&mut self, at: VolIx, lsn: Lsn, of: EntryId) -> bool {
-        let Some(record) = self.volume(at).and_then(|volume| volume.log.record(lsn)) else {
-            return true;
+    /// Starts to carry a record.
+    fn carry_one(&mut self, at: VolIx, lsn: Lsn, of: EntryId) -> Result<(), Stuck> {
+        let Some(record) = self.replicas.get(at).and_then(|volume| volume.log.record(lsn)) else {
+            return Ok(());
         };
         match &record.op {
             LogOp::Write { payload: Some(payload), .. } => {
@@ -114,25 +138,28 @@ impl Shelf {
                     unreachable!("payload leaves memory when it is durable")
                 };
                 if self.carry.tasks.len() >= CARRY_READS_MAX {
-                    return false;
+                    return Err(Stuck::Waits);
                 }
-                let ring = self.wal.ring();
+                let ring = self.journal.wal.ring();
                 let (file, offset) = (ring.file, ring.offset(payload_at));
-                let buf = self.pool.alloc(range.bytes() as usize);
+                let buf = self.out.pool.alloc(range.bytes() as usize);
                 let task = CarryTask { volume: at, lsn, of, payload: None };
                 let task = self.carry.tasks.insert(task);
-                self.ops.push(token(Kind::Carry, task, 0), Op::Read { file, offset, buf });
-                true
+                self.out.ops.push(token(Kind::Carry, task, 0), Op::Read { file, offset, buf });
+                Ok(())
             }
             _ => self.log_copy(at, lsn, of, None),
         }
     }
 
-    pub(super) fn carry_read(&mut self, number: u32, result: Result<OpResult, DiskError>) {
-        let read = match result {
-            Ok(OpResult::Read(buf)) => buf.freeze(),
-            Ok(other) => unreachable!("a read ended as {other:?}"),
-            Err(error) => return self.fail(error),
+    pub(super) fn carry_read(
+        &mut self,
+        number: u32,
+        result: Result<OpResult, DiskError>,
+    ) -> Result<(), Failure> {
+        let read = match result? {
+            OpResult::Read(buf) => buf.freeze(),
+            other => unreachable!("a read ended as {other:?}"),
         };
         let Some(task) = self.carry.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
@@ -151,50 +178,46 @@ impl Shelf {
                 .position(|(block, crc)| block_crc(block) != *crc);
             if let Some(bad) = bad {
                 let payload_at = record.logged.and_then(|logged| logged.payload_at);
-                let at = payload_at.map_or(0, |at| self.wal.ring().offset(at));
-                return self.fail_payload(at + (bad * BLOCK_BYTES) as u64);
+                let at = payload_at.map_or(0, |at| self.journal.wal.ring().offset(at));
+                return Err(Failure::Payload(at + (bad * BLOCK_BYTES) as u64));
             }
             task.payload = Some(read.slice(0..bytes));
         }
         self.carry.ready.push(number);
+        Ok(())
     }
 
-    /// Logs a copy; `false` if the log has no room now. A record that has gone
-    /// meanwhile needs none.
-    fn log_copy(&mut self, at: VolIx, lsn: Lsn, of: EntryId, payload: Option<Buf>) -> bool {
-        let Some(volume) = self.replicas.get(at) else { return true };
+    /// Logs a copy. A record that has gone meanwhile needs none.
+    fn log_copy(
+        &mut self,
+        at: VolIx,
+        lsn: Lsn,
+        of: EntryId,
+        payload: Option<Buf>,
+    ) -> Result<(), Stuck> {
+        let Some(volume) = self.replicas.get(at) else { return Ok(()) };
         // Behind its deletion a record would come back without those before it.
         if volume.deleted.is_some() {
-            return true;
+            return Ok(());
         }
-        let Some(record) = volume.log.record(lsn) else { return true };
+        let Some(record) = volume.log.record(lsn) else { return Ok(()) };
         if record.logged.is_none_or(|logged| logged.entry != of) {
-            return true;
+            return Ok(());
         }
         let committed = volume.log.settled();
         let meta = record_meta(volume.replica, lsn, committed, record, true);
+        let bytes = Entry::ring_bytes(payload.as_ref().map_or(0, |payload| payload.len()) as u64);
+        let Journal { wal, intake, .. } = self.journal;
+        let kept = wal.ring().config.segment() / KEPT_FOR_EPOCHS_DIVISOR;
+        if wal.free_reserved_bytes() < bytes + kept {
+            return Err(Stuck::Full);
+        }
+        let copy = Pending::Carried { volume: at, lsn, of, payload_at: None, committed };
         // Data in fresh slots is durable since the original is.
-        let (meta, crcs) = (meta.encode(&mut self.intake.meta), record_crcs(record));
-        let copy = Entry { meta, crcs, payload, external: false };
-        let bytes =
-            Entry::ring_bytes(copy.payload.as_ref().map_or(0, |payload| payload.len()) as u64);
-        let kept = self.wal.ring().config.segment() / KEPT_FOR_EPOCHS_DIVISOR;
-        let fits = self.wal.free_reserved_bytes() >= bytes + kept;
-        let appended = match fits {
-            true => self.wal.append_reserved(copy),
-            false => Err(AppendError::Full),
-        };
-        match appended {
-            Ok(entry) => {
-                let copy = Pending::Carried { volume: at, lsn, of, payload_at: None, committed };
-                self.intake.pending.push_back((entry, copy));
-                true
-            }
-            Err(AppendError::Full) => {
-                self.apply_instead();
-                false
-            }
-            Err(AppendError::Failed | AppendError::Damaged) => false,
+        match intake.log_for_round(wal, &meta, record_crcs(record), payload, copy) {
+            Ok(_) => Ok(()),
+            Err(AppendError::Full) => Err(Stuck::Full),
+            Err(AppendError::Failed | AppendError::Damaged) => Err(Stuck::Waits),
         }
     }
 }

@@ -1,8 +1,6 @@
 //! Whether clients use the disk. What is copied to and from it for other replicas gives way to them: it goes in
 //! small pieces, each of which a client's request may have to wait for, with pauses between them.
 
-use super::Shelf;
-
 /// The calls that clients' reads and writes lead to.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
@@ -21,12 +19,9 @@ impl Clients {
         self.are_there = self.calls != self.seen;
         self.seen = self.calls;
     }
-}
 
-impl Shelf {
     /// Whether any client read or wrote between the last two ticks.
-    #[must_use]
-    pub fn has_clients(&self) -> bool {
-        self.clients.are_there
+    pub(super) fn are_there(&self) -> bool {
+        self.are_there
     }
 }

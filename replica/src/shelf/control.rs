@@ -6,12 +6,20 @@
 //! checkpoint that leaves the log as it is; nothing else is accepted.
 
 use super::{
-    Event, NewVolume, Shelf, ShelfError, Tag,
+    Event, NewVolume, ShelfError, Tag,
+    clock::Clock,
+    health::Health,
     history::is_of,
+    intake::{Intake, Outgoing},
     log::{Step, VolumeLog},
+    memo::Memos,
     meta::{Body, Meta},
-    rejoin::Reset,
+    out::Out,
+    rejoin::Resets,
     replica::{Replica, VolIx},
+    replicas::Replicas,
+    space::Space,
+    storage::Storage,
 };
 use crate::store::VolumeState;
 use holdfast_types::{
@@ -46,22 +54,37 @@ pub(super) enum What {
 #[derive(Debug, Default)]
 pub(super) struct Controls {
     /// Those that a checkpoint makes durable, since the log is damaged.
-    pub(super) by_checkpoint: Vec<Control>,
+    by_checkpoint: Vec<Control>,
+    /// How many of them the checkpoint that runs has.
+    in_checkpoint: usize,
     /// Suspect replicas that are to start over.
-    pub(super) resets: Vec<Reset>,
+    pub(super) resets: Resets,
     /// Deletions that are durable, of replicas that are still here.
-    pub(super) deletions: Vec<Control>,
+    deletions: Vec<Control>,
+    pub(super) memos: Memos,
 }
 
-impl Shelf {
+/// Takes the calls that change a replica other than by records. Those about its history, its way back
+/// from damage, its memo and its map are in `history`, `rejoin`, `memo` and `lost_map`.
+pub(super) struct Controller<'a> {
+    pub(super) controls: &'a mut Controls,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) intake: &'a mut Intake,
+    pub(super) storage: &'a mut Storage,
+    pub(super) clock: &'a mut Clock,
+    pub(super) out: &'a mut Out,
+    pub(super) health: &'a Health,
+}
+
+impl Controller<'_> {
     pub(super) fn take_fence(&mut self, tag: Tag, fence: &Fence) {
         match self.try_fence(fence) {
-            Err(refusal) => self.answers.events.push(Event::Promised { tag, result: Err(refusal) }),
+            Err(refusal) => self.out.say(Event::Promised { tag, result: Err(refusal) }),
             Ok(volume) => {
                 let what = What::Promise(fence.epoch);
                 let control = Control { tag, volume, id: fence.volume, what };
                 if mutant::active(Mutant::PromiseNotPersisted) {
-                    return self.control_durable(control);
+                    return self.controls.confirm(control, self.replicas, self.out);
                 }
                 self.send(control);
             }
@@ -69,8 +92,8 @@ impl Shelf {
     }
 
     fn try_fence(&mut self, fence: &Fence) -> Result<VolIx, Refusal> {
-        let at = self.serving(fence.volume)?;
-        if self.failed.is_some() {
+        let at = self.replicas.serving(fence.volume)?;
+        if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
         }
         let Some(volume) = self.replicas.get_mut(at) else {
@@ -94,7 +117,7 @@ impl Shelf {
         // first entry may not be durable yet.
         volume.log.step(Step::Promise(fence.epoch));
         if fence.epoch > promised {
-            self.drop_grants(at);
+            self.storage.space.drop_grants(self.replicas, at);
         }
         Ok(at)
     }
@@ -102,9 +125,7 @@ impl Shelf {
     pub(super) fn take_truncate(&mut self, tag: Tag, truncate: &Truncate) {
         let Truncate { volume: id, epoch, last } = *truncate;
         match self.may_truncate(id, epoch, last) {
-            Err(refusal) => {
-                self.answers.events.push(Event::Truncated { tag, result: Err(refusal) })
-            }
+            Err(refusal) => self.out.say(Event::Truncated { tag, result: Err(refusal) }),
             Ok(volume) => {
                 self.send(Control { tag, volume, id, what: What::Truncate(epoch, last) });
             }
@@ -112,11 +133,11 @@ impl Shelf {
     }
 
     fn may_truncate(&self, id: VolumeId, epoch: Epoch, last: Lsn) -> Result<VolIx, Refusal> {
-        let at = self.serving(id)?;
-        if self.failed.is_some() {
+        let at = self.replicas.serving(id)?;
+        if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
         }
-        let Some(volume) = self.volume(at) else { return Err(Refusal::Unknown) };
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
         if volume.suspect {
             return Err(Refusal::Suspect);
         }
@@ -126,15 +147,15 @@ impl Shelf {
 
     pub(super) fn take_create(&mut self, tag: Tag, new: &NewVolume) {
         if let Err(error) = self.try_create(tag, new) {
-            self.answers.events.push(Event::VolumeChanged { tag, result: Err(error) });
+            self.out.say(Event::VolumeChanged { tag, result: Err(error) });
         }
     }
 
     fn try_create(&mut self, tag: Tag, new: &NewVolume) -> Result<(), ShelfError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = self.health.failure() {
             return Err(error.clone().into());
         }
-        if self.intake.damaged {
+        if self.health.is_damaged() {
             return Err(damaged_log());
         }
         if self.replicas.number(new.volume).is_some() {
@@ -142,7 +163,7 @@ impl Shelf {
         }
         let state = blank_state(new);
         let log = VolumeLog::new(Lsn::ZERO, Epoch::ZERO, Epoch::ZERO, Vec::new(), new.blocks);
-        if !self.store.add_volume(state) {
+        if !self.storage.store.add_volume(state) {
             return Err(ShelfError::TooManyVolumes);
         }
         let replica = Replica::new(new.volume, new.replica, new.history, log, false);
@@ -152,31 +173,29 @@ impl Shelf {
     }
 
     pub(super) fn take_delete(&mut self, tag: Tag, id: VolumeId) {
-        let result = match (&self.failed, self.serving(id)) {
+        let result = match (self.health.failure(), self.replicas.serving(id)) {
             (Some(error), _) => Err(error.clone().into()),
             (None, Err(_)) => Err(ShelfError::NoVolume(id)),
             // The log would bring it back at the next start.
-            (None, Ok(_)) if self.intake.damaged => Err(damaged_log()),
+            (None, Ok(_)) if self.health.is_damaged() => Err(damaged_log()),
             (None, Ok(at)) => Ok(at),
         };
         match result {
-            Err(error) => {
-                self.answers.events.push(Event::VolumeChanged { tag, result: Err(error) })
-            }
+            Err(error) => self.out.say(Event::VolumeChanged { tag, result: Err(error) }),
             Ok(volume) => {
                 if let Some(volume) = self.replicas.get_mut(volume) {
                     volume.closing = true;
                 }
-                self.drop_grants(volume);
+                self.storage.space.drop_grants(self.replicas, volume);
                 self.send(Control { tag, volume, id, what: What::Delete });
             }
         }
     }
 
     pub(super) fn send(&mut self, control: Control) {
-        self.time.activity += 1;
-        if !self.intake.damaged {
-            return self.intake.outbox.push_back(super::append::Outgoing::Control(control));
+        self.clock.note_activity();
+        if !self.health.is_damaged() {
+            return self.intake.send(Outgoing::Control(control));
         }
         let (What::Promise(_) | What::Floor(_)) = control.what else {
             unreachable!("refused on a damaged log")
@@ -185,10 +204,19 @@ impl Shelf {
         self.controls.by_checkpoint.push(control);
     }
 
+    /// A damaged log was given up: the controls that still waited for a checkpoint go into the log.
+    pub(super) fn send_again(&mut self) {
+        for control in std::mem::take(&mut self.controls.by_checkpoint) {
+            self.send(control);
+        }
+    }
+}
+
+impl Control {
     /// What is to be logged; `None` when the call makes no sense any more.
-    pub(super) fn control_meta(&self, control: &Control) -> Option<Meta> {
-        let volume = self.volume(control.volume)?;
-        let body = match control.what {
+    pub(super) fn meta(&self, replicas: &Replicas) -> Option<Meta> {
+        let volume = replicas.get(self.volume)?;
+        let body = match self.what {
             What::Promise(epoch) | What::Floor(epoch) => Body::Promise { epoch },
             What::Truncate(epoch, last) => {
                 volume.log.accept_truncate(epoch, last).ok()?;
@@ -208,148 +236,143 @@ impl Shelf {
 
     /// The control's entry is in the WAL, in order with the records: from here on
     /// the log in memory is as it says.
-    pub(super) fn control_logged(&mut self, control: &Control, entry: EntryId) {
-        match control.what {
+    pub(super) fn logged(&self, entry: EntryId, replicas: &mut Replicas, space: &mut Space) {
+        match self.what {
             What::Promise(_) | What::Floor(_) | What::History(..) | What::Create => {}
-            What::Truncate(_, last) => self.truncate_log(control.volume, last, entry),
+            What::Truncate(_, last) => replicas.truncate_log(self.volume, last, entry, space),
             What::Delete => {
-                if let Some(volume) = self.replicas.get_mut(control.volume) {
+                if let Some(volume) = replicas.get_mut(self.volume) {
                     volume.deleted = Some(entry);
                 }
             }
         }
     }
 
-    pub(super) fn truncate_log(&mut self, at: VolIx, last: Lsn, entry: EntryId) {
-        let Some(volume) = self.replicas.get_mut(at) else { return };
-        while volume.log.last() > last {
-            let Some((lsn, record)) = volume.log.pop() else { break };
-            if let Some(range) = record.op.range() {
-                for (slot, _) in range.slots() {
-                    let left = volume.index.pop_newest(&mut self.nodes, slot, lsn);
-                    if left.reserved && !left.wants_space() {
-                        left.reserved = false;
-                        self.space.reserved -= 1;
-                    }
-                    volume.index.forget_if_empty(slot);
-                }
-            }
-            self.space.hold_fresh(entry, &record);
-            self.counts.remove(&mut volume.share, &record, false);
-        }
-        volume.log.step(Step::Truncate(last));
-    }
-
-    /// Forgets replicas whose deletion is durable; a checkpoint that shows it must
-    /// not come before. Not while a round applies: its writes and pins are in flight.
-    pub(super) fn reap(&mut self) {
-        while let Some(Control { tag, volume: at, .. }) = self.controls.deletions.pop() {
-            let Some(mut volume) = self.replicas.take(at) else { continue };
-            let Some(entry) = volume.deleted else { unreachable!("it was logged") };
-            let settled = volume.log.settled();
-            while let Some((lsn, record)) = volume.log.pop() {
-                self.space.hold_fresh(entry, &record);
-                self.counts.remove(&mut volume.share, &record, lsn <= settled);
-            }
-            let reserved = volume.index.slots().filter(|(_, entry)| entry.reserved).count();
-            self.space.reserved -= reserved as u64;
-            volume.index.clear(&mut self.nodes);
-            self.store.remove_volume(volume.id);
-            self.answers.events.push(Event::VolumeChanged { tag, result: Ok(()) });
-        }
-    }
-
-    /// The control is on stable storage.
-    pub(super) fn control_durable(&mut self, control: Control) {
-        let tag = control.tag;
-        match control.what {
-            What::Promise(epoch) => {
-                let result = self.promise(control.volume, epoch);
-                if let Some(volume) = self.replicas.get_mut(control.volume) {
-                    volume.heard = volume.heard.max(epoch);
-                }
-                self.answers.events.push(Event::Promised { tag, result });
-            }
-            What::Floor(_) => {
-                if let Some(volume) = self.replicas.get_mut(control.volume) {
-                    volume.floored = true;
-                }
-                self.answers.events.push(Event::VolumeChanged { tag, result: Ok(()) });
-            }
-            What::Truncate(..) => {
-                self.answers.events.push(Event::Truncated { tag, result: Ok(()) })
-            }
-            What::History(..) => {
-                self.answers.events.push(Event::VolumeChanged { tag, result: Ok(()) });
-            }
-            What::Create => {
-                if let Some(volume) = self.replicas.get_mut(control.volume) {
-                    volume.created = true;
-                }
-                self.answers.events.push(Event::VolumeChanged { tag, result: Ok(()) });
-            }
-            // Confirmed when its name can be used again.
-            What::Delete => {
-                self.controls.deletions.push(control);
-                if !self.round.holds_volumes() {
-                    self.reap();
-                }
-            }
-        }
-    }
-
-    fn promise(&self, at: VolIx, epoch: Epoch) -> Result<Promise, Refusal> {
-        let Some(volume) = self.volume(at).filter(|volume| !volume.closing) else {
-            return Err(Refusal::Unknown);
-        };
-        let log = &volume.log;
-        if log.promised() > epoch {
-            return Err(Refusal::Fenced { promised: log.promised() });
-        }
-        // Every record accepted before the fence was logged before the promise.
-        let last_lsn = log.durable();
-        let last_epoch = log.epoch_at(last_lsn).unwrap_or_else(|| log.applied_epoch());
-        Ok(Promise {
-            volume: volume.id,
-            epoch,
-            last_epoch,
-            last_lsn,
-            epochs: log.epochs().iter().filter(|span| span.first <= last_lsn).copied().collect(),
-            applied_lsn: log.applied(),
-            fetched_lsn: volume.fetched,
-            blocks: log.blocks_at(last_lsn),
-            // Leases have a clock: the server above fills this in.
-            lease_owed_ms: 0,
-            suspect: volume.suspect,
-        })
-    }
-
-    /// The control was overtaken by another before it was logged.
-    pub(super) fn control_moot(&mut self, control: Control) {
-        let tag = control.tag;
-        let refusal = match (self.volume(control.volume), control.what) {
+    /// The control was overtaken by another before it was logged: its answer.
+    pub(super) fn moot(&self, replicas: &Replicas, health: &Health) -> Event {
+        let refusal = match (replicas.get(self.volume), self.what) {
             (Some(volume), What::Truncate(epoch, last)) => {
                 volume.log.accept_truncate(epoch, last).err().unwrap_or(Refusal::Unknown)
             }
             _ => Refusal::Unknown,
         };
-        self.refuse_control(&control, tag, refusal);
+        self.refused(refusal, health)
     }
 
-    /// Answers a control that will never be durable.
-    pub(super) fn refuse_control(&mut self, control: &Control, tag: Tag, refusal: Refusal) {
-        self.answers.events.push(match control.what {
+    /// The answer to a control that will never be durable.
+    fn refused(&self, refusal: Refusal, health: &Health) -> Event {
+        let tag = self.tag;
+        match self.what {
             What::Promise(_) => Event::Promised { tag, result: Err(refusal) },
             What::Truncate(..) => Event::Truncated { tag, result: Err(refusal) },
             What::Floor(_) | What::History(..) | What::Create | What::Delete => {
-                let error = match &self.failed {
+                let error = match health.failure() {
                     Some(error) => error.clone().into(),
-                    None => ShelfError::NoVolume(control.id),
+                    None => ShelfError::NoVolume(self.id),
                 };
                 Event::VolumeChanged { tag, result: Err(error) }
             }
-        });
+        }
     }
+}
+
+impl Controls {
+    /// Whether any waits for a checkpoint, since the log is damaged.
+    pub(super) fn await_checkpoint(&self) -> bool {
+        !self.by_checkpoint.is_empty()
+    }
+
+    /// A checkpoint begins, and has those that wait by now.
+    pub(super) fn checkpoint_begins(&mut self) {
+        self.in_checkpoint = self.by_checkpoint.len();
+    }
+
+    /// The checkpoint is durable, and so are these.
+    #[must_use]
+    pub(super) fn take_checkpointed(&mut self) -> Vec<Control> {
+        self.by_checkpoint.drain(..self.in_checkpoint).collect()
+    }
+
+    /// The control is on stable storage.
+    pub(super) fn confirm(&mut self, control: Control, replicas: &mut Replicas, out: &mut Out) {
+        let tag = control.tag;
+        match control.what {
+            What::Promise(epoch) => {
+                let result = promise(replicas, control.volume, epoch);
+                if let Some(volume) = replicas.get_mut(control.volume) {
+                    volume.heard = volume.heard.max(epoch);
+                }
+                out.say(Event::Promised { tag, result });
+            }
+            What::Floor(_) => {
+                if let Some(volume) = replicas.get_mut(control.volume) {
+                    volume.floored = true;
+                }
+                out.say(Event::VolumeChanged { tag, result: Ok(()) });
+            }
+            What::Truncate(..) => out.say(Event::Truncated { tag, result: Ok(()) }),
+            What::History(..) => {
+                out.say(Event::VolumeChanged { tag, result: Ok(()) });
+            }
+            What::Create => {
+                if let Some(volume) = replicas.get_mut(control.volume) {
+                    volume.created = true;
+                }
+                out.say(Event::VolumeChanged { tag, result: Ok(()) });
+            }
+            // Confirmed when its name can be used again.
+            What::Delete => self.deletions.push(control),
+        }
+    }
+
+    /// Forgets replicas whose deletion is durable; a checkpoint that shows it must
+    /// not come before. Not while a round applies: its writes and pins are in flight.
+    pub(super) fn reap(&mut self, replicas: &mut Replicas, storage: &mut Storage, out: &mut Out) {
+        while let Some(Control { tag, volume: at, .. }) = self.deletions.pop() {
+            let Some(id) = replicas.remove(at, &mut storage.space) else { continue };
+            storage.store.remove_volume(id);
+            out.say(Event::VolumeChanged { tag, result: Ok(()) });
+        }
+    }
+
+    /// The disk has failed: refuses those that wait here, then those that were `on_their_way`.
+    pub(super) fn refuse_all(
+        &mut self,
+        on_their_way: Vec<Control>,
+        health: &Health,
+        out: &mut Out,
+    ) {
+        let waiting = self.by_checkpoint.drain(..).chain(self.deletions.drain(..));
+        for control in waiting.chain(on_their_way) {
+            out.say(control.refused(Refusal::DiskFailed, health));
+        }
+    }
+}
+
+fn promise(replicas: &Replicas, at: VolIx, epoch: Epoch) -> Result<Promise, Refusal> {
+    let Some(volume) = replicas.get(at).filter(|volume| !volume.closing) else {
+        return Err(Refusal::Unknown);
+    };
+    let log = &volume.log;
+    if log.promised() > epoch {
+        return Err(Refusal::Fenced { promised: log.promised() });
+    }
+    // Every record accepted before the fence was logged before the promise.
+    let last_lsn = log.durable();
+    let last_epoch = log.epoch_at(last_lsn).unwrap_or_else(|| log.applied_epoch());
+    Ok(Promise {
+        volume: volume.id,
+        epoch,
+        last_epoch,
+        last_lsn,
+        epochs: log.epochs().iter().filter(|span| span.first <= last_lsn).copied().collect(),
+        applied_lsn: log.applied(),
+        fetched_lsn: volume.fetched,
+        blocks: log.blocks_at(last_lsn),
+        // Leases have a clock: the server above fills this in.
+        lease_owed_ms: 0,
+        suspect: volume.suspect,
+    })
 }
 
 pub(super) fn damaged_log() -> ShelfError {

@@ -7,14 +7,23 @@
 //! two reads is corrupt.
 
 use super::{
-    Event, Kind, ReadError, Shelf, Tag,
+    Event, ReadError, Tag,
+    clock::Clock,
     digest::DigestTask,
+    find::Finder,
+    health::Health,
+    out::Out,
     replica::VolIx,
+    replicas::Replicas,
+    slab::Slab,
     source::{RecordsTask, SlotsTask},
-    token,
+    storage::Storage,
+    token::{Kind, token},
+    waiters::Waiter,
 };
 use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
 use holdfast_types::{BLOCK_BYTES, SlotNo, block_crc};
+use holdfast_wal::Ring;
 use holdfast_wire::{BlockCrcs, Refusal};
 use std::collections::VecDeque;
 
@@ -31,11 +40,11 @@ const COPY_RETRIES_MAX: u8 = 16;
 
 /// A question that needs the device.
 #[derive(Debug)]
-pub(super) struct CopyTask {
-    pub(super) tag: Tag,
-    pub(super) volume: VolIx,
-    pub(super) what: What,
-    pub(super) runs: Vec<Run>,
+struct CopyTask {
+    tag: Tag,
+    volume: VolIx,
+    what: What,
+    runs: Vec<Run>,
     /// Runs queued or in flight.
     waiting: u32,
     retries: u8,
@@ -92,20 +101,24 @@ struct Mismatch {
     crc: u32,
 }
 
-/// All questions of a shelf that need the device, and those that wait to be asked.
-#[derive(Debug, Default)]
+/// All questions of a shelf that need the device.
+#[derive(Debug)]
 pub(super) struct Copies {
-    tasks: super::slab::Slab<CopyTask>,
+    tasks: Slab<CopyTask>,
     /// Runs to be read: task and run.
     queue: VecDeque<(u32, u32)>,
     in_flight: usize,
-    /// Sources that apply before they answer.
-    pub(super) opens: Vec<super::source::Open>,
+    /// Data in one answer with slots, but for a single slot that has more.
+    slots_bytes_max: usize,
 }
 
 impl Copies {
+    pub(super) fn new(slots_bytes_max: usize) -> Self {
+        Self { tasks: Slab::default(), queue: VecDeque::new(), in_flight: 0, slots_bytes_max }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.tasks.is_empty() && self.opens.is_empty()
+        self.tasks.is_empty()
     }
 }
 
@@ -122,11 +135,26 @@ pub(super) fn add_block(
     }
 }
 
-impl Shelf {
+/// Answers the questions that need the device. What each kind looks up is in `source` and `digest`.
+pub(super) struct Copier<'a> {
+    pub(super) copies: &'a mut Copies,
+    pub(super) storage: &'a mut Storage,
+    pub(super) out: &'a mut Out,
+    pub(super) replicas: &'a Replicas,
+    pub(super) ring: &'a Ring,
+    pub(super) clock: &'a Clock,
+    pub(super) health: &'a Health,
+}
+
+impl Copier<'_> {
+    pub(super) fn finder(&mut self) -> Finder<'_> {
+        Finder { store: &mut self.storage.store, replicas: self.replicas, ring: self.ring }
+    }
+
     /// Begins to answer a question.
     pub(super) fn start_copy(&mut self, tag: Tag, volume: VolIx, what: What) {
         if self.copies.tasks.len() >= COPY_TASKS_MAX {
-            return self.answers.events.push(what.answer_error(tag, Refusal::Full.into()));
+            return self.out.say(what.answer_error(tag, Refusal::Full.into()));
         }
         let (runs, before) = (Vec::new(), Vec::new());
         let task =
@@ -138,21 +166,18 @@ impl Shelf {
     /// Looks up what is to be read next, and reads it; waits for a map leaf if need be.
     pub(super) fn resume_copy(&mut self, number: u32) {
         let Some(mut task) = self.copies.tasks.remove(number) else { return };
-        if self.volume(task.volume).is_none_or(|volume| volume.closing) {
-            return self
-                .answers
-                .events
-                .push(task.what.answer_error(task.tag, Refusal::Unknown.into()));
+        if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
+            return self.out.say(task.what.answer_error(task.tag, Refusal::Unknown.into()));
         }
         let (at, runs) = (task.volume, &mut task.runs);
         let looked = match &mut task.what {
-            What::Slots(slots) => self.look_up_slots(at, slots, runs),
+            What::Slots(slots) => self.look_up_slots(at, slots, runs, self.copies.slots_bytes_max),
             What::Digest(digest) => self.look_up_digest(at, digest, runs),
             What::Records(records) => Ok(self.look_up_records(at, records, runs)),
         };
         let missing = match looked {
             Ok(missing) => missing,
-            Err(error) => return self.answers.events.push(task.what.answer_error(task.tag, error)),
+            Err(error) => return self.out.say(task.what.answer_error(task.tag, error)),
         };
         task.waiting = if missing.is_none() { task.runs.len() as u32 } else { 0 };
         let waiting = task.waiting;
@@ -160,7 +185,7 @@ impl Shelf {
         let again = self.copies.tasks.insert(task);
         assert_eq!(again, number, "a task keeps its number");
         match missing {
-            Some(slot) => self.wait_for_leaf(at, slot, super::waiters::Waiter::Copy(number)),
+            Some(slot) => self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Copy(number)),
             None if waiting == 0 => self.copy_is_read(number),
             None => {
                 self.copies.queue.extend((0..waiting).map(|run| (number, run)));
@@ -177,9 +202,9 @@ impl Shelf {
                 unreachable!("a task stays until its runs are read")
             };
             let (file, offset) = (run.file, run.offset);
-            let buf = self.pool.alloc(run.crcs.len() * BLOCK_BYTES);
+            let buf = self.out.pool.alloc(run.crcs.len() * BLOCK_BYTES);
             self.copies.in_flight += 1;
-            self.ops.push(token(Kind::Copy, number, at), Op::Read { file, offset, buf });
+            self.out.ops.push(token(Kind::Copy, number, at), Op::Read { file, offset, buf });
         }
     }
 
@@ -218,18 +243,15 @@ impl Shelf {
             }
         }
         if let Some(error) = task.error {
-            return self.answers.events.push(task.what.answer_error(task.tag, error));
+            return self.out.say(task.what.answer_error(task.tag, error));
         }
-        if self.volume(task.volume).is_none_or(|volume| volume.closing) {
-            return self
-                .answers
-                .events
-                .push(task.what.answer_error(task.tag, Refusal::Unknown.into()));
+        if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
+            return self.out.say(task.what.answer_error(task.tag, Refusal::Unknown.into()));
         }
         if bad.is_empty() {
             (task.retries, task.before) = (0, Vec::new());
             if let Some(event) = self.answer_copy(&mut task) {
-                return self.answers.events.push(event);
+                return self.out.say(event);
             }
         } else {
             task.retries += 1;
@@ -249,7 +271,7 @@ impl Shelf {
     /// A record that is being applied, or has been, may be overwritten where it lies:
     /// then the log no longer reaches back to it.
     fn gives_up_applied(&self, task: &mut CopyTask) -> bool {
-        let Some(volume) = self.volume(task.volume) else { return false };
+        let Some(volume) = self.replicas.get(task.volume) else { return false };
         let What::Records(records) = &mut task.what else { return false };
         let bad = task.runs.iter().find(|run| run.bad.is_some());
         bad.is_some_and(|bad| records.gives_up_applied(bad.item, volume.log.floor()))
@@ -257,7 +279,7 @@ impl Shelf {
 
     fn answer_copy(&mut self, task: &mut CopyTask) -> Option<Event> {
         let tag = task.tag;
-        let floor = self.volume(task.volume)?.log.floor();
+        let floor = self.replicas.get(task.volume)?.log.floor();
         let runs = std::mem::take(&mut task.runs);
         match &mut task.what {
             What::Slots(slots) => {
@@ -265,8 +287,8 @@ impl Shelf {
                 Some(Event::SourceSlots { tag, result: Ok((copies, next, floor)) })
             }
             What::Records(records) => {
-                let settled = self.volume(task.volume)?.log.settled();
-                let (records, prev_epoch) = records.take_answer(&self.pool, runs);
+                let settled = self.replicas.get(task.volume)?.log.settled();
+                let (records, prev_epoch) = records.take_answer(&self.out.pool, runs);
                 Some(Event::SourceRecords { tag, result: Ok((records, prev_epoch, settled)) })
             }
             What::Digest(digest) => {
@@ -280,13 +302,13 @@ impl Shelf {
     /// A leaf that a question needs cannot be had.
     pub(super) fn fail_copy(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
         let Some(task) = self.copies.tasks.remove(number) else { return };
-        let gone = self.volume(task.volume).is_none();
+        let gone = self.replicas.get(task.volume).is_none();
         let error = match error {
             Some(error) => error.into(),
             None if gone => Refusal::Unknown.into(),
             None => ReadError::Corrupt { block: slot.first_block().get() },
         };
-        self.answers.events.push(task.what.answer_error(task.tag, error));
+        self.out.say(task.what.answer_error(task.tag, error));
     }
 }
 

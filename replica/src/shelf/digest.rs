@@ -1,14 +1,13 @@
 //! Comparing replicas: what this one holds at a stated LSN, read back from the
-//! device, and the hold that keeps that LSN's state from being overwritten
-//! meanwhile.
+//! device. A hold (`hold`) keeps that LSN's state from being overwritten meanwhile.
 
 use super::{
-    Event, ReadError, Shelf, Tag,
-    copy::{COPY_BYTES_MAX, Run, What},
-    log::Step,
-    peer::{DIGEST_SLOTS_MAX, HOLD_MS_MAX, SlotDigest},
+    Event, ReadError, Tag,
+    copy::{COPY_BYTES_MAX, Copier, Run, What},
+    peer::{DIGEST_SLOTS_MAX, SlotDigest},
     replica::VolIx,
-    source::{SlotItem, Unseen, bytes_of},
+    source::bytes_of,
+    view::{SlotItem, Unseen},
 };
 use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
 use holdfast_wire::Refusal;
@@ -54,7 +53,7 @@ impl DigestTask {
     }
 }
 
-impl Shelf {
+impl Copier<'_> {
     pub(super) fn take_digest(
         &mut self,
         tag: Tag,
@@ -63,18 +62,15 @@ impl Shelf {
         from: SlotNo,
         count: u64,
     ) {
-        let volume = match self.may_show(id) {
+        let volume = match self.replicas.may_show(self.health, id) {
             Ok(volume) => volume,
             Err(refusal) => {
-                return self
-                    .answers
-                    .events
-                    .push(Event::Digest { tag, result: Err(refusal.into()) });
+                return self.out.say(Event::Digest { tag, result: Err(refusal.into()) });
             }
         };
         let from = from.get();
         let end = from.saturating_add(count.min(DIGEST_SLOTS_MAX));
-        let index = self.volume(volume).map(|volume| &volume.index);
+        let index = self.replicas.get(volume).map(|volume| &volume.index);
         let slots = index.into_iter().flat_map(|index| index.slots().map(|(slot, _)| slot));
         let mut indexed: Vec<_> = slots.filter(|s| (from..end).contains(&s.get())).collect();
         indexed.sort_unstable();
@@ -90,7 +86,7 @@ impl Shelf {
         task: &mut DigestTask,
         runs: &mut Vec<Run>,
     ) -> Result<Option<SlotNo>, ReadError> {
-        let Some(volume) = self.volume(at) else { return Err(Refusal::Unknown.into()) };
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
         let (id, log) = (volume.id, &volume.log);
         if task.at < log.floor() {
             return Err(ReadError::Overwritten { applied: log.floor() });
@@ -105,7 +101,7 @@ impl Shelf {
             if bytes + SLOT_BYTES > COPY_BYTES_MAX {
                 break;
             }
-            let mapped = self.store.next_leaf(id, from);
+            let mapped = self.storage.store.next_leaf(id, from);
             let nth = task.indexed.partition_point(|slot| *slot < from);
             let next = mapped.into_iter().chain(task.indexed.get(nth).copied()).min();
             let Some(slot) = next.filter(|slot| slot.get() < task.end) else {
@@ -113,7 +109,7 @@ impl Shelf {
                 break;
             };
             task.next = slot.get();
-            match self.view_slot(at, task.at, slot) {
+            match self.finder().view_slot(at, task.at, slot) {
                 Err(Unseen::Gone) => return Err(Refusal::Unknown.into()),
                 Err(Unseen::Miss) => return Ok(Some(slot)),
                 Ok(Some(view)) if !view.is_empty() => {
@@ -126,42 +122,5 @@ impl Shelf {
             task.next += 1;
         }
         Ok(None)
-    }
-
-    pub(super) fn take_hold(&mut self, id: VolumeId, until_ms: u64) -> Result<Lsn, Refusal> {
-        let at = self.may_show(id)?;
-        let Some(volume) = self.replicas.get_mut(at) else {
-            return Err(Refusal::Unknown);
-        };
-        let held = volume.log.held().unwrap_or(volume.log.settled());
-        volume.log.step(Step::Hold(Some(held)));
-        volume.held_until_ms = Some(until_ms.min(self.time.now_ms.saturating_add(HOLD_MS_MAX)));
-        Ok(held)
-    }
-
-    pub(super) fn end_hold(&mut self, id: VolumeId) {
-        if let Some(at) = self.replicas.number(id)
-            && let Some(volume) = self.replicas.get_mut(at)
-        {
-            volume.end_hold();
-        }
-    }
-
-    /// Ends holds whose time has passed.
-    pub(super) fn end_old_holds(&mut self) {
-        let now_ms = self.time.now_ms;
-        for volume in self.replicas.iter_mut() {
-            if volume.held_until_ms.is_some_and(|until| until <= now_ms) {
-                volume.end_hold();
-            }
-        }
-    }
-
-    /// Ends all holds; whether there was any.
-    pub(super) fn end_holds(&mut self) -> bool {
-        let mut held = self.replicas.iter_mut().filter(|v| v.log.held().is_some());
-        let any = held.next().map(super::replica::Replica::end_hold).is_some();
-        held.for_each(super::replica::Replica::end_hold);
-        any
     }
 }

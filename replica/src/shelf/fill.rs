@@ -14,18 +14,24 @@
 //! it dirties; then fetched slots wait.
 
 use super::{
-    Event, FillError, Kind, ReadError, Shelf, Tag,
-    apply::bits,
-    jump::{LSN_MAX, PendingJump},
+    Event, ReadError, Tag,
+    clock::Clock,
+    find::bits,
+    health::Health,
+    jump::{Jumps, LSN_MAX},
+    out::Out,
+    peer::FillError,
     replica::VolIx,
-    round::Phase,
-    space::RESERVE_CHECKPOINTS,
+    replicas::Replicas,
+    round::{Phase, Round},
+    slab::Slab,
     stamps::SlotStamps,
-    token,
+    storage::{RESERVE_CHECKPOINTS, Storage},
+    token::{Kind, token},
     waiters::Waiter,
 };
 use crate::store::{Lookup, MAP_SLOTS_MAX, MapRecord, PhysSlot};
-use holdfast_io::{Buf, DiskError, Op, OpResult};
+use holdfast_io::{Buf, DiskError, Op};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, VolumeId, bound_crc,
     mutant::{self, Mutant},
@@ -37,7 +43,7 @@ const FILLS_MAX: usize = 16;
 /// Slots in one call at most; a source looks at 4096 for an answer.
 const FILL_SLOTS_MAX: usize = 8192;
 
-/// A call of [`Shelf::fill`].
+/// A call of [`Shelf::fill`](super::Shelf::fill).
 #[derive(Debug)]
 struct FillTask {
     tag: Tag,
@@ -72,15 +78,14 @@ enum Plan {
 /// What a shelf fetches.
 #[derive(Debug, Default)]
 pub(super) struct Fills {
-    tasks: super::slab::Slab<FillTask>,
-    pub(super) jumps: Vec<PendingJump>,
+    tasks: Slab<FillTask>,
     /// A map has changed since the last checkpoint began.
     unsaved: bool,
 }
 
 impl Fills {
     pub(super) fn is_empty(&self) -> bool {
-        self.tasks.is_empty() && self.jumps.is_empty()
+        self.tasks.is_empty()
     }
 
     /// Whether one waits for slots to be freed.
@@ -104,10 +109,25 @@ impl Fills {
     }
 }
 
-impl Shelf {
+/// Takes what was fetched, and the end of it (`jump`).
+pub(super) struct Filler<'a> {
+    pub(super) fills: &'a mut Fills,
+    pub(super) jumps: &'a mut Jumps,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) storage: &'a mut Storage,
+    pub(super) clock: &'a mut Clock,
+    pub(super) out: &'a mut Out,
+    pub(super) round: &'a Round,
+    pub(super) health: &'a Health,
+}
+
+impl Filler<'_> {
     pub(super) fn take_fill(&mut self, tag: Tag, id: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
         let taken = self.may_fill(id).and_then(|at| {
-            match slots.iter().find_map(|slot| fault_of(slot, applied, self.is_encrypted(at))) {
+            match slots
+                .iter()
+                .find_map(|slot| fault_of(slot, applied, self.replicas.is_encrypted(at)))
+            {
                 Some(fault) => Err(FillError::Malformed(fault)),
                 None if slots.len() > FILL_SLOTS_MAX => {
                     Err(FillError::Malformed("more slots than an answer holds"))
@@ -118,7 +138,7 @@ impl Shelf {
         });
         let volume = match taken {
             Err(error) => {
-                return self.answers.events.push(Event::Filled { tag, result: Err(error) });
+                return self.out.say(Event::Filled { tag, result: Err(error) });
             }
             Ok(volume) => volume,
         };
@@ -135,19 +155,19 @@ impl Shelf {
             checkpoints: 0,
             failed: None,
         };
-        self.time.activity += 1;
+        self.clock.note_activity();
         let number = self.fills.tasks.insert(task);
         self.advance_fill(number);
     }
 
     /// The replica of a volume, if it can be a sink.
     pub(super) fn may_fill(&self, id: VolumeId) -> Result<VolIx, FillError> {
-        let at = self.may_show(id)?;
-        if self.failed.is_some() {
+        let at = self.replicas.may_show(self.health, id)?;
+        if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());
         }
         // What is fetched next would be newer than what the log is about to begin with.
-        if self.fills.is_jumping(at) {
+        if self.jumps.is_jumping(at) {
             return Err(FillError::Malformed("fetching goes on after its end"));
         }
         Ok(at)
@@ -185,27 +205,22 @@ impl Shelf {
         }
     }
 
-    /// Data is in its place.
-    pub(super) fn fill_written(&mut self, number: u32, result: Result<OpResult, DiskError>) {
+    /// A write has ended, well or not. The caller has taken up its result.
+    pub(super) fn fill_written(&mut self, number: u32) {
         let Some(task) = self.fills.tasks.get_mut(number) else {
             unreachable!("a write without a task ended")
         };
         task.writes -= 1;
-        match result {
-            Ok(OpResult::Written(bufs)) => self.keep_bufs(bufs),
-            Ok(other) => unreachable!("a write ended as {other:?}"),
-            Err(error) => self.fail(error),
-        }
         self.advance_fill(number);
     }
 
     fn advance_fill(&mut self, number: u32) {
         let Some(mut task) = self.fills.tasks.remove(number) else { return };
         if task.failed.is_none() {
-            let gone = self.volume(task.volume).is_none_or(|volume| volume.closing);
+            let gone = self.replicas.get(task.volume).is_none_or(|volume| volume.closing);
             if gone {
                 task.failed = Some(Refusal::Unknown.into());
-            } else if self.failed.is_some() {
+            } else if self.health.has_failed() {
                 task.failed = Some(Refusal::DiskFailed.into());
             }
         }
@@ -231,16 +246,16 @@ impl Shelf {
         let again = self.fills.tasks.insert(task);
         assert_eq!(again, number, "a task keeps its number");
         if let Some(slot) = missing {
-            self.wait_for_leaf(at, slot, Waiter::Fill(number));
+            self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Fill(number));
         }
     }
 
     fn end_fill(&mut self, task: FillTask) {
         // After a failure nothing is allocated any more, so nothing need be freed.
-        if self.failed.is_none() {
+        if !self.health.has_failed() {
             for plan in &task.plans[task.turned..] {
                 if let Plan::Move(place) = plan {
-                    self.store.free_unused(*place);
+                    self.storage.store.free_unused(*place);
                 }
             }
         }
@@ -248,7 +263,7 @@ impl Shelf {
             Some(error) => Err(error),
             None => Ok(()),
         };
-        self.answers.events.push(Event::Filled { tag: task.tag, result });
+        self.out.say(Event::Filled { tag: task.tag, result });
     }
 
     /// Finds places for as many slots as there are, and starts writing; a slot whose
@@ -256,8 +271,8 @@ impl Shelf {
     fn place_slots(&mut self, number: u32, task: &mut FillTask) -> Option<SlotNo> {
         task.is_short = false;
         while let Some(copy) = task.slots.get(task.plans.len()) {
-            let volume = self.volume(task.volume)?.id;
-            let here = match self.store.lookup(volume, copy.slot) {
+            let volume = self.replicas.get(task.volume)?.id;
+            let here = match self.storage.store.lookup(volume, copy.slot) {
                 Lookup::Miss => return Some(copy.slot),
                 Lookup::Absent => None,
                 Lookup::Record(map) => Some(map.lsn),
@@ -267,18 +282,20 @@ impl Shelf {
                 continue;
             }
             // A tombstone too may need a map page of its own.
-            let has_space = self.space.available(&self.store) > 0 || here.is_some();
+            let has_space = self.storage.available() > 0 || here.is_some();
             let plan = match copy.mask {
                 0 => has_space.then_some(Plan::Tombstone),
-                _ if self.space.available(&self.store) > 0 => {
-                    self.store.alloc_run(1).map(|run| Plan::Move(run.start))
+                _ if self.storage.available() > 0 => {
+                    self.storage.store.alloc_run(1).map(|run| Plan::Move(run.start))
                 }
                 _ => None,
             };
             let Some(plan) = plan else {
                 // First those that have places: what they replace becomes free.
                 if task.turned == task.plans.len() {
-                    task.is_short = self.may_free_space(task.checkpoints);
+                    let applying = self.round.is_under_way(self.replicas);
+                    task.is_short =
+                        self.storage.may_free_space(self.health, applying, task.checkpoints);
                     if !task.is_short {
                         task.failed = Some(FillError::Full);
                     }
@@ -295,7 +312,7 @@ impl Shelf {
 
     /// Starts to write a slot's blocks; the number of writes.
     fn write_copy(&mut self, number: u32, place: PhysSlot, copy: &SlotCopy) -> u32 {
-        let (file, base) = self.store.place(place);
+        let (file, base) = self.storage.store.place(place);
         let mut left = Pieces { bufs: &copy.data, at: 0 };
         let mut writes = 0;
         let mut i = 0;
@@ -307,7 +324,7 @@ impl Shelf {
             }
             let bufs = left.take(blocks * BLOCK_BYTES);
             let offset = base + (i * BLOCK_BYTES) as u64;
-            self.ops.push(
+            self.out.ops.push(
                 token(Kind::Fill, number, 0),
                 Op::Write { file, offset, bufs, durable: false },
             );
@@ -321,11 +338,11 @@ impl Shelf {
     fn turn_slots(&mut self, task: &mut FillTask) -> Option<SlotNo> {
         while let Some(plan) = task.plans.get(task.turned).copied() {
             let copy = &task.slots[task.turned];
-            let phase = self.round.phase;
+            let phase = self.round.phase();
             if matches!(phase, Phase::Applying | Phase::Checkpoint) {
                 return None;
             }
-            if self.store.dirty_bytes() >= self.store.dirty_limit() {
+            if self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit() {
                 // A checkpoint that comes of it helps, unless there is no room for one page.
                 if task.checkpoints > RESERVE_CHECKPOINTS {
                     task.failed = Some(FillError::Full);
@@ -341,7 +358,7 @@ impl Shelf {
                 Plan::Tombstone => None,
                 Plan::Move(place) => Some(place),
             };
-            let here = match self.store.lookup(volume.id, copy.slot) {
+            let here = match self.storage.store.lookup(volume.id, copy.slot) {
                 Lookup::Miss => return Some(copy.slot),
                 Lookup::Absent => None,
                 Lookup::Record(map) => Some(map),
@@ -350,23 +367,23 @@ impl Shelf {
             if here.is_some_and(|here| here.lsn >= copy.lsn) {
                 // What was applied meanwhile is as new.
                 if let Some(place) = place {
-                    self.store.free_unused(place);
+                    self.storage.store.free_unused(place);
                 }
                 continue;
             }
             // In the same checkpoint as the slot, or one before.
             volume.fetched = volume.fetched.max(task.applied);
-            if let Some(state) = self.store.volume_mut(volume.id) {
+            if let Some(state) = self.storage.store.volume_mut(volume.id) {
                 state.fetched = volume.fetched;
             }
             let record = record_of(volume.id, copy, place);
-            self.store.update(volume.id, copy.slot, Some(record));
+            self.storage.store.update(volume.id, copy.slot, Some(record));
             if volume.encrypted && !mutant::active(Mutant::StampsNotFetched) {
-                self.store.set_stamps(volume.id, copy.slot, &stamps_of(copy));
+                self.storage.store.set_stamps(volume.id, copy.slot, &stamps_of(copy));
             }
             self.fills.unsaved = true;
             let (at, slot) = (task.volume, copy.slot);
-            self.settle_space(at, slot, place.is_some());
+            self.storage.space.settle(self.replicas, at, slot, place.is_some());
         }
         None
     }

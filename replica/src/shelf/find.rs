@@ -1,9 +1,10 @@
 //! Where the blocks of a slot are: in the newest record that covers them, else where the map says.
 
-use super::{Shelf, log::LogOp, replica::VolIx};
-use crate::store::{Lookup, PhysSlot};
+use super::{record::LogOp, replica::VolIx, replicas::Replicas};
+use crate::store::{Lookup, PhysSlot, Store};
 use holdfast_io::FileId;
 use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, unbind_crc};
+use holdfast_wal::Ring;
 use holdfast_wire::Refusal;
 
 /// Where a block is found.
@@ -16,7 +17,14 @@ pub(super) enum Found {
     Disk(FileId, u64, u32),
 }
 
-impl Shelf {
+/// Looks blocks up. The store is changed only in that its cache learns what is used.
+pub(super) struct Finder<'a> {
+    pub(super) store: &'a mut Store,
+    pub(super) replicas: &'a Replicas,
+    pub(super) ring: &'a Ring,
+}
+
+impl Finder<'_> {
     /// Finds the blocks `mask` of a slot; `found` comes with zeroes. `Err(Unknown)`: the volume has gone;
     /// any other: the map leaf is not in memory.
     pub(super) fn find_blocks(
@@ -32,7 +40,7 @@ impl Shelf {
         };
         let seen = volume.seen(lsn);
         let mut wanted = mask;
-        for (lsn, covers) in volume.index.chain(&self.nodes, slot, seen) {
+        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
             let take = wanted & covers;
             if take == 0 {
                 continue;
@@ -52,8 +60,7 @@ impl Shelf {
                             unreachable!("payload leaves memory when it is durable")
                         };
                         let at = at.plus((nth * BLOCK_BYTES) as u64);
-                        let ring = self.wal.ring();
-                        Found::Disk(ring.file, ring.offset(at), crcs[nth])
+                        Found::Disk(self.ring.file, self.ring.offset(at), crcs[nth])
                     }
                     LogOp::Fresh { range, crcs, slots, payload: None, .. } => {
                         let nth = (block - range.start.get()) as usize;
@@ -89,4 +96,9 @@ impl Shelf {
         }
         Ok(())
     }
+}
+
+/// The numbers of the blocks in a mask.
+pub(super) fn bits(mask: BlockMask) -> impl Iterator<Item = usize> {
+    (0..SLOT_BLOCKS).filter(move |i| mask & (1 << i) != 0)
 }

@@ -9,9 +9,9 @@
 //! Where overwriting takes space, the shelf is told how much there is left and stops
 //! promising before it runs out: what is logged takes space again when it is applied.
 
-use super::{Shelf, new_log::is_for_new_log};
+use super::new_log::is_for_new_log;
 use holdfast_io::{Completion, DiskError, IoQueue, Op, Token, Unwritten};
-use std::{collections::VecDeque, mem};
+use std::collections::VecDeque;
 
 /// How often one of the held writes is submitted again, to see whether there is room.
 const RETRY_MS: u64 = 500;
@@ -45,68 +45,64 @@ impl Full {
     pub(super) fn why(&self) -> Option<&DiskError> {
         self.why.as_ref().map(|(error, _)| error)
     }
-}
 
-impl Shelf {
     /// Takes an ended operation before anybody else, and keeps a write that found no space.
-    pub(super) fn hold_unwritten(&mut self, mut completion: Completion) -> Option<Completion> {
-        let tried = self.full.trying.take_if(|trying| *trying == completion.token).is_some();
+    pub(super) fn hold_unwritten(
+        &mut self,
+        mut completion: Completion,
+        has_failed: bool,
+        now_ms: u64,
+    ) -> Option<Completion> {
+        let tried = self.trying.take_if(|trying| *trying == completion.token).is_some();
         let Err(error) = &completion.result else {
-            self.full.go |= tried;
+            self.go |= tried;
             return Some(completion);
         };
         // A log of another size is not worth a full disk: it is given up.
-        let may_wait = self.failed.is_none() && !is_for_new_log(completion.token);
+        let may_wait = !has_failed && !is_for_new_log(completion.token);
         let Some(write) = completion.unwritten.take().filter(|_| may_wait) else {
             return Some(completion);
         };
-        self.full.held.push_back((completion.token, *write));
-        self.full.why = Some((error.clone(), self.time.now_ms));
+        self.held.push_back((completion.token, *write));
+        self.why = Some((error.clone(), now_ms));
         None
     }
 
+    /// The disk has failed: the writes that wait are never submitted again.
+    pub(super) fn give_up(&mut self) -> impl Iterator<Item = Token> + use<> {
+        std::mem::take(&mut self.held).into_iter().map(|(token, _)| token)
+    }
+
     /// Submits held writes again, when it is time to.
-    pub(super) fn flush_held(&mut self, queue: &mut IoQueue) {
-        if !self.full.holds() {
-            return;
-        }
-        if let Some(error) = self.failed.clone() {
-            for (token, _) in mem::take(&mut self.full.held) {
-                self.complete(Completion { token, result: Err(error.clone()), unwritten: None });
-            }
-            return;
-        }
-        let full = &mut self.full;
-        let due =
-            full.trying.is_none() && self.time.now_ms.saturating_sub(full.tried_ms) >= RETRY_MS;
-        let count = match mem::take(&mut full.go) {
-            true => full.held.len(),
+    pub(super) fn flush(&mut self, queue: &mut IoQueue, now_ms: u64) {
+        let due = self.trying.is_none() && now_ms.saturating_sub(self.tried_ms) >= RETRY_MS;
+        let count = match std::mem::take(&mut self.go) {
+            true => self.held.len(),
             false => usize::from(due),
         };
-        for (token, Unwritten { file, offset, bufs, durable }) in full.held.drain(..count) {
-            if due && full.trying.is_none() {
-                full.trying = Some(token);
-                full.tried_ms = self.time.now_ms;
+        for (token, Unwritten { file, offset, bufs, durable }) in self.held.drain(..count) {
+            if due && self.trying.is_none() {
+                self.trying = Some(token);
+                self.tried_ms = now_ms;
             }
             queue.push(token, Op::Write { file, offset, bufs, durable });
         }
     }
 
     /// Time passed.
-    pub(super) fn tick_full(&mut self) {
-        let now_ms = self.time.now_ms;
-        if !self.full.holds() {
-            self.full.why.take_if(|(_, since_ms)| now_ms.saturating_sub(*since_ms) >= CALM_MS);
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        if !self.holds() {
+            self.why.take_if(|(_, since_ms)| now_ms.saturating_sub(*since_ms) >= CALM_MS);
         }
     }
 
-    pub(super) fn take_room(&mut self, room_bytes: Option<u64>) {
-        self.full.room_bytes = room_bytes;
+    pub(super) fn set_room(&mut self, room_bytes: Option<u64>) {
+        self.room_bytes = room_bytes;
     }
 
     /// Whether nothing may be promised, whatever slots are free.
-    pub(super) fn is_starved(&self) -> bool {
-        let needed = ROOM_MIN_BYTES + self.counts.unapplied;
-        self.full.holds() || self.full.room_bytes.is_some_and(|room| room < needed)
+    pub(super) fn is_starved(&self, unapplied_bytes: u64) -> bool {
+        let needed = ROOM_MIN_BYTES + unapplied_bytes;
+        self.holds() || self.room_bytes.is_some_and(|room| room < needed)
     }
 }

@@ -9,8 +9,8 @@
 //! log is damaged starts over first (see `rejoin`); a damaged log takes no entries.
 
 use super::{
-    Event, Shelf, ShelfError, Tag,
-    control::{Control, What, damaged_log},
+    Event, ShelfError, Tag,
+    control::{Control, Controller, What, damaged_log},
     log::Step,
 };
 use holdfast_types::{
@@ -23,12 +23,8 @@ pub(crate) fn is_of(held: HistoryId, other: HistoryId) -> bool {
     held == other || mutant::active(Mutant::OldHistoryLetIn)
 }
 
-impl Shelf {
-    /// Has the volume go on from this replica under another history: data was declared lost, and the
-    /// metadata group, which has come to `epoch`, counts on this replica alone. What it holds stays.
-    /// Engines of the old history are refused from now on. Durable when [`Event::VolumeChanged`]
-    /// answers it.
-    pub fn begin_history(
+impl Controller<'_> {
+    pub(super) fn take_history(
         &mut self,
         tag: Tag,
         id: VolumeId,
@@ -38,7 +34,7 @@ impl Shelf {
     ) {
         let mut begin = || {
             let at = self.copy_of(id, replica)?;
-            if self.intake.damaged {
+            if self.health.is_damaged() {
                 return Err(damaged_log());
             }
             let Some(volume) = self.replicas.get_mut(at) else {
@@ -55,12 +51,12 @@ impl Shelf {
             // first entry may not be durable yet.
             volume.log.step(Step::Begin(epoch));
             volume.history = history;
-            self.drop_grants(at);
+            self.storage.space.drop_grants(self.replicas, at);
             self.send(Control { tag, volume: at, id, what: What::History(epoch, history) });
             Ok(())
         };
         if let Err(error) = begin() {
-            self.answers.events.push(Event::VolumeChanged { tag, result: Err(error) });
+            self.out.say(Event::VolumeChanged { tag, result: Err(error) });
         }
     }
 }

@@ -1,34 +1,308 @@
 //! What is on its way into the write-ahead log.
+//!
+//! Everything that goes to the WAL passes the *outbox* in order, records and
+//! control entries alike. It empties in the same turn unless the ring is short
+//! of space.
 
-use super::append::{Outgoing, Pending};
-use holdfast_wal::{EntryId, Placed};
+use super::{
+    control::Control,
+    health::Health,
+    journal::Journal,
+    meta::Meta,
+    new_log::NewLog,
+    out::Out,
+    record::{LogOp, Logged, record_crcs, record_meta, record_payload},
+    replica::{VolIx, carry_charge},
+    replicas::Replicas,
+    space::Space,
+};
+use holdfast_io::{Buf, IoQueue};
+use holdfast_types::Lsn;
+use holdfast_wal::{AppendError, Entry, EntryId, Placed, Position, Wal};
 use std::collections::VecDeque;
 
-#[derive(Debug, Default)]
-pub(super) struct Intake {
-    /// Data for fresh slots that has not started, oldest first.
-    pub(super) fresh_runs: VecDeque<super::fresh::FreshRun>,
-    /// The meta of the entry that is being logged.
-    pub(super) meta: Vec<u8>,
-    pub(super) outbox: VecDeque<Outgoing>,
-    /// In the log, but not durable yet.
-    pub(super) pending: VecDeque<(EntryId, Pending)>,
-    pub(super) placed: Vec<Placed>,
-    pub(super) placed_upto: EntryId,
-    /// Entries that are not copies, since the last round's cut.
-    pub(super) entries_since_cut: u64,
-    /// Fresh slots that data was put into, since then.
-    pub(super) fresh_since_cut: u64,
-    /// The ring had no room for the outbox.
-    pub(super) blocked: bool,
-    /// The log is damaged and takes no entries.
-    pub(super) damaged: bool,
+/// Something that waits to go into the WAL.
+#[derive(Debug)]
+pub(super) enum Outgoing {
+    /// With what it was charged.
+    Record {
+        volume: VolIx,
+        lsn: Lsn,
+        charge: u64,
+    },
+    Control(Control),
 }
 
-impl super::Shelf {
+/// An entry of the WAL that is not durable yet.
+#[derive(Debug)]
+pub(super) enum Pending {
+    Record {
+        volume: VolIx,
+        lsn: Lsn,
+        committed: Lsn,
+    },
+    /// A copy of a durable record; replaces the original, which was `of`.
+    Carried {
+        volume: VolIx,
+        lsn: Lsn,
+        of: EntryId,
+        payload_at: Option<Position>,
+        committed: Lsn,
+    },
+    /// Says what is committed, for a round.
+    Note {
+        volume: VolIx,
+        committed: Lsn,
+    },
+    Control(Control),
+}
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub(super) struct Intake {
+    /// The meta of the entry that is being logged.
+    meta: Vec<u8>,
+    outbox: VecDeque<Outgoing>,
+    /// In the log, but not durable yet.
+    pending: VecDeque<(EntryId, Pending)>,
+    placed: Vec<Placed>,
+    placed_upto: EntryId,
+    /// Entries that are not copies, since the last round's cut.
+    entries_since_cut: u64,
+    /// The ring had no room for the outbox.
+    blocked: bool,
+}
+
+impl Intake {
+    /// Behind a log that was found with so many entries, up to `last`.
+    pub(super) fn behind(last: EntryId, entries: u64) -> Self {
+        Self { placed_upto: last, entries_since_cut: entries, ..Self::default() }
+    }
+
+    pub(super) fn send(&mut self, outgoing: Outgoing) {
+        self.outbox.push_back(outgoing);
+    }
+
+    pub(super) fn has_outgoing(&self) -> bool {
+        !self.outbox.is_empty()
+    }
+
+    /// Whether the ring had no room for the outbox.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.blocked
+    }
+
     /// Entries of the log that are not durable yet.
+    pub(super) fn under_way(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The last of them; zero if there is none.
+    pub(super) fn last_under_way(&self) -> EntryId {
+        self.pending.back().map_or(EntryId::ZERO, |(entry, _)| *entry)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.has_outgoing() && self.pending.is_empty()
+    }
+
+    /// The last entry that a frame holds.
+    pub(super) fn placed_upto(&self) -> EntryId {
+        self.placed_upto
+    }
+
+    pub(super) fn entries_since_cut(&self) -> u64 {
+        self.entries_since_cut
+    }
+
+    /// Those of them that would lie below a cut that is made now.
+    pub(super) fn entries_below_cut(&self) -> u64 {
+        // What no frame holds yet comes to lie above the cut.
+        let above = self.pending.iter().rev().take_while(|(entry, _)| *entry > self.placed_upto);
+        let counts =
+            |pending: &Pending| matches!(pending, Pending::Record { .. } | Pending::Control(_));
+        let above = above.filter(|(_, pending)| counts(pending));
+        self.entries_since_cut - above.count() as u64
+    }
+
+    /// So many entries are behind the log's start now.
+    pub(super) fn forget_entries(&mut self, entries: u64) {
+        self.entries_since_cut -= entries;
+    }
+
+    /// Logs a round's own entry, a note or a copy. It does not wait in the outbox, and may take the room
+    /// that the ring keeps back.
+    pub(super) fn log_for_round(
+        &mut self,
+        wal: &mut Wal,
+        meta: &Meta,
+        crcs: &[u32],
+        payload: Option<Buf>,
+        pending: Pending,
+    ) -> Result<EntryId, AppendError> {
+        let meta = meta.encode(&mut self.meta);
+        let entry = wal.append_reserved(Entry { meta, crcs, payload, external: false })?;
+        self.pending.push_back((entry, pending));
+        Ok(entry)
+    }
+
+    /// Writes what the WAL holds back, and learns where it came to lie.
+    pub(super) fn flush(&mut self, wal: &mut Wal, replicas: &mut Replicas, queue: &mut IoQueue) {
+        wal.flush(queue, &mut self.placed);
+        for placed in self.placed.drain(..) {
+            let found = self.pending.binary_search_by_key(&placed.entry, |(entry, _)| *entry);
+            let Ok(found) = found else { unreachable!("{} is not pending", placed.entry) };
+            self.placed_upto = placed.entry;
+            match &mut self.pending[found].1 {
+                Pending::Record { volume, lsn, .. } => {
+                    if let Some(volume) = replicas.get_mut(*volume)
+                        && let Some(record) = volume.log.record_mut(*lsn)
+                        && let Some(logged) = &mut record.logged
+                        && logged.entry == placed.entry
+                    {
+                        logged.payload_at = Some(placed.payload_at);
+                    }
+                }
+                Pending::Carried { payload_at, .. } => *payload_at = Some(placed.payload_at),
+                Pending::Note { .. } | Pending::Control(_) => {}
+            }
+        }
+    }
+
+    /// The oldest entry under way, if it is one of those up to `durable`.
+    pub(super) fn pop_durable(&mut self, durable: EntryId) -> Option<(EntryId, Pending)> {
+        self.pending.pop_front_if(|(entry, _)| *entry <= durable)
+    }
+
+    /// The disk has failed: nothing is on its way any more. The controls that were, in order.
     #[must_use]
-    pub fn entries_under_way(&self) -> usize {
-        self.intake.pending.len()
+    pub(super) fn abandon(&mut self) -> Vec<Control> {
+        let mut controls = Vec::new();
+        for (_, pending) in self.pending.drain(..) {
+            if let Pending::Control(control) = pending {
+                controls.push(control);
+            }
+        }
+        for outgoing in self.outbox.drain(..) {
+            if let Outgoing::Control(control) = outgoing {
+                controls.push(control);
+            }
+        }
+        controls
+    }
+}
+
+/// Empties the outbox into the WAL.
+pub(super) struct Logger<'a> {
+    pub(super) journal: &'a mut Journal,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) space: &'a mut Space,
+    pub(super) out: &'a mut Out,
+    pub(super) new_log: &'a NewLog,
+    pub(super) health: &'a Health,
+}
+
+impl Logger<'_> {
+    /// Moves what waits into the WAL, as far as the ring has room.
+    pub(super) fn empty_outbox(&mut self) {
+        self.journal.intake.blocked = false;
+        if self.new_log.is_leaving() {
+            return;
+        }
+        while let Some(next) = self.journal.intake.outbox.front() {
+            let logged = match next {
+                Outgoing::Record { volume, lsn, .. } => {
+                    let (volume, lsn) = (*volume, *lsn);
+                    self.log_record(volume, lsn)
+                }
+                Outgoing::Control(control) => {
+                    let meta = control.meta(self.replicas);
+                    meta.map_or(Ok(None), |meta| {
+                        let (meta, crcs) = (meta.encode(&mut self.journal.intake.meta), &[]);
+                        let entry = Entry { meta, crcs, payload: None, external: false };
+                        self.journal.wal.append_reserved(entry).map(Some)
+                    })
+                }
+            };
+            match logged {
+                Ok(entry) => {
+                    let Some(sent) = self.journal.intake.outbox.pop_front() else { return };
+                    self.was_logged(sent, entry);
+                }
+                // The log's failure is taken up where its completion is.
+                Err(AppendError::Failed | AppendError::Damaged) => return,
+                Err(AppendError::Full) => {
+                    self.journal.intake.blocked = true;
+                    return;
+                }
+            }
+        }
+    }
+
+    fn was_logged(&mut self, sent: Outgoing, entry: Option<EntryId>) {
+        if let Outgoing::Record { charge, .. } = &sent {
+            self.replicas.left_outbox(*charge);
+        }
+        match (sent, entry) {
+            (Outgoing::Record { volume, lsn, .. }, Some(entry)) => {
+                let committed = self.replicas.get(volume).map_or(Lsn::ZERO, |v| v.log.settled());
+                self.journal
+                    .intake
+                    .pending
+                    .push_back((entry, Pending::Record { volume, lsn, committed }));
+            }
+            (Outgoing::Control(control), Some(entry)) => {
+                control.logged(entry, self.replicas, self.space);
+                self.journal.intake.pending.push_back((entry, Pending::Control(control)));
+            }
+            // Its volume went before it got there.
+            (Outgoing::Record { .. }, None) => {}
+            (Outgoing::Control(control), None) => {
+                self.out.say(control.moot(self.replicas, self.health));
+            }
+        }
+        self.journal.intake.entries_since_cut += 1;
+    }
+
+    /// Puts a record into the WAL. `Ok(None)`: there is nothing to put any more.
+    fn log_record(&mut self, at: VolIx, lsn: Lsn) -> Result<Option<EntryId>, AppendError> {
+        let to_carry = self.replicas.counts().carry;
+        let Some(volume) = self.replicas.get_mut(at) else { return Ok(None) };
+        let (settled, replica) = (volume.log.settled(), volume.replica);
+        let Some(record) = volume.log.record_mut(lsn) else { return Ok(None) };
+        let carry = carry_charge(record);
+        // What begins an epoch settles all before it, and nothing else can: after
+        // crashes in the middle of carrying, the ring is full until it is logged.
+        let settles = matches!(record.op, LogOp::EpochStart);
+        // Whatever is not settled has to fit into the ring a second time, or a
+        // checkpoint could not carry it forward and the ring would stay full.
+        if !settles && self.journal.wal.free_reserved_bytes() < to_carry + 2 * carry {
+            return Err(AppendError::Full);
+        }
+        let writing = match &record.op {
+            LogOp::Fresh { writing, .. } => *writing,
+            _ => None,
+        };
+        let meta = record_meta(replica, lsn, settled, record, false);
+        let meta = meta.encode(&mut self.journal.intake.meta);
+        let entry = Entry {
+            meta,
+            crcs: record_crcs(record),
+            payload: record_payload(record),
+            // What is on stable storage already needs no release, and no look at recovery.
+            external: writing.is_some(),
+        };
+        let entry = match settles {
+            true => self.journal.wal.append_reserved(entry),
+            false => self.journal.wal.append(entry),
+        }?;
+        record.logged = Some(Logged { entry, payload_at: None });
+        if let Some(write) = writing {
+            self.journal.fresh.logged(write, entry);
+        }
+        if lsn > settled {
+            self.replicas.logged_unsettled(carry);
+        }
+        Ok(Some(entry))
     }
 }

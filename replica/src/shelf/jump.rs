@@ -8,11 +8,16 @@
 //! ends where it did and refuses records.
 
 use super::{
-    Event, FillError, Shelf, Tag,
+    Event, Tag,
+    fill::Filler,
+    health::Health,
     log::{EPOCHS_KEPT, Jump, Step, VolumeLog},
+    out::Out,
+    peer::FillError,
     replica::VolIx,
+    replicas::Replicas,
 };
-use crate::store::MAP_SLOTS_MAX;
+use crate::store::{MAP_SLOTS_MAX, Store};
 use holdfast_types::{Epoch, Lsn, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::{Refusal, catchup::Opened};
 
@@ -23,7 +28,7 @@ pub(super) const LSN_MAX: Lsn = Lsn::new(u64::MAX / 2);
 
 /// A log that is to go on elsewhere.
 #[derive(Debug)]
-pub(super) struct PendingJump {
+struct PendingJump {
     tag: Tag,
     volume: VolIx,
     to: Opened,
@@ -31,36 +36,95 @@ pub(super) struct PendingJump {
     staged: bool,
 }
 
-impl super::fill::Fills {
+/// All such logs.
+#[derive(Debug, Default)]
+pub(super) struct Jumps {
+    pending: Vec<PendingJump>,
+}
+
+impl Jumps {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn add(&mut self, tag: Tag, volume: VolIx, to: Opened) {
+        self.pending.push(PendingJump { tag, volume, to, staged: false });
+    }
+
     /// Whether the volume's log is about to go on elsewhere.
     pub(super) fn is_jumping(&self, at: VolIx) -> bool {
-        self.jumps.iter().any(|jump| jump.volume == at)
+        self.pending.iter().any(|jump| jump.volume == at)
     }
 
     /// Whether a checkpoint is wanted for one.
-    pub(super) fn is_jump_due(&self) -> bool {
-        self.jumps.iter().any(|jump| !jump.staged)
+    pub(super) fn is_due(&self) -> bool {
+        self.pending.iter().any(|jump| !jump.staged)
+    }
+
+    /// A checkpoint is about to begin: it says where the logs go on.
+    pub(super) fn stage(&mut self, replicas: &Replicas, store: &mut Store) {
+        for jump in &mut self.pending {
+            let volume = replicas.get(jump.volume);
+            let Some(volume) = volume.filter(|volume| !volume.closing) else { continue };
+            let Some(state) = store.volume_mut(volume.id) else { continue };
+            let Opened { applied, applied_epoch, blocks, .. } = jump.to;
+            (state.applied, state.applied_epoch) = (applied, applied_epoch);
+            state.blocks = state.blocks.max(blocks);
+            state.epochs.clone_from(&jump.to.epochs);
+            jump.staged = true;
+        }
+    }
+
+    /// The checkpoint is durable.
+    pub(super) fn finish(&mut self, replicas: &mut Replicas, out: &mut Out) {
+        let (staged, rest) = self.pending.drain(..).partition(|jump| jump.staged);
+        self.pending = rest;
+        for PendingJump { tag, volume, to, .. } in staged {
+            let Some(volume) = replicas.get_mut(volume) else {
+                let result = Err(Refusal::Unknown.into());
+                out.say(Event::FillDone { tag, result });
+                continue;
+            };
+            let Opened { applied, applied_epoch, mut epochs, blocks, .. } = to;
+            epochs.drain(..epochs.len().saturating_sub(EPOCHS_KEPT));
+            volume.log.step(Step::Jump(Jump { applied, applied_epoch, epochs, blocks }));
+            out.say(Event::FillDone { tag, result: Ok(()) });
+        }
+    }
+
+    /// Answers those that will never be made: the disk has failed, or the replica has gone.
+    pub(super) fn refuse_hopeless(&mut self, replicas: &Replicas, health: &Health, out: &mut Out) {
+        if health.has_failed() {
+            for jump in std::mem::take(&mut self.pending) {
+                let result = Err(Refusal::DiskFailed.into());
+                out.say(Event::FillDone { tag: jump.tag, result });
+            }
+        }
+        let gone = |jump: &PendingJump| replicas.get(jump.volume).is_none() && !jump.staged;
+        for jump in self.pending.extract_if(.., |jump| gone(jump)) {
+            let result = Err(Refusal::Unknown.into());
+            out.say(Event::FillDone { tag: jump.tag, result });
+        }
     }
 }
 
-impl Shelf {
+impl Filler<'_> {
     pub(super) fn take_fill_done(&mut self, tag: Tag, id: VolumeId, opened: Opened) {
         let result = match self.try_fill_done(id, &opened) {
             Ok(Some(volume)) => {
-                self.time.activity += 1;
-                let jump = PendingJump { tag, volume, to: opened, staged: false };
-                return self.fills.jumps.push(jump);
+                self.clock.note_activity();
+                return self.jumps.add(tag, volume, opened);
             }
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
-        self.answers.events.push(Event::FillDone { tag, result });
+        self.out.say(Event::FillDone { tag, result });
     }
 
     /// `None`: the log has gone on that far already.
     fn try_fill_done(&self, id: VolumeId, opened: &Opened) -> Result<Option<VolIx>, FillError> {
         let at = self.may_fill(id)?;
-        let Some(volume) = self.volume(at) else { return Err(Refusal::Unknown.into()) };
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
         let log = &volume.log;
         if self.fills.is_filling(at) {
             return Err(FillError::Malformed("the end before all slots are here"));
@@ -75,96 +139,6 @@ impl Shelf {
             Some(fault) => Err(FillError::Malformed(fault)),
             None => Ok(Some(at)),
         }
-    }
-
-    /// A checkpoint is about to begin: it says where the logs go on.
-    pub(super) fn stage_jumps(&mut self) {
-        for jump in &mut self.fills.jumps {
-            let volume = self.replicas.get(jump.volume);
-            let Some(volume) = volume.filter(|volume| !volume.closing) else { continue };
-            let Some(state) = self.store.volume_mut(volume.id) else { continue };
-            let Opened { applied, applied_epoch, blocks, .. } = jump.to;
-            (state.applied, state.applied_epoch) = (applied, applied_epoch);
-            state.blocks = state.blocks.max(blocks);
-            state.epochs.clone_from(&jump.to.epochs);
-            jump.staged = true;
-        }
-    }
-
-    /// The checkpoint is durable.
-    pub(super) fn finish_jumps(&mut self) {
-        let (staged, rest) = self.fills.jumps.drain(..).partition(|jump| jump.staged);
-        self.fills.jumps = rest;
-        for PendingJump { tag, volume, to, .. } in staged {
-            let Some(volume) = self.replicas.get_mut(volume) else {
-                let result = Err(Refusal::Unknown.into());
-                self.answers.events.push(Event::FillDone { tag, result });
-                continue;
-            };
-            let Opened { applied, applied_epoch, mut epochs, blocks, .. } = to;
-            epochs.drain(..epochs.len().saturating_sub(EPOCHS_KEPT));
-            volume.log.step(Step::Jump(Jump { applied, applied_epoch, epochs, blocks }));
-            self.answers.events.push(Event::FillDone { tag, result: Ok(()) });
-        }
-    }
-
-    pub(super) fn take_settle_all(&mut self, tag: Tag, id: VolumeId) {
-        let at = match self.may_show(id) {
-            Ok(at) => at,
-            Err(refusal) => {
-                return self.answers.events.push(Event::SettledAll { tag, result: Err(refusal) });
-            }
-        };
-        self.time.activity += 1;
-        if let Some(before) = self.answers.settling.iter().position(|(_, volume)| *volume == at) {
-            let (tag, _) = self.answers.settling.swap_remove(before);
-            self.answers.events.push(Event::SettledAll { tag, result: Err(Refusal::Full) });
-        }
-        self.answers.settling.push((tag, at));
-    }
-
-    /// Answers those who wait until something is applied, and those who wait for
-    /// what has gone.
-    pub(super) fn turn_applied(&mut self) {
-        self.turn_opens();
-        let mut at = 0;
-        while let Some((tag, volume)) = self.answers.settling.get(at).copied() {
-            let log = self.volume(volume).filter(|volume| !volume.closing).map(|v| &v.log);
-            let result = match log {
-                None => Err(Refusal::Unknown),
-                Some(log) if log.applied() == log.last() => Ok(log.applied()),
-                Some(_) if self.failed.is_some() => Err(Refusal::DiskFailed),
-                Some(_) => {
-                    at += 1;
-                    continue;
-                }
-            };
-            self.answers.settling.swap_remove(at);
-            self.answers.events.push(Event::SettledAll { tag, result });
-        }
-        if self.failed.is_some() {
-            for jump in std::mem::take(&mut self.fills.jumps) {
-                let result = Err(Refusal::DiskFailed.into());
-                self.answers.events.push(Event::FillDone { tag: jump.tag, result });
-            }
-        }
-        let replicas = &self.replicas;
-        let gone = |jump: &PendingJump| replicas.get(jump.volume).is_none() && !jump.staged;
-        for jump in self.fills.jumps.extract_if(.., |jump| gone(jump)) {
-            let result = Err(Refusal::Unknown.into());
-            self.answers.events.push(Event::FillDone { tag: jump.tag, result });
-        }
-    }
-
-    /// Whether someone waits for what a round can apply now.
-    pub(super) fn is_apply_awaited(&self) -> bool {
-        let settles = |(_, at): &(Tag, VolIx)| {
-            self.volume(*at).is_some_and(|volume| {
-                let log = &volume.log;
-                log.appliable() == log.last() && log.applied() < log.last()
-            })
-        };
-        self.answers.settling.iter().any(settles) || self.is_open_due()
     }
 }
 

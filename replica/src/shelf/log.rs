@@ -22,125 +22,17 @@
 //!
 //! All changes go through [`VolumeLog::step`], which refuses to leave this order.
 
-use super::{admit::is_well_formed, history::is_of, index::Does, meta::FreshSlots};
-use holdfast_io::Buf;
+use super::{
+    admit::is_well_formed,
+    history::is_of,
+    record::{LogOp, LogRecord},
+};
 use holdfast_types::{
-    BlockRange, Epoch, EpochSpan, HistoryId, Lsn,
+    Epoch, EpochSpan, HistoryId, Lsn,
     mutant::{self, Mutant},
 };
-use holdfast_wal::{Entry, EntryId, Position};
-use holdfast_wire::{Append, BlockCrcs, Credits, RecordOp, Refusal, StreamSession};
+use holdfast_wire::{Append, Refusal, StreamSession};
 use std::collections::VecDeque;
-
-/// Where a record's entry lies in the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Logged {
-    /// The entry.
-    pub(super) entry: EntryId,
-    /// Its payload; `None` until its frame is formed.
-    pub(super) payload_at: Option<Position>,
-}
-
-/// A record that is not applied yet.
-#[derive(Debug)]
-pub(super) struct LogRecord {
-    pub(super) epoch: Epoch,
-    pub(super) op: LogOp,
-    /// `None` while it waits for room in the WAL.
-    pub(super) logged: Option<Logged>,
-}
-
-/// What it does.
-#[derive(Debug)]
-pub(super) enum LogOp {
-    /// Stores blocks, payload in the WAL.
-    Write {
-        range: BlockRange,
-        crcs: BlockCrcs,
-        /// In memory too; must be there until the entry is durable.
-        payload: Option<Buf>,
-    },
-    /// Stores slots, payload in slots of the data area.
-    Fresh {
-        range: BlockRange,
-        crcs: BlockCrcs,
-        slots: FreshSlots,
-        /// In memory until it is written.
-        payload: Option<Buf>,
-        /// The write, while it is in flight.
-        writing: Option<u32>,
-    },
-    Discard {
-        range: BlockRange,
-    },
-    EpochStart,
-    Resize {
-        blocks: u64,
-    },
-}
-
-impl LogOp {
-    /// The blocks that it changes.
-    pub(super) fn range(&self) -> Option<BlockRange> {
-        match self {
-            Self::Write { range, .. } | Self::Fresh { range, .. } | Self::Discard { range } => {
-                Some(*range)
-            }
-            Self::EpochStart | Self::Resize { .. } => None,
-        }
-    }
-
-    /// What it does to the slots that it touches.
-    pub(super) fn does(&self) -> Option<Does> {
-        match self {
-            Self::Write { .. } => Some(Does::Write),
-            Self::Fresh { .. } => Some(Does::Fresh),
-            Self::Discard { .. } => Some(Does::Discard),
-            Self::EpochStart | Self::Resize { .. } => None,
-        }
-    }
-
-    /// Whether it stores data (and may need a slot for it).
-    pub(super) fn stores_data(&self) -> bool {
-        matches!(self, Self::Write { .. } | Self::Fresh { .. })
-    }
-
-    /// What it takes of the WAL's ring at most, in a frame of its own.
-    pub(super) fn ring_bytes(&self) -> u64 {
-        let payload = match self {
-            Self::Write { range, .. } => range.bytes(),
-            Self::Fresh { .. } | Self::Discard { .. } | Self::EpochStart | Self::Resize { .. } => 0,
-        };
-        Entry::ring_bytes(payload)
-    }
-
-    /// What it counts against the limit of unapplied bytes.
-    pub(super) fn charge(&self) -> u64 {
-        match self {
-            Self::Write { range, .. } => charge_of(range.bytes(), 0),
-            Self::Discard { range } => charge_of(0, range.count),
-            Self::Fresh { .. } | Self::EpochStart | Self::Resize { .. } => charge_of(0, 0),
-        }
-    }
-}
-
-/// What a record with this payload, or that discards so many blocks, counts against the limit of
-/// unapplied bytes: its part of the ring, and the memory of its index nodes where there are many.
-fn charge_of(payload_bytes: u64, discarded: u64) -> u64 {
-    match discarded {
-        0 => Entry::ring_bytes(payload_bytes),
-        blocks => Credits::discard_wal_bytes(blocks),
-    }
-}
-
-/// What a record that comes in counts, or less: some writes go to slots, and not to the ring.
-pub(super) fn charge_on_arrival(op: &RecordOp) -> u64 {
-    match op {
-        RecordOp::Write { range, .. } => charge_of(range.bytes(), 0),
-        RecordOp::Discard { range } => charge_of(0, range.count),
-        RecordOp::EpochStart | RecordOp::Resize { .. } => charge_of(0, 0),
-    }
-}
 
 /// The stream that appends come on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -283,6 +175,11 @@ impl VolumeLog {
 
     pub(super) fn epochs(&self) -> &[EpochSpan] {
         &self.epochs
+    }
+
+    /// Those in which something is applied.
+    pub(super) fn applied_epochs(&self) -> impl Iterator<Item = EpochSpan> + '_ {
+        self.epochs.iter().filter(|span| span.first <= self.applied).copied()
     }
 
     pub(super) fn stream(&self) -> Option<Stream> {

@@ -1,5 +1,5 @@
 use super::*;
-use holdfast_types::BlockNo;
+use holdfast_types::{BlockNo, BlockRange};
 
 fn record(epoch: u64) -> LogRecord {
     let range = BlockRange::new(BlockNo::new(0), 1);

@@ -8,15 +8,15 @@
 //! is damaged. But it never starts over. An empty page is in the place of the damaged one, so that the log
 //! goes on for the disk's other replicas until this one is deleted.
 
-use super::{Event, Shelf};
+use super::{Event, control::Controller};
 use holdfast_types::{SlotNo, VolumeId};
 use holdfast_wire::Refusal;
 
-impl Shelf {
+impl Controller<'_> {
     /// A write has to go under the damaged page.
     pub(super) fn lose_map(&mut self, id: VolumeId, slot: SlotNo) {
         self.give_up(id);
-        self.store.blank_leaf(id, slot);
+        self.storage.store.blank_leaf(id, slot);
     }
 
     fn give_up(&mut self, id: VolumeId) {
@@ -25,11 +25,11 @@ impl Shelf {
         (volume.suspect, volume.map_lost) = (true, true);
         let session = volume.log.stream().map(|stream| stream.session);
         // The next checkpoint says so.
-        self.time.activity += 1;
-        self.memo_since_ms.get_or_insert(self.time.now_ms);
+        self.clock.note_activity();
+        self.controls.memos.changed(self.clock.now_ms());
         if let Some(session) = session {
             let refusal = Refusal::Suspect;
-            self.answers.events.push(Event::Refused { volume: id, session, refusal });
+            self.out.say(Event::Refused { volume: id, session, refusal });
         }
     }
 }

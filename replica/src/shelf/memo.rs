@@ -3,7 +3,7 @@
 //! A memo has no entry in the log. The next checkpoint stores it, and one is made for it soon. A crash
 //! before that leaves the memo before, so it is for what can be said again.
 
-use super::{Shelf, ShelfError};
+use super::{ShelfError, control::Controller};
 use holdfast_types::{ReplicaId, VolumeId};
 use std::sync::Arc;
 
@@ -12,13 +12,35 @@ pub use crate::store::MEMO_BYTES_MAX;
 /// Longest wait for a checkpoint that comes anyway: a few memos share one.
 const SOON_MS: u64 = 1000;
 
-impl Shelf {
-    /// Keeps a memo of at most [`MEMO_BYTES_MAX`] with a replica, in place of the one before. On stable storage
-    /// within seconds.
-    ///
-    /// # Errors
-    /// The replica is not here, the disk has failed, or the memo is too long.
-    pub fn set_memo(
+/// Since when a memo waits for a checkpoint.
+#[derive(Debug, Default)]
+pub(super) struct Memos {
+    since_ms: Option<u64>,
+}
+
+impl Memos {
+    /// Something has changed that only a checkpoint stores.
+    pub(super) fn changed(&mut self, now_ms: u64) {
+        self.since_ms.get_or_insert(now_ms);
+    }
+
+    pub(super) fn are_unsaved(&self) -> bool {
+        self.since_ms.is_some()
+    }
+
+    /// Whether a memo has waited for long enough.
+    pub(super) fn are_due(&self, now_ms: u64) -> bool {
+        self.since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= SOON_MS)
+    }
+
+    /// The store has them, for its next checkpoint.
+    pub(super) fn saved(&mut self) {
+        self.since_ms = None;
+    }
+}
+
+impl Controller<'_> {
+    pub(super) fn take_memo(
         &mut self,
         volume: VolumeId,
         replica: ReplicaId,
@@ -34,13 +56,8 @@ impl Shelf {
         };
         if held.memo != memo {
             held.memo = memo;
-            self.memo_since_ms.get_or_insert(self.time.now_ms);
+            self.controls.memos.changed(self.clock.now_ms());
         }
         Ok(())
-    }
-
-    /// Whether a memo has waited for long enough.
-    pub(super) fn is_memo_due(&self) -> bool {
-        self.memo_since_ms.is_some_and(|since| self.time.now_ms.saturating_sub(since) >= SOON_MS)
     }
 }

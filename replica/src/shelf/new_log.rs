@@ -17,11 +17,27 @@
 //! Until both superblocks say so the log is where it was, whole, and whatever is in the new ring
 //! is nobody's; from then on nothing of the old one is needed.
 
-use super::{Kind, Shelf, ShelfError, WantedLog, replica::Replica, round::Phase, token};
-use crate::store::LogInfo;
+use super::{
+    ShelfError, WantedLog,
+    clock::Clock,
+    control::Controls,
+    health::Health,
+    journal::Journal,
+    out::Out,
+    peers::Peers,
+    readers::Readers,
+    replica::Replica,
+    replicas::Replicas,
+    round::Round,
+    token::{Kind, token},
+};
+use crate::store::{LogInfo, Store};
 use holdfast_io::{Buf, Disk, DiskError, DiskErrorKind, FileId, Op, OpResult, Token};
-use holdfast_types::mutant::{self, Mutant};
-use holdfast_wal::{Config, Ring};
+use holdfast_types::{
+    DiskId,
+    mutant::{self, Mutant},
+};
+use holdfast_wal::{Config, Ring, Start};
 
 /// Zeroes that are written with one operation: durably, so that nobody else's flush has to wait
 /// for more than this. One follows the other while nobody uses the disk; with users, one is begun
@@ -45,13 +61,6 @@ pub(super) struct NewLog {
     target: Option<Target>,
     /// Operations that have not ended.
     in_flight: u32,
-}
-
-impl NewLog {
-    /// Whether no operation is under way.
-    pub(super) fn rests(&self) -> bool {
-        self.in_flight == 0
-    }
 }
 
 /// The ring that the log moves to.
@@ -96,25 +105,32 @@ enum Step {
     GiveBack = 4,
 }
 
-impl Shelf {
-    pub(super) fn take_log_shape(
+impl NewLog {
+    /// Whether no operation is under way.
+    pub(super) fn rests(&self) -> bool {
+        self.in_flight == 0
+    }
+
+    pub(super) fn shape(
         &mut self,
         disk: &mut dyn Disk,
         wanted: &WantedLog,
+        used: &Ring,
+        store: &mut Store,
+        out: &mut Out,
     ) -> Result<(), ShelfError> {
         let WantedLog { segment_bytes, segments, apart, once_used } = *wanted;
         let config = Config { segment_bytes, segments }.validate();
         let config = config.map_err(|error| ShelfError::Options(error.to_string()))?;
         // What an earlier move left, or one that was given up.
-        for (file, bytes) in self.store.spare_logs(disk) {
-            self.give_back(file, 0, bytes);
+        for (file, bytes) in store.spare_logs(disk) {
+            self.give_back(file, 0, bytes, out);
         }
-        let used = self.wal.ring();
-        if used.config == config && used.indexed && self.store.log_is_apart() == apart {
+        if used.config == config && used.indexed && store.log_is_apart() == apart {
             return Ok(());
         }
-        let ring = self.store.other_ring(disk, config, apart)?;
-        self.new_log.target = ring.map(|ring| Target {
+        let ring = store.other_ring(disk, config, apart)?;
+        self.target = ring.map(|ring| Target {
             ring,
             flushes: disk.flushes(ring.file),
             once_used,
@@ -124,9 +140,8 @@ impl Shelf {
     }
 
     /// How much of a new log is laid out, and its size, in bytes.
-    #[must_use]
-    pub fn new_log_progress(&self) -> Option<(u64, u64)> {
-        let new = self.new_log.target.as_ref()?;
+    pub(super) fn progress(&self) -> Option<(u64, u64)> {
+        let new = self.target.as_ref()?;
         if new.once_used && matches!(new.stage, Stage::Waiting(_)) {
             return None;
         }
@@ -139,49 +154,175 @@ impl Shelf {
     }
 
     /// Whether nothing may be logged, since the log is about to go on elsewhere.
-    pub(super) fn is_leaving_log(&self) -> bool {
-        matches!(self.new_log.target, Some(Target { stage: Stage::Leaving { .. }, .. }))
+    pub(super) fn is_leaving(&self) -> bool {
+        matches!(self.target, Some(Target { stage: Stage::Leaving { .. }, .. }))
     }
 
     /// Whether rounds are to leave as little as they can, so that the log can move.
-    pub(super) fn is_log_move_due(&self) -> bool {
-        matches!(self.new_log.target, Some(Target { stage: Stage::Ready { .. }, .. }))
-            && self.counts.settled > LEAVE_UNAPPLIED_MAX / 2
+    pub(super) fn is_move_due(&self, replicas: &Replicas) -> bool {
+        matches!(self.target, Some(Target { stage: Stage::Ready { .. }, .. }))
+            && replicas.counts().settled > LEAVE_UNAPPLIED_MAX / 2
     }
 
     /// Whether a round may begin that leaves nothing in the log: all that is in it is durable and
     /// known to be committed.
-    pub(super) fn may_leave_log(&self) -> bool {
+    pub(super) fn may_leave(&self, replicas: &Replicas, journal: &Journal) -> bool {
         let can_go = |volume: &Replica| {
             let first = volume.log.record(volume.log.appliable().next());
             first.is_none_or(|record| record.logged.is_none())
         };
-        self.is_leaving_log()
-            && self.intake.pending.is_empty()
-            && self.wal.is_idle()
-            && (self.replicas.iter().all(can_go) || mutant::active(Mutant::LogLeftUnapplied))
+        self.is_leaving()
+            && journal.intake.under_way() == 0
+            && journal.wal.is_idle()
+            && (replicas.iter().all(can_go) || mutant::active(Mutant::LogLeftUnapplied))
     }
 
+    /// Time passed.
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        match self.target.as_mut().map(|target| &mut target.stage) {
+            Some(Stage::Waiting(since_ms)) => {
+                since_ms.get_or_insert(now_ms);
+            }
+            Some(Stage::Zeroing { may_write, .. }) => *may_write = true,
+            _ => {}
+        }
+    }
+
+    /// Something cannot be applied yet: the log goes on where it is, for now.
+    pub(super) fn stay(&mut self, now_ms: u64) {
+        if let Some(Target { stage, .. }) = &mut self.target
+            && let Stage::Leaving { since_ms } = *stage
+        {
+            *stage = Stage::Ready { since_ms, not_before_ms: now_ms + RETRY_MS };
+        }
+    }
+
+    /// An operation has ended. An error is a failure of the disk, for the caller to take up.
+    pub(super) fn step_done(
+        &mut self,
+        step: u32,
+        result: Result<OpResult, DiskError>,
+        now_ms: u64,
+        out: &mut Out,
+    ) -> Result<(), DiskError> {
+        let is = |wanted: Step| step == wanted as u32;
+        self.in_flight -= 1;
+        match (result, &mut self.target) {
+            // The old log's space; its length stays.
+            (Err(error), _) if is(Step::GiveBack) => {
+                tracing::debug!(%error, "the space of a log that is not used stays taken");
+            }
+            (Err(error), new) if error.kind == DiskErrorKind::NoSpace => {
+                tracing::warn!(%error, "no room for a log of the size that was asked for");
+                if let Some(Target { ring, .. }) = new.take() {
+                    self.give_back_ring(&ring, out);
+                }
+            }
+            (Err(error), _) => return Err(error),
+            (Ok(OpResult::Written(bufs)), _) => out.keep_bufs(bufs),
+            (Ok(_), None) => {}
+            (Ok(_), Some(Target { stage, .. })) if is(Step::Allocate) => {
+                *stage = Stage::Zeroing { begun: 0, may_write: true };
+            }
+            (Ok(_), Some(Target { stage, .. })) if is(Step::Sync) => {
+                *stage = Stage::Ready { since_ms: now_ms, not_before_ms: now_ms };
+            }
+            (Ok(_), Some(_)) => {}
+        }
+        Ok(())
+    }
+
+    /// What the last checkpoint of a round says of the log that is about to be left: that it
+    /// starts in the new ring. `None` if the log stays.
+    pub(super) fn next_log(
+        &mut self,
+        old: &Ring,
+        replicas: &Replicas,
+        now_ms: u64,
+        out: &mut Out,
+    ) -> Option<LogInfo> {
+        if !self.is_leaving() {
+            return None;
+        }
+        let is_empty = |volume: &Replica| {
+            let first = volume.log.records().next();
+            first.is_none_or(|(_, record)| record.logged.is_none())
+        };
+        let is_empty = replicas.iter().all(is_empty);
+        if !is_empty && !mutant::active(Mutant::LogLeftUnapplied) {
+            self.stay(now_ms);
+            return None;
+        }
+        let ring = self.target.as_ref()?.ring;
+        if mutant::active(Mutant::HalfConverted) && !old.indexed {
+            self.give_back_ring(old, out);
+        }
+        Some(LogInfo { ring, start: ring.first() })
+    }
+
+    /// Both superblocks say that the log is in the new ring.
+    pub(super) fn enter(
+        &mut self,
+        journal: &mut Journal,
+        start: &Start,
+        disk: DiskId,
+        out: &mut Out,
+    ) {
+        let Some(Target { ring, flushes, .. }) = self.target.take() else { return };
+        let old = *journal.wal.ring();
+        journal.move_to(ring, start, flushes);
+        self.give_back_ring(&old, out);
+        let mib = ring.config.ring_bytes() >> 20;
+        tracing::info!(%disk, mib, "the write-ahead log has its new size");
+    }
+
+    fn give_back_ring(&mut self, ring: &Ring, out: &mut Out) {
+        self.give_back(ring.file, ring.base, ring.bytes(), out);
+    }
+
+    fn give_back(&mut self, file: FileId, offset: u64, len: u64, out: &mut Out) {
+        self.in_flight += 1;
+        out.ops.push(step_token(Step::GiveBack), Op::Discard { file, offset, len });
+    }
+}
+
+/// Lays the new ring out, and finds the moment to leave the old one.
+pub(super) struct LogMover<'a> {
+    pub(super) new_log: &'a mut NewLog,
+    pub(super) out: &'a mut Out,
+    pub(super) round: &'a Round,
+    pub(super) replicas: &'a Replicas,
+    pub(super) journal: &'a Journal,
+    pub(super) controls: &'a Controls,
+    pub(super) readers: &'a Readers,
+    pub(super) peers: &'a Peers,
+    pub(super) clock: &'a Clock,
+    pub(super) health: &'a Health,
+}
+
+impl LogMover<'_> {
     /// Takes the steps that can be taken now.
     pub(super) fn turn_new_log(&mut self) {
-        if self.failed.is_some() {
+        if self.health.has_failed() {
             return;
         }
-        if self.round.draining {
+        if self.round.is_draining() {
             // Whoever stops does not wait for this.
-            if self.round.phase == Phase::Idle {
-                self.stay_in_log();
+            if self.round.is_idle() {
+                self.new_log.stay(self.clock.now_ms());
             }
             return;
         }
-        let (now_ms, quiet) = (self.time.now_ms, self.is_quiet() && self.reads.tasks.is_empty());
-        let may_leave = !self.intake.damaged
-            && self.round.phase == Phase::Idle
+        let (now_ms, quiet) =
+            (self.clock.now_ms(), self.clock.is_quiet() && self.readers.reads.is_empty());
+        let may_leave = !self.health.is_damaged()
+            && self.round.is_idle()
             && self.controls.resets.is_empty()
-            && self.fills.is_empty();
-        let unapplied = self.counts.unapplied;
-        let was_full = self.wal.cut().position.get() >= self.wal.ring().config.ring_bytes();
-        let NewLog { target: Some(target), in_flight } = &mut self.new_log else { return };
+            && !self.peers.is_fetching();
+        let unapplied = self.replicas.counts().unapplied;
+        let was_full =
+            self.journal.wal.cut().position.get() >= self.journal.wal.ring().config.ring_bytes();
+        let NewLog { target: Some(target), in_flight } = &mut *self.new_log else { return };
         let Target { ring, once_used, stage, .. } = target;
         match stage {
             Stage::Waiting(since_ms) => {
@@ -189,7 +330,7 @@ impl Shelf {
                 if waited >= BEGIN_AFTER_MS && *in_flight == 0 && (was_full || !*once_used) {
                     *stage = Stage::Allocating;
                     let op = Op::Allocate { file: ring.file, offset: ring.base, len: ring.bytes() };
-                    self.ops.push(step_token(Step::Allocate), op);
+                    self.out.ops.push(step_token(Step::Allocate), op);
                     *in_flight += 1;
                 }
             }
@@ -198,18 +339,18 @@ impl Shelf {
                 if *begun < ring.bytes() && *in_flight == 0 && (quiet || *may_write) {
                     *may_write = false;
                     let len = (ring.bytes() - *begun).min(ZEROES_BYTES);
-                    let mut bufs = self.spare_bufs.pop().unwrap_or_default();
+                    let mut bufs = self.out.bufs();
                     bufs.push(Buf::zeroes(len as usize));
                     let (file, offset) = (ring.file, ring.base + *begun);
                     let op = Op::Write { file, offset, bufs, durable: true };
-                    self.ops.push(step_token(Step::Zero), op);
+                    self.out.ops.push(step_token(Step::Zero), op);
                     *begun += len;
                     *in_flight += 1;
                 }
                 if *begun == ring.bytes() && *in_flight == 0 {
                     *stage = Stage::Syncing;
                     *in_flight += 1;
-                    self.ops.push(step_token(Step::Sync), Op::Sync { file: ring.file });
+                    self.out.ops.push(step_token(Step::Sync), Op::Sync { file: ring.file });
                 }
             }
             Stage::Syncing => {}
@@ -221,104 +362,11 @@ impl Shelf {
                 }
             }
             Stage::Leaving { since_ms } => {
-                if now_ms.saturating_sub(*since_ms) > LEAVING_MS_MAX
-                    && self.round.phase == Phase::Idle
-                {
-                    self.stay_in_log();
+                if now_ms.saturating_sub(*since_ms) > LEAVING_MS_MAX && self.round.is_idle() {
+                    self.new_log.stay(self.clock.now_ms());
                 }
             }
         }
-    }
-
-    /// Time passed.
-    pub(super) fn tick_new_log(&mut self) {
-        match self.new_log.target.as_mut().map(|target| &mut target.stage) {
-            Some(Stage::Waiting(since_ms)) => {
-                since_ms.get_or_insert(self.time.now_ms);
-            }
-            Some(Stage::Zeroing { may_write, .. }) => *may_write = true,
-            _ => {}
-        }
-    }
-
-    /// Something cannot be applied yet: the log goes on where it is, for now.
-    pub(super) fn stay_in_log(&mut self) {
-        if let Some(Target { stage, .. }) = &mut self.new_log.target
-            && let Stage::Leaving { since_ms } = *stage
-        {
-            *stage = Stage::Ready { since_ms, not_before_ms: self.time.now_ms + RETRY_MS };
-        }
-    }
-
-    pub(super) fn new_log_step(&mut self, step: u32, result: Result<OpResult, DiskError>) {
-        let is = |wanted: Step| step == wanted as u32;
-        let now_ms = self.time.now_ms;
-        self.new_log.in_flight -= 1;
-        match (result, &mut self.new_log.target) {
-            // The old log's space; its length stays.
-            (Err(error), _) if is(Step::GiveBack) => {
-                tracing::debug!(%error, "the space of a log that is not used stays taken");
-            }
-            (Err(error), new) if error.kind == DiskErrorKind::NoSpace => {
-                tracing::warn!(%error, "no room for a log of the size that was asked for");
-                if let Some(Target { ring, .. }) = new.take() {
-                    self.give_back_ring(&ring);
-                }
-            }
-            (Err(error), _) => self.fail(error),
-            (Ok(OpResult::Written(bufs)), _) => self.keep_bufs(bufs),
-            (Ok(_), None) => {}
-            (Ok(_), Some(Target { stage, .. })) if is(Step::Allocate) => {
-                *stage = Stage::Zeroing { begun: 0, may_write: true };
-            }
-            (Ok(_), Some(Target { stage, .. })) if is(Step::Sync) => {
-                *stage = Stage::Ready { since_ms: now_ms, not_before_ms: now_ms };
-            }
-            (Ok(_), Some(_)) => {}
-        }
-    }
-
-    /// What the last checkpoint of a round says of the log that is about to be left: that it
-    /// starts in the new ring. `None` if the log stays.
-    pub(super) fn next_log(&mut self) -> Option<LogInfo> {
-        if !self.is_leaving_log() {
-            return None;
-        }
-        let is_empty = |volume: &Replica| {
-            let first = volume.log.records().next();
-            first.is_none_or(|(_, record)| record.logged.is_none())
-        };
-        let is_empty = self.replicas.iter().all(is_empty);
-        if !is_empty && !mutant::active(Mutant::LogLeftUnapplied) {
-            self.stay_in_log();
-            return None;
-        }
-        let (old, ring) = (*self.wal.ring(), self.new_log.target.as_ref()?.ring);
-        if mutant::active(Mutant::HalfConverted) && !old.indexed {
-            self.give_back_ring(&old);
-        }
-        Some(LogInfo { ring, start: ring.first() })
-    }
-
-    /// Both superblocks say that the log is in the new ring.
-    pub(super) fn enter_new_log(&mut self) {
-        let Some(Target { ring, flushes, .. }) = self.new_log.target.take() else { return };
-        let old = *self.wal.ring();
-        self.wal.move_to(ring, &self.round.start);
-        self.wal.set_flushing(flushes);
-        self.set_limits();
-        self.give_back_ring(&old);
-        let mib = ring.config.ring_bytes() >> 20;
-        tracing::info!(disk = %self.disk_id(), mib, "the write-ahead log has its new size");
-    }
-
-    fn give_back_ring(&mut self, ring: &Ring) {
-        self.give_back(ring.file, ring.base, ring.bytes());
-    }
-
-    fn give_back(&mut self, file: FileId, offset: u64, len: u64) {
-        self.new_log.in_flight += 1;
-        self.ops.push(step_token(Step::GiveBack), Op::Discard { file, offset, len });
     }
 }
 

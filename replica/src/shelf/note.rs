@@ -14,60 +14,49 @@
 //! a frame that would be written anyway, for the round's mark.
 
 use super::{
-    Shelf,
-    append::Pending,
+    intake::Pending,
+    journal::Journal,
     log::{Step, VolumeLog},
     meta::{Body, Meta},
-    replica::VolIx,
+    replicas::Replicas,
 };
-use holdfast_types::Lsn;
-use holdfast_wal::{Entry, EntryId};
+use holdfast_wal::EntryId;
 
-impl Shelf {
-    /// The log has been cut: what lies below will not be read once a checkpoint has the cut.
-    pub(super) fn cut_known(&mut self) {
-        for volume in self.replicas.iter_mut() {
-            volume.log.step(Step::Cut);
+/// The log has been cut: what lies below will not be read once a checkpoint has the cut.
+pub(super) fn cut_known(replicas: &mut Replicas) {
+    for volume in replicas.iter_mut() {
+        volume.log.step(Step::Cut);
+    }
+}
+
+/// A checkpoint has the cut.
+pub(super) fn start_known(replicas: &mut Replicas) {
+    for volume in replicas.iter_mut() {
+        volume.log.step(Step::Start);
+    }
+}
+
+/// Logs what is committed of each volume that could be applied further than the log says,
+/// and is `worth` it; the last note, if any. A note is no entry that makes the next round
+/// worth while. Where the ring is full, the volume waits for another round.
+pub(super) fn note_commits(
+    replicas: &Replicas,
+    journal: &mut Journal,
+    worth: impl Fn(&VolumeLog) -> bool,
+) -> Option<EntryId> {
+    let mut last = None;
+    for (at, volume) in replicas.numbered() {
+        let (log, replica) = (&volume.log, volume.replica);
+        // Behind its deletion it would be nobody's.
+        if volume.deleted.is_some() || log.appliable() <= log.known() || !worth(log) {
+            continue;
+        }
+        let committed = log.settled();
+        let meta = Meta::new(replica, Body::Note { committed });
+        let note = Pending::Note { volume: at, committed };
+        if let Ok(entry) = journal.intake.log_for_round(&mut journal.wal, &meta, &[], None, note) {
+            last = Some(entry);
         }
     }
-
-    /// A checkpoint has the cut.
-    pub(super) fn start_known(&mut self) {
-        for volume in self.replicas.iter_mut() {
-            volume.log.step(Step::Start);
-        }
-    }
-
-    /// Logs what is committed of each volume that could be applied further than the log says,
-    /// and is `worth` it; whether of any. A note is no entry that makes the next round
-    /// worth while. Where the ring is full, the volume waits for another round.
-    pub(super) fn note_commits(&mut self, worth: impl Fn(&VolumeLog) -> bool) -> bool {
-        let before = self.round.noted;
-        for at in self.replicas.numbers() {
-            let Some(volume) = self.replicas.get(at) else { continue };
-            let (log, replica) = (&volume.log, volume.replica);
-            // Behind its deletion it would be nobody's.
-            if volume.deleted.is_some() || log.appliable() <= log.known() || !worth(log) {
-                continue;
-            }
-            let committed = log.settled();
-            let meta = Meta::new(replica, Body::Note { committed });
-            let (meta, crcs) = (meta.encode(&mut self.intake.meta), &[]);
-            let entry = Entry { meta, crcs, payload: None, external: false };
-            if let Ok(entry) = self.wal.append_reserved(entry) {
-                let note = Pending::Note { volume: at, committed };
-                self.intake.pending.push_back((entry, note));
-                self.round.noted = entry;
-            }
-        }
-        self.round.noted > before
-    }
-
-    /// A durable entry says what is committed.
-    pub(super) fn commit_durable(&mut self, at: VolIx, committed: Lsn, entry: EntryId) {
-        let above_cut = entry > self.round.upto;
-        if let Some(volume) = self.replicas.get_mut(at) {
-            volume.log.step(Step::Known { committed, above_cut });
-        }
-    }
+    last
 }

@@ -7,8 +7,15 @@
 //! debt has to stay below a half.
 
 use super::{
-    Shelf,
+    clock::Clock,
+    control::Controls,
+    health::Health,
+    journal::Journal,
+    new_log::NewLog,
+    peers::Peers,
+    replicas::Replicas,
     round::{Phase, Round},
+    storage::Storage,
 };
 use std::ops::RangeInclusive;
 
@@ -34,95 +41,95 @@ const APPLY_IN_FLIGHT_CALM: usize = 4;
 const URGENT_DEBT: RangeInclusive<f64> = 1.0 / ROUND_AT_DIVISOR as f64..=0.47;
 /// So too by what is really taken, whatever the debt,
 const URGENT_TAKEN: RangeInclusive<f64> = 0.85..=0.95;
-/// and by [`Shelf::fresh_rounds_due`]: what fresh slots replace takes space until a round ends.
+/// and by [`Pace::fresh_rounds_due`]: what fresh slots replace takes space until a round ends.
 const URGENT_FRESH: RangeInclusive<f64> = 4.0..=12.0;
 /// Below this part a round that began in a quiet hour waits for the next one.
 const PAUSED_TAKEN: f64 = 0.25;
-/// So long nobody has written anything in a quiet hour.
-const QUIET_MS: u64 = 300;
 /// Slots that one turn starts: those without data to write are applied at once, each in some
 /// microseconds, and whoever else the thread serves waits for the turn to end.
 pub(super) const APPLY_IN_TURN_MAX: usize = 128;
 
-/// What lies below the cut of the round that runs.
-#[derive(Debug, Default)]
-pub(super) struct Below {
-    ring_bytes: u64,
-    /// What its settled records count against the unapplied limit,
-    charge: u64,
-    /// and those of them that have left the log.
-    pub(super) applied: u64,
-    fresh_slots: u64,
+/// Decides when a round begins and how fast it goes, by what the parts have and wait for.
+pub(super) struct Pace<'a> {
+    pub(super) round: &'a Round,
+    pub(super) replicas: &'a Replicas,
+    pub(super) journal: &'a Journal,
+    pub(super) storage: &'a Storage,
+    pub(super) new_log: &'a NewLog,
+    pub(super) controls: &'a Controls,
+    pub(super) peers: &'a Peers,
+    pub(super) clock: &'a Clock,
+    pub(super) health: &'a Health,
 }
 
-impl Shelf {
+impl Pace<'_> {
     pub(super) fn round_is_wanted(&self) -> bool {
-        if self.is_leaving_log() && !self.may_leave_log() {
+        let may_leave_log = self.new_log.may_leave(self.replicas, self.journal);
+        if self.new_log.is_leaving() && !may_leave_log {
             return false;
         }
-        let Round { start, draining, idle, activity_seen, .. } = self.round;
-        let ring = self.wal.ring().config.ring_bytes();
-        let logged = self.wal.cut().position.since(start.position);
-        let short_of_ring = self.ring_used() > self.limits.ring_capacity / ROUND_AT_DIVISOR
+        let ring = self.journal.wal.ring().config.ring_bytes();
+        let logged = self.journal.wal.cut().position.since(self.round.start().position);
+        let limits = self.journal.limits();
+        let short_of_ring = self.journal.ring_used() > limits.ring_capacity / ROUND_AT_DIVISOR
             && logged > ring / RING_GAIN_DIVISOR;
-        let freeing = self.store.deferred_slots() > 0
-            || self.space.holds()
+        let freeing = self.storage.store.deferred_slots() > 0
+            || self.storage.space.holds()
             // A removal frees as it goes, and ends with a checkpoint.
-            || self.store.is_removing();
-        let much = self.counts.settled >= self.limits.unapplied_max / ROUND_AT_DIVISOR
+            || self.storage.store.is_removing();
+        let much = self.replicas.counts().settled >= limits.unapplied_max / ROUND_AT_DIVISOR
             || self.fresh_rounds_due() > 0;
-        self.may_leave_log()
-            || (much || self.is_log_move_due()) && self.has_appliable()
+        may_leave_log
+            || (much || self.new_log.is_move_due(self.replicas)) && self.replicas.has_appliable()
             || short_of_ring
-            || self.intake.blocked && self.intake.entries_since_cut > 0
-            || self.store.dirty_bytes() >= self.store.dirty_limit()
-            || self.is_room_awaited() && (freeing || self.has_appliable())
+            || self.journal.intake.is_blocked() && self.journal.intake.entries_since_cut() > 0
+            || self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit()
+            || self.is_room_awaited() && (freeing || self.replicas.has_appliable())
             || self.is_round_awaited()
-            || self.is_memo_due()
-            || (draining || idle && self.time.activity == activity_seen) && self.has_work()
+            || self.controls.memos.are_due(self.clock.now_ms())
+            || (self.round.is_draining() || self.clock.is_idle()) && self.has_work()
+    }
+
+    /// Whether a round would leave less behind than there is.
+    pub(super) fn has_work(&self) -> bool {
+        let logged = self.journal.intake.entries_since_cut() > 0
+            || self.replicas.has_appliable()
+            || self.storage.space.holds()
+            || self.peers.fills.are_unsaved()
+            || self.controls.memos.are_unsaved();
+        // A damaged log is not applied.
+        logged && !self.health.is_damaged()
+            || self.storage.store.deferred_slots() > 0
+            || self.storage.store.is_removing()
     }
 
     /// How many rounds the fresh slots are worth that no finished round has taken.
     fn fresh_rounds_due(&self) -> u64 {
         let (least, most) = (*ROUND_AT_FRESH_SLOTS.start(), *ROUND_AT_FRESH_SLOTS.end());
-        let each = (self.store.slots() / ROUND_AT_FRESH_DIVISOR).clamp(least, most);
-        (self.round.below.fresh_slots + self.intake.fresh_since_cut) / each
-    }
-
-    /// The log was cut just now.
-    pub(super) fn measure_cut(&mut self) {
-        let fresh = std::mem::take(&mut self.intake.fresh_since_cut);
-        self.round.below = Below {
-            ring_bytes: self.ring_used(),
-            charge: self.counts.settled,
-            applied: 0,
-            fresh_slots: self.round.below.fresh_slots + fresh,
-        };
-    }
-
-    fn ring_used(&self) -> u64 {
-        self.limits.ring_capacity.saturating_sub(self.wal.free_bytes())
+        let each = (self.storage.store.slots() / ROUND_AT_FRESH_DIVISOR).clamp(least, most);
+        (self.round.below().fresh_slots + self.journal.fresh.slots_since_cut()) / each
     }
 
     /// The parts of the log that are taken and that are debt, each by the limit that is nearer.
     fn taken_and_debt(&self) -> (f64, f64) {
         let part = |settled: f64, used: f64| {
-            let of_ring = used / self.limits.ring_capacity.max(1) as f64;
-            of_ring.max(settled / self.limits.unapplied_max.max(1) as f64)
+            let of_ring = used / self.journal.limits().ring_capacity.max(1) as f64;
+            of_ring.max(settled / self.journal.limits().unapplied_max.max(1) as f64)
         };
-        let (settled, used) = (self.counts.settled as f64, self.ring_used() as f64);
-        let (below, given_out) = (&self.round.below, self.round.piece.charge_given_out());
+        let (settled, used) =
+            (self.replicas.counts().settled as f64, self.journal.ring_used() as f64);
+        let (below, given_out) = (self.round.below(), self.round.piece.charge_given_out());
         let done = ((below.applied as f64 + given_out) / below.charge.max(1) as f64).min(1.0);
         (part(settled, used), part(settled - given_out, used - done * below.ring_bytes as f64))
     }
 
     /// How many slots to apply at a time.
     pub(super) fn apply_at_a_time(&self) -> usize {
-        let is_waited_for = self.round.draining
-            || self.intake.blocked
+        let is_waited_for = self.round.is_draining()
+            || self.journal.intake.is_blocked()
             || self.is_room_awaited()
             || self.is_round_awaited();
-        if self.is_quiet() || is_waited_for {
+        if self.clock.is_quiet() || is_waited_for {
             return APPLY_IN_FLIGHT_MAX;
         }
         let ((taken, debt), fresh) = (self.taken_and_debt(), self.fresh_rounds_due());
@@ -138,36 +145,27 @@ impl Shelf {
         APPLY_IN_FLIGHT_CALM + more as usize
     }
 
-    /// Whether nobody writes.
-    pub(super) fn is_quiet(&self) -> bool {
-        let Round { activity_seen, idle_since_ms, .. } = self.round;
-        self.time.activity == activity_seen
-            && self.time.now_ms.saturating_sub(idle_since_ms) >= QUIET_MS
-    }
-
-    /// Whether a round has more to do at once, though no operation is going to end: the next turn
-    /// is wanted as soon as others have had theirs.
-    #[must_use]
-    pub fn wants_turn(&self) -> bool {
-        self.failed.is_none()
+    /// Whether a round has more to do at once, though no operation is going to end.
+    pub(super) fn wants_turn(&self) -> bool {
+        !self.health.has_failed()
             && self.round.holds_volumes()
             && self.round.tasks.is_empty()
-            && (self.round.phase == Phase::Choosing
+            && (self.round.phase() == Phase::Choosing
                 || self.round.piece.is_given_out()
                 || self.apply_at_a_time() > 0)
     }
 
     /// Whether someone waits for room, which a round may free.
-    pub(super) fn is_room_awaited(&self) -> bool {
-        self.space.is_wanted() || self.fills.is_short()
+    fn is_room_awaited(&self) -> bool {
+        self.storage.is_room_wanted() || self.peers.fills.is_short()
     }
 
     /// Whether someone waits for the end of a round, whatever it applies.
-    pub(super) fn is_round_awaited(&self) -> bool {
-        self.fills.is_jump_due()
+    fn is_round_awaited(&self) -> bool {
+        self.peers.jumps.is_due()
             || !self.controls.resets.is_empty()
-            || self.is_apply_awaited()
-            || self.is_leaving_log()
-            || self.is_log_move_due()
+            || self.peers.awaited.is_due(self.replicas)
+            || self.new_log.is_leaving()
+            || self.new_log.is_move_due(self.replicas)
     }
 }

@@ -7,7 +7,7 @@
 use super::{ReadError, Shelf, Tag};
 use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::{
-    Refusal,
+    Credits, Refusal,
     catchup::{Opened, SlotCopy},
 };
 
@@ -53,40 +53,40 @@ impl Shelf {
     /// first applies all up to `settle`; otherwise the asker needs only
     /// records. Answered by [`Event::SourceOpened`](super::Event::SourceOpened).
     pub fn source_open(&mut self, tag: Tag, volume: VolumeId, above: Lsn, settle: Lsn) {
-        self.take_source_open(tag, volume, above, settle);
+        self.awaiter().take_source_open(tag, volume, above, settle);
     }
 
     /// Source: slots from `from` on whose LSN is above `above`, discarded ones
     /// included; as many as one answer holds. Answered by [`Event::SourceSlots`](super::Event::SourceSlots).
     pub fn source_slots(&mut self, tag: Tag, volume: VolumeId, from: SlotNo, above: Lsn) {
-        self.take_source_slots(tag, volume, from, above);
+        self.copier().take_source_slots(tag, volume, from, above);
     }
 
     /// Source: records from `from` on, as many as one answer holds; none when the log begins
     /// above, or ends below. Committed ones, and those above that are the log of the
     /// engine that this replica follows. Answered by [`Event::SourceRecords`](super::Event::SourceRecords).
     pub fn source_records(&mut self, tag: Tag, volume: VolumeId, from: Lsn) {
-        self.take_source_records(tag, volume, from);
+        self.copier().take_source_records(tag, volume, from);
     }
 
     /// Sink: takes slots of a source that had applied up to `applied` when it
     /// answered; those that are as new here already are skipped. The data must have
     /// been compared with its checksums. Answered by [`Event::Filled`](super::Event::Filled).
     pub fn fill(&mut self, tag: Tag, volume: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
-        self.take_fill(tag, volume, slots, applied);
+        self.filler().take_fill(tag, volume, slots, applied);
     }
 
     /// Sink: every slot that the source changed up to `opened.applied` is here, so
     /// the log goes on above. Durable when [`Event::FillDone`](super::Event::FillDone) answers it.
     pub fn fill_done(&mut self, tag: Tag, volume: VolumeId, opened: Opened) {
-        self.take_fill_done(tag, volume, opened);
+        self.filler().take_fill_done(tag, volume, opened);
     }
 
     /// Sink: applies all that the log holds; what is not settled is waited for.
     /// One call a volume: a later one takes the place of an earlier one.
     /// Answered by [`Event::SettledAll`](super::Event::SettledAll).
     pub fn settle_all(&mut self, tag: Tag, volume: VolumeId) {
-        self.take_settle_all(tag, volume);
+        self.awaiter().take_settle_all(tag, volume);
     }
 
     /// Applies nothing above what is settled now, which is returned, until
@@ -94,12 +94,13 @@ impl Shelf {
     /// [`HOLD_MS_MAX`] from now; a second call only moves the end. Writes go on. A
     /// hold that leaves the log or the volume no room, or that a catch-up waits for, ends early.
     pub fn hold(&mut self, volume: VolumeId, until_ms: u64) -> Result<Lsn, Refusal> {
-        self.take_hold(volume, until_ms)
+        let at = self.replicas.may_show(&self.health, volume)?;
+        self.replicas.hold(at, until_ms, self.clock.now_ms())
     }
 
     /// Ends a hold.
     pub fn release(&mut self, volume: VolumeId) {
-        self.end_hold(volume);
+        self.replicas.end_hold(volume);
     }
 
     /// What the replica holds at `at` of the `count` slots from `from` on, of which
@@ -107,16 +108,16 @@ impl Shelf {
     /// be it the slots or the log, and compared with the checksums kept. Slots with
     /// nothing present are left out. Answered by [`Event::Digest`](super::Event::Digest).
     pub fn digest(&mut self, tag: Tag, volume: VolumeId, at: Lsn, from: SlotNo, count: u64) {
-        self.take_digest(tag, volume, at, from, count);
+        self.copier().take_digest(tag, volume, at, from, count);
     }
 
     /// Credits of one volume: [`Self::credits`], and of the log no more than keeps
     /// what this volume has unsettled below what is left for all.
     #[must_use]
-    pub fn credits_of(&self, volume: VolumeId) -> super::Credits {
-        match self.serving(volume) {
-            Ok(at) => self.credits_of_volume(at),
-            Err(_) => self.credits_now(),
+    pub fn credits_of(&self, volume: VolumeId) -> Credits {
+        match self.replicas.serving(volume) {
+            Ok(at) => self.creditor().credits_of_volume(at),
+            Err(_) => self.creditor().credits_now(),
         }
     }
 }

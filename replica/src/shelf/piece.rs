@@ -6,9 +6,10 @@
 //! one takes longer to choose than a turn may take, so it is chosen over several.
 
 use super::{
-    Shelf,
     log::{Step, VolumeLog},
     replica::{VolIx, is_logged_upto},
+    replicas::Replicas,
+    storage::Storage,
 };
 use crate::store::{LeafForm, LeafNo};
 use holdfast_types::{BLOCK_BYTES, IdMap, Lsn, SlotNo};
@@ -50,11 +51,11 @@ pub(super) struct Piece {
     /// How far each volume is applied.
     targets: Vec<(VolIx, Lsn)>,
     /// Nothing below the cut will be needed after it.
-    pub(super) is_last: bool,
+    is_last: bool,
 }
 
 impl Piece {
-    fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         (self.volume, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
         (self.given_out, self.charge) = (0, 0);
         self.leaves.clear();
@@ -91,111 +92,104 @@ impl Piece {
     pub(super) fn charge_given_out(&self) -> f64 {
         self.charge as f64 * self.given_out as f64 / self.slots.max(1) as f64
     }
-}
 
-/// Whether a round over the entries up to `upto` can apply anything of the log.
-pub(super) fn is_begun(log: &VolumeLog, end: Lsn, upto: EntryId) -> bool {
-    let next = log.applied().next();
-    next <= end && log.record(next).is_some_and(|record| is_logged_upto(record, upto))
-}
-
-impl Shelf {
-    pub(super) fn begin_piece(&mut self) {
-        self.round.piece.clear();
+    /// Whether nothing below the cut will be needed after it.
+    pub(super) fn is_last(&self) -> bool {
+        self.is_last
     }
 
-    /// Chooses more of the piece; whether that was all.
-    pub(super) fn choose_more(&mut self) -> bool {
-        let upto = self.round.upto;
-        let is_short = self.space.available(&self.store) < SLOTS_MAX as u64;
+    /// Chooses more of it, among the entries up to `upto`; whether that was all.
+    pub(super) fn choose_more(
+        &mut self,
+        upto: EntryId,
+        replicas: &mut Replicas,
+        storage: &mut Storage,
+    ) -> bool {
+        let is_short = storage.available() < SLOTS_MAX as u64;
         let slots_max = if is_short { SLOTS_MAX_SHORT } else { SLOTS_MAX };
         // An interior page for each leaf at worst.
-        let dirty = self.store.dirty_limit().saturating_sub(self.store.dirty_bytes());
+        let dirty = storage.store.dirty_limit().saturating_sub(storage.store.dirty_bytes());
         let leaves_max = (dirty / BLOCK_BYTES as u64 / 2) as usize;
-        let piece = &mut self.round.piece;
         let mut looked = 0;
-        'volumes: while self.replicas.has_had(VolIx(piece.volume)) {
-            let at = VolIx(piece.volume);
-            if let Some(volume) = self.replicas.get(at) {
+        'volumes: while replicas.has_had(VolIx(self.volume)) {
+            let at = VolIx(self.volume);
+            if let Some(volume) = replicas.get(at) {
                 let (log, form) = (&volume.log, LeafForm::of(volume.encrypted));
                 let end = log.appliable().min(log.known());
-                let mut chosen = piece.chosen.max(log.applied());
+                let mut chosen = self.chosen.max(log.applied());
                 while chosen < end {
                     let Some(record) = log.record(chosen.next()) else { break };
                     if !is_logged_upto(record, upto) {
                         break;
                     }
                     if looked >= IN_TURN_MAX {
-                        piece.chosen = chosen;
+                        self.chosen = chosen;
                         return false;
                     }
-                    let is_full = piece.leaves.len() >= leaves_max || piece.slots >= slots_max;
-                    let is_empty = piece.targets.is_empty() && chosen == log.applied();
+                    let is_full = self.leaves.len() >= leaves_max || self.slots >= slots_max;
+                    let is_empty = self.targets.is_empty() && chosen == log.applied();
                     if is_full && !is_empty {
-                        piece.is_last = false;
+                        self.is_last = false;
                         if chosen > log.applied() {
-                            piece.targets.push((at, chosen));
+                            self.targets.push((at, chosen));
                         }
                         break 'volumes;
                     }
                     chosen = chosen.next();
-                    piece.charge += record.op.charge();
+                    self.charge += record.op.charge();
                     looked += 1;
                     for (slot, _) in record.op.range().iter().flat_map(|range| range.slots()) {
                         let (leaf, nth) = form.place_of(slot);
-                        let slots = piece.leaves.entry((at, form, leaf)).or_default();
-                        piece.slots += usize::from(*slots & 1 << nth == 0);
+                        let slots = self.leaves.entry((at, form, leaf)).or_default();
+                        self.slots += usize::from(*slots & 1 << nth == 0);
                         *slots |= 1 << nth;
                         looked += 1;
                     }
                 }
                 if chosen > log.applied() {
-                    piece.targets.push((at, chosen));
+                    self.targets.push((at, chosen));
                 }
             }
-            piece.volume += 1;
-            piece.chosen = Lsn::ZERO;
+            self.volume += 1;
+            self.chosen = Lsn::ZERO;
         }
-        let leaves = piece.leaves.drain();
-        piece.order.extend(leaves.map(|((volume, form, leaf), slots)| Leaf {
+        let leaves = self.leaves.drain();
+        self.order.extend(leaves.map(|((volume, form, leaf), slots)| Leaf {
             volume,
             form,
             leaf,
             slots,
         }));
-        piece.order.sort_unstable();
-        for (at, chosen) in &piece.targets {
-            let Some(volume) = self.replicas.get_mut(*at) else {
+        self.order.sort_unstable();
+        for (at, chosen) in &self.targets {
+            let Some(volume) = replicas.get_mut(*at) else {
                 unreachable!("no volume is forgotten while a piece is chosen")
             };
             volume.log.step(Step::Floor(*chosen));
             let blocks = volume.log.blocks_at(*chosen);
-            if let Some(state) = self.store.volume_mut(volume.id) {
+            if let Some(state) = storage.store.volume_mut(volume.id) {
                 state.blocks = state.blocks.max(blocks);
             }
         }
         true
     }
 
-    /// Every slot is applied: its records leave the logs. Whether all have.
-    pub(super) fn leave_logs(&mut self) -> bool {
+    /// Every slot is applied: its records leave the logs. Whether all have. What they were charged
+    /// is added to `charge`.
+    pub(super) fn leave_logs(&mut self, replicas: &mut Replicas, charge: &mut u64) -> bool {
         let mut left = IN_TURN_MAX;
-        while let Some((at, target)) = self.round.piece.targets.last().copied() {
-            let Some(volume) = self.replicas.get_mut(at) else {
-                unreachable!("no volume is forgotten while a piece is applied")
-            };
-            while volume.log.applied() < target {
-                if left == 0 {
-                    return false;
-                }
-                left -= 1;
-                let Some((_, record)) = volume.log.pop_applied() else { break };
-                self.counts.remove(&mut volume.share, &record, true);
-                self.round.below.applied += record.op.charge();
+        while let Some((at, target)) = self.targets.last().copied() {
+            if !replicas.leave_log(at, target, &mut left, charge) {
+                return false;
             }
-            volume.log.step(Step::Applied(target));
-            self.round.piece.targets.pop();
+            self.targets.pop();
         }
         true
     }
+}
+
+/// Whether a round over the entries up to `upto` can apply anything of the log.
+pub(super) fn is_begun(log: &VolumeLog, end: Lsn, upto: EntryId) -> bool {
+    let next = log.applied().next();
+    next <= end && log.record(next).is_some_and(|record| is_logged_upto(record, upto))
 }

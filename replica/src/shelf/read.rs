@@ -13,15 +13,24 @@
 //! checksum have stayed the same over two reads is corrupt.
 
 use super::{
-    Event, Kind, ReadError, ReadSegments, Shelf, Tag, find::Found, log::LogOp, replica::VolIx,
-    token, waiters::Waiter,
+    Event, ReadError, ReadSegments, Tag,
+    find::{Finder, Found},
+    out::Out,
+    record::LogOp,
+    replica::VolIx,
+    replicas::Replicas,
+    slab::Slab,
+    storage::Storage,
+    token::{Kind, token},
+    waiters::Waiter,
 };
-use holdfast_io::{Buf, Completion, DiskError, FileId, IoQueue, Op, OpResult};
+use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
 use holdfast_types::{
     BLOCK_BYTES, BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId,
     block_crc,
     mutant::{self, Mutant},
 };
+use holdfast_wal::Ring;
 use holdfast_wire::{Refusal, Stamps};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -45,7 +54,7 @@ pub(super) enum Wanted {
 
 /// A read.
 #[derive(Debug)]
-pub(super) struct ReadTask {
+struct ReadTask {
     tag: Tag,
     volume: VolIx,
     epoch: Epoch,
@@ -105,7 +114,7 @@ enum Source {
 /// All reads of a shelf.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    pub(super) tasks: super::slab::Slab<Box<ReadTask>>,
+    tasks: Slab<Box<ReadTask>>,
     /// Emptied tasks, kept for their lists.
     #[expect(clippy::vec_box, reason = "a task changes its place four times in a read")]
     spare: Vec<Box<ReadTask>>,
@@ -117,50 +126,17 @@ pub(super) struct Reads {
 /// Emptied tasks kept: as many as can have a disk read in flight.
 const SPARE_TASKS_MAX: usize = READS_IN_FLIGHT_MAX;
 
-impl Shelf {
-    /// Whether this is the good end of a disk operation for [`Self::read`].
-    #[must_use]
-    pub fn ends_read(completion: &Completion) -> bool {
-        let kind = |token: holdfast_io::Token| token.0 >> (2 * super::NUMBER_BITS);
-        kind(completion.token) == kind(token(Kind::Read, 0, 0)) && completion.result.is_ok()
+impl Reads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
     }
+}
 
-    /// All of [`Self::flush`] that is needed when reads have begun or ended, and nothing else has happened.
-    pub fn flush_reads(&mut self, queue: &mut IoQueue) {
-        self.store.flush(queue);
-        for (token, op) in self.ops.drain() {
-            queue.push(token, op);
-        }
-    }
-
-    pub(super) fn take_read(
-        &mut self,
-        tag: Tag,
-        volume: VolumeId,
-        epoch: Epoch,
-        at: Lsn,
-        range: BlockRange,
-        wanted: Wanted,
-    ) {
-        match self.may_read(volume, epoch, at) {
-            Err(refusal) => {
-                self.answers.events.push(Event::Read { tag, result: Err(refusal.into()) });
-            }
-            Ok(volume) => {
-                let mut task =
-                    self.reads.spare.pop().unwrap_or_else(|| Box::new(ReadTask::empty()));
-                (task.tag, task.volume, task.epoch) = (tag, volume, epoch);
-                (task.at, task.range, task.wanted) = (at, range, wanted);
-                let task = self.reads.tasks.insert(task);
-                self.resolve_read(task);
-            }
-        }
-    }
-
+impl Replicas {
     /// Whether this replica can answer a read of `epoch` at `at`.
     pub(super) fn may_read(&self, id: VolumeId, epoch: Epoch, at: Lsn) -> Result<VolIx, Refusal> {
         let ix = self.serving(id)?;
-        let Some(volume) = self.volume(ix) else { return Err(Refusal::Unknown) };
+        let Some(volume) = self.get(ix) else { return Err(Refusal::Unknown) };
         if volume.suspect {
             return Err(Refusal::Suspect);
         }
@@ -176,11 +152,50 @@ impl Shelf {
         let lags = at > readable && !mutant::active(Mutant::LaggingRead);
         if lags { Err(Refusal::Behind { wanted: at }) } else { Ok(ix) }
     }
+}
+
+/// Answers reads.
+pub(super) struct Reader<'a> {
+    pub(super) reads: &'a mut Reads,
+    pub(super) storage: &'a mut Storage,
+    pub(super) out: &'a mut Out,
+    pub(super) replicas: &'a Replicas,
+    pub(super) ring: &'a Ring,
+}
+
+impl Reader<'_> {
+    fn finder(&mut self) -> Finder<'_> {
+        Finder { store: &mut self.storage.store, replicas: self.replicas, ring: self.ring }
+    }
+
+    pub(super) fn take_read(
+        &mut self,
+        tag: Tag,
+        volume: VolumeId,
+        epoch: Epoch,
+        at: Lsn,
+        range: BlockRange,
+        wanted: Wanted,
+    ) {
+        match self.replicas.may_read(volume, epoch, at) {
+            Err(refusal) => {
+                self.out.say(Event::Read { tag, result: Err(refusal.into()) });
+            }
+            Ok(volume) => {
+                let mut task =
+                    self.reads.spare.pop().unwrap_or_else(|| Box::new(ReadTask::empty()));
+                (task.tag, task.volume, task.epoch) = (tag, volume, epoch);
+                (task.at, task.range, task.wanted) = (at, range, wanted);
+                let task = self.reads.tasks.insert(task);
+                self.resolve_read(task);
+            }
+        }
+    }
 
     /// Goes on looking blocks up; waits for a map leaf if need be.
     pub(super) fn resolve_read(&mut self, number: u32) {
         let Some(mut task) = self.reads.tasks.lend(number) else { return };
-        let encrypted = self.volume(task.volume).filter(|volume| volume.encrypted);
+        let encrypted = self.replicas.get(task.volume).filter(|volume| volume.encrypted);
         let stamps_at = encrypted.map(|volume| volume.seen(task.at));
         if stamps_at.is_some() && task.resolved == 0 {
             task.stamps = Stamps::with_capacity(task.range.count as usize);
@@ -191,18 +206,22 @@ impl Shelf {
             let count = (SLOT_BLOCKS - first).min((task.range.count - task.resolved) as usize);
             let mask = (((1u32 << count) - 1) << first) as BlockMask;
             let mut found = [Found::Zeroes; SLOT_BLOCKS];
-            match self.find_blocks(task.volume, task.at, block.slot(), mask, &mut found) {
+            match self.finder().find_blocks(task.volume, task.at, block.slot(), mask, &mut found) {
                 Err(Refusal::Unknown) => break,
                 Err(_) => {
                     let waiter = Waiter::Read(number);
-                    self.wait_for_leaf(task.volume, block.slot(), waiter);
+                    self.storage.wait_for_leaf(self.replicas, task.volume, block.slot(), waiter);
                     self.reads.tasks.put_back(number, task);
                     return;
                 }
                 Ok(()) => {
                     if let Some(seen) = stamps_at {
-                        let stamps =
-                            self.find_stamps(task.volume, (Lsn::ZERO, seen), block.slot(), mask);
+                        let stamps = self.finder().find_stamps(
+                            task.volume,
+                            (Lsn::ZERO, seen),
+                            block.slot(),
+                            mask,
+                        );
                         task.stamps.extend(stamps[first..first + count].iter().copied());
                     }
                     if task.wanted == Wanted::Stamps {
@@ -256,7 +275,7 @@ impl Shelf {
             (Found::Zeroes, _) => Source::Zeroes,
             (Found::Disk(file, offset, _), _) => Source::Disk { file, offset, data: None },
             (Found::Record(lsn), last) => {
-                let record = self.volume(task.volume).and_then(|v| v.log.record(lsn));
+                let record = self.replicas.get(task.volume).and_then(|v| v.log.record(lsn));
                 let Some((range, payload)) = record.and_then(|record| match &record.op {
                     LogOp::Write { range, payload: Some(data), .. }
                     | LogOp::Fresh { range, payload: Some(data), .. } => Some((range, data)),
@@ -282,7 +301,7 @@ impl Shelf {
     }
 
     /// Starts disk reads as far as the limit allows.
-    pub(super) fn start_reads(&mut self) {
+    fn start_reads(&mut self) {
         while self.reads.in_flight < READS_IN_FLIGHT_MAX {
             let Some((number, at)) = self.reads.queue.pop_front() else { return };
             let Some(task) = self.reads.tasks.get_mut(number) else { continue };
@@ -291,9 +310,9 @@ impl Shelf {
             else {
                 unreachable!("queued pieces are read from the disk")
             };
-            let buf = self.pool.alloc(*count as usize * BLOCK_BYTES);
+            let buf = self.out.pool.alloc(*count as usize * BLOCK_BYTES);
             self.reads.in_flight += 1;
-            self.ops.push(
+            self.out.ops.push(
                 token(Kind::Read, number, at),
                 Op::Read { file: *file, offset: *offset, buf },
             );
@@ -323,7 +342,7 @@ impl Shelf {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
         let (volume, epoch) = (task.volume, task.epoch);
         if mutant::active(Mutant::ReusedSegmentRead) {
-            let ring = self.wal.ring();
+            let ring = self.ring;
             let log = ring.base..ring.base + ring.bytes();
             task.mismatches.retain(|bad| bad.file != ring.file || !log.contains(&bad.offset));
         }
@@ -331,7 +350,7 @@ impl Shelf {
         if !failed && !task.mismatches.is_empty() && self.look_again(number) {
             return;
         }
-        let promised = self.volume(volume).map(|volume| volume.log.promised());
+        let promised = self.replicas.get(volume).map(|volume| volume.log.promised());
         let Some(mut task) = self.reads.tasks.remove(number) else { return };
         let result = match (promised, task.error.take()) {
             (None, _) => Err(Refusal::Unknown.into()),
@@ -345,7 +364,7 @@ impl Shelf {
                 None => Ok(task.segments()),
             },
         };
-        self.answers.events.push(Event::Read { tag: task.tag, result });
+        self.out.say(Event::Read { tag: task.tag, result });
         if self.reads.spare.len() < SPARE_TASKS_MAX {
             task.clear();
             self.reads.spare.push(task);

@@ -27,18 +27,28 @@
 //! applied for all of them, then one checkpoint makes durable, in this order, maps and data, the mark
 //! *suspect* of all others, and a start of the log above everything in its ring. Before
 //! the superblock turns, all is as it was; after, the log is sound and empty.
+//!
+//! [`Shelf::set_floor`]: super::Shelf::set_floor
+//! [`Shelf::reset`]: super::Shelf::reset
 
 use super::{
-    Event, Shelf, ShelfError, Tag,
-    control::{Control, What},
+    Event, ShelfError, Tag,
+    control::{Control, Controller, What},
+    log::Step,
+    out::Out,
     replica::VolIx,
+    replicas::Replicas,
+    space::Space,
 };
+use crate::store::Store;
+use holdfast_io::DiskError;
 use holdfast_types::{Epoch, ReplicaId, VolumeId};
+use holdfast_wal::EntryId;
 
 /// A suspect replica that is to start over.
 #[derive(Debug)]
-pub(super) struct Reset {
-    pub(super) tag: Tag,
+struct Reset {
+    tag: Tag,
     volume: VolIx,
     /// It was asked before the round began that runs: all that it has in the log lies below the cut.
     cut: bool,
@@ -46,17 +56,15 @@ pub(super) struct Reset {
     staged: bool,
 }
 
-impl Shelf {
+impl Controller<'_> {
     pub(super) fn take_floor(&mut self, tag: Tag, id: VolumeId, replica: ReplicaId, epoch: Epoch) {
         match self.copy_of(id, replica) {
-            Err(error) => {
-                self.answers.events.push(Event::VolumeChanged { tag, result: Err(error) })
-            }
+            Err(error) => self.out.say(Event::VolumeChanged { tag, result: Err(error) }),
             Ok(at) => {
                 let Some(volume) = self.replicas.get_mut(at) else { return };
                 let floor = volume.log.promised().max(epoch);
-                volume.log.step(super::log::Step::Promise(floor));
-                self.drop_grants(at);
+                volume.log.step(Step::Promise(floor));
+                self.storage.space.drop_grants(self.replicas, at);
                 self.send(Control { tag, volume: at, id, what: What::Floor(floor) });
             }
         }
@@ -77,18 +85,18 @@ impl Shelf {
                 Some(_) => return self.begin_reset(tag, at),
             },
         };
-        self.answers.events.push(Event::VolumeChanged { tag, result });
+        self.out.say(Event::VolumeChanged { tag, result });
     }
 
     pub(super) fn take_abandon(&mut self, tag: Tag, id: VolumeId, replica: ReplicaId) {
         let result = match self.copy_of(id, replica) {
             Err(error) => Err(error),
-            Ok(at) if self.volume(at).is_some_and(|volume| volume.suspect) => {
+            Ok(at) if self.replicas.get(at).is_some_and(|volume| volume.suspect) => {
                 return self.begin_reset(tag, at);
             }
             Ok(_) => Ok(()),
         };
-        self.answers.events.push(Event::VolumeChanged { tag, result });
+        self.out.say(Event::VolumeChanged { tag, result });
     }
 
     fn begin_reset(&mut self, tag: Tag, at: VolIx) {
@@ -96,71 +104,64 @@ impl Shelf {
         volume.end_hold();
         let settled = volume.log.settled();
         // Not while the log is as it was found: it is left so until it is given up.
-        if !self.intake.damaged {
-            self.truncate_log(at, settled, self.intake.placed_upto);
+        if !self.health.is_damaged() {
+            self.replicas.truncate_log(
+                at,
+                settled,
+                self.intake.placed_upto(),
+                &mut self.storage.space,
+            );
         }
-        self.time.activity += 1;
-        self.controls.resets.push(Reset { tag, volume: at, cut: false, staged: false });
+        self.clock.note_activity();
+        self.controls.resets.0.push(Reset { tag, volume: at, cut: false, staged: false });
     }
 
     /// This very copy, if it can be changed.
     pub(super) fn copy_of(&self, id: VolumeId, replica: ReplicaId) -> Result<VolIx, ShelfError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = self.health.failure() {
             return Err(error.clone().into());
         }
-        let at = self.serving(id).map_err(|_| ShelfError::NoVolume(id))?;
-        match self.volume(at) {
+        let at = self.replicas.serving(id).map_err(|_| ShelfError::NoVolume(id))?;
+        match self.replicas.get(at) {
             Some(volume) if volume.replica == replica && volume.created => Ok(at),
             _ => Err(ShelfError::NoVolume(id)),
         }
     }
+}
+
+/// All that are to start over.
+#[derive(Debug, Default)]
+pub(super) struct Resets(Vec<Reset>);
+
+impl Resets {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 
     /// A round begins.
-    pub(super) fn cut_resets(&mut self) {
-        for reset in &mut self.controls.resets {
+    pub(super) fn cut(&mut self) {
+        for reset in &mut self.0 {
             reset.cut = true;
         }
     }
 
-    /// All that a damaged log says of committed records is applied; the rest goes.
-    pub(super) fn drop_logs(&mut self) {
-        let upto = self.round.upto;
-        for at in self.replicas.numbers() {
-            let Some(log) = self.volume(at).map(|volume| &volume.log) else { continue };
-            assert!(log.settled() == log.applied(), "a damaged log holds back nothing");
-            self.truncate_log(at, log.applied(), upto);
-        }
-    }
-
     /// A checkpoint is about to begin: it says who is trusted again.
-    pub(super) fn stage_resets(&mut self) {
-        for reset in self.controls.resets.iter_mut().filter(|reset| reset.cut) {
+    pub(super) fn stage(&mut self, replicas: &Replicas, store: &mut Store) {
+        for reset in self.0.iter_mut().filter(|reset| reset.cut) {
             reset.staged = true;
             // One that is gone by now has no state either.
-            let volume = self.replicas.get(reset.volume);
-            let state = volume.and_then(|volume| self.store.volume_mut(volume.id));
+            let volume = replicas.get(reset.volume);
+            let state = volume.and_then(|volume| store.volume_mut(volume.id));
             if let Some(state) = state {
                 state.suspect = false;
             }
         }
     }
 
-    /// The checkpoint is durable that has the log begin above the damage.
-    pub(super) fn leave_damaged_log(&mut self) {
-        self.wal.restart(&self.round.start);
-        self.intake.damaged = false;
-        self.round.anew = false;
-        self.intake.entries_since_cut = 0;
-        self.round.entries_at_cut = 0;
-        for control in std::mem::take(&mut self.controls.by_checkpoint) {
-            self.send(control);
-        }
-    }
-
     /// The checkpoint is durable.
-    pub(super) fn finish_resets(&mut self) {
-        for reset in self.controls.resets.extract_if(.., |reset| reset.staged) {
-            let volume = self.replicas.get_mut(reset.volume);
+    pub(super) fn finish(&mut self, replicas: &mut Replicas, out: &mut Out) {
+        for reset in self.0.extract_if(.., |reset| reset.staged) {
+            let volume = replicas.get_mut(reset.volume);
             let result = match volume.filter(|volume| !volume.closing) {
                 Some(volume) => {
                     volume.suspect = false;
@@ -168,7 +169,23 @@ impl Shelf {
                 }
                 None => Err(ShelfError::Damaged("the replica was deleted meanwhile".to_owned())),
             };
-            self.answers.events.push(Event::VolumeChanged { tag: reset.tag, result });
+            out.say(Event::VolumeChanged { tag: reset.tag, result });
         }
+    }
+
+    /// The disk has failed.
+    pub(super) fn refuse_all(&mut self, error: &DiskError, out: &mut Out) {
+        for reset in self.0.drain(..) {
+            out.say(Event::VolumeChanged { tag: reset.tag, result: Err(error.clone().into()) });
+        }
+    }
+}
+
+/// All that a damaged log says of committed records is applied; the rest goes.
+pub(super) fn drop_logs(replicas: &mut Replicas, upto: EntryId, space: &mut Space) {
+    for at in replicas.numbers() {
+        let Some(log) = replicas.get(at).map(|volume| &volume.log) else { continue };
+        assert!(log.settled() == log.applied(), "a damaged log holds back nothing");
+        replicas.truncate_log(at, log.applied(), upto, space);
     }
 }

@@ -3,7 +3,8 @@
 use super::{
     cache::Share,
     index::SlotIndex,
-    log::{LogRecord, Step, VolumeLog},
+    log::{Step, VolumeLog},
+    record::LogRecord,
 };
 use holdfast_types::{
     Epoch, HistoryId, Lsn, ReplicaId, VolumeId,

@@ -1,7 +1,11 @@
 //! The stamps of an encrypted volume's blocks. They are where the checksums are: with the records of
 //! the log, then in the map.
 
-use super::{Shelf, log::LogOp, replica::VolIx};
+use super::{
+    find::{Finder, bits},
+    record::LogOp,
+    replica::VolIx,
+};
 use crate::store::Lookup;
 use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS, SlotNo};
 use holdfast_wire::Stamp;
@@ -9,11 +13,7 @@ use holdfast_wire::Stamp;
 /// By block; [`Stamp::HOLE`] where there is no data.
 pub(super) type SlotStamps = [Stamp; SLOT_BLOCKS];
 
-impl Shelf {
-    pub(super) fn is_encrypted(&self, at: VolIx) -> bool {
-        self.volume(at).is_some_and(|volume| volume.encrypted)
-    }
-
+impl Finder<'_> {
     /// The stamps of a whole slot as of `seen`. Its leaf is in memory.
     pub(super) fn slot_stamps(&mut self, at: VolIx, seen: Lsn, slot: SlotNo) -> SlotStamps {
         // A fetched slot has what records at or below its LSN did.
@@ -34,13 +34,13 @@ impl Shelf {
         mut wanted: BlockMask,
     ) -> SlotStamps {
         let mut found = [Stamp::HOLE; SLOT_BLOCKS];
-        let Some(volume) = self.volume(at) else { return found };
-        let chain = volume.index.chain(&self.nodes, slot, seen);
+        let Some(volume) = self.replicas.get(at) else { return found };
+        let chain = self.replicas.chain(volume, slot, seen);
         for (lsn, covers) in chain.take_while(|(lsn, _)| *lsn > above) {
             if let Some(LogOp::Write { range, crcs, .. } | LogOp::Fresh { range, crcs, .. }) =
                 volume.log.record(lsn).map(|record| &record.op)
             {
-                for i in super::apply::bits(wanted & covers) {
+                for i in bits(wanted & covers) {
                     let nth = slot.first_block().get() + i as u64 - range.start.get();
                     found[i] = crcs.stamps()[nth as usize];
                 }

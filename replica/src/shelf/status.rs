@@ -1,6 +1,9 @@
 //! Allocation status: which blocks hold data, from the index and the maps.
 
-use super::{Event, Extents, ReadError, Shelf, Tag, replica::VolIx, waiters::Waiter};
+use super::{
+    Event, Extents, ReadError, Tag, out::Out, replica::VolIx, replicas::Replicas, slab::Slab,
+    storage::Storage, waiters::Waiter,
+};
 use crate::store::Lookup;
 use holdfast_io::DiskError;
 use holdfast_types::{BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
@@ -12,7 +15,7 @@ pub(super) const EXTENTS_MAX: usize = 8192;
 
 /// A question for allocation.
 #[derive(Debug)]
-pub(super) struct StatusTask {
+struct StatusTask {
     tag: Tag,
     volume: VolIx,
     at: Lsn,
@@ -22,7 +25,21 @@ pub(super) struct StatusTask {
     extents: Extents,
 }
 
-impl Shelf {
+/// The questions that wait for a map leaf.
+#[derive(Debug, Default)]
+pub(super) struct Statuses {
+    tasks: Slab<StatusTask>,
+}
+
+/// Answers questions for allocation.
+pub(super) struct StatusReader<'a> {
+    pub(super) statuses: &'a mut Statuses,
+    pub(super) storage: &'a mut Storage,
+    pub(super) out: &'a mut Out,
+    pub(super) replicas: &'a Replicas,
+}
+
+impl StatusReader<'_> {
     pub(super) fn take_status(
         &mut self,
         tag: Tag,
@@ -31,43 +48,46 @@ impl Shelf {
         at: Lsn,
         range: BlockRange,
     ) {
-        match self.may_read(volume, epoch, at) {
-            Err(refusal) => {
-                self.answers.events.push(Event::Status { tag, result: Err(refusal.into()) })
-            }
+        match self.replicas.may_read(volume, epoch, at) {
+            Err(refusal) => self.out.say(Event::Status { tag, result: Err(refusal.into()) }),
             Ok(volume) => {
                 let extents = Extents::new();
                 let task = StatusTask { tag, volume, at, range, resolved: 0, extents };
-                let task = self.statuses.insert(task);
+                let task = self.statuses.tasks.insert(task);
                 self.resolve_status(task);
             }
         }
     }
 
     pub(super) fn resolve_status(&mut self, number: u32) {
-        let Some(mut task) = self.statuses.remove(number) else { return };
+        let Some(mut task) = self.statuses.tasks.remove(number) else { return };
         while task.resolved < task.range.count && task.extents.len() < EXTENTS_MAX {
             let block = BlockNo::new(task.range.start.get() + task.resolved);
             let first = block.index_in_slot();
             let count = (SLOT_BLOCKS - first).min((task.range.count - task.resolved) as usize);
             let Some(held) = self.held_blocks(task.volume, task.at, block.slot()) else {
-                if self.volume(task.volume).is_none() {
+                if self.replicas.get(task.volume).is_none() {
                     let result = Err(Refusal::Unknown.into());
-                    self.answers.events.push(Event::Status { tag: task.tag, result });
+                    self.out.say(Event::Status { tag: task.tag, result });
                     return;
                 }
                 let at = task.volume;
                 // The place that was just emptied is the next to be filled.
-                let again = self.statuses.insert(task);
+                let again = self.statuses.tasks.insert(task);
                 assert_eq!(again, number, "a task keeps its number");
-                return self.wait_for_leaf(at, block.slot(), Waiter::Status(number));
+                return self.storage.wait_for_leaf(
+                    self.replicas,
+                    at,
+                    block.slot(),
+                    Waiter::Status(number),
+                );
             };
             for i in first..first + count {
                 add(&mut task.extents, held & (1 << i) != 0);
             }
             task.resolved += count as u64;
         }
-        self.answers.events.push(Event::Status { tag: task.tag, result: Ok(task.extents) });
+        self.out.say(Event::Status { tag: task.tag, result: Ok(task.extents) });
     }
 
     /// The blocks of a slot that hold data; `None`: its map leaf is not in
@@ -76,7 +96,7 @@ impl Shelf {
         let volume = self.replicas.get(at)?;
         let seen = lsn.max(volume.log.floor());
         let (mut wanted, mut held) = (BlockMask::MAX, 0);
-        for (lsn, covers) in volume.index.chain(&self.nodes, slot, seen) {
+        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
             let take = wanted & covers;
             if take == 0 {
                 continue;
@@ -89,7 +109,7 @@ impl Shelf {
         if wanted == 0 {
             return Some(held);
         }
-        match self.store.lookup(volume.id, slot) {
+        match self.storage.store.lookup(volume.id, slot) {
             Lookup::Miss => None,
             Lookup::Absent => Some(held),
             Lookup::Record(map) => Some(held | (map.mask & wanted)),
@@ -97,14 +117,14 @@ impl Shelf {
     }
 
     pub(super) fn fail_status(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
-        let Some(task) = self.statuses.remove(number) else { return };
-        let gone = self.volume(task.volume).is_none();
+        let Some(task) = self.statuses.tasks.remove(number) else { return };
+        let gone = self.replicas.get(task.volume).is_none();
         let error = match error {
             Some(error) => error.into(),
             None if gone => Refusal::Unknown.into(),
             None => ReadError::Corrupt { block: slot.first_block().get() },
         };
-        self.answers.events.push(Event::Status { tag: task.tag, result: Err(error) });
+        self.out.say(Event::Status { tag: task.tag, result: Err(error) });
     }
 }
 

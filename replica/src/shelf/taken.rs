@@ -32,21 +32,21 @@ impl Shelf {
     pub fn log_space(&self) -> LogSpace {
         let (segment_bytes, segments) = self.log_shape();
         let size_bytes = u64::from(segment_bytes) * u64::from(segments);
-        LogSpace { size_bytes, free_bytes: self.wal.free_reserved_bytes() }
+        LogSpace { size_bytes, free_bytes: self.journal.wal.free_reserved_bytes() }
     }
 
     /// How much of the disk is taken.
     #[must_use]
     pub fn disk_space(&self) -> DiskSpace {
         let bytes = |slots: u64| slots.saturating_mul(SLOT_BYTES as u64);
-        let (data, taken) = self.store.taken_slots();
-        let leaves: Vec<_> = self.store.map_leaves().collect();
+        let (data, taken) = self.storage.store.taken_slots();
+        let leaves: Vec<_> = self.storage.store.map_leaves().collect();
         let all = leaves.iter().map(|(_, leaves)| u128::from(*leaves)).sum::<u128>().max(1);
         let part = |leaves: u64| (u128::from(data) * u128::from(leaves) / all) as u64;
         DiskSpace {
-            used_bytes: bytes(taken + self.space.reserved),
-            free_bytes: bytes(self.credits_now().slots),
-            growth_bytes: bytes(Store::promised(self.store.growth_slots())),
+            used_bytes: bytes(taken + self.storage.space.reserved()),
+            free_bytes: bytes(self.creditor().credits_now().slots),
+            growth_bytes: bytes(Store::promised(self.storage.store.growth_slots())),
             replicas: leaves.iter().map(|(id, leaves)| (*id, bytes(part(*leaves)))).collect(),
         }
     }

@@ -1,8 +1,7 @@
-//! Who waits for a map leaf, and waking them when it is there or cannot be had.
+//! Who waits for a map leaf.
 
-use super::{Shelf, replica::VolIx};
-use crate::store::{LeafForm, LeafNo, StoreEvent};
-use holdfast_io::DiskError;
+use super::replica::Replica;
+use crate::store::{LeafForm, LeafNo};
 use holdfast_types::{SlotNo, VolumeId};
 
 /// Something that waits; the number is its place in the table of its kind.
@@ -21,76 +20,43 @@ pub(super) enum Waiter {
 pub(super) struct Waiting {
     volume: VolumeId,
     leaf: LeafNo,
-    slot: SlotNo,
-    waiter: Waiter,
+    pub(super) slot: SlotNo,
+    pub(super) waiter: Waiter,
 }
 
-impl Waiting {
-    pub(super) fn waiter(&self) -> Waiter {
-        self.waiter
-    }
+/// All who wait.
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    waiting: Vec<Waiting>,
+    /// An emptied list for those who are woken.
+    woken: Vec<Waiting>,
 }
 
-impl Shelf {
-    /// Has the leaf of `slot` fetched, which must be missing, and `waiter` woken then.
-    pub(super) fn wait_for_leaf(&mut self, at: VolIx, slot: SlotNo, waiter: Waiter) {
-        let Some(volume) = self.volume(at).map(|volume| volume.id) else {
-            unreachable!("the volume was looked at just now")
-        };
-        self.store.load(volume, slot);
-        let (leaf, _) = LeafForm::of(self.is_encrypted(at)).place_of(slot);
-        self.answers.waiting.push(Waiting { volume, leaf, slot, waiter });
+impl Waiters {
+    pub(super) fn add(&mut self, volume: &Replica, slot: SlotNo, waiter: Waiter) {
+        let (leaf, _) = LeafForm::of(volume.encrypted).place_of(slot);
+        self.waiting.push(Waiting { volume: volume.id, leaf, slot, waiter });
     }
 
-    /// Takes up what the store has said.
-    pub(super) fn store_said(&mut self) {
-        let mut said = std::mem::take(&mut self.store_events);
-        for event in said.drain(..) {
-            match event {
-                StoreEvent::LeafLoaded { volume, leaf } => self.wake(volume, leaf, None),
-                StoreEvent::LeafFailed { volume, leaf, error } => {
-                    self.wake(volume, leaf, Some(error));
-                }
-                StoreEvent::CheckpointDone => self.checkpoint_done(),
-                StoreEvent::Failed(error) => self.fail(error),
-            }
-        }
-        self.store_events = said;
+    pub(super) fn forget(&mut self, waiter: Waiter) {
+        self.waiting.retain(|waiting| waiting.waiter != waiter);
     }
 
-    fn wake(&mut self, volume: VolumeId, leaf: LeafNo, failed: Option<Option<DiskError>>) {
-        let mut woken = std::mem::take(&mut self.answers.woken);
-        self.answers.waiting.retain(|waiting| {
+    /// Takes those out who wait for a leaf. The list is to be given back to [`Self::keep_woken`].
+    #[must_use]
+    pub(super) fn wake(&mut self, volume: VolumeId, leaf: LeafNo) -> Vec<Waiting> {
+        let mut woken = std::mem::take(&mut self.woken);
+        self.waiting.retain(|waiting| {
             let hit = waiting.volume == volume && waiting.leaf == leaf;
             if hit {
                 woken.push(*waiting);
             }
             !hit
         });
-        for Waiting { slot, waiter, .. } in woken.drain(..) {
-            match (waiter, &failed) {
-                (Waiter::Read(number), None) => self.resolve_read(number),
-                (Waiter::Read(number), Some(error)) => self.fail_read(number, slot, error.clone()),
-                (Waiter::Status(number), None) => self.resolve_status(number),
-                (Waiter::Status(number), Some(error)) => {
-                    self.fail_status(number, slot, error.clone());
-                }
-                (Waiter::Reserve(number), None) => self.resolve_reserve(number),
-                (Waiter::Reserve(number), Some(_)) => self.deny_reserve(number),
-                (Waiter::Copy(number), None) => self.resume_copy(number),
-                (Waiter::Copy(number), Some(error)) => self.fail_copy(number, slot, error.clone()),
-                (Waiter::Fill(number), None) => self.resume_fill(number),
-                (Waiter::Fill(number), Some(error)) => self.fail_fill(number, slot, error.clone()),
-                (Waiter::Apply(number), None) => self.start_apply(number),
-                // Without the map nothing can be applied to the slot, and the log behind it can never be
-                // recycled.
-                (Waiter::Apply(_), Some(Some(error))) => self.fail(error.clone()),
-                (Waiter::Apply(number), Some(None)) => {
-                    self.lose_map(volume, slot);
-                    self.start_apply(number);
-                }
-            }
-        }
-        self.answers.woken = woken;
+        woken
+    }
+
+    pub(super) fn keep_woken(&mut self, emptied: Vec<Waiting>) {
+        self.woken = emptied;
     }
 }

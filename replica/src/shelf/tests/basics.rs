@@ -66,9 +66,9 @@ fn what_is_written_is_read_back_from_memory_log_and_map() {
 fn whole_slots_go_into_fresh_slots_and_never_through_the_log() {
     let (mut rig, mut writer) = start();
     writer.write(&mut rig, 32, 48, 1000);
-    assert_eq!(rig.shelf.fresh.len(), 1);
+    assert_eq!(rig.shelf.journal.fresh.writes(), 1);
     writer.commit_all(&mut rig);
-    assert_eq!(rig.shelf.counts.unapplied, 2 * 4096, "no payload is charged");
+    assert_eq!(rig.shelf.replicas.counts().unapplied, 2 * 4096, "no payload is charged");
     let expected: Vec<u64> = (1000..1048).collect();
     assert_eq!(writer.read(&mut rig, 32, 48), expected);
     // A small write on top, then one that replaces a slot.
@@ -79,10 +79,13 @@ fn whole_slots_go_into_fresh_slots_and_never_through_the_log() {
     expected[8] = 7;
     expected[16..32].copy_from_slice(&(2000..2016).collect::<Vec<_>>());
     assert_eq!(writer.read(&mut rig, 32, 48), expected);
-    let free = rig.shelf.store.free_slots();
+    let free = rig.shelf.storage.store.free_slots();
     rig.drain();
     assert_eq!(writer.read(&mut rig, 32, 48), expected);
-    assert!(rig.shelf.store.free_slots() + 2 > free, "the slot that was replaced is free again");
+    assert!(
+        rig.shelf.storage.store.free_slots() + 2 > free,
+        "the slot that was replaced is free again"
+    );
     rig.crash();
     let writer = Writer::attach(&mut rig, VOLUME, 2);
     assert_eq!(writer.read(&mut rig, 32, 48), expected);
@@ -92,17 +95,17 @@ fn whole_slots_go_into_fresh_slots_and_never_through_the_log() {
 fn fresh_slots_wait_for_their_frame_and_neighbours_are_one_operation() {
     let (mut rig, mut writer) = start();
     let mut queue = IoQueue::new();
-    rig.shelf.wal.set_window(1);
+    rig.shelf.journal.wal.set_window(1);
     for nth in 0..4 {
         writer.write(&mut rig, 64 * nth, 16, 100 * nth + 1);
         rig.shelf.flush(&mut queue);
     }
-    assert_eq!(rig.shelf.intake.fresh_runs.len(), 3, "one frame is under way");
+    assert_eq!(rig.shelf.journal.fresh.runs_waiting(), 3, "one frame is under way");
     rig.disk.submit(&mut queue);
-    rig.shelf.wal.set_window(2);
+    rig.shelf.journal.wal.set_window(2);
     rig.shelf.flush(&mut queue);
     assert_eq!(queue.len(), 2, "the next frame, and all its data");
-    assert_eq!(rig.shelf.fresh.len(), 4, "none counts as written");
+    assert_eq!(rig.shelf.journal.fresh.writes(), 4, "none counts as written");
     rig.disk.submit(&mut queue);
     writer.commit_all(&mut rig);
     rig.crash();
@@ -120,7 +123,7 @@ fn a_discard_frees_what_it_covers_and_leaves_no_trace_where_nothing_was() {
     writer.write(&mut rig, 0, 64, 1);
     writer.commit_all(&mut rig);
     rig.drain();
-    let free = rig.shelf.store.free_slots();
+    let free = rig.shelf.storage.store.free_slots();
     writer.discard(&mut rig, 8, 40);
     writer.discard(&mut rig, 1000, 3000);
     writer.commit_all(&mut rig);
@@ -129,7 +132,7 @@ fn a_discard_frees_what_it_covers_and_leaves_no_trace_where_nothing_was() {
     assert_eq!(writer.read(&mut rig, 0, 64), expected);
     rig.drain();
     assert_eq!(writer.read(&mut rig, 0, 64), expected);
-    assert!(rig.shelf.store.free_slots() >= free + 2, "slots 1 and 2 are free");
+    assert!(rig.shelf.storage.store.free_slots() >= free + 2, "slots 1 and 2 are free");
     assert_eq!(rig.status(VOLUME, 1, 0, range(0, 64)), [(8, true), (40, false), (16, true)]);
 }
 
@@ -274,13 +277,13 @@ fn truncation_drops_the_tail_for_good() {
     writer.write(&mut rig, 16, 32, 50);
     writer.append(&mut rig, Vec::new());
     rig.acked(VOLUME, 4);
-    let reserved = rig.shelf.space.reserved;
+    let reserved = rig.shelf.storage.space.reserved();
     let mut writer = Writer::attach(&mut rig, VOLUME, 2);
     assert_eq!(writer.last, 4);
     assert!(matches!(rig.truncate(VOLUME, 2, 1), Err(Refusal::Mismatch { .. })), "committed");
     assert!(matches!(rig.truncate(VOLUME, 1, 2), Err(Refusal::Fenced { .. })));
     rig.truncate(VOLUME, 2, 2).unwrap();
-    assert_eq!(rig.shelf.space.reserved, reserved, "slot 0 still waits to be written");
+    assert_eq!(rig.shelf.storage.space.reserved(), reserved, "slot 0 still waits to be written");
     (writer.last, writer.last_epoch) = (2, 1);
     writer.append(&mut rig, vec![RecordOp::EpochStart]);
     writer.write(&mut rig, 20, 1, 60);
@@ -295,10 +298,13 @@ fn truncation_drops_the_tail_for_good() {
     writer.append(&mut rig, vec![RecordOp::EpochStart]);
     writer.commit_all(&mut rig);
     assert_eq!(writer.read(&mut rig, 0, 48), expected);
-    let free = rig.shelf.store.free_slots();
+    let free = rig.shelf.storage.store.free_slots();
     rig.drain();
-    assert!(rig.shelf.store.free_slots() + 1 >= free, "the fresh slots of the tail are free again");
-    assert!(!rig.shelf.space.holds());
+    assert!(
+        rig.shelf.storage.store.free_slots() + 1 >= free,
+        "the fresh slots of the tail are free again"
+    );
+    assert!(!rig.shelf.storage.space.holds());
     assert_eq!(writer.read(&mut rig, 0, 48), expected);
 }
 
@@ -567,7 +573,7 @@ fn what_comes_in_the_same_turn_as_a_cut_lies_above_it_and_is_left_to_the_next() 
     );
     rig.drain();
     rig.crash();
-    assert_eq!(rig.shelf.intake.entries_since_cut, 0, "the log was left empty");
+    assert_eq!(rig.shelf.journal.intake.entries_since_cut(), 0, "the log was left empty");
     assert_eq!(rig.shelf.volumes()[0].promised, epoch);
 }
 
@@ -581,7 +587,7 @@ fn payload_beyond_the_cache_is_read_back_from_the_log() {
     writer.write(&mut rig, 5, 1, 90);
     writer.commit_all(&mut rig);
     rig.settle();
-    assert_eq!(rig.shelf.counts.cached, 0);
+    assert_eq!(rig.shelf.replicas.counts().cached, 0);
     assert_eq!(writer.read(&mut rig, 2, 7), [0, 10, 11, 90, 13, 14, 0]);
     rig.drain();
     assert_eq!(writer.read(&mut rig, 2, 7), [0, 10, 11, 90, 13, 14, 0]);
@@ -622,7 +628,7 @@ fn a_full_disk_promises_nothing_and_finds_room_when_some_is_freed() {
     rig.drain();
     assert_eq!(writer.read(&mut rig, 16, 4)[..3], [777, 778, 779]);
     assert_eq!(writer.read(&mut rig, slot * 16, 1), [5]);
-    assert_eq!(rig.shelf.space.reserved, 0);
+    assert_eq!(rig.shelf.storage.space.reserved(), 0);
 }
 
 #[test]
@@ -672,11 +678,11 @@ fn a_large_discard_is_charged_for_the_memory_it_takes() {
     rig.create(VOLUME, 1 << 24);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
     writer.discard(&mut rig, 0, 16384 * 16);
-    assert!(rig.shelf.counts.unapplied > 16384 * 64);
+    assert!(rig.shelf.replicas.counts().unapplied > 16384 * 64);
     writer.commit_all(&mut rig);
     rig.drain();
-    assert_eq!(rig.shelf.counts.unapplied, 0);
-    assert_eq!(rig.shelf.nodes.used(), 0);
+    assert_eq!(rig.shelf.replicas.counts().unapplied, 0);
+    assert_eq!(rig.shelf.replicas.nodes_used(), 0);
 }
 
 #[test]
@@ -687,7 +693,7 @@ fn a_deletion_logged_behind_the_barrier_is_not_in_that_checkpoint() {
     writer.write(&mut rig, 0, 4, 1);
     writer.commit_all(&mut rig);
     rig.shelf.drain();
-    while !matches!(rig.shelf.round.phase, Phase::Barrier(_)) {
+    while !matches!(rig.shelf.round.phase(), Phase::Barrier(_)) {
         // Something is always on its way to the log, so that the barrier is seen.
         writer.write(&mut rig, 8, 1, 2);
         rig.turn();
@@ -697,8 +703,8 @@ fn a_deletion_logged_behind_the_barrier_is_not_in_that_checkpoint() {
     // Nothing has ended since, so the barrier still stands.
     let mut queue = IoQueue::new();
     rig.shelf.flush(&mut queue);
-    assert!(matches!(rig.shelf.round.phase, Phase::Barrier(_)));
-    assert!(rig.shelf.store.volume(other).is_some(), "gone before the deletion is durable");
+    assert!(matches!(rig.shelf.round.phase(), Phase::Barrier(_)));
+    assert!(rig.shelf.storage.store.volume(other).is_some(), "gone before the deletion is durable");
     rig.disk.submit(&mut queue);
     rig.changed(tag).unwrap();
     rig.crash();

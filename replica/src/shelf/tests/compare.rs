@@ -298,7 +298,7 @@ fn more_than_the_credits_allow_is_refused_but_an_epoch_can_begin() {
     assert_eq!(refused, Some(Refusal::Full));
     assert_eq!(rig.shelf.volumes()[0].last_lsn.get(), writer.last, "nothing of it was logged");
     // More than the ring takes at once waits in memory; a new engine settles it all.
-    assert!(!rig.shelf.intake.outbox.is_empty());
+    assert!(rig.shelf.journal.intake.has_outgoing());
     rig.fence(VOLUME, 2).unwrap();
     writer.epoch = 2;
     writer.session = 2;

@@ -63,7 +63,7 @@ fn after_a_cut_at_any_moment_of_a_round_every_slot_can_be_shown() {
         if rig.shelf.is_drained() {
             break;
         }
-        in_it += u64::from(rig.shelf.round.phase == Phase::Applying);
+        in_it += u64::from(rig.shelf.round.phase() == Phase::Applying);
         rig.crash();
         let (applied, blocks) = shown(&mut rig);
         let old = blocks.iter().filter(|value| **value < 2000).count() as u64;
@@ -80,11 +80,11 @@ fn after_a_cut_at_any_moment_of_a_round_every_slot_can_be_shown() {
 fn a_note_is_written_once_and_is_no_work() {
     let mut rig = written(1);
     rig.drain();
-    let head = rig.shelf.wal.cut().position;
-    assert!(!rig.shelf.has_work());
+    let head = rig.shelf.journal.wal.cut().position;
+    assert!(!rig.shelf.pace().has_work());
     rig.drain();
     rig.settle();
-    assert_eq!(rig.shelf.wal.cut().position, head, "nothing more is logged");
+    assert_eq!(rig.shelf.journal.wal.cut().position, head, "nothing more is logged");
     assert_eq!(rig.shelf.volumes()[0].applied_lsn, Lsn::new(1 + 2 * BLOCKS));
     rig.crash();
     let mut writer = Writer::attach(&mut rig, VOLUME, 2);

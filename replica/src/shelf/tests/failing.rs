@@ -1,7 +1,7 @@
 //! What must not go on once the disk has failed.
 
 use super::{
-    super::{Event, TOKEN_OWNER, round::Phase},
+    super::{Event, round::Phase, token::TOKEN_OWNER},
     rig::{Rig, Writer},
 };
 use holdfast_io::{Completion, Disk, DiskError, DiskErrorKind, IoQueue, Token};
@@ -52,9 +52,9 @@ fn what_waits_for_the_log_when_the_data_area_fails_stays_out_of_it() {
     let (mut rig, mut writer) = start();
     writer.commit_all(&mut rig);
     fail_fresh_write(&mut rig, &mut writer, holdfast_wal::WINDOW_DEFAULT as u64 + 2);
-    let head = rig.shelf.wal.cut().position;
+    let head = rig.shelf.journal.wal.cut().position;
     rig.settle();
-    assert_eq!(rig.shelf.wal.cut().position, head, "nothing is logged any more");
+    assert_eq!(rig.shelf.journal.wal.cut().position, head, "nothing is logged any more");
 }
 
 /// Its flush may have lost what was applied before: another sync would not say.
@@ -64,10 +64,10 @@ fn a_checkpoint_ends_with_the_disk() {
     writer.write(&mut rig, 0, 4, 1);
     writer.commit_all(&mut rig);
     rig.shelf.drain();
-    while rig.shelf.round.phase != Phase::Checkpoint {
+    while rig.shelf.round.phase() != Phase::Checkpoint {
         rig.turn();
     }
     fail_fresh_write(&mut rig, &mut writer, 0);
     rig.settle();
-    assert_eq!(rig.shelf.round.phase, Phase::Checkpoint, "it was completed");
+    assert_eq!(rig.shelf.round.phase(), Phase::Checkpoint, "it was completed");
 }

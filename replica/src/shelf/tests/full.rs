@@ -99,7 +99,7 @@ fn what_there_are_no_slots_for_is_refused() {
     writer.commit_all(&mut rig);
     rig.drain();
     assert!(rig.shelf.failure().is_none(), "{:?}", rig.shelf.failure());
-    assert_eq!(rig.shelf.space.reserved, 0);
+    assert_eq!(rig.shelf.storage.space.reserved(), 0);
 }
 
 /// Whoever sends what was refused again, as an engine does, needs not wait for a quiet disk.

@@ -464,15 +464,22 @@ fn run(seed: u64, lives: u64, steps: u64) -> Sums {
     let left: u64 =
         shelf.volumes().iter().map(|report| report.last_lsn.get() - report.applied_lsn.get()).sum();
     if left == 0 {
-        assert_eq!((shelf.counts.unapplied, shelf.counts.settled, shelf.counts.carry), (0, 0, 0));
-        assert_eq!((shelf.counts.cached, shelf.counts.outgoing), (0, 0));
-        assert_eq!((shelf.nodes.used(), shelf.space.reserved), (0, 0));
+        assert_eq!(
+            (
+                shelf.replicas.counts().unapplied,
+                shelf.replicas.counts().settled,
+                shelf.replicas.counts().carry
+            ),
+            (0, 0, 0)
+        );
+        assert_eq!((shelf.replicas.counts().cached, shelf.replicas.counts().outgoing), (0, 0));
+        assert_eq!((shelf.replicas.nodes_used(), shelf.storage.space.reserved()), (0, 0));
     }
     // A slot that nothing names any more must be free without a restart too.
-    let free = test.rig.shelf.store.free_slots();
+    let free = test.rig.shelf.storage.store.free_slots();
     test.rig.crash();
     if left == 0 {
-        let after = test.rig.shelf.store.free_slots();
+        let after = test.rig.shelf.storage.store.free_slots();
         assert!(after <= free + 1, "{free} slots were free, {after} after a restart");
     }
     Sums { checked: test.checked, grants: test.grants, refusals: test.refusals }

@@ -21,7 +21,7 @@ fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
     writer.append(&mut rig, vec![RecordOp::EpochStart]);
     let pool = BufPool::new(0);
-    let records = rig.shelf.limits.unapplied_max * eighths / 8 / 8192;
+    let records = rig.shelf.journal.limits().unapplied_max * eighths / 8 / 8192;
     // So that no slot is new.
     for start in (0..records).step_by(64) {
         let ops = (start..records.min(start + 64)).map(|i| write_op(&pool, i * 16, 1, i));
@@ -39,7 +39,7 @@ fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
     for _ in 0..10_000 {
         rig.turn();
         most = most.max(rig.shelf.round.tasks.len());
-        if most > 0 && rig.shelf.round.phase == Phase::Idle {
+        if most > 0 && rig.shelf.round.phase() == Phase::Idle {
             return most;
         }
     }
@@ -123,7 +123,7 @@ fn whole_slots_that_are_overwritten_again_and_again_take_the_room_of_the_old() {
     const RECORDS: u64 = 256;
     let mut rig = Rig::with(7, 1024 * MIB, options());
     // No round is due for the log's sake.
-    rig.shelf.limits.unapplied_max = 1024 * MIB;
+    rig.shelf.journal.limits_mut().unapplied_max = 1024 * MIB;
     rig.create(VOLUME, RECORDS * RECORD_BLOCKS_MAX as u64);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
     writer.append(&mut rig, vec![RecordOp::EpochStart]);
@@ -135,7 +135,7 @@ fn whole_slots_that_are_overwritten_again_and_again_take_the_room_of_the_old() {
             writer.commit_all(&mut rig);
             rig.turn();
         }
-        sizes.push(rig.shelf.store.slots());
+        sizes.push(rig.shelf.storage.store.slots());
     }
     assert_eq!(sizes[1], sizes[7], "the data file grows: {sizes:?} slots");
 }

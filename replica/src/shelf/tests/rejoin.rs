@@ -23,7 +23,8 @@ fn reopen(rig: &mut Rig) -> bool {
 
 /// Damages a frame of the log that was durable for sure.
 fn damage_some_frame(rig: &mut Rig, pick: u64) -> bool {
-    let (start, mark) = (rig.shelf.round.start.position.get(), rig.shelf.wal.recorded_mark().get());
+    let (start, mark) =
+        (rig.shelf.round.start().position.get(), rig.shelf.journal.wal.recorded_mark().get());
     let frames = RefCell::new(Vec::new());
     let position = |page: &[u8]| {
         let at = page[32..40].try_into().map(u64::from_le_bytes).unwrap();

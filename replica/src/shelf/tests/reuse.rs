@@ -2,7 +2,7 @@
 //! whose log still has what was truncated, deleted or applied since.
 
 use super::{
-    super::{ShelfOptions, Tag, log::LogOp, round::Phase},
+    super::{ShelfOptions, Tag, record::LogOp, round::Phase},
     rig::{MIB, Rig, Writer, options},
 };
 use holdfast_types::{Epoch, Lsn, VolumeId};
@@ -17,7 +17,7 @@ const LEAF_BLOCKS: u64 = 46 * 16;
 
 fn fresh_slots(rig: &Rig, volume: VolumeId) -> Vec<u64> {
     let at = rig.shelf.replicas.number(volume).unwrap();
-    let records = rig.shelf.volume(at).unwrap().log.records();
+    let records = rig.shelf.replicas.get(at).unwrap().log.records();
     let slots = records.filter_map(|(_, record)| match &record.op {
         LogOp::Fresh { slots, .. } => Some(slots.to_vec()),
         _ => None,
@@ -50,22 +50,22 @@ fn a_slot_of_a_deleted_volume_that_another_uses_is_the_others() {
     }
     wide.commit_all(&mut rig);
     rig.shelf.drain();
-    while rig.shelf.round.phase != Phase::Checkpoint {
+    while rig.shelf.round.phase() != Phase::Checkpoint {
         rig.turn();
     }
     rig.shelf.delete_volume(Tag(9), GONE);
     let mut written = 0;
     while fresh_slots(&rig, NEXT).iter().all(|slot| !slots.contains(slot)) {
         rig.turn();
-        assert_ne!(rig.shelf.round.phase, Phase::Idle, "the round has more pieces");
+        assert_ne!(rig.shelf.round.phase(), Phase::Idle, "the round has more pieces");
         // No more at a time than the disk can do.
-        if rig.shelf.fresh.is_empty() {
+        if rig.shelf.journal.fresh.is_empty() {
             next.write(&mut rig, written * 16, 16, 1000 * written);
             written += 1;
         }
     }
     rig.acked(NEXT, next.last);
-    assert_ne!(rig.shelf.round.phase, Phase::Idle, "the log starts where it did");
+    assert_ne!(rig.shelf.round.phase(), Phase::Idle, "the log starts where it did");
     rig.crash();
     let mut next = Writer::attach(&mut rig, NEXT, 2);
     next.append(&mut rig, vec![RecordOp::EpochStart]);
@@ -86,7 +86,7 @@ fn a_tail_whose_truncation_is_lost_does_not_come_back() {
     }
     rig.acked(WIDE, 60);
     let mut writer = Writer::attach(&mut rig, WIDE, 2);
-    let truncation = rig.shelf.wal.cut().position.get().to_le_bytes();
+    let truncation = rig.shelf.journal.wal.cut().position.get().to_le_bytes();
     rig.truncate(WIDE, 2, 0).unwrap();
     rig.acks.clear();
     (writer.last, writer.last_epoch) = (0, 0);
@@ -96,7 +96,7 @@ fn a_tail_whose_truncation_is_lost_does_not_come_back() {
     writer.commit_all(&mut rig);
     rig.shelf.drain();
     while rig.shelf.volumes()[0].applied_lsn == Lsn::ZERO
-        || rig.shelf.round.phase == Phase::Checkpoint
+        || rig.shelf.round.phase() == Phase::Checkpoint
     {
         rig.turn();
     }

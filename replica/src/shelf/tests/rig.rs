@@ -3,7 +3,7 @@
 use super::{
     super::{
         Event, Extents, FormatOptions, NewVolume, ReadError, Shelf, ShelfOptions, SpareSpace, Tag,
-        log::LogOp,
+        record::LogOp,
     },
     disk::TestDisk,
 };
@@ -165,7 +165,7 @@ impl Rig {
         self.shelf.drain();
         for _ in 0..100_000 {
             self.turn();
-            if !self.shelf.has_work() && self.disk.in_flight() == 0 {
+            if !self.shelf.pace().has_work() && self.disk.in_flight() == 0 {
                 return;
             }
         }
@@ -372,14 +372,14 @@ impl Rig {
     /// Every page and every block of the store is sound; but for blocks that committed
     /// records of the log cover, which a round may have begun to overwrite.
     fn check_store(&mut self) {
-        let Shelf { replicas, nodes, .. } = &self.shelf;
+        let replicas = &self.shelf.replicas;
         let covered = |id: VolumeId, block: BlockNo| {
             let Some(volume) = replicas.number(id).and_then(|at| replicas.get(at)) else {
                 // Being removed: an apply may have been under way when it was deleted.
                 return true;
             };
             // A round applies what the log says is committed, and no more.
-            let mut chain = volume.index.chain(nodes, block.slot(), volume.log.settled());
+            let mut chain = replicas.chain(volume, block.slot(), volume.log.settled());
             chain.any(|(_, mask)| mask & (1 << block.index_in_slot()) != 0)
         };
         let external: Vec<PhysSlot> = replicas

@@ -99,7 +99,7 @@ fn held_writes_end_when_the_disk_fails() {
     later(&mut rig, &mut now_ms);
     assert!(rig.shelf.failure().is_some());
     rig.settle();
-    assert!(!rig.shelf.full.holds());
+    assert!(!rig.shelf.health.full.holds());
 }
 
 /// Where overwriting takes space, promises end before space does. Discards pass.

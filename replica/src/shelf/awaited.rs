@@ -1,0 +1,187 @@
+//! Catch-ups that wait until something is applied here: a source before it says where it stands, a
+//! sink before it fetches slots.
+
+use super::{
+    Event, Tag, clock::Clock, health::Health, out::Out, replica::VolIx, replicas::Replicas,
+};
+use holdfast_types::{Lsn, VolumeId};
+use holdfast_wire::{Refusal, catchup::Opened};
+
+/// Sources that apply before they answer, at most; the one that waits longest gives way,
+/// whoever asked may be gone.
+const OPENS_MAX: usize = 16;
+
+/// A source that applies before it answers.
+#[derive(Debug)]
+struct Open {
+    tag: Tag,
+    volume: VolIx,
+    until: Lsn,
+}
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub(super) struct Awaited {
+    /// Sources that apply before they answer.
+    opens: Vec<Open>,
+    /// Calls that wait until all that a log holds is applied.
+    settling: Vec<(Tag, VolIx)>,
+}
+
+impl Awaited {
+    pub(super) fn has_sources(&self) -> bool {
+        !self.opens.is_empty()
+    }
+
+    /// Whether someone waits for what a round can apply now.
+    pub(super) fn is_due(&self, replicas: &Replicas) -> bool {
+        let settles = |(_, at): &(Tag, VolIx)| {
+            replicas.get(*at).is_some_and(|volume| {
+                let log = &volume.log;
+                log.appliable() == log.last() && log.applied() < log.last()
+            })
+        };
+        self.settling.iter().any(settles) || self.is_open_due(replicas)
+    }
+
+    /// Whether a source that waits can be answered by applying what there is.
+    fn is_open_due(&self, replicas: &Replicas) -> bool {
+        self.opens.iter().any(|open| {
+            replicas.get(open.volume).is_some_and(|volume| volume.log.appliable() >= open.until)
+        })
+    }
+
+    /// Ends holds that keep a source or a sink from applying what a catch-up waits for: whoever compares
+    /// waits for that catch-up in turn.
+    pub(super) fn end_holds(&self, replicas: &mut Replicas) {
+        let sources = self.opens.iter().map(|open| (open.volume, Some(open.until)));
+        let sinks = self.settling.iter().map(|(_, at)| (*at, None));
+        for (at, until) in sources.chain(sinks) {
+            if let Some(volume) = replicas.get_mut(at)
+                && volume.log.held().is_some_and(|held| held < until.unwrap_or(volume.log.last()))
+            {
+                volume.end_hold();
+            }
+        }
+    }
+}
+
+/// Takes these calls, and answers them.
+pub(super) struct Awaiter<'a> {
+    pub(super) awaited: &'a mut Awaited,
+    pub(super) clock: &'a mut Clock,
+    pub(super) out: &'a mut Out,
+    pub(super) replicas: &'a Replicas,
+    pub(super) health: &'a Health,
+}
+
+impl Awaiter<'_> {
+    pub(super) fn take_source_open(&mut self, tag: Tag, id: VolumeId, above: Lsn, settle: Lsn) {
+        if let Err(refusal) = self.try_source_open(tag, id, above, settle) {
+            self.out.say(Event::SourceOpened { tag, result: Err(refusal.into()) });
+        }
+    }
+
+    fn try_source_open(
+        &mut self,
+        tag: Tag,
+        id: VolumeId,
+        above: Lsn,
+        settle: Lsn,
+    ) -> Result<(), Refusal> {
+        let at = self.replicas.may_show(self.health, id)?;
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
+        // What was fetched here has to be exact before it is shown.
+        let until = settle.max(volume.fetched);
+        if volume.log.applied() <= above || volume.log.applied() >= until {
+            let event = self.opened(tag, at);
+            self.out.say(event);
+            return Ok(());
+        }
+        if volume.log.last() < until {
+            return Err(Refusal::Behind { wanted: until });
+        }
+        if self.health.has_failed() {
+            return Err(Refusal::DiskFailed);
+        }
+        if self.awaited.opens.len() >= OPENS_MAX {
+            let Open { tag, .. } = self.awaited.opens.remove(0);
+            let result = Err(Refusal::Full.into());
+            self.out.say(Event::SourceOpened { tag, result });
+        }
+        self.awaited.opens.push(Open { tag, volume: at, until });
+        Ok(())
+    }
+
+    fn opened(&self, tag: Tag, at: VolIx) -> Event {
+        let result = match self.replicas.get(at).filter(|volume| !volume.closing) {
+            None => Err(Refusal::Unknown.into()),
+            Some(volume) => Ok(Opened {
+                applied: volume.log.applied(),
+                applied_epoch: volume.log.applied_epoch(),
+                epochs: volume.log.applied_epochs().collect(),
+                blocks: volume.log.blocks_at(volume.log.applied()),
+                commit: volume.log.settled(),
+            }),
+        };
+        Event::SourceOpened { tag, result }
+    }
+
+    pub(super) fn take_settle_all(&mut self, tag: Tag, id: VolumeId) {
+        let at = match self.replicas.may_show(self.health, id) {
+            Ok(at) => at,
+            Err(refusal) => {
+                return self.out.say(Event::SettledAll { tag, result: Err(refusal) });
+            }
+        };
+        self.clock.note_activity();
+        if let Some(before) = self.awaited.settling.iter().position(|(_, volume)| *volume == at) {
+            let (tag, _) = self.awaited.settling.swap_remove(before);
+            self.out.say(Event::SettledAll { tag, result: Err(Refusal::Full) });
+        }
+        self.awaited.settling.push((tag, at));
+    }
+
+    /// Answers those who wait until something is applied, and those who wait for
+    /// what has gone.
+    pub(super) fn turn_applied(&mut self) {
+        self.turn_opens();
+        let mut at = 0;
+        while let Some((tag, volume)) = self.awaited.settling.get(at).copied() {
+            let log = self.replicas.get(volume).filter(|volume| !volume.closing).map(|v| &v.log);
+            let result = match log {
+                None => Err(Refusal::Unknown),
+                Some(log) if log.applied() == log.last() => Ok(log.applied()),
+                Some(_) if self.health.has_failed() => Err(Refusal::DiskFailed),
+                Some(_) => {
+                    at += 1;
+                    continue;
+                }
+            };
+            self.awaited.settling.swap_remove(at);
+            self.out.say(Event::SettledAll { tag, result });
+        }
+    }
+
+    /// Answers sources that have applied enough, or never will.
+    fn turn_opens(&mut self) {
+        let mut at = 0;
+        while let Some(open) = self.awaited.opens.get(at) {
+            let volume = self.replicas.get(open.volume).filter(|volume| !volume.closing);
+            let done = volume.is_none_or(|volume| volume.log.applied() >= open.until);
+            if !done && !self.health.has_failed() {
+                at += 1;
+                continue;
+            }
+            let Open { tag, volume, .. } = self.awaited.opens.remove(at);
+            let event = match done {
+                true => self.opened(tag, volume),
+                false => {
+                    let result = Err(Refusal::DiskFailed.into());
+                    Event::SourceOpened { tag, result }
+                }
+            };
+            self.out.say(event);
+        }
+    }
+}

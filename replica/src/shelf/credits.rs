@@ -1,0 +1,79 @@
+//! Credits: what engines are told that they may send.
+
+use super::{
+    cache::Counts, health::Health, journal::Journal, replica::VolIx, replicas::Replicas,
+    storage::Storage,
+};
+use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, VolumeId};
+use holdfast_wire::Credits;
+
+/// What a volume is told of however many there are, if it is there at all: the record that
+/// takes the most of the limit fits, and so do a few of the largest writes.
+const PART_WAL_BYTES_MIN: u64 = Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX);
+const _: () = assert!(PART_WAL_BYTES_MIN >= 1 << 20);
+
+/// The record that takes the most of the limit.
+const DISCARD_BLOCKS_MAX: u64 = DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64;
+
+/// Works out credits.
+pub(super) struct Creditor<'a> {
+    pub(super) replicas: &'a Replicas,
+    pub(super) journal: &'a Journal,
+    pub(super) storage: &'a Storage,
+    pub(super) health: &'a Health,
+}
+
+impl Creditor<'_> {
+    pub(super) fn credits_now(&self) -> Credits {
+        let Counts { unapplied, settled, carry, outgoing, .. } = *self.replicas.counts();
+        let limit = self.journal.limits().unapplied_max.saturating_sub(unapplied);
+        let limit =
+            limit.min(self.journal.limits().unsettled_max().saturating_sub(unapplied - settled));
+        // What is logged has to fit a second time until it is settled.
+        let twice = self.journal.wal.free_reserved_bytes().saturating_sub(carry + 2 * outgoing) / 2;
+        let ring = self.journal.wal.free_bytes().saturating_sub(outgoing).min(twice);
+        // A block of payload takes a block of header at most.
+        let mut wal_bytes = limit.min(ring) / 2;
+        if unapplied == 0 {
+            // However small the limit, the largest record passes when it is alone.
+            wal_bytes = wal_bytes.max(Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX));
+        }
+        let dead = self.health.is_dead();
+        let is_starved = self.health.full.is_starved(unapplied);
+        Credits {
+            slots: if dead || is_starved { 0 } else { self.storage.available() },
+            wal_bytes: if dead { 0 } else { wal_bytes },
+        }
+    }
+
+    /// Credits of one volume. Several engines may use theirs before any hears of the
+    /// others, so what is there is divided among the volumes that have records
+    /// unapplied. And what a volume has unsettled (or held back) stays until its
+    /// engine says more, for ever perhaps; so a volume may have as much of that as
+    /// is left for all: one such volume takes half of the limit at most, two of
+    /// them a third each, and there is always something left. What is settled is
+    /// soon applied and does not count.
+    pub(super) fn credits_of_volume(&self, at: VolIx) -> Credits {
+        let mut credits = self.credits_now();
+        let is_active = self.replicas.get(at).is_some_and(|volume| volume.share.unapplied > 0);
+        let active = self.replicas.counts().active + u64::from(!is_active);
+        let part = (credits.wal_bytes / active).max(PART_WAL_BYTES_MIN);
+        credits.wal_bytes = credits.wal_bytes.min(part);
+        if let Some(bytes) = self.replicas.share_left(at, self.journal.limits()) {
+            credits.wal_bytes = credits.wal_bytes.min(bytes);
+        }
+        credits
+    }
+
+    /// Holds under which the next record may not fit the volume's share any more: better no comparison
+    /// than clients that wait, or a replica that leaves its set.
+    pub(super) fn holds_in_the_way(&self) -> Vec<VolumeId> {
+        // A small limit never gives more than its half.
+        let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);
+        let in_the_way = self.replicas.numbered().filter(|(at, volume)| {
+            volume.log.held().is_some_and(|held| held < volume.log.settled())
+                && self.credits_of_volume(*at).wal_bytes < least
+        });
+        in_the_way.map(|(_, volume)| volume.id).collect()
+    }
+}

@@ -1,0 +1,47 @@
+//! Holds: nothing above a stated LSN is applied for a while, so that replicas can be compared there.
+
+use super::{
+    log::Step,
+    peer::HOLD_MS_MAX,
+    replica::{Replica, VolIx},
+    replicas::Replicas,
+};
+use holdfast_types::{Lsn, VolumeId};
+use holdfast_wire::Refusal;
+
+impl Replicas {
+    pub(super) fn hold(&mut self, at: VolIx, until_ms: u64, now_ms: u64) -> Result<Lsn, Refusal> {
+        let Some(volume) = self.get_mut(at) else {
+            return Err(Refusal::Unknown);
+        };
+        let held = volume.log.held().unwrap_or(volume.log.settled());
+        volume.log.step(Step::Hold(Some(held)));
+        volume.held_until_ms = Some(until_ms.min(now_ms.saturating_add(HOLD_MS_MAX)));
+        Ok(held)
+    }
+
+    pub(super) fn end_hold(&mut self, id: VolumeId) {
+        if let Some(at) = self.number(id)
+            && let Some(volume) = self.get_mut(at)
+        {
+            volume.end_hold();
+        }
+    }
+
+    /// Ends holds whose time has passed.
+    pub(super) fn end_old_holds(&mut self, now_ms: u64) {
+        for volume in self.iter_mut() {
+            if volume.held_until_ms.is_some_and(|until| until <= now_ms) {
+                volume.end_hold();
+            }
+        }
+    }
+
+    /// Ends all holds; whether there was any.
+    pub(super) fn end_holds(&mut self) -> bool {
+        let mut held = self.iter_mut().filter(|v| v.log.held().is_some());
+        let any = held.next().map(Replica::end_hold).is_some();
+        held.for_each(Replica::end_hold);
+        any
+    }
+}

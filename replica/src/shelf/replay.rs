@@ -1,0 +1,289 @@
+//! Replaying the log's entries over what the store has, when a disk is opened.
+//!
+//! The store may be *newer* than the point where the log starts (a checkpoint
+//! holds what was true when it began, the start lies at the cut before), so each
+//! entry is absolute and replaying it a second time changes nothing: records at
+//! or below the applied LSN are skipped, promises only grow, a truncation drops
+//! what lies above it at that point of the log, a creation of what is there and
+//! a deletion of what is gone do nothing.
+
+use super::{
+    NewVolume, ShelfError,
+    control::blank_state,
+    meta::{Body, FreshSlots, Meta, MetaOp},
+    record::{LogOp, LogRecord, Logged},
+};
+use crate::store::{PhysSlot, Store, VolumeState};
+use holdfast_io::{BufPool, Disk, DiskError, Op, OpResult};
+use holdfast_types::{BLOCK_BYTES, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, block_crc};
+use holdfast_wal::{EntryId, RecoveredEntry, Visitor};
+use holdfast_wire::{BlockCrcs, Stamps};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// A replica as far as replay has come.
+#[derive(Debug)]
+pub(super) struct FoundReplica {
+    pub(super) state: VolumeState,
+    pub(super) records: BTreeMap<Lsn, LogRecord>,
+    pub(super) committed: Lsn,
+    /// The store does not have it.
+    pub(super) is_new: bool,
+    pub(super) deleted: bool,
+}
+
+/// Reads the log's entries.
+pub(super) struct Replay<'a> {
+    store: &'a Store,
+    pool: BufPool,
+    replicas: HashMap<ReplicaId, FoundReplica>,
+    /// Named by entries, but neither in the store nor created: deleted since, or else damage.
+    strangers: HashSet<ReplicaId>,
+    deleted: HashSet<ReplicaId>,
+    /// Fresh slots of records that are no longer in any log.
+    held: Vec<(EntryId, PhysSlot)>,
+    last_entry: EntryId,
+    /// The first entry that makes no sense.
+    fault: Option<String>,
+}
+
+/// What replay found.
+pub(super) struct Replayed {
+    pub(super) replicas: Vec<FoundReplica>,
+    pub(super) held: Vec<(EntryId, PhysSlot)>,
+    pub(super) last_entry: EntryId,
+}
+
+impl<'a> Replay<'a> {
+    pub(super) fn new(store: &'a Store, pool: BufPool) -> Self {
+        let replica = |state: &VolumeState| {
+            let replica = FoundReplica {
+                state: state.clone(),
+                records: BTreeMap::new(),
+                committed: state.applied,
+                is_new: false,
+                deleted: false,
+            };
+            (state.replica, replica)
+        };
+        Self {
+            replicas: store.volumes().map(replica).collect(),
+            store,
+            pool,
+            strangers: HashSet::new(),
+            deleted: HashSet::new(),
+            held: Vec::new(),
+            last_entry: EntryId::ZERO,
+            fault: None,
+        }
+    }
+
+    fn take(&mut self, entry: &RecoveredEntry<'_>) -> Result<(), String> {
+        let meta = Meta::decode(entry.meta).map_err(|error| error.to_string())?;
+        let Some(replica) = self.replicas.get_mut(&meta.replica) else {
+            self.take_stranger(entry, meta);
+            return Ok(());
+        };
+        match meta.body {
+            Body::Record { lsn, epoch, committed, op } => {
+                replica.committed = replica.committed.max(committed);
+                if lsn <= replica.state.applied {
+                    return Ok(());
+                }
+                let logged = Some(Logged { entry: entry.id, payload_at: Some(entry.payload_at) });
+                match replica.records.get_mut(&lsn) {
+                    Some(held) if held.epoch == epoch => held.logged = logged,
+                    Some(held) => {
+                        return Err(format!(
+                            "volume {} has two records {lsn}, of epochs {} and {epoch}",
+                            replica.state.volume, held.epoch
+                        ));
+                    }
+                    None => {
+                        let is_stamped = !meta.stamps.is_empty();
+                        let op = log_op(op, entry, &meta.stamps)?;
+                        if op.stores_data() && is_stamped != replica.state.encrypted {
+                            return Err(format!("record {lsn} is not encrypted as its volume is"));
+                        }
+                        replica.records.insert(lsn, LogRecord { epoch, op, logged });
+                    }
+                }
+            }
+            Body::Promise { epoch } => replica.state.promised = replica.state.promised.max(epoch),
+            Body::Truncate { epoch, last } => {
+                replica.state.promised = replica.state.promised.max(epoch);
+                let dropped = replica.records.split_off(&last.next());
+                self.hold_all(entry.id, dropped);
+            }
+            Body::Note { committed } => replica.committed = replica.committed.max(committed),
+            Body::Create { .. } => {}
+            Body::History { epoch, history } => {
+                replica.state.promised = replica.state.promised.max(epoch);
+                replica.state.history = history;
+            }
+            Body::Delete { .. } => {
+                replica.deleted = true;
+                let dropped = std::mem::take(&mut replica.records);
+                self.hold_all(entry.id, dropped);
+            }
+        }
+        Ok(())
+    }
+
+    fn take_stranger(&mut self, entry: &RecoveredEntry<'_>, meta: Meta) {
+        match meta.body {
+            Body::Create { volume, history, blocks, encrypted } => {
+                let replica = meta.replica;
+                let new = NewVolume { volume, replica, history, blocks, encrypted };
+                let found = FoundReplica {
+                    state: blank_state(&new),
+                    records: BTreeMap::new(),
+                    committed: Lsn::ZERO,
+                    is_new: true,
+                    deleted: false,
+                };
+                self.replicas.insert(replica, found);
+            }
+            Body::Delete { .. } => {
+                self.deleted.insert(meta.replica);
+            }
+            Body::Record { op, .. } => {
+                self.strangers.insert(meta.replica);
+                if let MetaOp::Fresh { slots, .. } = op {
+                    self.held.extend(slots.iter().map(|slot| (entry.id, PhysSlot(*slot))));
+                }
+            }
+            Body::Promise { .. }
+            | Body::Truncate { .. }
+            | Body::Note { .. }
+            | Body::History { .. } => {
+                self.strangers.insert(meta.replica);
+            }
+        }
+    }
+
+    fn hold_all(&mut self, entry: EntryId, records: BTreeMap<Lsn, LogRecord>) {
+        for record in records.into_values() {
+            if let LogOp::Fresh { slots, .. } = record.op {
+                self.held.extend(slots.iter().map(|slot| (entry, PhysSlot(*slot))));
+            }
+        }
+    }
+
+    pub(super) fn finish(self, suspect: bool) -> Result<Replayed, ShelfError> {
+        if let Some(fault) = self.fault {
+            return Err(ShelfError::Damaged(fault));
+        }
+        // A log that was cut short by damage may lack the deletion.
+        if let Some(stranger) = self.strangers.difference(&self.deleted).next()
+            && !suspect
+        {
+            return Err(ShelfError::Damaged(format!(
+                "the log has entries of replica {stranger}, which is not here"
+            )));
+        }
+        let mut replicas: Vec<_> = self.replicas.into_values().collect();
+        // In the same order at every start.
+        replicas.sort_by_key(|replica| replica.state.volume);
+        for replica in &mut replicas {
+            replica.state.suspect |= suspect;
+            let mut next = replica.state.applied.next();
+            let mut epoch = replica.state.applied_epoch;
+            // Where a truncation was lost, what it dropped would follow what the
+            // store has of a later epoch.
+            let gap = replica.records.iter().find(|(lsn, record)| {
+                let fits = **lsn == next && record.epoch >= epoch;
+                (next, epoch) = (next.next(), record.epoch);
+                !fits
+            });
+            if let Some((gap, _)) = gap {
+                let gap = *gap;
+                if !suspect {
+                    return Err(ShelfError::Damaged(format!(
+                        "the log of volume {} lacks what is before record {gap}",
+                        replica.state.volume
+                    )));
+                }
+                replica.records.split_off(&gap);
+            }
+        }
+        Ok(Replayed { replicas, held: self.held, last_entry: self.last_entry })
+    }
+
+    /// Whether the fresh slots of a record hold what it says.
+    fn verify_fresh(
+        &self,
+        disk: &mut dyn Disk,
+        slots: &FreshSlots,
+        crcs: &[u32],
+    ) -> Result<bool, DiskError> {
+        for (slot, crcs) in slots.iter().zip(crcs.chunks(SLOT_BLOCKS)) {
+            // The growth that made it was lost, and with it what was written there.
+            if !self.store.has_slot(PhysSlot(*slot)) {
+                return Ok(false);
+            }
+            let (file, offset) = self.store.place(PhysSlot(*slot));
+            let buf = self.pool.alloc(SLOT_BYTES);
+            let read = match disk.run(Op::Read { file, offset, buf })? {
+                OpResult::Read(read) => read,
+                other => unreachable!("a read ended as {other:?}"),
+            };
+            let blocks = read.chunks_exact(BLOCK_BYTES);
+            if blocks.zip(crcs).any(|(block, crc)| block_crc(block) != *crc) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Visitor for Replay<'_> {
+    fn verify(
+        &mut self,
+        disk: &mut dyn Disk,
+        entry: &RecoveredEntry<'_>,
+    ) -> Result<bool, DiskError> {
+        let Ok(meta) = Meta::decode(entry.meta) else { return Ok(true) };
+        match meta.body {
+            Body::Record { op: MetaOp::Fresh { slots, .. }, .. } => {
+                self.verify_fresh(disk, &slots, entry.crcs)
+            }
+            _ => Ok(true),
+        }
+    }
+
+    fn entry(&mut self, entry: &RecoveredEntry<'_>) {
+        self.last_entry = entry.id;
+        if self.fault.is_none()
+            && let Err(fault) = self.take(entry)
+        {
+            self.fault = Some(format!("log entry at {}: {fault}", entry.frame));
+        }
+    }
+}
+
+fn log_op(op: MetaOp, entry: &RecoveredEntry<'_>, stamps: &Stamps) -> Result<LogOp, String> {
+    let crcs = || entry.crcs.iter().copied().collect::<BlockCrcs>().with_stamps(stamps.clone());
+    let fits = |blocks: u64| {
+        if entry.crcs.len() as u64 == blocks {
+            Ok(())
+        } else {
+            Err(format!("{} checksums for {blocks} blocks", entry.crcs.len()))
+        }
+    };
+    Ok(match op {
+        MetaOp::Write { range } => {
+            fits(range.count)?;
+            if u64::from(entry.payload_bytes) != range.bytes() {
+                return Err(format!("{} bytes for {} blocks", entry.payload_bytes, range.count));
+            }
+            LogOp::Write { range, crcs: crcs(), payload: None }
+        }
+        MetaOp::Fresh { range, slots } => {
+            fits(range.count)?;
+            LogOp::Fresh { range, crcs: crcs(), slots, payload: None, writing: None }
+        }
+        MetaOp::Discard { range } => LogOp::Discard { range },
+        MetaOp::EpochStart => LogOp::EpochStart,
+        MetaOp::Resize { blocks } => LogOp::Resize { blocks },
+    })
+}

@@ -1,0 +1,161 @@
+//! Calls for space: an engine whose credits are short asks for a range. The shelf looks at what is
+//! mapped, and waits for what is about to be freed.
+
+use super::{
+    Event, Tag, health::Health, index::SlotEntry, out::Out, replica::VolIx, replicas::Replicas,
+    round::Round, slab::Slab, storage::Storage, waiters::Waiter,
+};
+use crate::store::Lookup;
+use holdfast_types::{BlockRange, VolumeId};
+
+/// A call of [`Shelf::reserve`](super::Shelf::reserve).
+#[derive(Debug)]
+struct ReserveCall {
+    tag: Tag,
+    volume: VolIx,
+    range: BlockRange,
+    /// Slots of the range that are granted already.
+    granted: usize,
+    checkpoints: u8,
+}
+
+/// Calls that look for space.
+#[derive(Debug, Default)]
+pub(super) struct Reserves {
+    calls: Slab<ReserveCall>,
+    /// Those of them that found too little.
+    short: Vec<u32>,
+}
+
+impl Reserves {
+    /// Whether one waits for slots to be freed.
+    pub(super) fn is_short(&self) -> bool {
+        !self.short.is_empty()
+    }
+}
+
+/// Answers calls for space.
+pub(super) struct Reserver<'a> {
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) storage: &'a mut Storage,
+    pub(super) out: &'a mut Out,
+    pub(super) round: &'a Round,
+    pub(super) health: &'a Health,
+}
+
+impl Reserver<'_> {
+    pub(super) fn take_reserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+        let Ok(volume) = self.replicas.serving(volume) else {
+            return self.out.say(Event::Reserved { tag, granted: false });
+        };
+        let call = ReserveCall { tag, volume, range, granted: 0, checkpoints: 0 };
+        let call = self.storage.reserves.calls.insert(call);
+        self.resolve_reserve(call);
+    }
+
+    /// Goes on setting space aside; waits for a map leaf, or for slots to be freed.
+    pub(super) fn resolve_reserve(&mut self, number: u32) {
+        let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
+        let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
+        if self.health.full.is_starved(self.replicas.counts().unapplied) {
+            // What has its place would take space too.
+            return self.deny_reserve(number);
+        }
+        for (granted, (slot, _)) in range.slots().enumerate().skip(before) {
+            let Some(volume) = self.replicas.get_mut(at) else {
+                return self.deny_reserve(number);
+            };
+            let has_place = volume.index.get(slot).is_some_and(SlotEntry::wants_space)
+                || match self.storage.store.lookup(volume.id, slot) {
+                    Lookup::Miss => {
+                        self.note_granted(number, granted);
+                        return self.storage.wait_for_leaf(
+                            self.replicas,
+                            at,
+                            slot,
+                            Waiter::Reserve(number),
+                        );
+                    }
+                    Lookup::Absent => false,
+                    Lookup::Record(map) => map.phys.is_some(),
+                };
+            if !has_place && self.storage.available() == 0 {
+                self.note_granted(number, granted);
+                if self.may_find_space(number) {
+                    return self.storage.reserves.short.push(number);
+                }
+                self.storage.review_reserved(self.replicas);
+                if self.storage.available() == 0 {
+                    return self.deny_reserve(number);
+                }
+            }
+            let Some(volume) = self.replicas.get_mut(at) else {
+                return self.deny_reserve(number);
+            };
+            if !has_place {
+                self.storage.space.reserve(volume.index.entry(slot));
+            }
+            volume.index.entry(slot).grants += 1;
+        }
+        self.storage.reserves.calls.remove(number);
+        self.out.say(Event::Reserved { tag, granted: true });
+    }
+
+    fn note_granted(&mut self, number: u32, granted: usize) {
+        if let Some(call) = self.storage.reserves.calls.get_mut(number) {
+            call.granted = granted;
+        }
+    }
+
+    /// Whether waiting can help: something is being freed, or the disk can grow.
+    fn may_find_space(&mut self, number: u32) -> bool {
+        let Some(call) = self.storage.reserves.calls.get_mut(number) else { return false };
+        let checkpoints = call.checkpoints;
+        let applying = self.round.is_under_way(self.replicas);
+        self.storage.may_free_space(self.health, applying, checkpoints)
+    }
+
+    pub(super) fn deny_reserve(&mut self, number: u32) {
+        let Some(call) = self.storage.reserves.calls.remove(number) else { return };
+        let granted = call.range.slots().take(call.granted);
+        for (slot, _) in granted {
+            self.storage.space.take_grant_back(self.replicas, call.volume, slot);
+        }
+        self.out.say(Event::Reserved { tag: call.tag, granted: false });
+    }
+
+    pub(super) fn take_unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+        let Ok(at) = self.replicas.serving(volume) else { return };
+        let call = self.storage.reserves.calls.find(|call| call.tag == tag && call.volume == at);
+        match call {
+            // Still looking: it ends here, with what it has set aside so far.
+            Some(number) => {
+                self.storage.reserves.short.retain(|short| *short != number);
+                self.storage.waiters.forget(Waiter::Reserve(number));
+                self.deny_reserve(number);
+            }
+            None => {
+                for (slot, _) in range.slots() {
+                    self.storage.space.take_grant_back(self.replicas, at, slot);
+                }
+            }
+        }
+    }
+
+    /// Tries the calls again that were short of slots; `checkpointed`: one more
+    /// checkpoint has ended since.
+    pub(super) fn retry_reserves(&mut self, checkpointed: bool) {
+        if checkpointed {
+            self.storage.space.forget_refusal();
+        }
+        if self.storage.reserves.short.is_empty() {
+            return;
+        }
+        for number in std::mem::take(&mut self.storage.reserves.short) {
+            if let Some(call) = self.storage.reserves.calls.get_mut(number) {
+                call.checkpoints += u8::from(checkpointed);
+            }
+            self.resolve_reserve(number);
+        }
+    }
+}

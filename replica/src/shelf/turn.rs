@@ -1,0 +1,360 @@
+//! What the shelf does when an operation ends, a turn ends or time passes: which handler is called,
+//! and in which order. What one of them returns for another is passed on here.
+
+use super::{
+    Event, Shelf,
+    carry::Stuck,
+    control::{Control, What},
+    health::{Failure, bad_payload},
+    round::Phase,
+    token::{Kind, TOKEN_OWNER, is_for, parts_of},
+    waiters::{Waiter, Waiting},
+};
+use crate::store::{self, LeafNo, StoreEvent};
+use holdfast_io::{Completion, DiskError, IoQueue, OpResult};
+use holdfast_types::VolumeId;
+use holdfast_wal::EntryId;
+
+impl Shelf {
+    /// Takes an ended disk operation.
+    pub fn complete(&mut self, mut completion: Completion) {
+        if completion.result.is_err() || self.health.full.holds() {
+            let (has_failed, now_ms) = (self.health.has_failed(), self.clock.now_ms());
+            match self.health.full.hold_unwritten(completion, has_failed, now_ms) {
+                Some(ended) => completion = ended,
+                None => return,
+            }
+        }
+        match (completion.token.0 >> 56) as u8 {
+            holdfast_wal::TOKEN_OWNER => {
+                self.journal.wal.complete(completion);
+                if let Some(error) = self.journal.wal.failure().cloned() {
+                    self.fail(error);
+                }
+                self.durable_advanced();
+            }
+            store::TOKEN_OWNER => self.store_completion(completion),
+            TOKEN_OWNER => self.own_completion(completion),
+            owner => unreachable!("a completion of owner {owner:#x}"),
+        }
+    }
+
+    /// Whether this is the good end of a disk operation for [`Self::read`].
+    #[must_use]
+    pub fn ends_read(completion: &Completion) -> bool {
+        is_for(Kind::Read, completion.token) && completion.result.is_ok()
+    }
+
+    /// The end of a turn: groups what was appended into frames and queues every
+    /// disk operation that can start. May leave events to be drained.
+    pub fn flush(&mut self, queue: &mut IoQueue) {
+        self.logger().empty_outbox();
+        self.reserver().retry_reserves(false);
+        self.filler().turn_fills(false);
+        self.log_mover().turn_new_log();
+        self.turn_give_back();
+        self.peers.awaited.end_holds(&mut self.replicas);
+        self.turn_round();
+        self.awaiter().turn_applied();
+        self.peers.jumps.refuse_hopeless(&self.replicas, &self.health, &mut self.out);
+        self.replicas.trim_cache();
+        self.flush_journal(queue);
+        self.storage.store.flush(queue);
+        self.out.flush(queue);
+        self.flush_held(queue);
+        let credits = self.creditor().credits_now();
+        self.storage.space.compare_credits(credits, &mut self.out);
+    }
+
+    /// All of [`Self::flush`] that is needed when reads have begun or ended, and nothing else has happened.
+    pub fn flush_reads(&mut self, queue: &mut IoQueue) {
+        self.storage.store.flush(queue);
+        self.out.flush(queue);
+    }
+
+    /// Time passed: called a few times a second. After a quiet while the shelf
+    /// applies and checkpoints what is left, whatever the thresholds say.
+    pub fn tick(&mut self, now_ms: u64) {
+        self.clock.tick(now_ms);
+        self.health.full.tick(now_ms);
+        self.new_log.tick(now_ms);
+        self.replicas.end_old_holds(now_ms);
+        for id in self.creditor().holds_in_the_way() {
+            self.replicas.end_hold(id);
+            self.storage.space.short_share_grew();
+        }
+        self.storage.tick(now_ms);
+    }
+
+    fn own_completion(&mut self, Completion { token, result, .. }: Completion) {
+        let (kind, number, part) = parts_of(token);
+        let taken = match kind {
+            Kind::Read => return self.reader().read_done(number, part, result),
+            Kind::Copy => return self.copier().copy_read(number, part, result),
+            Kind::Fresh => return self.fresh_written(number, result),
+            Kind::Fill => return self.fill_written(number, result),
+            Kind::ApplyRead => self.applier().apply_read(number, part, result),
+            Kind::ApplyWrite => self.applier().apply_written(number, result).map_err(Failure::Disk),
+            Kind::Carry => self.carrier().carry_read(number, result),
+            Kind::NewLog => {
+                let now_ms = self.clock.now_ms();
+                self.new_log.step_done(part, result, now_ms, &mut self.out).map_err(Failure::Disk)
+            }
+        };
+        match taken {
+            Ok(()) => {}
+            Err(Failure::Disk(error)) => self.fail(error),
+            Err(Failure::Payload(offset)) => self.fail_payload(offset),
+        }
+    }
+
+    fn fresh_written(&mut self, write: u32, result: Result<OpResult, DiskError>) {
+        if let Err(error) = self.out.written(result) {
+            return self.fail(error);
+        }
+        let mut next = Some(write);
+        while let Some(write) = next
+            && let Some(written) = self.journal.fresh.run_written(write, &mut self.replicas)
+        {
+            if let Some(entry) = written.entry {
+                self.journal.wal.release(entry);
+                self.durable_advanced();
+            }
+            next = written.rider;
+        }
+    }
+
+    fn fill_written(&mut self, number: u32, result: Result<OpResult, DiskError>) {
+        if let Err(error) = self.out.written(result) {
+            self.fail(error);
+        }
+        self.filler().fill_written(number);
+    }
+
+    fn store_completion(&mut self, completion: Completion) {
+        let mut said = self.storage.complete(completion);
+        for event in said.drain(..) {
+            match event {
+                StoreEvent::LeafLoaded { volume, leaf } => self.wake(volume, leaf, None),
+                StoreEvent::LeafFailed { volume, leaf, error } => {
+                    self.wake(volume, leaf, Some(error));
+                }
+                StoreEvent::CheckpointDone => self.checkpoint_done(),
+                StoreEvent::Failed(error) => self.fail(error),
+            }
+        }
+        self.storage.keep_said(said);
+    }
+
+    /// Wakes those who wait for a map leaf: it is there, or cannot be had.
+    fn wake(&mut self, volume: VolumeId, leaf: LeafNo, failed: Option<Option<DiskError>>) {
+        let mut woken = self.storage.waiters.wake(volume, leaf);
+        for Waiting { slot, waiter, .. } in woken.drain(..) {
+            match (waiter, &failed) {
+                (Waiter::Read(number), None) => self.reader().resolve_read(number),
+                (Waiter::Read(number), Some(error)) => {
+                    self.reader().fail_read(number, slot, error.clone())
+                }
+                (Waiter::Status(number), None) => self.status_reader().resolve_status(number),
+                (Waiter::Status(number), Some(error)) => {
+                    self.status_reader().fail_status(number, slot, error.clone());
+                }
+                (Waiter::Reserve(number), None) => self.reserver().resolve_reserve(number),
+                (Waiter::Reserve(number), Some(_)) => self.reserver().deny_reserve(number),
+                (Waiter::Copy(number), None) => self.copier().resume_copy(number),
+                (Waiter::Copy(number), Some(error)) => {
+                    self.copier().fail_copy(number, slot, error.clone())
+                }
+                (Waiter::Fill(number), None) => self.filler().resume_fill(number),
+                (Waiter::Fill(number), Some(error)) => {
+                    self.filler().fail_fill(number, slot, error.clone())
+                }
+                (Waiter::Apply(number), None) => self.resume_apply(number),
+                // Without the map nothing can be applied to the slot, and the log behind it can never be
+                // recycled.
+                (Waiter::Apply(_), Some(Some(error))) => self.fail(error.clone()),
+                (Waiter::Apply(number), Some(None)) => {
+                    self.controller().lose_map(volume, slot);
+                    self.resume_apply(number);
+                }
+            }
+        }
+        self.storage.waiters.keep_woken(woken);
+    }
+
+    fn resume_apply(&mut self, number: u32) {
+        if let Err(error) = self.applier().start_apply(number) {
+            self.fail(error);
+        }
+    }
+
+    /// Writes what the WAL holds back, and starts the data that goes with it.
+    fn flush_journal(&mut self, queue: &mut IoQueue) {
+        // The log itself may be sound; but what waits for a frame has been refused.
+        if self.health.has_failed() {
+            return self.journal.fresh.start(None, &mut self.out);
+        }
+        self.journal.intake.flush(&mut self.journal.wal, &mut self.replicas, queue);
+        self.durable_advanced();
+        self.journal.fresh.start(Some(self.journal.intake.placed_upto()), &mut self.out);
+    }
+
+    /// Takes up what the WAL has made durable.
+    fn durable_advanced(&mut self) {
+        while let Some(control) = self.journal.take_durable(&mut self.replicas, self.round.upto()) {
+            self.control_durable(control);
+        }
+    }
+
+    fn control_durable(&mut self, control: Control) {
+        self.controls.confirm(control, &mut self.replicas, &mut self.out);
+        if matches!(control.what, What::Delete) && !self.round.holds_volumes() {
+            self.controls.reap(&mut self.replicas, &mut self.storage, &mut self.out);
+        }
+    }
+
+    /// Submits held writes again, or ends them if the disk has failed.
+    fn flush_held(&mut self, queue: &mut IoQueue) {
+        if !self.health.full.holds() {
+            return;
+        }
+        let Some(error) = self.health.failure().cloned() else {
+            return self.health.full.flush(queue, self.clock.now_ms());
+        };
+        for token in self.health.full.give_up() {
+            self.complete(Completion { token, result: Err(error.clone()), unwritten: None });
+        }
+    }
+
+    fn turn_give_back(&mut self) {
+        // Whoever stops does not wait for this: the next start goes on with it. Of a damaged log
+        // nobody knows which slots the part names that could not be read.
+        if self.health.is_dead() || self.round.is_draining() {
+            return;
+        }
+        let is_unused = self.clock.is_quiet() && self.readers.reads.is_empty();
+        self.storage.turn_give_back(self.clock.now_ms(), is_unused, &mut self.out);
+    }
+
+    /// Takes every step of the round that can be taken now.
+    fn turn_round(&mut self) {
+        while !self.health.has_failed() {
+            let before = self.round.phase();
+            match before {
+                Phase::Idle => self.begin_round(),
+                Phase::Marking => self.round.await_mark(&self.journal.wal),
+                Phase::Choosing => self.round.choose_more(&mut self.replicas, &mut self.storage),
+                Phase::Applying => self.apply_more(),
+                Phase::Carrying => match self.carrier().carry_more() {
+                    Ok(()) => self.checkpointer().enter_barrier(),
+                    Err(Stuck::Full) => self.cutter().apply_instead(),
+                    Err(Stuck::Waits) => {}
+                },
+                Phase::Barrier(entry) => self.pass_barrier(entry),
+                Phase::Checkpoint => {}
+            }
+            if self.round.may_reap() {
+                self.controls.reap(&mut self.replicas, &mut self.storage, &mut self.out);
+            }
+            if self.round.phase() == before {
+                return;
+            }
+        }
+    }
+
+    fn begin_round(&mut self) {
+        if !self.health.is_damaged() {
+            if self.pace().round_is_wanted() {
+                self.controls.resets.cut();
+                self.cutter().cut_here();
+            }
+        } else if self.controls.resets.is_empty() {
+            self.checkpointer().begin_damaged();
+        } else {
+            // A replica is to start over, which needs a log that takes entries.
+            self.controls.resets.cut();
+            self.cutter().cut_damaged();
+        }
+    }
+
+    /// Starts slots of the piece, and ends the piece when all are done.
+    fn apply_more(&mut self) {
+        let at_a_time = self.pace().apply_at_a_time();
+        if let Err(error) = self.applier().apply_more(at_a_time) {
+            return self.fail(error);
+        }
+        if self.round.end_piece(&mut self.replicas) {
+            self.checkpointer().enter_barrier();
+        }
+    }
+
+    /// Begins the checkpoint, once all up to `entry` is durable.
+    fn pass_barrier(&mut self, entry: EntryId) {
+        let wal = &self.journal.wal;
+        if wal.durable() < entry || self.new_log.is_leaving() && !wal.is_idle() {
+            return;
+        }
+        let now_ms = self.clock.now_ms();
+        let next = match self.round.piece.is_last() {
+            true => self.new_log.next_log(wal.ring(), &self.replicas, now_ms, &mut self.out),
+            false => None,
+        };
+        self.checkpointer().begin_checkpoint(next);
+    }
+
+    /// Both superblocks are durable.
+    fn checkpoint_done(&mut self) {
+        self.round.checkpoint_done();
+        if self.health.is_damaged() {
+            for control in self.controls.take_checkpointed() {
+                self.control_durable(control);
+            }
+            if !self.round.leaves_damage() {
+                return;
+            }
+            // The checkpoint has the log begin above the damage.
+            self.journal.restart(self.round.start());
+            self.health.leave_damage();
+            self.controller().send_again();
+        }
+        self.peers.jumps.finish(&mut self.replicas, &mut self.out);
+        self.controls.resets.finish(&mut self.replicas, &mut self.out);
+        if self.round.piece.is_last() && self.new_log.is_leaving() {
+            let disk = self.disk_id();
+            self.new_log.enter(&mut self.journal, self.round.start(), disk, &mut self.out);
+        }
+        self.cutter().recycle();
+        self.reserver().retry_reserves(true);
+        self.filler().turn_fills(true);
+        if self.round.is_idle() && !self.pace().has_work() {
+            self.round.set_draining(false);
+        }
+    }
+
+    /// What is durable in the log does not match its checksum any more: the disk has failed, and
+    /// its next start has to find that out too.
+    fn fail_payload(&mut self, offset: u64) {
+        if !self.health.has_failed()
+            && let Some((token, op)) = self.journal.wal.distrust(offset)
+        {
+            self.out.ops.push(token, op);
+        }
+        self.fail(bad_payload(offset));
+    }
+
+    /// The first failed write or sync is the last: nothing more is logged,
+    /// applied or promised. Reads go on as far as the device lets them.
+    fn fail(&mut self, error: DiskError) {
+        if !self.health.latch(&error) {
+            return;
+        }
+        // A checkpoint that runs must not sync what the failed write or flush may
+        // have dropped, and then name it as applied.
+        self.storage.store.stop(&error);
+        self.out.say(Event::DiskFailed(error.clone()));
+        self.controls.refuse_all(self.journal.intake.abandon(), &self.health, &mut self.out);
+        self.controls.resets.refuse_all(&error, &mut self.out);
+        self.replicas.refuse_streams(&mut self.out);
+        self.reserver().retry_reserves(false);
+    }
+}

@@ -1,0 +1,128 @@
+//! A slot as of some LSN, for others: where each of its blocks lies on the device.
+
+use super::{
+    copy::{Run, add_block},
+    find::{Finder, bits},
+    record::LogOp,
+    replica::VolIx,
+};
+use crate::store::{Lookup, PhysSlot};
+use holdfast_io::FileId;
+use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, unbind_crc};
+use holdfast_wire::Stamps;
+
+/// A slot that will be handed out.
+#[derive(Debug)]
+pub(super) struct SlotItem {
+    pub(super) slot: SlotNo,
+    pub(super) lsn: Lsn,
+    pub(super) mask: BlockMask,
+    /// Of the blocks present.
+    pub(super) stamps: Stamps,
+}
+
+/// A slot as of some LSN.
+pub(super) struct SlotView {
+    pub(super) lsn: Lsn,
+    mask: BlockMask,
+    /// Place and checksum of each present block.
+    at: [(FileId, u64, u32); SLOT_BLOCKS],
+    stamps: Stamps,
+}
+
+impl SlotView {
+    /// The slot as an item of an answer; its blocks are to be read.
+    pub(super) fn item(&self, slot: SlotNo, number: u32, runs: &mut Vec<Run>) -> SlotItem {
+        for i in (0..SLOT_BLOCKS).filter(|i| self.mask & (1 << i) != 0) {
+            let (file, offset, crc) = self.at[i];
+            let block = slot.first_block().get() + i as u64;
+            add_block(runs, number, block, (file, offset), crc);
+        }
+        SlotItem { slot, lsn: self.lsn, mask: self.mask, stamps: self.stamps.clone() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.mask == 0
+    }
+}
+
+/// Why a slot cannot be viewed now.
+pub(super) enum Unseen {
+    /// The map leaf is not in memory.
+    Miss,
+    /// The volume has gone.
+    Gone,
+}
+
+impl Finder<'_> {
+    /// The slot as of `seen`, which is not below the floor: where each block lies on
+    /// the device. All of it is durable.
+    pub(super) fn view_slot(
+        &mut self,
+        at: VolIx,
+        seen: Lsn,
+        slot: SlotNo,
+    ) -> Result<Option<SlotView>, Unseen> {
+        let Some(volume) = self.replicas.get(at) else { return Err(Unseen::Gone) };
+        let map = match self.store.lookup(volume.id, slot) {
+            Lookup::Miss => return Err(Unseen::Miss),
+            Lookup::Absent => None,
+            Lookup::Record(map) => Some(map),
+        };
+        let none = (FileId(0), 0, 0);
+        let mut view =
+            SlotView { lsn: Lsn::ZERO, mask: 0, at: [none; SLOT_BLOCKS], stamps: Stamps::NONE };
+        let mut wanted = BlockMask::MAX;
+        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
+            // A fetched slot has what records at or below its LSN did.
+            if map.is_some_and(|map| lsn <= map.lsn) {
+                break;
+            }
+            view.lsn = view.lsn.max(lsn);
+            let take = wanted & covers;
+            wanted &= !take;
+            let Some(record) = volume.log.record(lsn) else {
+                unreachable!("the index names records of the log")
+            };
+            for i in (0..SLOT_BLOCKS).filter(|i| take & (1 << i) != 0) {
+                let block = slot.first_block().get() + i as u64;
+                view.at[i] = match &record.op {
+                    LogOp::Write { range, crcs, .. } => {
+                        let nth = (block - range.start.get()) as usize;
+                        let Some(at) = record.logged.and_then(|logged| logged.payload_at) else {
+                            unreachable!("what is durable has its place")
+                        };
+                        let ring = self.ring;
+                        (ring.file, ring.offset(at.plus((nth * BLOCK_BYTES) as u64)), crcs[nth])
+                    }
+                    LogOp::Fresh { range, crcs, slots, .. } => {
+                        let nth = (block - range.start.get()) as usize;
+                        let (file, base) = self.store.place(PhysSlot(slots[nth / SLOT_BLOCKS]));
+                        (file, base + (i * BLOCK_BYTES) as u64, crcs[nth])
+                    }
+                    LogOp::Discard { .. } => continue,
+                    LogOp::EpochStart | LogOp::Resize { .. } => {
+                        unreachable!("it covers no block")
+                    }
+                };
+                view.mask |= 1 << i;
+            }
+        }
+        if let Some(map) = map {
+            view.lsn = view.lsn.max(map.lsn);
+            for i in (0..SLOT_BLOCKS).filter(|i| map.mask & wanted & (1 << i) != 0) {
+                let Some(phys) = map.phys else { break };
+                let (file, base) = self.store.place(phys);
+                let block = BlockNo::new(slot.first_block().get() + i as u64);
+                let crc = unbind_crc(map.crcs[i], volume.id, block);
+                view.at[i] = (file, base + (i * BLOCK_BYTES) as u64, crc);
+                view.mask |= 1 << i;
+            }
+        }
+        if volume.encrypted {
+            let stamps = self.slot_stamps(at, seen, slot);
+            view.stamps = bits(view.mask).map(|i| stamps[i]).collect();
+        }
+        Ok((view.lsn > Lsn::ZERO).then_some(view))
+    }
+}
