@@ -9,6 +9,7 @@
 //! - [`figures`]: one job on one server, measured; [`sampling`]: what its processes used;
 //! - [`blocks`]: who finds room side by side; [`compare`]: the rounds; [`sustain`]: one job for long;
 //! - [`ceph`]: Ceph as one of them; [`floor`]: what system calls alone would take;
+//! - [`slices`]: ratios where the machine is not quiet;
 //! - [`scale`]: how cost grows with volumes;
 //! - [`outcome`]: all that a run found out, as JSON has it;
 //! - [`report`]: what people read of it;
@@ -28,6 +29,7 @@ pub mod outcome;
 pub mod report;
 pub mod sampling;
 pub mod scale;
+pub mod slices;
 pub mod subject;
 pub mod sustain;
 pub mod work_dir;

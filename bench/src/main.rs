@@ -10,7 +10,8 @@ use holdfast_bench::scale::{MAPPED_MAX, Sizes, scale};
 use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, Kind};
 use holdfast_bench::sustain::{Ask, sustain};
 use holdfast_bench::work_dir::WorkDir;
-use holdfast_bench::{job, machine, report};
+use holdfast_bench::{job, machine, report, slices};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -38,6 +39,11 @@ enum Command {
     /// Holdfast is three node processes with their default settings. fio reaches every NBD server over a unix socket. What each
     /// peer is, and why it is missing where it is, stands in the report.
     Compare(CompareArgs),
+    /// Find ratios on a machine whose speed changes from second to second
+    ///
+    /// All servers have their fio at the same time, and run in turn for a tenth of a second while the others are stopped. Only
+    /// rates come of it. Needs fio, and room for all servers.
+    Ratios(RatiosArgs),
     /// Write small blocks all over a large area for ten minutes, and see whether the rate holds
     ///
     /// 4k random writes at depth 32, on one server after another. The report has the rate of every second as a plot, its
@@ -114,6 +120,31 @@ struct CompareArgs {
 }
 
 #[derive(Debug, Args)]
+struct RatiosArgs {
+    /// Rounds; figures are their medians
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Seconds that each server runs, for each job in each round
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+    /// Bytes that the jobs touch, written once before
+    #[arg(long, default_value_t = ByteSize::gib(4))]
+    area: ByteSize,
+    /// Only these jobs, by their names, or by beginnings such as `4k-randread`
+    #[arg(long, value_delimiter = ',')]
+    jobs: Vec<String>,
+    /// Two to four servers; ratios are to the first
+    #[arg(long, value_delimiter = ',', default_value = "floor,holdfast-x3")]
+    peers: Vec<Kind>,
+    /// Where the servers keep their data meanwhile: a directory on the disk to measure
+    #[arg(long, default_value = "target/bench")]
+    dir: PathBuf,
+    /// Further arguments for every Holdfast node, after `--`
+    #[arg(last = true)]
+    holdfast_args: Vec<String>,
+}
+
+#[derive(Debug, Args)]
 struct SustainArgs {
     /// Seconds on each server
     #[arg(long, default_value_t = 600.0)]
@@ -180,6 +211,7 @@ struct HealArgs {
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Compare(args) => run_compare(args),
+        Command::Ratios(args) => run_ratios(args),
         Command::Sustain(args) => run_sustain(args),
         Command::Scale(args) => run_scale(&args),
         Command::Heal(args) => run_heal(&args).map_err(|error| error.to_string()),
@@ -208,6 +240,24 @@ fn run_compare(args: CompareArgs) -> Result<(), String> {
         lacks.extend(outcome.missing_figures());
     }
     if lacks.is_empty() { Ok(()) } else { Err(lacks.join("\n")) }
+}
+
+fn run_ratios(args: RatiosArgs) -> Result<(), String> {
+    let text = |error: holdfast_tests::Error| error.to_string();
+    let RatiosArgs { rounds, seconds, area, jobs, peers: kinds, dir, holdfast_args } = args;
+    let apart: BTreeSet<&str> = kinds.iter().map(|kind| kind.dir()).collect();
+    if apart.len() != kinds.len() || !(2..=slices::SERVERS_MAX).contains(&kinds.len()) {
+        return Err(format!("2 to {} peers that share no server", slices::SERVERS_MAX));
+    }
+    if !(0.1..=3600.0).contains(&seconds) {
+        return Err("0.1 to 3600 seconds".to_owned());
+    }
+    let (jobs, area_bytes) = (select_jobs(&jobs)?, area.as_u64());
+    let ask = slices::Ask { kinds, jobs, rounds, seconds, area_bytes, holdfast_args };
+    let work_dir = WorkDir::take(&dir).map_err(text)?;
+    let rows = slices::run(work_dir.path(), &ask, &mut |step| eprintln!("{step}")).map_err(text)?;
+    print!("{}", report::ratios(&ask.kinds, &rows));
+    Ok(())
 }
 
 fn run_sustain(args: SustainArgs) -> Result<(), String> {

@@ -11,6 +11,7 @@ use crate::subject::FioTarget;
 use holdfast_tests::{Error, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -72,18 +73,9 @@ impl Length {
 /// # Errors
 /// When fio fails, or a server does not answer it.
 pub fn run(job: &Job, volumes: &[FioTarget], volume_bytes: u64, length: Length) -> Result<Figures> {
-    let mut fio = Command::new("fio");
-    fio.args(["--output-format=json", "--group_reporting"]);
-    if length.is_watched() {
-        fio.arg("--status-interval=1");
-    }
     let logs = job.by_second.then(|| Logs::prepare(job)).transpose()?;
-    for (index, volume) in volumes.iter().enumerate() {
-        fio.arg(format!("--name=volume{index}")).args(&volume.fio_args);
-        fio.args(arguments(job, volume_bytes, length));
-        fio.args(logs.iter().flat_map(Logs::arguments));
-        fio.envs(volume.environment.iter().map(|(name, value)| (name, value)));
-    }
+    let further: Vec<_> = logs.iter().flat_map(Logs::arguments).collect();
+    let fio = command(job, volumes, volume_bytes, length, &further);
     let before = cpu_of_ended_children()?;
     let last = answer(fio, length)?;
     let cpu = cpu_of_ended_children()?.saturating_sub(before);
@@ -91,6 +83,37 @@ pub fn run(job: &Job, volumes: &[FioTarget], volume_bytes: u64, length: Length) 
     figures.client_cpu_us_per_op = cpu.as_secs_f64() * 1e6 / figures.operations.max(1) as f64;
     figures.pace = logs.map(|logs| logs.read(figures.operations, figures.seconds)).transpose()?;
     Ok(figures)
+}
+
+/// A fio for `job`, with `further` arguments for each volume.
+pub(crate) fn command(
+    job: &Job,
+    volumes: &[FioTarget],
+    volume_bytes: u64,
+    length: Length,
+    further: &[impl AsRef<OsStr>],
+) -> Command {
+    let mut fio = Command::new("fio");
+    fio.args(["--output-format=json", "--group_reporting"]);
+    if length.is_watched() {
+        fio.arg("--status-interval=1");
+    }
+    for (index, volume) in volumes.iter().enumerate() {
+        fio.arg(format!("--name=volume{index}")).args(&volume.fio_args);
+        fio.args(arguments(job, volume_bytes, length)).args(further);
+        fio.envs(volume.environment.iter().map(|(name, value)| (name, value)));
+    }
+    fio
+}
+
+/// The figures in all that a [`command`] has printed.
+pub(crate) fn figures_in(text: &str, job: &Job) -> Result<Figures> {
+    // Before its document fio says what it likes.
+    let document = text.find("{\n").and_then(|at| serde_json::from_str::<Value>(&text[at..]).ok());
+    match document {
+        Some(document) if document["jobs"][0]["error"] == 0 => read(&document, job),
+        _ => Err(Error::Tool(format!("fio has failed:\n{text}"))),
+    }
 }
 
 fn arguments(job: &Job, volume_bytes: u64, length: Length) -> Vec<String> {

@@ -37,10 +37,7 @@ pub fn measure(
     let before = sample(&processes)?;
     let counting = counts.then(|| Counting::start(&processes));
     let mut figures = fio::run(job, subject.volumes(), volume_bytes, length)?;
-    subject.settle()?;
-    if figures.written_bytes > 0 {
-        wait_quiet(&processes)?;
-    }
+    rest(subject, figures.written_bytes > 0)?;
     let mut why_not = None;
     match counting.map(|counting| counting.and_then(Counting::end)) {
         None => {}
@@ -51,6 +48,12 @@ pub fn measure(
     }
     account(&mut figures, &processes, &before, &sample(&processes)?);
     Ok((figures, why_not))
+}
+
+/// Waits for the end of what a server does in the background.
+pub(crate) fn rest(subject: &dyn Subject, has_written: bool) -> Result<()> {
+    subject.settle()?;
+    if has_written { wait_quiet(&subject.processes()?) } else { Ok(()) }
 }
 
 fn sample(processes: &[Process]) -> Result<Vec<Sample>> {

@@ -4,7 +4,7 @@
 //!
 //! - `words`: numbers as text; `grid`: tables as text and as Markdown;
 //! - `summary`: one row a job; `details`: one table a job; `scale`: how cost grows;
-//! - `sustained`: one job for long;
+//! - `sustained`: one job for long; [`ratios`]: what ran in slices, which has no outcome;
 //! - `markdown`: the report; `plots`: its pictures;
 //! - [`load`], [`merge`]: outcomes of earlier runs, for one report of them all.
 
@@ -16,11 +16,13 @@ mod plots;
 #[cfg(test)]
 mod sample;
 mod scale;
+mod slices;
 mod summary;
 mod sustained;
 mod words;
 
 pub use merge::{load, merge};
+pub use slices::ratios;
 
 use crate::outcome::{BASELINE, Block, Column, FLOOR, Outcome};
 use crate::subject::Kind;

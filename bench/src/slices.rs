@@ -1,0 +1,197 @@
+//! Ratios on a machine that is not quiet.
+//!
+//! A shared disk or host changes its speed within seconds, so servers that take turns of seconds are measured on
+//! different machines. Here each has its fio at the same time, and all but one are stopped, client and server, for a tenth of a
+//! second in turn. What a server does in the background falls into its own slices. Latencies mean nothing then.
+
+use crate::compare::VOLUME_STEP_BYTES;
+use crate::figures::{fio, fio::Length, measure, middle, rest};
+use crate::job::fill;
+use crate::outcome::Job;
+use crate::subject::{Kind, Layout, Subject};
+use holdfast_tests::{Error, Result};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// Long beside a request, and short enough that no lease runs out while three others have theirs.
+const SLICE: Duration = Duration::from_millis(100);
+/// Servers at most, for that reason.
+pub const SERVERS_MAX: usize = 4;
+/// For what is under way when a client or a server is stopped.
+const DRAIN: Duration = Duration::from_millis(5);
+/// A fio that has not ended so long after its time gets no answers.
+const END_WITHIN: Duration = Duration::from_secs(60);
+
+/// What to run.
+#[derive(Clone, Debug)]
+pub struct Ask {
+    /// Who; ratios are to the first.
+    pub kinds: Vec<Kind>,
+    /// With what.
+    pub jobs: Vec<Job>,
+    /// How often.
+    pub rounds: u32,
+    /// Of each server's own time, for a job in a round.
+    pub seconds: f64,
+    /// Bytes that the jobs touch.
+    pub area_bytes: u64,
+    /// Further arguments for every Holdfast node.
+    pub holdfast_args: Vec<String>,
+}
+
+/// What came of one job.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Row {
+    /// The job.
+    pub job: Job,
+    /// For each round, each server's operations in a second of its own time.
+    pub rounds: Vec<Vec<f64>>,
+}
+
+impl Row {
+    /// The median of a server's rates.
+    #[must_use]
+    pub fn iops(&self, server: usize) -> f64 {
+        middle(self.rounds.iter().map(|round| round[server]).collect())
+    }
+
+    /// A server's ratios to the first, round by round: the least, the median and the greatest.
+    #[must_use]
+    pub fn ratios(&self, server: usize) -> [f64; 3] {
+        let all = || self.rounds.iter().map(|round| round[server] / round[0]);
+        [all().fold(f64::INFINITY, f64::min), middle(all().collect()), all().fold(0.0, f64::max)]
+    }
+}
+
+/// Runs the jobs with data below `dir`, and tells `progress` of every step.
+///
+/// # Errors
+/// When a server or fio fails.
+pub fn run(dir: &Path, ask: &Ask, progress: &mut dyn FnMut(&str)) -> Result<Vec<Row>> {
+    let empty = |job: &Job| Row { job: job.clone(), rounds: Vec::new() };
+    let mut rows: Vec<Row> = ask.jobs.iter().map(empty).collect();
+    for rows in rows.chunk_by_mut(|one, next| one.job.volumes == next.job.volumes) {
+        let (volumes, step) = (rows[0].job.volumes, VOLUME_STEP_BYTES);
+        let volume_bytes = ask.area_bytes / u64::from(volumes) / step * step;
+        let (stage, mut subjects) = (dir.join(volumes.to_string()), Vec::new());
+        for kind in &ask.kinds {
+            progress(&format!("{}: {volumes} of {} MiB", kind.id(), volume_bytes >> 20));
+            let (dir, holdfast_args) = (stage.join(kind.dir()), ask.holdfast_args.clone());
+            fs::create_dir_all(&dir).map_err(Error::io("make a directory for a server"))?;
+            let subject = kind.start(&Layout { dir, volumes, volume_bytes, holdfast_args })?;
+            measure(&*subject, &fill(volumes), volume_bytes, Length::Once, false)?;
+            subjects.push(subject);
+        }
+        for round in 1..=ask.rounds {
+            for row in rows.iter_mut() {
+                let rates = in_slices(&stage, &subjects, &row.job, volume_bytes, ask.seconds)?;
+                progress(&format!("round {round}: {:<40} {rates:>8.0?}", row.job.title));
+                row.rounds.push(rates);
+            }
+        }
+        drop(subjects);
+        fs::remove_dir_all(&stage).map_err(Error::io("remove the servers' data"))?;
+    }
+    Ok(rows)
+}
+
+/// A server and its fio. When this is dropped the server goes on, and fio does not.
+struct Turn {
+    fio: Child,
+    servers: Vec<Pid>,
+    awake: Duration,
+}
+
+impl Turn {
+    fn has_ended(&mut self) -> Result<bool> {
+        Ok(self.fio.try_wait().map_err(Error::io("wait for fio"))?.is_some())
+    }
+
+    fn signal_fio(&mut self, signal: Signal) -> Result<()> {
+        // The number of one that was waited for may be another's by now.
+        if !self.has_ended()? {
+            send(Pid::from_child(&self.fio), signal)?;
+        }
+        Ok(())
+    }
+
+    fn signal_servers(&self, signal: Signal) -> Result<()> {
+        self.servers.iter().try_for_each(|server| send(*server, signal))
+    }
+
+    fn slice(&mut self) -> Result<()> {
+        self.signal_servers(Signal::CONT)?;
+        let began = Instant::now();
+        self.signal_fio(Signal::CONT)?;
+        sleep(SLICE);
+        self.signal_fio(Signal::STOP)?;
+        self.awake += began.elapsed();
+        sleep(DRAIN);
+        self.signal_servers(Signal::STOP)?;
+        sleep(DRAIN);
+        Ok(())
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        // These fail only for what has ended.
+        self.servers.iter().for_each(|server| drop(send(*server, Signal::CONT)));
+        let _ = self.fio.kill();
+        let _ = self.fio.wait();
+    }
+}
+
+fn send(to: Pid, signal: Signal) -> Result<()> {
+    kill_process(to, signal).map_err(|error| Error::io("signal a process")(error.into()))
+}
+
+/// Each server's rate while it ran.
+fn in_slices(
+    dir: &Path,
+    subjects: &[Box<dyn Subject>],
+    job: &Job,
+    volume_bytes: u64,
+    seconds: f64,
+) -> Result<Vec<f64>> {
+    // Whole cycles: wherever in one a fio begins, it gets the same number of slices.
+    let cycles = (seconds / SLICE.as_secs_f64()).ceil();
+    let length = (SLICE + 2 * DRAIN).mul_f64(cycles * subjects.len() as f64);
+    let said = |nth: usize| dir.join(format!("fio-{nth}.json"));
+    let mut turns = Vec::new();
+    for (nth, subject) in subjects.iter().enumerate() {
+        let pids = subject.processes()?.into_iter();
+        let servers = pids.filter_map(|process| Pid::from_raw(process.id.cast_signed())).collect();
+        let length = Length::seconds(length.as_secs_f64());
+        let mut fio = fio::command(job, subject.volumes(), volume_bytes, length, &["--thread"]);
+        let out = fs::File::create(said(nth)).map_err(Error::io("make a file for fio"))?;
+        let fio = fio.stdin(Stdio::null()).stdout(out).spawn().map_err(Error::io("run fio"))?;
+        let mut turn = Turn { fio, servers, awake: Duration::ZERO };
+        turn.signal_fio(Signal::STOP)?;
+        turns.push(turn);
+    }
+    let (began, mut ended) = (Instant::now(), 0);
+    while ended < turns.len() {
+        if began.elapsed() > length + END_WITHIN {
+            return Err(Error::Server("fio gets no answer".to_owned()));
+        }
+        ended = 0;
+        for turn in &mut turns {
+            turn.slice()?;
+            ended += usize::from(turn.has_ended()?);
+        }
+    }
+    let all = began.elapsed();
+    let shares: Vec<f64> = turns.into_iter().map(|turn| turn.awake.div_duration_f64(all)).collect();
+    subjects.iter().try_for_each(|subject| rest(&**subject, job.writes()))?;
+    let rate = |(nth, share): (usize, f64)| {
+        let text = fs::read_to_string(said(nth)).map_err(Error::io("read what fio said"))?;
+        // Not fio's own rate: it may notice its end only a cycle later.
+        Ok(fio::figures_in(&text, job)?.operations as f64 / (length.as_secs_f64() * share))
+    };
+    shares.into_iter().enumerate().map(rate).collect()
+}
