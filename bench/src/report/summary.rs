@@ -98,7 +98,7 @@ mod tests {
                 "4k random read QD1    IOPS         failed     7,000",
             ]
         );
-        assert!(legend(&sample::block()).contains("ratio to qemu-nbd"));
+        assert!(legend(&sample::block()).contains("ratios to qemu-nbd"));
     }
 
     #[test]
