@@ -14,6 +14,7 @@ pub use secure::wrapping_key;
 
 use crate::daemon::{Daemon, binary};
 use crate::netns::Network;
+use crate::released::Released;
 use crate::{Error, Result};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -111,6 +112,7 @@ impl Node {
 pub struct Cluster {
     root: PathBuf,
     nodes: Vec<Node>,
+    _released: Released,
     setup: Setup,
     network: Option<Network>,
 }
@@ -132,7 +134,8 @@ impl Cluster {
             disk: Mutex::new(None),
             daemon: Mutex::new(None),
         });
-        Ok(Cluster { root: dir.to_owned(), nodes: nodes.collect(), setup, network })
+        let (root, nodes) = (dir.to_owned(), nodes.collect());
+        Ok(Cluster { _released: Released(root.clone()), root, nodes, setup, network })
     }
 
     /// A formed cluster with the volume [`VOLUME`] of `bytes`, attached on the first node.

@@ -1,6 +1,7 @@
 //! A daemon with a directory and ports of its own, for one test.
 
 use crate::daemon::{Daemon, Options, Serving, binary};
+use crate::released::Released;
 use crate::{Error, Result, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,6 +15,7 @@ pub struct Fixture {
     pub serving: Serving,
     /// How it was started.
     pub options: Options,
+    _released: Released,
     dir: tempfile::TempDir,
 }
 
@@ -37,7 +39,7 @@ impl Fixture {
             .map_err(Error::io("make a directory"))?;
         let options = options(dir.path().join("data"));
         let (daemon, serving) = Daemon::start(&options)?;
-        Ok(Fixture { daemon, serving, options, dir })
+        Ok(Fixture { daemon, serving, _released: Released(options.data_dir.clone()), options, dir })
     }
 
     /// URI over TCP.

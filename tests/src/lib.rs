@@ -32,6 +32,7 @@ pub mod loop_device;
 pub mod nbd;
 pub mod netns;
 pub mod processes;
+mod released;
 pub mod small_disk;
 pub mod tools;
 pub mod vault;
