@@ -93,7 +93,9 @@ pub(crate) async fn keyless(
         if catalogue.wrapped_key(volume).is_some() {
             let member = member.clone();
             asked.spawn(async move {
-                can_serve(&member, node, volume).await.is_err().then_some((volume, node))
+                let cause = can_serve(&member, node, volume).await.err()?;
+                tracing::warn!(%volume, "its engine does not go there: {cause}");
+                Some((volume, node))
             });
         }
     }
