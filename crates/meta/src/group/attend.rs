@@ -56,8 +56,7 @@ impl Inner {
 
     /// Whether the group lists this node where it is, and has a leader that it knows of.
     pub(crate) fn counts(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.metrics();
         let leads_nobody = metrics.millis_since_quorum_ack.is_none_or(|ms| ms > SILENT_MS);
         let has_leader = match metrics.current_leader {
             Some(leader) if leader.0 == self.me() => !leads_nobody,
@@ -67,7 +66,6 @@ impl Inner {
                 leader.is_some() && self.shared.led.within(patience)
             }
         };
-        drop(metrics);
         has_leader && self.is_listed()
     }
 

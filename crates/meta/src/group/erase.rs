@@ -35,7 +35,7 @@ impl Inner {
     async fn erase_step(&self) -> Result<bool, Box<dyn Error + Send + Sync>> {
         let Some(index) = self.store.run(Store::unerased).await? else { return Ok(false) };
         let reaches = |at: Option<LogId>| at.is_some_and(|at| at.index >= index);
-        let snapshot = self.raft.metrics().borrow().snapshot;
+        let snapshot = self.metrics().snapshot;
         if reaches(self.store.run(Store::purged).await?) {
             self.store.run(move |store| store.erase(index)).await?;
         } else if reaches(snapshot) {

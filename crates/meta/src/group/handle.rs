@@ -206,7 +206,7 @@ impl Inner {
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.raft.metrics().borrow().current_leader == Some(RaftId(self.me()))
+        self.metrics().current_leader == Some(RaftId(self.me()))
     }
 
     /// Takes a node in as a learner, or notes its new address.

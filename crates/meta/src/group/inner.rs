@@ -8,7 +8,7 @@ use super::receive::Receiving;
 use super::stored::{Stored, stopped};
 use super::timing;
 use super::{MetaConfig, MetaError, MetaStatus, Transport, Tuning};
-use crate::raft::{LogId, Raft, RaftId, State};
+use crate::raft::{LogId, Metrics, Raft, RaftId, State};
 use crate::store::{Store, key};
 use crate::{Catalogue, Export};
 use holdfast_types::NodeId;
@@ -107,10 +107,15 @@ impl Inner {
         self.shared.config.node
     }
 
+    /// Where Raft stands. A copy: a borrow is a lock, and whoever takes it a second time while Raft
+    /// waits to publish waits for ever, and Raft with it.
+    pub(crate) fn metrics(&self) -> Metrics {
+        self.raft.metrics().borrow().clone()
+    }
+
     /// Who leads, as far as known, and where.
     pub(crate) fn leader(&self) -> Option<Place> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.metrics();
         let leader = metrics.current_leader?;
         let node = metrics.membership_config.membership().get_node(&leader)?;
         Some((leader.0, self.shared.places.of(leader.0, &node.addr)))
@@ -118,15 +123,13 @@ impl Inner {
 
     /// The members that Raft knows here.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, String> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.metrics();
         metrics.membership_config.nodes().map(|(id, node)| (id.0, node.addr.clone())).collect()
     }
 
     /// Who votes; while that changes, who does so before or after.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.metrics();
         metrics.membership_config.membership().voter_ids().map(|id| id.0).collect()
     }
 
@@ -180,7 +183,7 @@ impl Inner {
         if self.shared.later.borrow().is_some() {
             return Some(MetaError::Superseded.to_string());
         }
-        self.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string)
+        self.metrics().running_state.err().map(|fatal| fatal.to_string())
     }
 
     /// Why this node takes no part at the moment, if so: also when that can pass.
@@ -190,8 +193,7 @@ impl Inner {
 
     pub(crate) fn read_status(&self) -> MetaStatus {
         let failed = self.ailing();
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let nodes = membership.nodes();
         let configs = membership.get_joint_config();
@@ -220,8 +222,7 @@ impl Inner {
         // Before the catalogue, which is never behind it.
         let log_index = *self.applied.borrow();
         let catalogue = self.catalogue.borrow().clone();
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.metrics();
         let state = State {
             last: metrics.last_applied,
             membership: (*metrics.membership_config).clone(),

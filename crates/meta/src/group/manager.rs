@@ -182,18 +182,15 @@ impl Inner {
             lost: silences.of(Duration::from_millis(config.replace_after_ms)),
             ..View::default()
         };
-        {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
-            let configs = metrics.membership_config.membership().get_joint_config();
-            view.joint = configs.len() > 1;
-            view.voters = configs.iter().next_back().into_iter().flatten().map(|id| id.0).collect();
-            let last = metrics.last_log_index.unwrap_or(0);
-            for (id, matched) in metrics.replication.iter().flatten() {
-                let near = matched.is_some_and(|at| at.index + CLOSE_ENTRIES >= last);
-                if near && !view.voters.contains(&id.0) && !view.silent.contains(&id.0) {
-                    close.push(id.0);
-                }
+        let metrics = self.metrics();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        view.joint = configs.len() > 1;
+        view.voters = configs.iter().next_back().into_iter().flatten().map(|id| id.0).collect();
+        let last = metrics.last_log_index.unwrap_or(0);
+        for (id, matched) in metrics.replication.iter().flatten() {
+            let near = matched.is_some_and(|at| at.index + CLOSE_ENTRIES >= last);
+            if near && !view.voters.contains(&id.0) && !view.silent.contains(&id.0) {
+                close.push(id.0);
             }
         }
         {

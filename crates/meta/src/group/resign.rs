@@ -30,10 +30,9 @@ impl Inner {
     }
 
     /// The other voter that has most of the log.
-    fn successor(&self) -> Option<(NodeId, String)> {
+    pub(super) fn successor(&self) -> Option<(NodeId, String)> {
         let voters = self.voters();
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.metrics();
         let others = metrics.replication.iter().flatten();
         let others = others.filter(|(id, _)| id.0 != self.me() && voters.contains(&id.0));
         let (next, _) = others.max_by_key(|(_, matched)| matched.map(|at| at.index))?;

@@ -67,6 +67,7 @@ openraft::declare_raft_types!(
 );
 
 pub(crate) type Raft = openraft::Raft<Types>;
+pub(crate) type Metrics = openraft::RaftMetrics<RaftId, openraft::BasicNode>;
 pub(crate) type Entry = openraft::Entry<Types>;
 pub(crate) type LogId = openraft::LogId<RaftId>;
 pub(crate) type Vote = openraft::Vote<RaftId>;

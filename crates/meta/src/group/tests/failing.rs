@@ -260,7 +260,7 @@ async fn who_missed_more_than_the_log_holds_gets_a_snapshot() {
         propose(&hosts[0], mark(number)).await.unwrap();
     }
     // Whoever leads, the log that host 3 needs is gone.
-    let metrics = |host: &Host| host.group().inner.raft.metrics().borrow().clone();
+    let metrics = |host: &Host| host.group().inner.metrics();
     for host in &hosts[..2] {
         until("purged", || metrics(host).purged.is_some_and(|purged| purged.index > 50)).await;
     }
@@ -334,4 +334,30 @@ async fn a_store_that_fails_for_long_stands_still_and_goes_on() {
     until("it goes on", || hosts[1].status().failed.is_none()).await;
     hosts[1].group().read_barrier(LONG).await.unwrap();
     assert_eq!(marks(hosts[1].group()), [1, 2]);
+}
+
+/// Raft publishes where it stands several times for each change.
+#[test]
+fn looking_for_a_successor_never_holds_raft_up() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (_world, hosts) = runtime.block_on(marked(3));
+    let leader = runtime.block_on(leader_of(&hosts.iter().collect::<Vec<_>>())).group().clone();
+    let looking = leader.clone();
+    let changes = runtime.spawn(async move {
+        for number in 2..100 {
+            leader.propose(mark(number), LONG).await.unwrap();
+        }
+    });
+    let (found, result) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let mut any = false;
+        while !changes.is_finished() {
+            any |= looking.inner.successor().is_some();
+        }
+        found.send(any)
+    });
+    let result = result.recv_timeout(LONG);
+    // Its threads may be those that wait.
+    runtime.shutdown_background();
+    assert_eq!(result, Ok(true));
 }
