@@ -120,6 +120,7 @@ impl Reconciler {
         for dropped in catalogue.dropped().filter(|dropped| dropped.copy.node == me) {
             open = open && self.remove_dropped(dropped, &status).await;
         }
+        open = open && self.remove_revenants(catalogue, &status).await;
         // What the catalogue says of a volume in doubt may be of the past.
         for volume in catalogue.volumes().filter(|volume| catalogue.doubt(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
@@ -200,7 +201,7 @@ impl Reconciler {
         let shard = self.member.shard.clone();
         self.heal(replica, async move {
             match shard.discard_replica(disk, id, replica).await {
-                Ok(()) => tracing::info!(volume = %id, %replica, %disk, "damaged replica of a deleted volume deleted"),
+                Ok(()) => tracing::info!(volume = %id, %replica, %disk, "damaged replica deleted: nothing needs it"),
                 Err(error) => {
                     tracing::warn!(volume = %id, %replica, %disk, %error, "cannot delete a damaged replica yet");
                 }
@@ -295,6 +296,28 @@ impl Reconciler {
             tracing::info!(%volume, replica = %copy.replica, disk = %copy.disk, "replica deleted: others are in its place");
         }
         self.tell(Command::ReplicaGone { volume, replica: copy.replica }).await
+    }
+
+    /// See [`Catalogue::revenant`]. Whether the metadata group answered, or was not needed.
+    async fn remove_revenants(&mut self, catalogue: &Catalogue, status: &ShardStatus) -> bool {
+        let me = self.member.me.id;
+        let found = |catalogue: &Catalogue| -> Vec<Dropped> {
+            let on_disks = status.disks.iter().filter(|disk| disk.failure.is_none());
+            let held = on_disks.flat_map(|disk| disk.replicas.iter().map(|held| (disk.disk, held)));
+            held.filter_map(|(disk, held)| {
+                catalogue.revenant(disk, (held.volume, held.replica), held.suspect)
+            })
+            .filter(|revenant| revenant.copy.node == me)
+            .collect()
+        };
+        if found(catalogue).is_empty() {
+            return true;
+        }
+        let mut open = self.member.meta.read_barrier(PROPOSE_MAX).await.is_ok();
+        for revenant in found(&self.member.catalogue()) {
+            open = open && self.remove_dropped(&revenant, status).await;
+        }
+        open
     }
 
     /// Whether the replica is still to be created, as of now: what this node has of the

@@ -69,3 +69,10 @@ fn scrubs_raise_no_false_alarm_and_leave_no_bad_block() {
 fn forged_blocks_of_an_encrypted_volume_are_noticed() {
     run(Scenario::Forgery, 100);
 }
+
+/// In this seed a log loses the deletion of a replica, and another of its volume is wanted on that disk.
+#[test]
+fn a_replica_that_damage_has_brought_back_makes_room() {
+    let (_, failures) = run_seeds(Scenario::Cluster, 5176..5177, 1, false, |_| ());
+    assert!(failures.is_empty(), "{}", failures[0]);
+}

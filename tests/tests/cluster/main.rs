@@ -19,6 +19,7 @@ mod overlap;
 mod places;
 mod recover;
 mod relays;
+mod revenant;
 mod scrub;
 mod stale;
 mod visible;

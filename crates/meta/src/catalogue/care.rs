@@ -106,6 +106,27 @@ impl Catalogue {
         self.care.dropped()
     }
 
+    /// A replica on `disk` that has left its volume and was confirmed gone, if it is to be deleted again.
+    /// A damaged log brings it back when it loses the deletion, and cannot be used while the replica is
+    /// `suspect`. One that is not is left alone until another of its volume is to be on that disk.
+    ///
+    /// Only a catalogue that cannot be old may decide that.
+    #[must_use]
+    pub fn revenant(
+        &self,
+        disk: DiskId,
+        (volume, replica): (VolumeId, ReplicaId),
+        suspect: bool,
+    ) -> Option<Dropped> {
+        let node = self.disk(disk)?.node;
+        let set = &self.volume(volume).filter(|_| self.doubt(volume).is_none())?.set;
+        let known = set.all().any(|copy| copy.replica == replica)
+            || self.care.dropped.contains_key(&replica);
+        let in_the_way = set.learners.iter().any(|copy| copy.disk == disk && !copy.ready);
+        let copy = Member { replica, node, disk, ready: true };
+        (!known && (suspect || in_the_way)).then_some(Dropped { volume, copy })
+    }
+
     pub(super) fn add_replica(
         &mut self,
         volume: VolumeId,

@@ -119,3 +119,26 @@ fn how_many_replicas_are_wanted_changes_within_bounds() {
     let held = volume(catalogue.apply(&want(2, 2)));
     assert_eq!((held.replicas, held.min_replicas, held.set.members.len()), (2, 2, 3));
 }
+
+#[test]
+fn a_replica_that_was_gone_is_deleted_again_when_it_is_suspect_or_in_the_way() {
+    let mut catalogue = sample();
+    let again = |catalogue: &Catalogue, n, suspect| {
+        let found = catalogue.revenant(member(n).disk, (VOLUME, replica(n)), suspect);
+        found.map(|dropped| dropped.copy.replica)
+    };
+    assert_eq!(again(&catalogue, 1, true), None, "a member");
+    catalogue.apply(&add(1, 4)).unwrap();
+    assert_eq!(again(&catalogue, 4, true), None, "a learner");
+    catalogue.apply(&drop_replica(2, 4)).unwrap();
+    assert_eq!(again(&catalogue, 4, true), None, "not gone yet");
+    catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(4) }).unwrap();
+    assert_eq!(again(&catalogue, 4, true), Some(replica(4)));
+    assert_eq!(again(&catalogue, 4, false), None);
+    let member = Member { replica: replica(9), ready: false, ..member(4) };
+    let generation = Generation::new(3);
+    catalogue.apply(&Command::AddReplica { volume: VOLUME, generation, member }).unwrap();
+    assert_eq!(again(&catalogue, 4, false), Some(replica(4)));
+    let unknown = (VolumeId::from_u128(77), replica(4));
+    assert_eq!(catalogue.revenant(member.disk, unknown, true), None);
+}

@@ -11,7 +11,7 @@ use super::{
 use crate::rng::SimRng;
 use holdfast_engine::core::{Link, StateName};
 use holdfast_meta::{
-    Catalogue, Command, Duty, FillLimits, Member,
+    Catalogue, Command, Dropped, Duty, FillLimits, Member,
     caretaker::{Rules, Sight, plan},
 };
 use holdfast_types::{NodeId, ReplicaId};
@@ -213,11 +213,29 @@ impl World {
         }
     }
 
+    /// What damage has brought back here, by the node's view and then by a read that cannot be old.
+    fn revenants(&self, node: usize, process: &Process) -> Vec<Dropped> {
+        let mut found = Vec::new();
+        if !self.reaches_metadata(node) || self.metadata.is_away() {
+            return found;
+        }
+        for (_, shelf) in process.core.shelves() {
+            found.extend(shelf.volumes().into_iter().filter_map(|held| {
+                let by = |catalogue: &Catalogue| {
+                    catalogue.revenant(shelf.disk_id(), (held.volume, held.replica), held.suspect)
+                };
+                by(&process.view).and_then(|_| by(self.metadata.catalogue()))
+            }));
+        }
+        found
+    }
+
     /// Deletes replicas here that left their volumes.
     pub(super) fn remove_dropped(&mut self, node: usize, process: &mut Process, me: NodeId) {
         let view = Rc::clone(&process.view);
         let here = |copy: &Member| copy.node == me;
-        for dropped in view.dropped().filter(|dropped| here(&dropped.copy)) {
+        let revenants = self.revenants(node, process);
+        for dropped in view.dropped().chain(&revenants).filter(|dropped| here(&dropped.copy)) {
             let (volume, replica) = (dropped.volume, dropped.copy.replica);
             let disk = dropped.copy.disk;
             let shelf = process.core.shelves().find(|(_, shelf)| shelf.disk_id() == disk);

@@ -1,0 +1,45 @@
+//! A replica that was deleted is on its disk again, where a new one of its volume is wanted.
+
+use crate::on_cluster;
+use crate::recover::{read, wait_healthy, write};
+use holdfast_tests::cluster::{COME_UP_MAX, Setup, VOLUME};
+use serde_json::Value;
+use std::path::Path;
+use std::process::Command;
+
+fn copy(from: &Path, to: &Path) {
+    let mut cp = Command::new("cp");
+    assert!(cp.args(["-aT", "--sparse=always"]).arg(from).arg(to).status().unwrap().success());
+}
+
+#[test]
+fn a_deleted_replica_that_is_back_makes_room_for_a_new_one() {
+    on_cluster(Setup::three(), |cluster, _| {
+        write(cluster, 0, 0..40, 7);
+        wait_healthy(cluster, 0, 3);
+        let (disk, before) = (cluster.dir(2).join("disk"), cluster.dir(2).join("before"));
+        cluster.stop(2).unwrap();
+        copy(&disk, &before);
+        cluster.start(2).unwrap();
+        cluster.wait_formed().unwrap();
+        // The one that stays is the engine's own.
+        cluster.cli(0, &["volume", "replicas", VOLUME, "1"]).unwrap();
+        let empty = |disks: &Value| {
+            disks.as_array().unwrap().iter().filter(|disk| disk["replicas"] == 0).count() == 2
+        };
+        wait_healthy(cluster, 0, 1);
+        cluster.wait(0, &["disk", "list"], COME_UP_MAX, "two empty disks", empty).unwrap();
+        write(cluster, 0, 0..40, 8);
+
+        cluster.stop(2).unwrap();
+        std::fs::remove_dir_all(&disk).unwrap();
+        std::fs::rename(&before, &disk).unwrap();
+        cluster.start(2).unwrap();
+        cluster.wait_formed().unwrap();
+        cluster.cli(0, &["volume", "replicas", VOLUME, "3"]).unwrap();
+        wait_healthy(cluster, 0, 3);
+        cluster.attach(2).unwrap();
+        assert_eq!(read(cluster, 2, 0..40), [8; 40]);
+        cluster.identical(2).unwrap();
+    });
+}
