@@ -165,11 +165,14 @@ impl Inner {
         }
     }
 
-    /// Whether a client may be waiting here for one thing. With more under way, sleep gathers larger batches.
+    /// Whether clients here may be waiting for reads, or for one other thing. With more writes under
+    /// way, sleep gathers larger batches.
     fn waits_for_little(&self) -> bool {
+        let core = self.core.borrow();
+        let reads: usize = core.shelves().map(|(_, shelf)| shelf.reads_in_flight()).sum();
         !self.attached.borrow().is_empty()
-            && self.devices.borrow().in_flight() <= 1
-            && self.core.borrow().shelves().all(|(_, shelf)| shelf.entries_under_way() <= 1)
+            && self.devices.borrow().in_flight() <= reads + 1
+            && core.shelves().all(|(_, shelf)| shelf.entries_under_way() <= 1)
     }
 
     /// Looks at disks and sockets until a turn is due, or it is time to sleep.

@@ -395,6 +395,12 @@ impl Shelf {
         self.journal.intake.under_way()
     }
 
+    /// Operations that the disk has for [`Self::read`].
+    #[must_use]
+    pub fn reads_in_flight(&self) -> usize {
+        self.readers.reads.in_flight()
+    }
+
     /// Whether any client read or wrote between the last two ticks.
     #[must_use]
     pub fn has_clients(&self) -> bool {

@@ -130,6 +130,11 @@ impl Reads {
     pub(super) fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }
+
+    /// Those of their operations that the disk has.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
 }
 
 impl Replicas {
