@@ -245,9 +245,9 @@ fn run_compare(args: CompareArgs) -> Result<(), String> {
 fn run_ratios(args: RatiosArgs) -> Result<(), String> {
     let text = |error: holdfast_tests::Error| error.to_string();
     let RatiosArgs { rounds, seconds, area, jobs, peers: kinds, dir, holdfast_args } = args;
-    let apart: BTreeSet<&str> = kinds.iter().map(|kind| kind.dir()).collect();
+    let apart: BTreeSet<&str> = kinds.iter().map(|kind| kind.id()).collect();
     if apart.len() != kinds.len() || !(2..=slices::SERVERS_MAX).contains(&kinds.len()) {
-        return Err(format!("2 to {} peers that share no server", slices::SERVERS_MAX));
+        return Err(format!("2 to {} different peers", slices::SERVERS_MAX));
     }
     if !(0.1..=3600.0).contains(&seconds) {
         return Err("0.1 to 3600 seconds".to_owned());

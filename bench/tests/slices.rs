@@ -1,14 +1,29 @@
 //! Servers that run in slices all come through, and are left running. It judges no rates.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Command;
 
 #[test]
 fn every_server_has_a_rate_and_the_others_a_ratio() {
+    has_rates("floor,holdfast-x3");
+}
+
+#[test]
+fn the_floor_serves_behind_a_bridge() {
+    has_rates("floor,floor-bridge");
+}
+
+#[test]
+fn two_peers_may_share_their_nodes() {
+    has_rates("nbd-bridge,iscsi-bridge");
+}
+
+fn has_rates(peers: &str) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut bench = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
     bench.args(["ratios", "--seconds", "0.5", "--rounds", "1", "--area", "64MiB"]);
     // The second finds the servers stopped, unless the first has let them go on.
-    bench.args(["--jobs", "4k-randwrite-qd32,1m-read", "--peers", "floor,holdfast-x3"]);
+    bench.args(["--jobs", "4k-randwrite-qd32,1m-read", "--peers", peers]);
     bench.arg("--dir").arg(dir.path()).args(["--", "--wal-segment-mib", "2"]);
     let said = bench.output().unwrap();
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));

@@ -8,7 +8,7 @@ use super::{
     link::{Kind, Link, LinkId, Links},
     log::{LOG_TOKEN, Log, Serial},
 };
-use holdfast_block::Geometry;
+use holdfast_block::{Extent, Geometry};
 use holdfast_frontend::{
     Export, Exports,
     nbd::{
@@ -246,6 +246,11 @@ impl Primary {
                 // What was acknowledged is durable.
                 Verdict::Execute(Command::Flush | Command::Nothing) => {
                     outbox.push(&client.encoder.done(echo));
+                }
+                // A bridge asks before it reads; the file has no holes.
+                Verdict::Execute(Command::Status { len, one }) => {
+                    let (all, mut reply) = ([Extent { len, allocated: true }], Vec::new());
+                    outbox.push(client.encoder.status(echo, &all, len, one, &mut reply));
                 }
                 Verdict::Disconnect => return Err(io::ErrorKind::UnexpectedEof.into()),
                 _ => return Err(io::ErrorKind::Unsupported.into()),

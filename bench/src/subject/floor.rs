@@ -1,5 +1,6 @@
 //! The program of ours that does nothing but the system calls.
 
+use super::qemu::Server;
 use super::{FioTarget, Layout, Subject};
 use crate::floor::{self, Variant};
 use crate::sampling::Process;
@@ -8,6 +9,8 @@ use holdfast_tests::{Error, Result};
 /// Its three processes.
 #[derive(Debug)]
 pub struct Floor {
+    // Dropped before what they are in front of.
+    bridges: Vec<Server>,
     floor: floor::Floor,
     volumes: Vec<FioTarget>,
 }
@@ -30,7 +33,22 @@ impl Floor {
         let floor = floor.map_err(Error::io("start the floor"))?;
         let volume = |number| FioTarget::nbd_uri(&floor.uri(number));
         let volumes = layout.numbers().map(volume).collect();
-        Ok(Floor { floor, volumes })
+        Ok(Floor { bridges: Vec::new(), floor, volumes })
+    }
+
+    /// Starts it, and a qemu-nbd in front of each volume.
+    ///
+    /// # Errors
+    /// When it does not serve, or a bridge does not listen.
+    pub fn bridged(layout: &Layout) -> Result<Floor> {
+        let floor = Floor::start(layout, false)?.floor;
+        let bridge = |number| {
+            let socket = layout.dir.join(format!("bridge{number}.sock"));
+            Server::on_url(format!("floor bridge{number}"), socket, &floor.uri(number))
+        };
+        let bridges = layout.numbers().map(bridge).collect::<Result<Vec<_>>>()?;
+        let volumes = bridges.iter().map(Server::volume).collect();
+        Ok(Floor { bridges, floor, volumes })
     }
 }
 
@@ -42,7 +60,8 @@ impl Subject for Floor {
     fn processes(&self) -> Result<Vec<Process>> {
         const NAMES: [&str; 3] = ["primary", "follower1", "follower2"];
         let ids = self.floor.pids().into_iter();
-        Ok(NAMES.into_iter().zip(ids).map(|(name, id)| Process::new(name, id)).collect())
+        let own = NAMES.into_iter().zip(ids).map(|(name, id)| Process::new(name, id));
+        Ok(own.chain(self.bridges.iter().map(Server::process)).collect())
     }
 
     /// It leaves nothing for later.

@@ -122,6 +122,8 @@ pub enum Kind {
     IscsiBridge,
     /// One Holdfast node over iSCSI, behind a qemu-nbd: unreplicated.
     IscsiX1Bridge,
+    /// The floor over NBD, behind a qemu-nbd.
+    FloorBridge,
     /// As `tgt-bridge`, but with what Holdfast promises: durable writes and a thin disk.
     TgtAlikeBridge,
     /// tgt on one raw file over iSCSI, behind a qemu-nbd: unreplicated.
@@ -155,6 +157,7 @@ impl Kind {
             Kind::NbdBridge => "nbd-bridge",
             Kind::IscsiBridge => "iscsi-bridge",
             Kind::IscsiX1Bridge => "iscsi-x1-bridge",
+            Kind::FloorBridge => "floor-bridge",
             Kind::TgtAlikeBridge => "tgt-alike-bridge",
             Kind::TgtBridge => "tgt-bridge",
             Kind::Libnbd => "libnbd",
@@ -216,6 +219,9 @@ impl Kind {
                 let setup = "one node, and the same qemu-nbd in front";
                 ("Holdfast over iSCSI, 1 replica, bridged", 1, true, setup)
             }
+            Kind::FloorBridge => {
+                ("floor, bridged", 3, true, "the floor over NBD, and the same qemu-nbd in front")
+            }
             Kind::TgtAlikeBridge => {
                 let setup = "tgtd on a raw file for each volume (rdwr, O_DIRECT, O_SYNC, thin), and the same qemu-nbd in front";
                 ("tgt over iSCSI, durable and thin, bridged", 1, true, setup)
@@ -269,7 +275,9 @@ impl Kind {
             | Kind::IscsiBridge
             | Kind::Libnbd
             | Kind::Device => "holdfast",
-            Kind::Floor | Kind::FloorCrc => return Some(env!("CARGO_PKG_VERSION").to_owned()),
+            Kind::Floor | Kind::FloorCrc | Kind::FloorBridge => {
+                return Some(env!("CARGO_PKG_VERSION").to_owned());
+            }
             Kind::Raw => "fio",
             Kind::QemuNbd | Kind::Quorum | Kind::TgtAlikeBridge | Kind::TgtBridge => "qemu-nbd",
             Kind::Ceph => return ceph::version(),
@@ -303,7 +311,7 @@ impl Kind {
             Kind::HoldfastTls | Kind::HoldfastEncrypted | Kind::Libnbd | Kind::Device => &[FIO],
             Kind::QemuNbd | Kind::Quorum => &[FIO, QEMU],
             Kind::Ceph => &[FIO, ceph::NEEDS],
-            Kind::NbdBridge => &[FIO, QEMU],
+            Kind::NbdBridge | Kind::FloorBridge => &[FIO, QEMU],
             Kind::IscsiBridge | Kind::IscsiX1Bridge => &[FIO, QEMU, QEMU_ISCSI],
             Kind::TgtAlikeBridge | Kind::TgtBridge => &[FIO, QEMU, QEMU_ISCSI, TGT],
         }
@@ -324,7 +332,7 @@ impl Kind {
             Kind::Libnbd | Kind::Device => 3 * holdfast,
             Kind::HoldfastTls | Kind::HoldfastEncrypted => 3 * holdfast,
             Kind::HoldfastX1 | Kind::IscsiX1Bridge => holdfast,
-            Kind::Floor | Kind::FloorCrc => area_bytes + FLOOR_LOGS,
+            Kind::Floor | Kind::FloorCrc | Kind::FloorBridge => area_bytes + FLOOR_LOGS,
             Kind::Raw | Kind::QemuNbd | Kind::TgtAlikeBridge | Kind::TgtBridge => area_bytes,
             Kind::Quorum => 3 * area_bytes,
             Kind::Ceph => ceph::room_bytes(area_bytes),
@@ -344,6 +352,7 @@ impl Kind {
             Kind::Floor | Kind::FloorCrc => {
                 Box::new(floor::Floor::start(layout, self == Kind::FloorCrc)?)
             }
+            Kind::FloorBridge => Box::new(floor::Floor::bridged(layout)?),
             Kind::Raw => Box::new(raw::Raw::new(layout)?),
             Kind::QemuNbd => Box::new(qemu::Plain::start(layout)?),
             Kind::Quorum => Box::new(qemu::Quorum::start(layout)?),
