@@ -10,7 +10,7 @@ use crate::{
     member::{Member, PROPOSE_MAX},
     node::name_of,
     peer::{LocalMember, Report},
-    security::volume_keys,
+    security::{key_holders::KeyHolders, volume_keys},
     space::LocalSpace,
 };
 use holdfast_meta::{
@@ -53,12 +53,14 @@ pub(crate) struct Caretaker {
     answered: Option<BTreeSet<NodeId>>,
     /// It was said that a node is of an earlier release.
     said_old: bool,
+    key_holders: KeyHolders,
 }
 
 impl Caretaker {
     pub(crate) fn new(member: Member) -> Self {
         let (missing, silent) = (BTreeMap::new(), BTreeMap::new());
-        Self { member, missing, silent, answered: None, said_old: false }
+        let key_holders = KeyHolders::default();
+        Self { member, missing, silent, answered: None, said_old: false, key_holders }
     }
 
     /// Runs until it is dropped.
@@ -129,7 +131,7 @@ impl Caretaker {
     }
 
     /// What comes next. Only nodes that an engine is about to go to are asked for keys: a server may keep those.
-    async fn plan(&self, catalogue: &Catalogue, mut sight: Sight) -> Vec<Command> {
+    async fn plan(&mut self, catalogue: &Catalogue, mut sight: Sight) -> Vec<Command> {
         let mut asked = BTreeSet::new();
         loop {
             let commands = plan(catalogue, &sight, self.member.rules, ReplicaId::random);
@@ -139,12 +141,17 @@ impl Caretaker {
                 }
                 _ => None,
             });
-            let new: Vec<_> = homes.filter(|home| asked.insert(*home)).collect();
-            let mut keyless = volume_keys::keyless(&self.member, new).await;
+            let encrypted = homes.filter(|(volume, _)| catalogue.wrapped_key(*volume).is_some());
+            let new: Vec<_> = encrypted.filter(|home| asked.insert(*home)).collect();
+            let ask = |(volume, node)| {
+                let member = self.member.clone();
+                async move { volume_keys::can_serve(&member, node, volume).await }
+            };
+            let keyless = self.key_holders.lacking(&new, Instant::now(), ask).await;
             if keyless.is_empty() {
                 return commands;
             }
-            sight.keyless.append(&mut keyless);
+            sight.keyless.extend(keyless);
         }
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod clients;
 pub(crate) mod enrol;
 pub(crate) mod exposure;
+pub(crate) mod key_holders;
 pub(crate) mod renewal;
 pub(crate) mod volume_keys;
 

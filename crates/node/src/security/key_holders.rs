@@ -1,0 +1,150 @@
+//! Which nodes can unwrap a volume's key, for the caretaker. It looks after all volumes in one loop, so
+//! a server of keys that hangs must not hold it up: questions run beside it, and answers are kept for a while.
+
+use holdfast_types::{NodeId, VolumeId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+use tokio::{task::JoinSet, time::timeout};
+
+/// Longest wait for answers; those that take longer count for the next look.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A node is asked again after this time: well above what it may take to answer.
+const VALID: Duration = Duration::from_secs(15);
+/// What nobody has asked about for so long is forgotten.
+const KEPT: Duration = Duration::from_secs(60);
+
+/// A volume, and a node that its engine might go to.
+type Home = (VolumeId, NodeId);
+
+struct Answer {
+    asked: Instant,
+    /// Why it cannot, if so.
+    lacks: Option<String>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct KeyHolders {
+    answers: BTreeMap<Home, Answer>,
+    asking: BTreeSet<Home>,
+    questions: JoinSet<(Home, Answer)>,
+}
+
+impl KeyHolders {
+    /// Those of `homes` that are not known to have the key. `ask` finds out, and ends by itself.
+    pub(crate) async fn lacking<F>(
+        &mut self,
+        homes: &[Home],
+        now: Instant,
+        ask: impl Fn(Home) -> F,
+    ) -> Vec<Home>
+    where
+        F: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        while let Some(Ok(answered)) = self.questions.try_join_next() {
+            self.note(answered);
+        }
+        self.answers.retain(|_, answer| now - answer.asked < KEPT);
+        let mut awaited = Vec::new();
+        for &home in homes {
+            if self.valid(home, now).is_some() || !self.asking.insert(home) {
+                continue;
+            }
+            let said = ask(home);
+            self.questions
+                .spawn(async move { (home, Answer { asked: now, lacks: said.await.err() }) });
+            if self.answers.get(&home).is_none_or(|last| last.lacks.is_none()) {
+                awaited.push(home);
+            }
+        }
+        let _ = timeout(WAIT_MAX, self.answered(&awaited)).await;
+        let lacks =
+            |home: &Home| self.valid(*home, now).is_none_or(|answer| answer.lacks.is_some());
+        homes.iter().copied().filter(lacks).collect()
+    }
+
+    async fn answered(&mut self, homes: &[Home]) {
+        while homes.iter().any(|home| self.asking.contains(home))
+            && let Some(Ok(answered)) = self.questions.join_next().await
+        {
+            self.note(answered);
+        }
+    }
+
+    fn valid(&self, home: Home, now: Instant) -> Option<&Answer> {
+        self.answers.get(&home).filter(|answer| now - answer.asked < VALID)
+    }
+
+    fn note(&mut self, (home, answer): (Home, Answer)) {
+        self.asking.remove(&home);
+        let before = self.answers.get(&home).and_then(|last| last.lacks.as_ref());
+        if let Some(cause) = answer.lacks.as_ref().filter(|cause| Some(*cause) != before) {
+            tracing::warn!(volume = %home.0, "its engine does not go there: {cause}");
+        }
+        self.answers.insert(home, answer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+    use tokio::{sync::Semaphore, task::yield_now};
+
+    const HOME: Home = (VolumeId::from_u128(1), NodeId::from_u128(2));
+
+    /// A node whose server of keys answers as often as it is let.
+    struct Rig {
+        holders: KeyHolders,
+        now: Instant,
+        answers: Arc<Semaphore>,
+    }
+
+    impl Rig {
+        fn new(answers: usize) -> Self {
+            let answers = Arc::new(Semaphore::new(answers));
+            Self { holders: KeyHolders::default(), now: Instant::now(), answers }
+        }
+
+        /// Whether the node counts as having the key.
+        async fn look(&mut self, has: bool) -> bool {
+            let ask = |_| {
+                let answers = self.answers.clone();
+                async move {
+                    answers.acquire().await.unwrap().forget();
+                    has.then_some(()).ok_or_else(|| "no key".to_owned())
+                }
+            };
+            self.holders.lacking(&[HOME], self.now, ask).await.is_empty()
+        }
+
+        async fn look_at_once(&mut self, has: bool) -> bool {
+            timeout(Duration::ZERO, self.look(has)).await.expect("no wait")
+        }
+    }
+
+    #[tokio::test]
+    async fn a_slow_answer_holds_up_one_look_and_counts_for_a_later_one() {
+        let mut rig = Rig::new(0);
+        assert!(!rig.look(true).await);
+        assert!(!rig.look_at_once(true).await);
+        rig.answers.add_permits(1);
+        yield_now().await;
+        assert!(rig.look_at_once(true).await);
+    }
+
+    #[tokio::test]
+    async fn a_key_that_goes_is_noticed_and_one_that_comes_is_not_waited_for() {
+        let mut rig = Rig::new(2);
+        assert!(rig.look(true).await);
+        rig.now += VALID;
+        assert!(!rig.look(false).await);
+        rig.now += VALID;
+        assert!(!rig.look_at_once(true).await);
+        rig.answers.add_permits(1);
+        yield_now().await;
+        assert!(rig.look_at_once(true).await);
+    }
+}
