@@ -1,8 +1,8 @@
 //! Waits until the kernel has let go of the files of daemons that were killed.
 //!
-//! A ring keeps its files a moment longer than its process lives, and one worker of the kernel then closes those of all
-//! rings in turn. A file that was deleted meanwhile is freed by that worker, which can take a minute where the disk discards.
-//! For so long every daemon that is killed on the machine keeps its locks, and cannot start again.
+//! An operation under way keeps its file longer than its process lives, and one worker of the kernel may then close those of all
+//! processes in turn. A file that was deleted meanwhile is freed by that worker, which can take a minute where the disk discards.
+//! For so long every daemon that is killed so keeps its locks, and cannot start again.
 
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File};

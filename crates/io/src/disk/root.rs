@@ -29,8 +29,7 @@ use std::{
 pub const LOG_DISK_PREFIX: &str = "wal-";
 
 /// Files that a disk opens at most: superblock, log and data with room to grow.
-/// Sizes the table registered with a ring.
-pub(super) const FILES_MAX: usize = 64;
+const FILES_MAX: usize = 64;
 
 /// How long opening waits for a killed process' last operations on a device, which may well be
 /// mounted: who tries one that is in use should not have to wait long for the answer.
@@ -195,11 +194,6 @@ impl Root {
     /// Whether some files, of the log's disk or others, take space when they are overwritten.
     fn copies(&self, on_log_disk: bool) -> bool {
         self.files.iter().any(|file| file.copies && file.on_log_disk == on_log_disk)
-    }
-
-    /// Files that were opened so far, by this and by others that they go on in.
-    pub(super) fn files(&self) -> usize {
-        self.files.len()
     }
 
     /// Names in the root's directories.

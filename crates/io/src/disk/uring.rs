@@ -1,5 +1,6 @@
-//! The io_uring backend: one ring, files registered, the pools' arenas
-//! registered as fixed buffers where the kernel grants the locked memory.
+//! The io_uring backend: one ring, and the pools' arenas registered as fixed
+//! buffers where the kernel grants the locked memory. Files are not registered: the
+//! ring of a killed process would keep them, and their locks (ADR 0038).
 //!
 //! A batch of operations is one system call ([`Disk::submit`]); completions are
 //! read from the ring without one. The ring's own descriptor wakes: it is
@@ -20,7 +21,7 @@
 use super::{
     Completion, Disk, FileId, IoQueue, OpenMode,
     active::{Active, Call, Step},
-    root::{FILES_MAX, Root},
+    root::Root,
     table::Table,
 };
 use crate::buf::BufPool;
@@ -55,8 +56,6 @@ pub(super) struct UringDisk {
     ring: IoUring,
     root: Root,
     table: Table,
-    /// Files that the ring knows.
-    files: u32,
     /// Operations that wait for room in the ring, or for their next step.
     backlog: VecDeque<u32>,
     /// Submission entries without a completion seen.
@@ -98,7 +97,6 @@ impl UringDisk {
             ring,
             root,
             table: Table::default(),
-            files: 0,
             backlog: VecDeque::new(),
             in_kernel: 0,
             fixed: Vec::new(),
@@ -172,7 +170,8 @@ impl UringDisk {
         }
         let (active, iovecs) = self.table.active(number);
         let Step { call, file, offset, len } = active.step(&self.root);
-        let fd = types::Fixed(file.0);
+        // It stays open as long as `root`, and so beyond every operation.
+        let fd = types::Fd(self.root.file(file).fd().as_raw_fd());
         match call {
             Call::Read => {
                 active.gather(len, iovecs);
@@ -226,16 +225,6 @@ impl UringDisk {
         }
     }
 
-    /// Gives the ring the files that were opened since the last call.
-    fn register_files(&mut self) -> io::Result<()> {
-        while (self.files as usize) < self.root.files() {
-            let fd = self.root.file(FileId(self.files)).fd().as_raw_fd();
-            self.ring.submitter().register_files_update(self.files, &[fd])?;
-            self.files += 1;
-        }
-        Ok(())
-    }
-
     /// Moves the backlog into the ring as far as there is room, and starts it.
     fn start(&mut self) {
         while !self.backlog.is_empty() && self.in_kernel < COMPLETIONS {
@@ -245,8 +234,6 @@ impl UringDisk {
     }
 
     fn fill(&mut self) {
-        // Where that fails, so does what is done with the file.
-        let _ = self.register_files();
         while self.in_kernel < COMPLETIONS {
             let Some(&number) = self.backlog.front() else { return };
             let entry = self.entry(number).user_data(u64::from(number));
@@ -325,8 +312,6 @@ fn set_up() -> Result<(IoUring, bool), RingError> {
             return Err(RingError::Lacks(name));
         }
     }
-    // Files take their places as they are opened.
-    ring.submitter().register_files(&[-1; FILES_MAX]).map_err(RingError::Refused)?;
     // A filter may grant the ring and refuse its use.
     let nop = opcode::Nop::new().build();
     // SAFETY: a no-op names no memory.
@@ -340,9 +325,7 @@ fn set_up() -> Result<(IoUring, bool), RingError> {
 
 impl Disk for UringDisk {
     fn open(&mut self, name: &str, mode: OpenMode) -> io::Result<FileId> {
-        let file = self.root.open_file(name, mode)?;
-        self.register_files()?;
-        Ok(file)
+        self.root.open_file(name, mode)
     }
 
     fn len(&mut self, file: FileId) -> io::Result<u64> {
@@ -435,9 +418,8 @@ impl Drop for UringDisk {
             self.reap(&mut ended);
             self.backlog.clear();
         }
-        // The kernel tears a ring down in the background. Whoever opens the
-        // device or locks the memory next should not have to wait for that.
-        let _ = self.ring.submitter().unregister_files();
+        // The kernel tears a ring down in the background. Whoever locks
+        // the memory next should not have to wait for that.
         if self.is_registered() {
             let _ = self.ring.submitter().unregister_buffers();
         }
