@@ -3,6 +3,7 @@
 use crate::{
     Error, Listed,
     contents::{self, Contents},
+    mkfs,
     program::run,
 };
 use holdfast_io::{
@@ -80,7 +81,7 @@ pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> 
     let made = match contents::of(device).await? {
         Contents::Nothing if mount.read_only => return Err(not_empty("nothing".to_owned())),
         Contents::Nothing => {
-            make(mount, path)?;
+            mkfs::make(mount.fs, &mount.make_options, path)?;
             Some(mount.fs)
         }
         Contents::Unknown => return Err(not_empty("data that is no file system".to_owned())),
@@ -120,16 +121,6 @@ fn without_log(kind: &str) -> &'static str {
         "btrfs" => "ro,rescue=nologreplay",
         _ => "ro",
     }
-}
-
-fn make(mount: &Mount, device: &Path) -> Result<(), Error> {
-    // There is nothing to discard. None of them overwrites anything unless it is told to.
-    let (program, options): (_, &[&str]) = match mount.fs {
-        Fs::Ext4 => ("mkfs.ext4", &["-q", "-E", "nodiscard"]),
-        Fs::Xfs => ("mkfs.xfs", &["-q", "-K"]),
-        Fs::Btrfs => ("mkfs.btrfs", &["-q", "-K"]),
-    };
-    run(Command::new(program).args(options).args(&mount.make_options).arg(device), &[0])
 }
 
 /// Has a mounted file system use all of its device. Done again, it changes nothing.

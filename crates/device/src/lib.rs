@@ -26,6 +26,7 @@ mod fuse;
 pub mod helper;
 pub mod keeper;
 mod luks;
+mod mkfs;
 mod netlink;
 mod order;
 mod program;
