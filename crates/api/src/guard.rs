@@ -84,6 +84,8 @@ pub enum GrantKind {
 pub trait Guard: Send + Sync + 'static {
     /// For a client that begins with TLS.
     fn tls(&self) -> Option<Arc<ServerConfig>>;
+    /// The API address that the node advertises, as `HOST:PORT`. Browsers may use that host name.
+    fn advertised(&self) -> &str;
     /// Who has come so, with this token.
     ///
     /// # Errors

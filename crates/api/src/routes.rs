@@ -2,6 +2,7 @@
 //! stands in front of them is what `/openapi.json` says.
 
 mod access;
+mod browser;
 pub(crate) mod places;
 mod query;
 pub(crate) mod security;

@@ -1,6 +1,6 @@
 //! What every request passes before its handler: who asks, whether they may, how much they send; and the audit.
 
-use super::Daemon;
+use super::{Daemon, browser};
 use crate::{
     Caller, Deed, Origin,
     server::{HEADER_BYTES_MAX, Visit},
@@ -116,15 +116,17 @@ pub(super) async fn check(
         return Ok(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.into_response());
     }
     let route = route.as_ref().map_or("", MatchedPath::as_str);
-    if OPEN.contains(&route) {
-        return Ok(next.run(request).await);
-    }
     let (mut head, body) = request.into_parts();
     let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     let (origin, what): (Origin, _) =
         (visit.origin, format!("{:.10} {:.URI_CHARS_MAX$}", head.method.as_str(), redact(&target)));
     let deed =
         |who: &str| Deed { who: who.to_owned(), from: origin.to_string(), what: what.clone() };
+    let same_origin = browser::check(&head.headers, origin, daemon.advertised());
+    same_origin.inspect_err(|error| daemon.refused(deed("a web page"), &error.message))?;
+    if OPEN.contains(&route) {
+        return Ok(next.run(Request::from_parts(head, body)).await);
+    }
     let caller = daemon.identify(origin, bearer(&head.headers));
     let caller = caller.inspect_err(|error| daemon.refused(deed("anybody"), &error.message))?;
     let (reads, mut deed) = (matches!(head.method, Method::GET | Method::HEAD), deed(&caller.name));

@@ -28,6 +28,10 @@ impl Guard for ApiService {
         self.member.security.gate.server_config().ok()
     }
 
+    fn advertised(&self) -> &str {
+        &self.member.me.api
+    }
+
     fn identify(&self, origin: Origin, token: Option<&str>) -> Result<Caller, ErrorBody> {
         let (security, catalogue) = (&self.member.security, self.member.catalogue());
         let taken = match (origin, token) {

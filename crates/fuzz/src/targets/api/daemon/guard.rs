@@ -18,6 +18,10 @@ impl Guard for super::Daemon {
         None
     }
 
+    fn advertised(&self) -> &str {
+        "node1.example:10829"
+    }
+
     fn identify(&self, _: Origin, token: Option<&str>) -> Result<Caller, ErrorBody> {
         let name = token.unwrap_or("admin").to_owned();
         let role = serde_json::from_value(name.clone().into());
