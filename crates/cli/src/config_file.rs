@@ -5,7 +5,8 @@
 //! checked by the parser that checks the flag.
 
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, builder::OsStr};
-use std::{ffi::OsString, fs, path::Path};
+use holdfast_io::text;
+use std::{ffi::OsString, path::Path};
 use toml::{Table, Value};
 
 use crate::{
@@ -44,7 +45,7 @@ pub(crate) fn parse(
         return Ok((cli, matches));
     };
     let in_file = |reason: String| NotParsed::File(format!("{}: {reason}", path.display()));
-    let text = fs::read_to_string(path)
+    let text = text::read(path, text::SMALL_BYTES_MAX)
         .map_err(|error| in_file(format!("cannot read the configuration: {error} (--config)")))?;
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         in_file(format!("this is no TOML: {}", error.to_string().trim_end().replace('\n', "\n  ")))

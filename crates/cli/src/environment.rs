@@ -6,10 +6,32 @@ use clap::{
     builder::Resettable,
     error::{ContextKind, ContextValue, Error},
 };
-use std::ffi::OsString;
+use std::{env, ffi::OsString, io, os::unix::process::CommandExt as _, path::Path, process};
 
 /// Begins the name of every variable that is a setting.
 const PREFIX: &str = "HOLDFAST_";
+
+/// Restarts the program with clean values if variables end in a carriage return, which a shell leaves when it sources a
+/// file with CRLF line endings. A process cannot change its own environment in safe Rust.
+///
+/// A value that names an existing path is kept, because a node may have its data there.
+pub(crate) fn drop_carriage_returns() -> io::Result<()> {
+    let clean = |(name, value): (OsString, OsString)| {
+        let name = name.into_string().ok()?;
+        let value = value.to_str().filter(|value| value.ends_with('\r'))?;
+        let is_ours = name.starts_with(PREFIX) || name.starts_with("VAULT_");
+        (is_ours && !value.split(',').any(|path| path.ends_with('\r') && Path::new(path).exists()))
+            .then(|| (name, value.trim_end_matches('\r').to_owned()))
+    };
+    let cleaned: Vec<_> = env::vars_os().filter_map(clean).collect();
+    if cleaned.is_empty() {
+        return Ok(());
+    }
+    Err(process::Command::new(env::current_exe()?)
+        .args(env::args_os().skip(1))
+        .envs(cleaned)
+        .exec())
+}
 
 /// Parses the command line and the variables of the command that is called. What is wrong with a
 /// setting of a node is no concern of `holdfast status`, though both may be `holdfast`'s.
@@ -44,7 +66,7 @@ fn without_any(command: Command) -> Command {
 /// of what is not set.
 fn without_empty(command: Command) -> Command {
     let is_empty = |arg: &Arg| {
-        let value = arg.get_env().and_then(std::env::var_os);
+        let value = arg.get_env().and_then(env::var_os);
         value.is_some_and(|value| value.is_empty())
     };
     let command = command.mut_args(|arg| match is_empty(&arg) {
@@ -66,7 +88,7 @@ pub(crate) fn source_of(error: &Error, typed: &[OsString]) -> Option<String> {
     // One of several values that are separated by commas is refused alone.
     let holds = |held: &str| held == value || held.split(',').any(|part| part == value);
     let named = |name: &OsString| name.to_str().is_some_and(|name| name.starts_with(PREFIX));
-    let mut all = std::env::vars_os().filter(|(name, _)| named(name));
+    let mut all = env::vars_os().filter(|(name, _)| named(name));
     let found = all.find(|(_, held)| held.to_str().is_some_and(holds));
     found.map(|(name, _)| name.to_string_lossy().into_owned())
 }

@@ -55,6 +55,11 @@ fn main() -> ExitCode {
     if let Err(error) = holdfast_io::limits::forbid_core_files() {
         print::remark(&format!("a core file may hold keys, tokens and data: {error}"));
     }
+    if let Err(error) = environment::drop_carriage_returns() {
+        let remedy = "save the file that sets them with LF line endings";
+        return Failure::usage(format!("variables end in a carriage return ({error}); {remedy}"))
+            .report();
+    }
     let (cli, matches) = match config_file::parse(std::env::args_os()) {
         Ok(parsed) => parsed,
         Err(NotParsed::Usage { error, variable }) => {

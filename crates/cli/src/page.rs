@@ -17,6 +17,9 @@ A node (`holdfast node`) takes each setting from its flag, else from the environ
 are refused at the start, with the file's name. Where several values are allowed, flag and environment separate them by
 commas, and the file takes a list. Sizes are written as `10GiB`; `10GB`, and `10G` too, are 10 times 1000³ bytes.
 
+Configuration, token, key, secret, certificate and export files may be UTF-8 or UTF-16, with or without a byte order mark,
+and may have CRLF line endings and trailing blank lines. A carriage return at the end of a `HOLDFAST_` or `VAULT_` variable is ignored.
+
 ```toml
 # holdfast node --config n1.toml
 name = \"n1\"

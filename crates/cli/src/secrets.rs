@@ -1,29 +1,25 @@
 //! Tokens and keys come from files and the environment, never from the command line, which every user can read.
 
 use crate::args::{ClientArgs, SecurityArgs};
+use holdfast_io::text;
 use holdfast_node::SecurityConfig;
 use holdfast_trust::Token;
-use std::{env, fs::File, io::Read as _, path::Path};
+use std::{env, path::Path};
 
 /// The variable that a node joins by.
 pub(crate) const JOIN_TOKEN: &str = "HOLDFAST_JOIN_TOKEN";
-/// A token, and what editors put around it.
-const FILE_BYTES_MAX: u64 = 1024;
 
 /// That in `file`, else that in the variable, if any.
 pub(crate) fn token(file: Option<&Path>, variable: &str) -> Result<Option<Token>, String> {
-    let (place, bytes) = match (file, env::var_os(variable)) {
-        (Some(file), _) => {
-            let (place, mut bytes) = (file.display().to_string(), Vec::new());
-            let read =
-                File::open(file).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-            read.map_err(|error| format!("cannot read a token from {place}: {error}"))?;
-            (place, bytes)
+    let (place, read) = match (file, env::var_os(variable)) {
+        (Some(file), _) => (file.display().to_string(), text::read(file, text::SMALL_BYTES_MAX)),
+        (None, Some(value)) if !value.is_empty() => {
+            (variable.to_owned(), text::decode(value.as_encoded_bytes()))
         }
-        (None, Some(text)) if !text.is_empty() => (variable.to_owned(), text.into_encoded_bytes()),
         (None, _) => return Ok(None),
     };
-    String::from_utf8_lossy(&bytes).parse().map(Some).map_err(|cause| format!("{place}: {cause}"))
+    let text = read.map_err(|error| format!("cannot read a token from {place}: {error}"))?;
+    text.parse().map(Some).map_err(|cause| format!("{place}: {cause}"))
 }
 
 /// Those of a node that joins nobody.

@@ -1,14 +1,14 @@
 //! STARTTLS to a node of a secure cluster, with the files that `holdfast client create` wrote.
 
 use holdfast_frontend::nbd::Greeting;
-use holdfast_io::net::{Stream, tls};
+use holdfast_io::{
+    net::{Stream, tls},
+    text,
+};
 use rustls::{
     ClientConfig, RootCertStore,
     client::WebPkiServerVerifier,
-    pki_types::{
-        CertificateDer, PrivateKeyDer, ServerName,
-        pem::{self, PemObject},
-    },
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     sign::CertifiedKey,
 };
 use std::{fmt::Display, path::Path, sync::Arc};
@@ -51,9 +51,10 @@ fn config(dir: &Path) -> Result<Arc<ClientConfig>, String> {
 
 /// One at least.
 fn read<T: PemObject>(dir: &Path, file: &str) -> Result<Vec<T>, String> {
-    match T::pem_file_iter(dir.join(file)).and_then(Iterator::collect::<Result<Vec<T>, _>>) {
+    let text = text::read(&dir.join(file), text::SMALL_BYTES_MAX);
+    let text = text.map_err(|error| unusable(dir, file, error))?;
+    match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
         Ok(all) if !all.is_empty() => Ok(all),
-        Err(pem::Error::Io(error)) => Err(unusable(dir, file, error)),
         // The parser's errors quote the file.
         _ => Err(unusable(dir, file, "it does not hold what its name says, as PEM")),
     }

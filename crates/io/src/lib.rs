@@ -20,6 +20,7 @@ pub mod mounted;
 pub mod net;
 pub mod netlink;
 pub mod signature;
+pub mod text;
 mod watch;
 
 pub use buf::{ArenaId, Buf, BufMut, BufPool, PoolStats};

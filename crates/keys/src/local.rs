@@ -29,8 +29,10 @@ pub(crate) async fn keys(
         Local::File(path) => outside::read(path).await.map_err(|error| {
             format!("{error}; it must be text that the node's user may read, and {MAKE}")
         })?,
+        // The value is often a file's content, byte order mark included.
         Local::Variable(name) => environment
             .get(name)
+            .and_then(|value| holdfast_io::text::decode(value.as_bytes()).ok())
             .ok_or_else(|| format!("the variable is not set for the node; {MAKE}"))?,
     };
     let mut keys = Vec::with_capacity(text.lines().count());

@@ -1,7 +1,8 @@
 //! Secrets in variables and files, read so that they are wiped after use.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use holdfast_io::text;
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ impl Environment {
     }
 }
 
-/// The text of a small file, without a byte order mark.
+/// The text of a small file, as [`text::read`] decodes it.
 pub(crate) async fn read(path: &Path) -> io::Result<Zeroizing<String>> {
     let path = path.to_owned();
     tokio::time::timeout(READ_TIME, tokio::task::spawn_blocking(move || read_now(&path))).await??
@@ -36,11 +37,5 @@ fn read_now(path: &Path) -> io::Result<Zeroizing<String>> {
     if !found.is_file() || found.len() > FILE_BYTES_MAX {
         return Err(io::Error::other("it is no regular file of at most 1 MiB"));
     }
-    // Large enough at once: growing would leave copies behind.
-    let mut text = Zeroizing::new(String::with_capacity(found.len() as usize + 1));
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-    if text.starts_with('\u{feff}') {
-        text.remove(0);
-    }
-    Ok(text)
+    text::read(path, FILE_BYTES_MAX)
 }

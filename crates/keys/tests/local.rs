@@ -50,6 +50,12 @@ async fn a_file_rotates_while_it_is_in_use() {
     std::fs::write(&file, format!("\u{feff}{NEW} \r\n\r\n# until May\r\n{OLD}\r\n")).unwrap();
     let new = keys.wrap(1, &keys.unwrap(1, &old).await.unwrap()).await.unwrap();
 
+    // PowerShell's redirection writes UTF-16.
+    let text = format!("\u{feff}{OLD}\r\n");
+    std::fs::write(&file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+        .unwrap();
+    assert_eq!(keys.unwrap(1, &old).await.unwrap(), key);
+
     std::fs::write(&file, NEW).unwrap();
     assert_eq!(keys.unwrap(1, &old).await, Err(KeyError::Missing { wanted: wrapped_by(&old) }));
     assert_eq!(tokio::spawn(async move { keys.unwrap(1, &new).await }).await.unwrap(), Ok(key));

@@ -4,7 +4,7 @@
 //! most bytes that data may take (0: all) and the path.
 
 use crate::DiskConfig;
-use holdfast_io::crashsafe;
+use holdfast_io::{crashsafe, text};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -25,7 +25,7 @@ pub(crate) struct AddedDisks {
 impl AddedDisks {
     /// Reads the list; none is an empty one.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match std::fs::read_to_string(&file) {
+        let held = match text::read(&file, text::SMALL_BYTES_MAX) {
             Ok(text) => parse(&text).ok_or_else(|| {
                 let message = format!("{} is no list of disks of this version", file.display());
                 io::Error::new(io::ErrorKind::InvalidData, message)

@@ -15,7 +15,10 @@ use holdfast_frontend::{
     iscsi::{self, Closed, Credentials, End, LoginEnd, Negotiated, Target, Targets},
     scsi::{Identity, Unit},
 };
-use holdfast_io::net::{Address, Detached, Stream};
+use holdfast_io::{
+    net::{Address, Detached, Stream},
+    text,
+};
 use holdfast_link::handshakes::Place;
 use holdfast_types::VolumeId;
 use std::{
@@ -31,7 +34,7 @@ use tokio::runtime::Handle;
 /// # Errors
 /// It cannot be read, or says something that cannot be.
 pub(crate) fn credentials(file: &Path) -> Result<Credentials, String> {
-    let text = std::fs::read_to_string(file)
+    let text = text::read(file, text::SMALL_BYTES_MAX)
         .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     Credentials::parse(&text).map_err(|error| format!("{}: {error}", file.display()))
 }

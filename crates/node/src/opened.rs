@@ -5,7 +5,7 @@
 //! and its absolute path.
 
 use crate::{NodeError, mounts};
-use holdfast_io::crashsafe;
+use holdfast_io::{crashsafe, text};
 use holdfast_types::DiskId;
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ pub(crate) struct OpenedDisks {
 impl OpenedDisks {
     /// Reads the list; none is an empty one, and so is that of a later version.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match std::fs::read_to_string(&file) {
+        let held = match text::read(&file, text::SMALL_BYTES_MAX) {
             Ok(text) => parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(error),

@@ -9,6 +9,7 @@ use crate::{
     scrub::now,
     security,
 };
+use holdfast_io::text;
 use holdfast_link::gate::Gate;
 use holdfast_meta::{Export, Lineage, MetaError, recover};
 use holdfast_trust::Wallet;
@@ -218,8 +219,11 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<Source>, S
     Ok(sources)
 }
 
+/// Several times the export of a catalogue that is at its limits, also as UTF-16.
+const EXPORT_BYTES_MAX: u64 = 1 << 30;
+
 fn read(file: &Path) -> Source {
-    let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+    let text = text::read(file, EXPORT_BYTES_MAX).map_err(|error| error.to_string());
     let found = text.and_then(|text| Export::from_text(&text).map_err(|error| error.to_string()));
     Source { place: file.display().to_string(), found }
 }

@@ -2,7 +2,7 @@
 //! group has forgotten, so a key goes only when its own group confirms that it was deleted.
 
 use super::list;
-use holdfast_io::crashsafe;
+use holdfast_io::{crashsafe, text};
 use holdfast_meta::{Export, MetaGroup};
 use holdfast_types::VolumeId;
 use std::{
@@ -73,7 +73,8 @@ async fn erase(
 fn with_keys(dir: &Path) -> io::Result<Vec<(PathBuf, Export)>> {
     let mut copies = Vec::new();
     for path in list(dir)?.into_iter().rev() {
-        match Export::from_text(&String::from_utf8_lossy(&std::fs::read(&path)?)) {
+        let text = text::decode(&std::fs::read(&path)?).unwrap_or_default();
+        match Export::from_text(&text) {
             Ok(copy) if copy.catalogue().encrypted().len() > 0 => copies.push((path, copy)),
             Ok(_) => {}
             Err(error) => {
