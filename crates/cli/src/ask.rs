@@ -35,7 +35,10 @@ use crate::{
     failure::Failure,
     print::{print, remark},
 };
-use holdfast_api::client::Client;
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{ErrorCode, Reason},
+};
 use serde::Serialize;
 
 /// Prints an answer: for people as `table` shows it, for scripts as it came.
@@ -59,6 +62,27 @@ fn text_of<T: Serialize>(
             serde_json::to_string_pretty(answer).map_err(|error| error.to_string())? + "\n"
         }
     })
+}
+
+/// Makes a clean-up command idempotent: a 404 with one of `reasons` is reported and counts as success.
+fn unless_gone<T>(
+    answer: Result<T, ClientError>,
+    reasons: &[Reason],
+) -> Result<Option<T>, Failure> {
+    match answer {
+        Err(ClientError::Refused(error))
+            if error.code == ErrorCode::NotFound && reasons.contains(&error.reason) =>
+        {
+            nothing_to_do(&error.message);
+            Ok(None)
+        }
+        answer => Ok(Some(answer?)),
+    }
+}
+
+/// Tells the user why a clean-up command changed nothing.
+fn nothing_to_do(cause: &str) {
+    remark(&format!("{cause}; nothing to do"));
 }
 
 /// Says of each node that does not answer what follows from that.

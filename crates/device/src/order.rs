@@ -19,6 +19,8 @@ impl Order {
         attachment: u64,
     ) -> Result<Self, Error> {
         let source = source(target, status, &volume.name, attachment);
+        let is_reader =
+            volume.attached.as_ref().is_some_and(|it| it.readers.contains_key(&status.name));
         Ok(Self {
             source: source.ok_or_else(|| Error::NoListener(status.name.clone()))?,
             volume_id: volume.id.clone(),
@@ -29,6 +31,7 @@ impl Order {
             },
             kind: None,
             wait_s: None,
+            reader: is_reader.then(|| status.name.clone()),
         })
     }
 }

@@ -60,6 +60,9 @@ pub struct Order {
     pub kind: Option<Kind>,
     /// I/O waits for so many seconds for a node that serves the volume, and then fails; `None`: for ever.
     pub wait_s: Option<u64>,
+    /// The node that serves this device read-only while another node holds the attachment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reader: Option<String>,
 }
 
 /// Between a device and its volume.

@@ -8,7 +8,7 @@ use crate::{
     exports,
     member::Member,
     node::name_of,
-    obstacle,
+    obstacle, readers,
     security::clients::Certificate,
 };
 use holdfast_api::Deed;
@@ -184,8 +184,8 @@ impl Admission {
             let obstacle = obstacle::of(&self.member, volume).await;
             let obstacle = match (obstacle, self.member.exports.get(volume, here.attachment)) {
                 (None, Some(mut export)) => {
-                    export.geometry.read_only |=
-                        self.only_reads(&self.member.catalogue(), Some(volume))?;
+                    export.geometry.read_only |= here.read_only
+                        || self.only_reads(&self.member.catalogue(), Some(volume))?;
                     let by = here.asked.by.map_or(AttachmentNo::ZERO, |_| here.attachment);
                     return Ok((volume, by, Export { name: name.to_owned(), ..export }));
                 }
@@ -256,7 +256,8 @@ impl Admission {
     fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
         let (attached, me) = (volume.attached?, self.member.me.id);
         let here = attached.node == me || catalogue.relays(volume.id).any(|node| node == me);
-        here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || attached.read_only)
+        let read_only = attached.read_only || readers::is_reader(catalogue, volume, me);
+        here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || read_only)
     }
 }
 

@@ -67,7 +67,7 @@ pub(crate) fn refresh(member: &Member, volume: VolumeId) -> u64 {
     let fence = table.fence;
     if let Some(unit) = unit {
         unit.set_reservations(table);
-        unit.set_paths(portals::paths(&catalogue, volume));
+        unit.set_paths(portals::paths(&catalogue, volume, member.me.id));
     }
     fence
 }
@@ -158,7 +158,10 @@ pub(crate) async fn follow(member: &Member, volume: VolumeId, engine: Option<Epo
     loop {
         let now = {
             let catalogue = catalogues.borrow_and_update();
-            (catalogue.reservations(volume).clone(), portals::paths(&catalogue, volume))
+            (
+                catalogue.reservations(volume).clone(),
+                portals::paths(&catalogue, volume, member.me.id),
+            )
         };
         let fence = now.0.fence;
         if last.as_ref() != Some(&now) {

@@ -55,6 +55,7 @@ mod peer;
 mod portals;
 mod proposals;
 mod quick_start;
+mod readers;
 mod ready;
 mod reconcile;
 pub mod recover;

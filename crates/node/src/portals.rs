@@ -8,6 +8,7 @@ use crate::{
     listeners::OwnPortal,
     member::Member,
     peer::{Answer, Ask},
+    readers,
 };
 use holdfast_frontend::{
     iscsi::{Portal, Target},
@@ -103,18 +104,21 @@ pub(crate) async fn refresh(member: &Member) {
     while asked.join_next().await.is_some() {}
 }
 
-/// The nodes where initiators find a volume: the engine's first.
-fn serving(catalogue: &Catalogue, volume: &Volume) -> Vec<NodeId> {
-    let engine = volume.attached.map(|attached| attached.node);
-    engine.into_iter().chain(catalogue.relays(volume.id)).collect()
+/// The nodes that `me` announces for a volume, the engine's first. Readers and writable nodes never announce each
+/// other, because a multipath writer would fail over to a write-protected path.
+fn serving(catalogue: &Catalogue, volume: &Volume, me: NodeId) -> Vec<NodeId> {
+    let is_reader = |node| readers::is_reader(catalogue, volume, node);
+    let mut nodes = readers::serving(catalogue, volume);
+    nodes.retain(|node| is_reader(*node) == is_reader(me));
+    nodes
 }
 
 /// The ways to a volume, as initiators are told of them.
-pub(crate) fn paths(catalogue: &Catalogue, volume: VolumeId) -> Vec<Path> {
+pub(crate) fn paths(catalogue: &Catalogue, volume: VolumeId, me: NodeId) -> Vec<Path> {
     let Some(volume) = catalogue.volume(volume) else { return Vec::new() };
     let engine = volume.attached.map(|attached| attached.node);
     let path = |node| Path { port: number(catalogue, node), optimized: Some(node) == engine };
-    serving(catalogue, volume).into_iter().map(path).collect()
+    serving(catalogue, volume, me).into_iter().map(path).collect()
 }
 
 /// The iSCSI name of a volume.
@@ -125,7 +129,7 @@ pub(crate) fn target_name(catalogue: &Catalogue, volume: &Volume) -> String {
 
 /// A volume as a target.
 pub(crate) fn target(member: &Member, catalogue: &Catalogue, volume: &Volume) -> Target {
-    let portals = serving(catalogue, volume).into_iter().filter_map(|node| {
+    let portals = serving(catalogue, volume, member.me.id).into_iter().filter_map(|node| {
         let address = member.portals.address(member.me.id, node)?;
         Some(Portal { address, group: number(catalogue, node) })
     });

@@ -35,6 +35,7 @@ pub(crate) async fn answer(member: &Member, question: Ask) -> Answer {
         Ask::Remains { volume, replica } => {
             remains(member, volume, replica).await.map(Answer::Remains)
         }
+        Ask::Readers => Ok(Answer::Done),
         Ask::Strays => strays(member).await.map(Answer::Strays),
         Ask::Ailing => Ok(Answer::Ailing(member.meta.status().failed)),
         Ask::Portal => Ok(Answer::Portal(member.portals.own.address.clone())),

@@ -13,6 +13,7 @@ mod health;
 mod moves;
 mod nodes;
 mod places;
+mod read_only;
 mod recover;
 mod remains;
 mod strays;
@@ -207,8 +208,8 @@ impl Service for ApiService {
         attach: AttachVolume,
     ) -> Answer<'_, Changed> {
         Box::pin(async move {
-            attach::attach(&self.member, &name, &expect, attach).await?;
-            self.changed(&name, None).await
+            let notice = attach::attach(&self.member, &name, &expect, attach).await?;
+            self.changed(&name, notice).await
         })
     }
 
@@ -238,8 +239,8 @@ impl Service for ApiService {
         from: ReleaseVolume,
     ) -> Answer<'_, Changed> {
         Box::pin(async move {
-            attach::release(&self.member, &name, &expect, &from.node).await?;
-            self.changed(&name, None).await
+            let notice = attach::release(&self.member, &name, &expect, &from.node).await?;
+            self.changed(&name, notice).await
         })
     }
 
@@ -252,8 +253,8 @@ impl Service for ApiService {
 
     fn relay_volume(&self, name: String, wanted: RelayVolume) -> Answer<'_, Changed> {
         Box::pin(async move {
-            moves::relay(&self.member, &name, wanted).await?;
-            self.changed(&name, None).await
+            let notice = moves::relay(&self.member, &name, wanted).await?;
+            self.changed(&name, notice).await
         })
     }
 

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! # Initiators: a name and a secret each.
-//! initiator app1 0f1e2d3c4b5a69788796a5b4
+//! initiator app1 0f1e2d3c4b5a6978
 //! # For initiators that ask the target for its secret as well.
-//! target holdfast 00112233445566778899aabb
+//! target holdfast 8796a5b4c3d2e1f0
 //! ```
 
 use std::{collections::BTreeMap, fmt};

@@ -117,7 +117,10 @@ impl Session {
         let Identity { initiator, isid, .. } = negotiated.identity;
         let initiator = Initiator { name: initiator, isid };
         let device = door.device.clone();
-        let nexus = door.unit.connect(initiator.clone(), device.clone());
+        let mut nexus = door.unit.connect(initiator.clone(), device.clone());
+        if negotiated.geometry.read_only && !device.geometry().read_only {
+            nexus.restrict_to_reads();
+        }
         let (purse, session) = (door.connections.purse(), nexus.session().clone());
         let membership = door.connections.join(negotiated.arrival, peer, session.clone(), &purse);
         let presence = door.sessions.join(initiator, session.clone());

@@ -16,8 +16,8 @@ use super::{
     work::copied,
 };
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Context as RequestContext, Op, Payload, Priority, Reply,
-    Request, Segments, Session,
+    BlockDevice, BlockError, Completion, Context as RequestContext, Geometry, Op, Payload,
+    Priority, Reply, Request, Segments, Session,
 };
 use holdfast_io::BufPool;
 use holdfast_types::reservations::Change;
@@ -76,6 +76,8 @@ pub struct Nexus {
     managing: Vec<(FunctionId, Weak<Clearing>)>,
     /// The volume's size when the initiator last asked for something.
     size_bytes: u64,
+    /// See [`Nexus::restrict_to_reads`].
+    only_reads: bool,
     scan: Scan,
     mapped: Mapped,
 }
@@ -85,6 +87,7 @@ impl Nexus {
         let session = seat.session.borrow().clone();
         Self {
             size_bytes: device.geometry().size_bytes,
+            only_reads: false,
             tasks: Tasks::default(),
             events: VecDeque::new(),
             managing: Vec::new(),
@@ -95,6 +98,18 @@ impl Nexus {
             seat,
             device,
         }
+    }
+
+    /// Write-protects a writable device for this initiator. It may not change persistent reservations either, because
+    /// they could lock the writer out.
+    pub fn restrict_to_reads(&mut self) {
+        self.only_reads = true;
+    }
+
+    /// The device's geometry as this initiator sees it.
+    fn geometry(&self) -> Geometry {
+        let geometry = self.device.geometry();
+        Geometry { read_only: geometry.read_only || self.only_reads, ..geometry }
     }
 
     /// The device's session. Closed by the volume, or for another connection's writes: the initiator's session
@@ -171,7 +186,7 @@ impl Nexus {
             decoded,
             Ok(Cdb::Inquiry { .. } | Cdb::ReportLuns { .. } | Cdb::RequestSense { .. })
         );
-        let geometry = self.device.geometry();
+        let geometry = self.geometry();
         if !asks_who {
             if !command.lun.is_zero() {
                 return Err(refuse(Sense::WRONG_LUN));
@@ -200,7 +215,8 @@ impl Nexus {
         if cdb.needs_medium() && self.unit.is_ejected() {
             return Err(refuse(Sense::NO_MEDIUM));
         }
-        if cdb.writes() && geometry.read_only {
+        let reserves = matches!(cdb, Cdb::ReserveOut { .. });
+        if (cdb.writes() && geometry.read_only) || (reserves && self.only_reads) {
             return Err(refuse(Sense::WRITE_PROTECTED));
         }
         if cdb.writes() && self.unit.is_protected() {

@@ -90,7 +90,7 @@ fn nodes_come_and_go() {
     let said = cluster.try_cli(0, &["node", "remove", "node3"]).unwrap();
     assert_eq!(said.code, 1, "it holds a replica that counts: {said:?}");
     let said = cluster.try_cli(0, &["node", "remove", "nobody"]).unwrap();
-    assert!(said.code == 1 && said.err.contains("nobody"), "{said:?}");
+    assert!(said.code == 0 && said.err.contains("no node nobody"), "{said:?}");
     let said = cluster.try_cli(0, &["volume", "delete", VOLUME]).unwrap();
     assert!(said.code == 1 && said.err.contains("attached"), "{said:?}");
     cluster.cli(1, &["volume", "detach", VOLUME]).unwrap();

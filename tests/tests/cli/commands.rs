@@ -117,9 +117,7 @@ fn what_is_not_there_or_does_not_fit() {
     let fixture = one();
     for words in [
         &["volume", "show", "nothing"][..],
-        &["volume", "delete", "nothing"],
         &["volume", "attach", "nothing"],
-        &["volume", "detach", "nothing"],
         &["volume", "resize", "nothing", "--size", "1GiB"],
         &["replica", "verify", "nothing"],
     ] {
@@ -136,7 +134,6 @@ fn what_is_not_there_or_does_not_fit() {
     let where_to = refused(&fixture, &["volume", "attach", "demo", "--node", "nowhere"]);
     assert!(where_to.contains("nowhere"), "{where_to}");
     refused(&fixture, &["disk", "remove", "nothing"]);
-    refused(&fixture, &["node", "remove", "nothing"]);
     refused(&fixture, &["disk", "add", "/dev/holdfast-no-such-device"]);
     // Nothing of this changed anything.
     assert_eq!(json(&fixture, &["volume", "list"]).as_array().unwrap().len(), 1);

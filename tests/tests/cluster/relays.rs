@@ -111,3 +111,41 @@ fn a_node_that_stops_hands_its_engine_to_the_relay_first() {
         });
     });
 }
+
+#[test]
+fn a_read_only_attach_never_interrupts_the_writer() {
+    on_cluster(Setup::three(), |cluster, _| {
+        let attach = |node| ["volume", "attach", VOLUME, "--read-only", "--node", node];
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        LocalSet::new().block_on(&runtime, async {
+            let writer = connect(cluster, 0).await;
+            let reads_only = async |fill| {
+                write(&writer, fill).await;
+                let reader = connect(cluster, 1).await;
+                assert_eq!(reader.read(0, LEN).await.unwrap(), [fill; LEN as usize]);
+                let data = &[0; LEN as usize];
+                let write =
+                    Request { command: wire::CMD_WRITE, flags: 0, offset: 0, len: LEN, data };
+                reader.call(write).await.unwrap_err();
+                assert_eq!(writer.read(0, LEN).await.unwrap(), [fill; LEN as usize]);
+            };
+            cluster.cli(2, &attach("node2")).unwrap();
+            reads_only(1).await;
+            let own = cluster.try_cli(0, &attach("node1")).unwrap();
+            assert!(own.code == 1 && own.err.contains("has clients on node node1"), "{own:?}");
+            // The restriction survives a restart, and holds when the engine runs on the reader's node.
+            cluster.stop(1).unwrap();
+            cluster.start(1).unwrap();
+            reads_only(2).await;
+            cluster.cli(0, &["volume", "move", VOLUME, "node2"]).unwrap();
+            reads_only(3).await;
+
+            cluster.cli(2, &["volume", "detach", VOLUME, "--node", "node2"]).unwrap();
+            write(&writer, 4).await;
+            let volume = cluster.json(2, &SHOW).unwrap();
+            assert!(attached_to("node1")(&volume) && volume["relays"][0].is_null(), "{volume}");
+            cluster.cli(1, &["volume", "relay", VOLUME, "node2"]).unwrap();
+            write(&connect(cluster, 1).await, 5).await;
+        });
+    });
+}

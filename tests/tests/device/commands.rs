@@ -3,7 +3,7 @@
 use crate::{on_nodes, volume};
 use holdfast_tests::daemon::binary;
 use holdfast_tests::device::Device;
-use holdfast_tests::{processes, tools};
+use holdfast_tests::{command, processes, tools};
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
@@ -57,6 +57,47 @@ fn devices_are_taken_up_again_and_nothing_is_formatted_that_holds_data() {
         let shown = cluster.json(0, &["volume", "show", &name]).unwrap();
         assert!(shown["attached"].is_null(), "{shown:#}");
         cluster.here(&["device", "detach", &name]).unwrap();
+    });
+}
+
+#[test]
+fn a_read_only_device_leaves_the_attachment_to_the_writer() {
+    on_nodes(|cluster| {
+        let name = volume(cluster, "reader", "64MiB");
+        let before = cluster.json(0, &["volume", "attach", &name]).unwrap();
+        let device = Device::attach(cluster, 1, &name, &["--read-only"]).unwrap();
+        File::open(device.path()).unwrap().read_exact_at(&mut [0; 512], 0).unwrap();
+        let raw = File::options().write(true).open(device.path());
+        raw.and_then(|raw| raw.write_all_at(&[1; 512], 0)).unwrap_err();
+        device.detach().unwrap();
+        let after = cluster.json(1, &["volume", "show", &name]).unwrap();
+        assert_eq!((&after["attached"], &after["epoch"]), (&before["attached"], &before["epoch"]));
+    });
+}
+
+#[test]
+fn new_file_systems_have_no_features_after_linux_5_8() {
+    on_nodes(|cluster| {
+        let dir = cluster.root().join("mount");
+        let config = cluster.root().join("mke2fs.conf");
+        std::fs::write(
+            &config,
+            "[fs_types]\next4 = {\nfeatures = has_journal,extent,fast_commit\n}\n",
+        )
+        .unwrap();
+        for (fs, show, absent) in
+            [("ext4", "dumpe2fs", "fast_commit"), ("xfs", "xfs_info", "bigtime=1")]
+        {
+            let name = volume(cluster, fs, "320MiB");
+            let device = Device::attach(cluster, 0, &name, &[]).unwrap();
+            let mut format =
+                command!(binary().unwrap(), "device", "attach", &name, "--fs", fs, "--mount", &dir);
+            format.arg("--data-dir").arg(cluster.dir(0)).env("MKE2FS_CONFIG", &config);
+            tools::succeed(&mut format).unwrap();
+            let features = tools::succeed(&mut command!(show, device.path())).unwrap();
+            assert!(!features.contains(absent), "{features}");
+            device.detach().unwrap();
+        }
     });
 }
 

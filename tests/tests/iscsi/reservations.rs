@@ -50,3 +50,18 @@ fn a_reservation_holds_on_every_node_and_after_a_restart() {
     let said = reserve("kept", &[url(&cluster, 0), url(&cluster, 1)]);
     assert_eq!(said.code, 0, "{said:?}\n{}", cluster.logs());
 }
+
+#[test]
+fn a_reader_can_neither_write_nor_reserve_and_is_no_path_for_the_writer() {
+    let dir = tempfile::tempdir().unwrap();
+    let setup = Setup::three().with(["--iscsi", "127.0.0.1:0"]);
+    let cluster = Cluster::with_volume(dir.path(), setup, BYTES).unwrap();
+    cluster.cli(0, &["volume", "attach", VOLUME, "--node", "node2", "--read-only"]).unwrap();
+    let urls = [url(&cluster, 0), url(&cluster, 1)];
+    let said = reserve("reader", &urls);
+    assert_eq!(said.code, 0, "{said:?}");
+    for portal in urls.iter().map(|url| url.split('/').nth(2).unwrap()) {
+        let list = tools::succeed(&mut command!("iscsi-ls", format!("iscsi://{portal}"))).unwrap();
+        assert!(list.lines().count() == 1 && list.contains(portal), "{list}");
+    }
+}

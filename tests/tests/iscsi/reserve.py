@@ -163,5 +163,18 @@ def kept(*urls):
     assert keeper.end()[0] == GOOD
 
 
+def reader(*urls):
+    """The initiator at the second URL can read, but can neither write nor reserve."""
+    writer, guest = (Initiator(url, name) for url, name in zip(urls, ("a", "b")))
+    writer.begin_write(1)
+    assert writer.end()[0] == GOOD
+    guest.begin_write(2)
+    assert guest.end()[0] == CHECK_CONDITION
+    assert guest.reserve(REGISTER_ANYWAY, 0, 2) == CHECK_CONDITION
+    assert guest.read() == bytes([1]) * 512
+    # MODE SENSE (6) reports write protection.
+    assert guest.run(bytes([0x1A, 0, 0x3F, 0, 255, 0]), room=255)[1][2] & 0x80
+
+
 if __name__ == "__main__":
-    {"late": late, "take": take, "kept": kept}[sys.argv[1]](*sys.argv[2:])
+    {"late": late, "take": take, "kept": kept, "reader": reader}[sys.argv[1]](*sys.argv[2:])

@@ -5,6 +5,7 @@
 mod api;
 mod audit;
 mod encrypted;
+mod habits;
 mod limits;
 mod members;
 mod nbd;

@@ -96,11 +96,13 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
         said
     };
     fs::write(rig.path("misspelt.toml"), format!("join_token = {join}\n")).unwrap();
+    // This succeeds, because there is no such node, and its remark names the node.
+    keep(rig.remote(&format!("node remove {admin}")).env("HOLDFAST_TOKEN", &admin));
     for mistake in [
         format!("token revoke {admin}"),
         format!("token create {admin}"),
         format!("volume show {admin}"),
-        format!("node remove {admin}"),
+        format!("node cordon {admin}"),
         format!("status --token-file {admin}"),
         format!("status --token={admin}"),
         format!("status {admin}"),

@@ -44,7 +44,7 @@ pub struct AttachVolume {
     /// If it is attached elsewhere, `attach` fences that engine off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Refuse writes.
+    /// Refuse writes. With `attach`, a volume that another node holds stays there, and this node becomes a reader.
     #[serde(default)]
     pub read_only: bool,
 }

@@ -120,6 +120,9 @@ pub struct Attachment {
     /// The nodes that it was given to, each with the number that its clients name in `NAME@NUMBER`.
     #[serde(default)]
     pub users: BTreeMap<String, u64>,
+    /// Further nodes that serve the volume read-only, each with its NBD URI if it listens on TCP.
+    #[serde(default)]
+    pub readers: BTreeMap<String, Option<String>>,
 }
 
 /// A replica.

@@ -127,14 +127,15 @@ pub(crate) enum VolumeCommand {
     /// until it is detached or attached elsewhere.
     ///
     /// A volume that is attached elsewhere is taken over: the other node can neither write
-    /// nor read it any more from then on.
+    /// nor read it any more from then on. With --read-only it stays where it is.
     Attach {
         /// The volume.
         name: VolumeName,
         /// Name or id of the node [default: the node that is asked]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
-        /// Clients may only read.
+        /// Clients may only read. If another node holds the volume, its clients continue, and this node
+        /// relays reads until `volume detach --node`.
         #[arg(long)]
         read_only: bool,
         #[command(flatten)]
@@ -179,6 +180,9 @@ pub(crate) enum VolumeCommand {
     Detach {
         /// The volume.
         name: VolumeName,
+        /// Detach it only from this node, such as one that was attached with --read-only [default: all]
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
         #[command(flatten)]
         expect: ExpectArgs,
         #[command(flatten)]

@@ -67,6 +67,9 @@ pub(crate) struct DeviceAttachArgs {
     /// any more.
     #[arg(long)]
     pub(crate) take_over: bool,
+    /// Make a read-only device. If another node holds the volume, its clients continue.
+    #[arg(long, conflicts_with = "take_over")]
+    pub(crate) read_only: bool,
     /// How long I/O waits while no node serves the volume, such as 90s or never: it fails then. A file system
     /// may have to be checked after that.
     #[arg(long, value_name = "TIME", default_value = "never")]

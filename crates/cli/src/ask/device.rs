@@ -2,7 +2,7 @@
 
 mod supervise;
 
-use super::{duration, show};
+use super::{duration, show, unless_gone};
 use crate::{
     args::{DeviceAttachArgs, DeviceCommand, TokenArg},
     endpoint::Endpoint,
@@ -12,7 +12,7 @@ use crate::{
 };
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{AttachVolume, ErrorCode, Expect, Status, VolumeStatus},
+    types::{AttachVolume, ErrorCode, Expect, Reason, Status, VolumeStatus},
 };
 use holdfast_device::{Error, Link, Listed, Mount, Order, attach, detach, find, list, now};
 use std::{path::absolute, process::ExitCode, slice};
@@ -104,23 +104,31 @@ async fn have(args: &DeviceAttachArgs) -> Result<Listed, NotHad> {
         NotHad::Never(why) if status.cluster.stale.is_some() => NotHad::NotYet(why),
         not => not,
     })?;
-    let order = Order::of(client.target(), &status, &volume, volume.attachment)?;
+    let order = Order::of(client.target(), &status, &volume, number(&volume))?;
     let mut order = Order { kind: args.kind.into(), wait_s: args.fail_after.0, ..order };
     let certificates = args.certificates.as_ref().map(absolute).transpose();
     order.source.certificates =
         certificates.map_err(|error| NotHad::Never(error.to_string().into()))?;
     let attached = attach(&order)?;
-    if !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
+    if !args.read_only
+        && !status.volumes.iter().any(|before| before.attachment == volume.attachment)
+    {
         give_way(&client, name).await?;
     }
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| NotHad::Never(error.to_string().into()))?;
         let options = args.mount_options.clone();
-        let (fs, make_options, read_only) = (args.fs.into(), Vec::new(), false);
+        let (fs, make_options, read_only) = (args.fs.into(), Vec::new(), args.read_only);
         let mount = Mount { dir, fs, make_options, options, read_only };
         holdfast_device::mount(&attached.device, &mount).await?;
     }
     Ok(find(name).unwrap_or(attached.device))
+}
+
+/// The attachment number that a device names. A reader of a shared volume borrows that of one of its users.
+fn number(volume: &VolumeStatus) -> u64 {
+    let shared = volume.attached.as_ref().filter(|attached| attached.shared);
+    shared.and_then(|it| it.users.values().next().copied()).unwrap_or(volume.attachment)
 }
 
 /// Two machines that ask one node for a free volume at once get the same attachment, as a repetition would. Each
@@ -146,21 +154,42 @@ async fn own(
         // Says that there is none, and what to do.
         return Ok(client.volume(name).await?);
     };
-    let attach = AttachVolume::default();
+    let attach = AttachVolume { node: None, read_only: args.read_only };
     // Two machines may ask at the same time.
     let same = || Expect { if_id: Some(volume.id.clone()), ..Expect::default() };
     if let Some(attached) = &volume.attached {
-        let is_own = |device: Listed| {
-            let order = device.record.order;
-            order.volume_id == volume.id && order.source.attachment == volume.attachment
+        let is_own = |device: &Listed| {
+            let order = &device.record.order;
+            order.volume_id == volume.id && order.source.attachment == number(volume)
         };
-        if find(name).is_some_and(is_own) {
-            return Ok(volume.clone());
+        if let Some(device) = find(name).filter(is_own) {
+            let is_reader = device.record.order.reader.is_some();
+            if (args.read_only && !attached.read_only && !is_reader)
+                || (is_reader && !args.read_only)
+            {
+                let why = format!(
+                    "volume {name} has a device on this machine in the other mode; run `holdfast device detach {name}` first"
+                );
+                return Err(NotHad::Never(why.into()));
+            }
+            // A reader may have been ended, and is then attached again below.
+            if !is_reader {
+                return Ok(volume.clone());
+            }
         }
         // Where it was given to; its engine may have moved from there.
         let home = if attached.home.is_empty() { &attached.node } else { &attached.home };
         let is_here = *home == status.name;
         let is_used = volume.sessions > 0 || attached.shared;
+        if args.read_only && !is_here {
+            return Ok(client.expecting(same()).attach_volume(name, &attach).await?.volume);
+        }
+        if args.read_only && is_used {
+            let why = format!(
+                "volume {name} is in use on {home}; ask another node for a read-only device (--api)"
+            );
+            return Err(NotHad::Used(why.into()));
+        }
         if !args.take_over && (!is_here || is_used) {
             let used = if is_used { ", and in use" } else { "" };
             let why = format!(
@@ -184,22 +213,30 @@ async fn free(device: &Listed, token: &TokenArg) -> Result<(), Failure> {
     let order = &device.record.order;
     let name = &order.source.volume;
     let freeing = async {
-        let client = order.api.parse::<Endpoint>()?.client(token)?.ok_or("no node is known")?;
-        let volume = client.volume(name).await.map_err(|error| error.to_string())?;
-        if volume.attached.is_some()
+        let client = order.api.parse::<Endpoint>()?.client(token)?;
+        let client = client.ok_or_else(|| "no node is known".to_owned())?;
+        let volume = unless_gone(client.volume(name).await, &[Reason::NoVolume])?;
+        if let Some(volume) = volume
+            && volume.attached.is_some()
             && volume.id == order.volume_id
-            && volume.attachment == order.source.attachment
+            && number(&volume) == order.source.attachment
         {
             // It may be taken over in this very moment.
             let (if_id, if_attachment) = (Some(volume.id), Some(volume.attachment));
             let own = client.expecting(Expect { if_id, if_attachment, ..Expect::default() });
-            own.detach_volume(name).await.map_err(|error| error.to_string())?;
+            // A reader's device names the writer's attachment, and must leave that in place.
+            let freed = match &order.reader {
+                Some(node) => own.release_volume(name, node).await,
+                None => own.detach_volume(name).await,
+            };
+            unless_gone(freed, &[Reason::NoVolume])?;
         }
-        Ok::<_, String>(())
+        Ok::<_, Failure>(())
     };
     freeing.await.map_err(|error| {
         let why = "the device is gone, but its volume is still attached";
-        format!("{why}: {error}; `holdfast volume detach {name}` frees it").into()
+        let node = order.reader.as_ref().map(|node| format!(" --node {node}")).unwrap_or_default();
+        format!("{why}: {error}; `holdfast volume detach {name}{node}` frees it").into()
     })
 }
 

@@ -1,8 +1,12 @@
 //! `holdfast disk …`
 
-use super::{node::words, show};
+use super::{
+    node::{name_missing_tags, words},
+    show, unless_gone,
+};
 use crate::{args::DiskCommand, failure::Failure, size, table::Table};
-use holdfast_api::types::{AddDisk, ChangeTags, DiskFullness, DiskStatus, SetDiskLimits};
+use holdfast_api::types::{AddDisk, ChangeTags, DiskFullness, DiskStatus, Reason, SetDiskLimits};
+use holdfast_types::DiskId;
 use std::{path::absolute, process::ExitCode, slice};
 
 /// Asks, and shows the disks.
@@ -33,7 +37,12 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
         }
         DiskCommand::Untag { disk, tags, api } => {
             let change = ChangeTags { add: Vec::new(), remove: words(tags) };
-            api.client().await?.tag_disk(disk, &change).await?;
+            let client = api.client().await?;
+            let before = client.disks().await?.into_iter().find(|it| it.id == *disk);
+            unless_gone(client.tag_disk(disk, &change).await, gone(disk))?;
+            if let Some(before) = before {
+                name_missing_tags(&format!("disk {disk}"), &before.tags, &change);
+            }
         }
         DiskCommand::Limits(args) => {
             let set = SetDiskLimits { nearly_full: args.nearly_full, full: args.full };
@@ -41,9 +50,16 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             let disk = client.set_disk_limits(&args.disk, &set).await?;
             show(&disk, args.output.output, |disk| disks(slice::from_ref(disk)))?;
         }
-        DiskCommand::Remove { disk, api } => api.client().await?.remove_disk(disk).await?,
+        DiskCommand::Remove { disk, api } => {
+            unless_gone(api.client().await?.remove_disk(disk).await, gone(disk))?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The reasons that mean that `disk` is gone. A path or a shortened id stays an error: that disk may well exist.
+fn gone(disk: &str) -> &'static [Reason] {
+    if disk.parse::<DiskId>().is_ok() { &[Reason::NoDisk] } else { &[] }
 }
 
 /// A row for each disk.

@@ -1,6 +1,6 @@
 //! `holdfast token …` and `holdfast client …`
 
-use super::{name_absent, show};
+use super::{name_absent, show, unless_gone};
 use crate::{
     args::{ClientCommand, GrantCommand, Span, TokenCommand},
     failure::Failure,
@@ -9,7 +9,7 @@ use crate::{
 };
 use holdfast_api::{
     GrantKind,
-    types::{CreateClient, CreateToken, GrantStatus, Role},
+    types::{CreateClient, CreateToken, GrantStatus, Reason, Role},
 };
 use holdfast_io::crashsafe;
 use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, process::ExitCode, slice};
@@ -80,7 +80,7 @@ async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
         }
         GrantCommand::Revoke { name, api } => {
             let client = api.client().await?;
-            client.revoke(kind, &name).await?;
+            unless_gone(client.revoke(kind, &name).await, &[Reason::Other])?;
             name_absent(&client, "it learns of this when it reaches the others again").await;
             Ok(())
         }

@@ -1,6 +1,6 @@
 //! `holdfast node …`
 
-use super::{places::moves, show};
+use super::{nothing_to_do, places::moves, show, unless_gone};
 use crate::{
     args::{NodeCommand, Output},
     failure::Failure,
@@ -9,7 +9,7 @@ use crate::{
 };
 use holdfast_api::{
     client::Client,
-    types::{ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, VolumeStatus},
+    types::{ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason, VolumeStatus},
 };
 use holdfast_meta::Tag;
 use std::{process::ExitCode, time::Duration};
@@ -33,7 +33,12 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             api.client().await?.set_duty(node, NodeDuty::Cordoned).await?;
         }
         NodeCommand::Uncordon { node, api } => {
-            api.client().await?.set_duty(node, NodeDuty::Full).await?;
+            let client = api.client().await?;
+            let before = find(&client, node).await?;
+            unless_gone(client.set_duty(node, NodeDuty::Full).await, &[Reason::NoNode])?;
+            if before.is_some_and(|before| before.duty == NodeDuty::Full) {
+                nothing_to_do(&format!("node {node} was not cordoned"));
+            }
         }
         NodeCommand::Drain { node, preview: true, api, .. } => {
             let plan = api.client().await?.preview_drain(node).await?;
@@ -52,13 +57,30 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
         }
         NodeCommand::Untag { node, tags, api } => {
             let change = ChangeTags { add: Vec::new(), remove: words(tags) };
-            api.client().await?.tag_node(node, &change).await?;
+            let client = api.client().await?;
+            let before = find(&client, node).await?;
+            unless_gone(client.tag_node(node, &change).await, &[Reason::NoNode])?;
+            if let Some(before) = before {
+                name_missing_tags(&format!("node {node}"), &before.tags, &change);
+            }
         }
         NodeCommand::Remove { node, force, api } => {
-            api.client().await?.remove_node(node, *force).await?;
+            unless_gone(api.client().await?.remove_node(node, *force).await, &[Reason::NoNode])?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The node with this name or id.
+async fn find(client: &Client, node: &str) -> Result<Option<NodeStatus>, Failure> {
+    Ok(client.nodes().await?.into_iter().find(|it| it.name == node || it.id == node))
+}
+
+/// Reports the tags that were to be removed from a node or disk that did not have them.
+pub(super) fn name_missing_tags(owner: &str, had: &[String], change: &ChangeTags) {
+    for tag in change.remove.iter().filter(|tag| !had.contains(tag)) {
+        nothing_to_do(&format!("{owner} did not have the tag {tag}"));
+    }
 }
 
 /// Tags as the API takes them.

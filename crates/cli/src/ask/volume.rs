@@ -1,6 +1,6 @@
 //! `holdfast volume …`
 
-use super::{duration, places::moves, recover, show, text_of};
+use super::{duration, nothing_to_do, places::moves, recover, show, text_of, unless_gone};
 use crate::{
     args::{Output, OutputArg, VolumeCommand, ZonesArg},
     failure::Failure,
@@ -8,8 +8,9 @@ use crate::{
     size,
     table::Table,
 };
+use holdfast_api::client::ClientError;
 use holdfast_api::types::{
-    AttachVolume, Changed, CreateVolume, FillStatus, HealthState, MoveVolume, Placement,
+    AttachVolume, Changed, CreateVolume, FillStatus, HealthState, MoveVolume, Placement, Reason,
     RebalanceCluster, RelayVolume, ResizeVolume, ScrubStatus, SetPlacement, SetReplicas,
     StrayVolume, VolumePhase, VolumeStatus, ZoneRule,
 };
@@ -60,8 +61,19 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             }
         }
         VolumeCommand::Delete { name, expect, api } => {
-            let client = api.client().await?.expecting(expect.expect());
-            client.delete_volume(name.as_str()).await?;
+            let (client, expect) = (api.client().await?, expect.expect());
+            // With an id, the API succeeds silently when that volume is gone.
+            let gone = match &expect.if_id {
+                Some(id) => {
+                    client.volumes().await?.iter().all(|it| it.id != *id).then(|| id.clone())
+                }
+                None => None,
+            };
+            let deleted = client.expecting(expect).delete_volume(name.as_str()).await;
+            unless_gone(deleted, &[Reason::NoVolume])?;
+            if let Some(id) = gone {
+                nothing_to_do(&format!("there is no volume {name} with the id {id}"));
+            }
         }
         VolumeCommand::Resize(args) => {
             args.size.notice().iter().for_each(|notice| remark(notice));
@@ -113,11 +125,30 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
         VolumeCommand::Relay { name, node, end, api, output } => {
             let wanted = RelayVolume { node: node.clone(), relays: !end };
-            changed(api.client().await?.relay_volume(name.as_str(), &wanted).await?, output)?;
+            let gone: &[_] = if *end { &[Reason::NoVolume, Reason::NoNode] } else { &[] };
+            match api.client().await?.relay_volume(name.as_str(), &wanted).await {
+                // This call has no conditions, so the reason means that the volume is detached.
+                Err(ClientError::Refused(error))
+                    if *end && error.reason == Reason::AttachedElsewhere =>
+                {
+                    nothing_to_do(&format!("volume {name} is not attached, so it has no relays"));
+                }
+                answer => unless_gone(answer, gone)?.map_or(Ok(()), |it| changed(it, output))?,
+            }
         }
-        VolumeCommand::Detach { name, expect, api, output } => {
-            let client = api.client().await?.expecting(expect.expect());
-            changed(client.detach_volume(name.as_str()).await?, output)?;
+        VolumeCommand::Detach { name, node, expect, api, output } => {
+            let (name, expect) = (name.as_str(), expect.expect());
+            // An unknown node in a condition is an error, because the volume stays attached.
+            let gone: &[_] = match expect.if_node {
+                Some(_) => &[Reason::NoVolume],
+                None => &[Reason::NoVolume, Reason::NoNode],
+            };
+            let client = api.client().await?.expecting(expect);
+            let answer = match node {
+                Some(node) => client.release_volume(name, node).await,
+                None => client.detach_volume(name).await,
+            };
+            unless_gone(answer, gone)?.map_or(Ok(()), |it| changed(it, output))?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -283,6 +314,10 @@ fn volume(volume: &VolumeStatus) -> String {
     if let Some(attached) = volume.attached.as_ref().filter(|attached| attached.shared) {
         let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();
         let _ = writeln!(out, "shared     by {}", users.join(", "));
+    }
+    for (node, uri) in volume.attached.iter().flat_map(|attached| &attached.readers) {
+        let uri = uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
+        let _ = writeln!(out, "read-only  on {node}{uri}");
     }
     if !volume.relays.is_empty() {
         let _ = writeln!(out, "relayed    by {}", volume.relays.join(", "));

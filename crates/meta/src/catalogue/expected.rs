@@ -117,7 +117,8 @@ impl Catalogue {
         }
     }
 
-    fn compare(&self, held: &Volume, expected: &Expected) -> Result<(), Rejected> {
+    /// Checks the conditions of a change, and returns the first one that fails.
+    pub fn compare(&self, held: &Volume, expected: &Expected) -> Result<(), Rejected> {
         let home = self.home(held);
         if let Some(node) = home.filter(|_| expected.free) {
             return Err(Rejected::Attached(node));

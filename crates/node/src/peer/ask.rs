@@ -57,6 +57,8 @@ pub(crate) enum Ask {
     Audit { since_ms: u64 },
     /// Could you unwrap this key? Likewise.
     Unwraps { volume: VolumeId, wrapped: String },
+    /// Does this node enforce [reader tags](crate::readers)? Earlier releases cannot decode the question.
+    Readers,
 }
 
 /// An answer.

@@ -1,7 +1,11 @@
 //! Who serves a volume: proposed, then waited for.
 
-use super::{expect, failure, volumes::Patience};
-use crate::{member::Member, node::name_of, peer::Report};
+use super::{
+    expect, failure,
+    read_only::{self, ReadOnly},
+    volumes::Patience,
+};
+use crate::{member::Member, node::name_of, peer::Report, readers};
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_meta::{Outcome, Volume, VolumeChange};
 use holdfast_types::NodeId;
@@ -48,10 +52,16 @@ pub(super) async fn attach(
     name: &str,
     expect: &Expect,
     attach: AttachVolume,
-) -> Result<(), ErrorBody> {
+) -> Result<Option<String>, ErrorBody> {
     let volume = expect::volume(member, name, expect).await?;
+    if attach.read_only {
+        let node = failure::node(member, attach.node.as_deref())?;
+        if let ReadOnly::Served(notice) = read_only::attach(member, &volume, expect, node).await? {
+            return Ok(notice);
+        }
+    }
     let (node, attached) = propose(member, &volume, expect, &attach).await?;
-    served(member, &attached, node, attach.read_only).await
+    served(member, &attached, node, attach.read_only).await.map(|()| None)
 }
 
 /// Gives a volume to one more node; returns when it is served.
@@ -75,9 +85,14 @@ pub(super) async fn release(
     name: &str,
     expect: &Expect,
     node: &str,
-) -> Result<(), ErrorBody> {
+) -> Result<Option<String>, ErrorBody> {
     let volume = expect::volume(member, name, expect).await?;
     let node = failure::node(member, Some(node))?;
+    let before = member.catalogue();
+    if readers::is_reader(&before, &volume, node) {
+        expect::compare(member, &volume, expect)?;
+        return read_only::end(member, &volume, node).await.map(|()| None);
+    }
     changed(member, &volume, expect, VolumeChange::Release { node }).await?;
     let is_leaving = || {
         let catalogue = member.catalogue();
@@ -91,11 +106,12 @@ pub(super) async fn release(
             return Err(ErrorBody::new(ErrorCode::Timeout, message, "see `holdfast events`"));
         }
     }
-    Ok(())
+    let had_none = !before.users(&volume).contains_key(&node);
+    Ok(had_none.then(|| format!("volume {name} was not attached to {}", name_of(member, node))))
 }
 
 /// Returns when a volume that was just given to a node is served.
-async fn served(
+pub(super) async fn served(
     member: &Member,
     volume: &Volume,
     node: NodeId,

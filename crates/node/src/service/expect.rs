@@ -3,7 +3,7 @@
 use super::{failure, volumes::current};
 use crate::{abilities::all_understand, member::Member};
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
-use holdfast_meta::{Command, Expected, Outcome, Volume, VolumeChange};
+use holdfast_meta::{Command, Expected, Outcome, ProposeError, Volume, VolumeChange};
 use holdfast_types::{AttachmentNo, Epoch, VolumeId};
 
 /// The volume that is meant, as of now.
@@ -24,6 +24,22 @@ pub(super) async fn volume(
     }
 }
 
+fn expected(member: &Member, expect: &Expect) -> Result<Expected, ErrorBody> {
+    let node = expect.if_node.as_deref().map(|node| failure::node(member, Some(node)));
+    Ok(Expected {
+        free: expect.if_free,
+        node: node.transpose()?,
+        attachment: expect.if_attachment.map(AttachmentNo::new),
+        epoch: expect.if_epoch.map(Epoch::new),
+    })
+}
+
+/// Checks the conditions against the local catalogue, for changes whose commands cannot carry them.
+pub(super) fn compare(member: &Member, volume: &Volume, expect: &Expect) -> Result<(), ErrorBody> {
+    let compared = member.catalogue().compare(volume, &expected(member, expect)?);
+    compared.map_err(|rejected| failure::refused(member, ProposeError::Rejected(rejected)))
+}
+
 /// Has the metadata group make a change.
 pub(super) async fn propose(
     member: &Member,
@@ -31,13 +47,7 @@ pub(super) async fn propose(
     expect: &Expect,
     change: VolumeChange,
 ) -> Result<Outcome, ErrorBody> {
-    let node = expect.if_node.as_deref().map(|node| failure::node(member, Some(node)));
-    let expected = Expected {
-        free: expect.if_free,
-        node: node.transpose()?,
-        attachment: expect.if_attachment.map(AttachmentNo::new),
-        epoch: expect.if_epoch.map(Epoch::new),
-    };
+    let expected = expected(member, expect)?;
     let plain = match expected == Expected::default() {
         true => plain(member, volume, change).await,
         false => None,

@@ -2,7 +2,7 @@
 
 use crate::{
     abilities::all_understand,
-    member::Member,
+    member::{Member, PROPOSE_MAX},
     node::name_of,
     security::{self, volume_keys},
 };
@@ -65,6 +65,11 @@ fn rejection(member: &Member, rejected: Rejected) -> ErrorBody {
         _ => (ErrorCode::Conflict, Reason::Other, ""),
     };
     ErrorBody::new(code, rejected.to_string(), remedy).because(reason)
+}
+
+/// Waits until the local catalogue is current. Clean-up commands take a 404 for success, so it must not be stale.
+pub(super) async fn catch_up(member: &Member) -> Result<(), ErrorBody> {
+    member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| refused(member, error))
 }
 
 /// Refuses what a node of an earlier release could not take in.

@@ -1,9 +1,10 @@
 //! Where a volume is served: engines that go elsewhere while clients stay, and nodes that relay.
 
-use super::{failure, volumes};
-use crate::{member::Member, node::name_of};
+use super::{failure, read_only, volumes};
+use crate::{member::Member, node::name_of, readers};
 use holdfast_api::types::{ErrorBody, ErrorCode, MoveVolume, Reason, RelayVolume};
-use holdfast_meta::Command;
+use holdfast_meta::{Command, Volume};
+use holdfast_types::NodeId;
 use std::time::{Duration, Instant};
 
 /// Longest wait for an engine to have gone: its node has to answer what is under way, and tries
@@ -22,6 +23,10 @@ pub(super) async fn move_engine(
     let volume = volumes::current(member, name).await?;
     let to = failure::node(member, Some(&wanted.node))?;
     failure::check_key(member, to, &volume).await?;
+    if !readers::serving(&member.catalogue(), &volume).contains(&to) {
+        // A repeated attach ends readers and leaves their tags.
+        read_only::untag(member, &volume, to).await?;
+    }
     let moved = member.propose(Command::MoveEngine { volume: volume.id, to }).await;
     moved.map_err(|error| failure::refused(member, error))?;
     let began = Instant::now();
@@ -54,16 +59,31 @@ pub(super) async fn move_engine(
     }
 }
 
-/// Has a node relay a volume, or relay it no longer.
+/// Starts or ends a relay. Returns a notice if there was none to end.
 pub(super) async fn relay(
     member: &Member,
     name: &str,
     wanted: RelayVolume,
-) -> Result<(), ErrorBody> {
+) -> Result<Option<String>, ErrorBody> {
     failure::check_abilities(member).await?;
     let volume = volumes::current(member, name).await?;
     let node = failure::node(member, Some(&wanted.node))?;
-    let command = Command::Relay { volume: volume.id, node, relays: wanted.relays };
-    member.propose(command).await.map_err(|error| failure::refused(member, error))?;
-    Ok(())
+    let catalogue = member.catalogue();
+    if !wanted.relays && readers::is_reader(&catalogue, &volume, node) {
+        return read_only::end(member, &volume, node).await.map(|()| None);
+    }
+    set_relay(member, &volume, node, wanted.relays).await?;
+    read_only::untag(member, &volume, node).await?;
+    let had_none = !wanted.relays && !readers::serving(&catalogue, &volume).contains(&node);
+    Ok(had_none.then(|| format!("node {} was not relaying volume {name}", wanted.node)))
+}
+
+pub(super) async fn set_relay(
+    member: &Member,
+    volume: &Volume,
+    node: NodeId,
+    relays: bool,
+) -> Result<(), ErrorBody> {
+    let command = Command::Relay { volume: volume.id, node, relays };
+    member.propose(command).await.map(drop).map_err(|error| failure::refused(member, error))
 }

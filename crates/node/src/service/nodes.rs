@@ -83,6 +83,7 @@ pub(super) async fn set_duty(
     duty: NodeDuty,
 ) -> Result<NodeId, ErrorBody> {
     failure::check_abilities(member).await?;
+    failure::catch_up(member).await?;
     let node = failure::node(member, Some(node))?;
     let duty = match duty {
         NodeDuty::Full => Duty::Full,
@@ -216,6 +217,7 @@ fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBo
 
 /// Takes an empty disk out of use.
 pub(super) async fn remove_disk(member: &Member, text: &str) -> Result<(), ErrorBody> {
+    failure::catch_up(member).await?;
     let catalogue = member.catalogue();
     let disk = failure::disk(member, text)?;
     let mut volumes = catalogue.volumes();

@@ -5,6 +5,7 @@ use crate::{
     caretaker::Caretaker,
     member::{Member, PROPOSE_MAX},
     node::name_of,
+    readers::TAG_PREFIX,
 };
 use holdfast_api::types::{
     ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
@@ -49,6 +50,11 @@ async fn change_tags(
     carrier: Carrier,
     change: &ChangeTags,
 ) -> Result<(), ErrorBody> {
+    if let Some(tag) = change.add.iter().chain(&change.remove).find(|it| it.starts_with(TAG_PREFIX))
+    {
+        let message = format!("the tag {tag:?} has the reserved prefix {TAG_PREFIX}");
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, "choose another tag"));
+    }
     let (add, remove) = (tags(&change.add)?, tags(&change.remove)?);
     propose(member, Command::GiveTags { carrier, add, remove }).await
 }
@@ -59,6 +65,7 @@ pub(super) async fn tag_node(
     node: &str,
     change: &ChangeTags,
 ) -> Result<NodeId, ErrorBody> {
+    failure::catch_up(member).await?;
     let node = failure::node(member, Some(node))?;
     change_tags(member, Carrier::Node(node), change).await?;
     Ok(node)
@@ -70,6 +77,7 @@ pub(super) async fn tag_disk(
     disk: &str,
     change: &ChangeTags,
 ) -> Result<DiskId, ErrorBody> {
+    failure::catch_up(member).await?;
     let disk = failure::disk(member, disk)?.id;
     change_tags(member, Carrier::Disk(disk), change).await?;
     Ok(disk)

@@ -5,7 +5,7 @@ use super::{failure, health};
 use crate::{
     member::Member,
     peer::{LocalEngine, LocalReplica, Report},
-    portals,
+    portals, readers,
     space::LocalSpace,
     uri,
 };
@@ -161,7 +161,8 @@ impl View {
     /// What a node or a disk itself is tagged with.
     fn tags(&self, carrier: Carrier) -> Vec<String> {
         let (declared, given) = self.catalogue.tags(carrier);
-        declared.union(&given).map(ToString::to_string).collect()
+        let tags = declared.union(&given).map(ToString::to_string);
+        tags.filter(|tag| !tag.starts_with(readers::TAG_PREFIX)).collect()
     }
 
     /// All disks, by node.
@@ -280,6 +281,11 @@ impl View {
                     .users(volume)
                     .into_iter()
                     .map(|(node, by)| (self.name(node), by.get()))
+                    .collect(),
+                readers: readers::serving(&self.catalogue, volume)
+                    .into_iter()
+                    .filter(|node| readers::is_reader(&self.catalogue, volume, *node))
+                    .map(|node| (self.name(node), self.uri(volume, node)))
                     .collect(),
             }),
             attachment: self.catalogue.attachment_no(volume.id).get(),

@@ -112,8 +112,10 @@ async fn a_volume_s_life() {
     assert_eq!(larger.read(0, 4096).await.unwrap(), [5; 4096]);
 
     let read_only = AttachVolume { node: Some("node1".to_owned()), read_only: true };
+    assert_eq!(refused(client.attach_volume("pg", &read_only).await).0, ErrorCode::Conflict);
+    assert_eq!(larger.write(0, &[5; 4096]).await.unwrap(), 0, "the writer continues");
+    drop((nbd, larger));
     client.attach_volume("pg", &read_only).await.unwrap();
-    assert!(larger.read(0, 4096).await.is_err(), "its session ended");
     let mut reader = node.nbd("pg").await;
     assert_eq!(reader.flags & 2, 2, "NBD_FLAG_READ_ONLY");
     assert_eq!(reader.read(0, 4096).await.unwrap(), [5; 4096]);

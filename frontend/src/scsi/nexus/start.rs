@@ -35,7 +35,7 @@ impl Nexus {
             Err(refusal) => return self.refuse(tag, refusal),
         };
         let is_unit = task.is_unit;
-        let geometry = self.device.geometry();
+        let geometry = self.geometry();
         let block_bytes = u64::from(geometry.logical_block_bytes);
         let place = |blocks| Place { blocks, block_bytes };
         let pool = &self.unit.pool;

@@ -144,6 +144,7 @@ fn shown(volume: &Volume) -> VolumeStatus {
             holdfast_api::types::Attachment {
                 shared: false,
                 users: [].into(),
+                readers: [].into(),
                 node,
                 home,
                 uri: None,
