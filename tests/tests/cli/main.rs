@@ -5,6 +5,7 @@
 
 mod abuse;
 mod at_once;
+mod browsers;
 mod by_hand;
 mod carried_over;
 mod commands;
@@ -15,6 +16,7 @@ mod log_disk;
 mod mounts;
 mod pasted;
 mod quick_start;
+mod readme;
 mod refusals;
 mod reports;
 mod settings;
