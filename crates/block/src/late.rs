@@ -1,15 +1,15 @@
-//! Writes that come late.
+//! Limits late writes from clients that do not identify their connections.
 //!
-//! A client that lost a connection re-sends over another what it has no answer for. What it sent
-//! over the old one and has not been sequenced must then not take effect behind the newer writes. So
-//! before a connection's first write all others are asked ([`Peer`]: one `poll(2)`) whether
-//! their peer has hung up; those that have are closed, which drops what is unread and unsequenced.
-//! Later, a connection that finds that its peer hung up says so here, and the next write on any
-//! other connection closes it. And one that was taken over by its device only after a newer
-//! connection's first write, having waited for the volume to be served, is closed at once if its peer
-//! has hung up meanwhile. One whose client said that it leaves left in order: everything before that
-//! is carried out. What cannot be closed is a connection whose peer is gone without the kernel
-//! knowing (a host that lost power): its bytes were sent, or not, before the cut.
+//! Standard NBD and iSCSI clients have no [`Identity`](crate::Identity), so the server can only
+//! tell that a connection was abandoned by seeing it closed. Before a connection's first write,
+//! every other connection of the device is polled ([`Peer`]), and those whose peer has hung up are
+//! closed, which drops their unread and unsequenced requests. A connection that sees the hang-up
+//! later is closed by the next write on any other connection. A connection that waited for the
+//! volume and joins after a newer one has written is closed at once if its peer has hung up.
+//! Requests before an orderly disconnect are always carried out.
+//!
+//! This cannot fence a connection whose close has not reached the server yet.
+//! [`Generations`](crate::Generations) does that for the clients that identify themselves.
 
 use crate::Session;
 use holdfast_io::net::{Hangup, Stream};

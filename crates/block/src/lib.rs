@@ -6,10 +6,12 @@
 //! sides live on the same shard thread; nothing here locks or allocates per
 //! request in steady state.
 
+mod generations;
 mod late;
 mod request;
 mod session;
 
+pub use generations::{Generations, Identity};
 pub use late::{Arrival, Peer, Writer, Writers};
 pub use request::{BlockError, Context, Extent, Op, Payload, Priority, Reply, Request, Segments};
 pub use session::{Completion, Session, SessionId};

@@ -1,5 +1,6 @@
 //! Requests and replies.
 
+use crate::Identity;
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{BLOCK_BYTES, RECORD_BYTES_MAX};
 use smallvec::SmallVec;
@@ -39,6 +40,9 @@ pub enum Op {
     /// Completes when every write that completed before it is durable, which
     /// acknowledged writes always are.
     Flush,
+    /// Fences the client's earlier connections ([`Generations`](crate::Generations)). When it
+    /// succeeds, each of their writes has taken effect or never will.
+    Identify(Identity),
     /// Frees space; whole blocks read as zeroes afterwards, partial ones keep their bytes.
     Discard {
         /// First byte.
@@ -213,6 +217,9 @@ pub enum BlockError {
     /// not the same when it is done twice.
     #[error("the answer was lost; the request may have been carried out")]
     Uncertain,
+    /// The client has a newer connection than the one that sent [`Op::Identify`].
+    #[error("a newer connection of the same client has replaced this one")]
+    Superseded,
 }
 
 impl Request {
@@ -223,7 +230,11 @@ impl Request {
             Op::Read { len, .. } => *len as usize,
             Op::Write { data, .. } => data.len,
             Op::CompareAndWrite { data, .. } => 2 * data.len,
-            Op::Flush | Op::Discard { .. } | Op::WriteZeroes { .. } | Op::Status { .. } => 0,
+            Op::Flush
+            | Op::Identify(_)
+            | Op::Discard { .. }
+            | Op::WriteZeroes { .. }
+            | Op::Status { .. } => 0,
         }
     }
 }

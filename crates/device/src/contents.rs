@@ -4,7 +4,7 @@ use crate::{
     Error, Listed, luks,
     source::{NoLink, Source},
 };
-use holdfast_block::{BlockDevice as _, Context, Geometry, Op, Priority, Reply, Request};
+use holdfast_block::{BlockDevice as _, Context, Geometry, Identity, Op, Priority, Reply, Request};
 use holdfast_frontend::{Relay, nbd::Mode};
 use holdfast_io::{
     BufPool,
@@ -58,7 +58,7 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
         max_request_bytes: agreed.payload_bytes_max,
         read_only: true,
     };
-    let relay = Relay::new(BufPool::new(0), geometry);
+    let relay = Relay::new(BufPool::new(0), geometry, Identity::random());
     let last = RefCell::new(String::new());
     let connect = async || match source.connect(Mode::Extended).await {
         Ok((stream, _)) => Ok(stream),

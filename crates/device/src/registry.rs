@@ -5,12 +5,17 @@
 //! |---|---|
 //! | `NAME.json` | the [`Record`] |
 //! | `NAME.lock` | locked while the helper lives, however it ends |
+//! | `NAME.client` | the client id of all helpers of the volume on this machine, in decimal |
 //! | `NAME.turn` | locked while a command changes the device |
 //! | `NAME.log` | the helper's log, unless a service manager has it |
 
 use crate::{Error, Source, luks};
+use holdfast_block::Identity;
 use holdfast_io::mounted;
-use rustix::fs::{FlockOperation, flock};
+use rustix::{
+    fs::{FlockOperation, flock},
+    time::{ClockId, clock_gettime},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
@@ -179,6 +184,25 @@ fn open(volume: &str, kind: &str) -> io::Result<File> {
     File::options().create(true).truncate(false).write(true).open(file(volume, kind))
 }
 
+/// Returns the identity of a volume's helper, whose lock the caller holds.
+///
+/// The kernel may still retransmit the writes of a helper that was killed. Its successor fences
+/// them by using the same client id. Generations start at the nanoseconds since boot, which no
+/// predecessor can have reached by reconnecting.
+pub(crate) fn identity(volume: &str) -> io::Result<Identity> {
+    let path = file(volume, "client");
+    let client = match fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) {
+        Some(client) => client,
+        None => {
+            let client = Identity::random().client;
+            fs::write(&path, client.to_string())?;
+            client
+        }
+    };
+    let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).map_err(io::Error::other)?;
+    Ok(Identity { client, generation: uptime.as_nanos() as u64 })
+}
+
 /// Whether the helper of a volume's device lives.
 pub(crate) fn lives(volume: &str) -> bool {
     // Without its file there never was one.
@@ -226,7 +250,8 @@ pub(crate) fn volumes() -> Vec<String> {
     names
 }
 
-/// Forgets the device of a volume. Locks stay: somebody may wait for one.
+/// Forgets the device of a volume. The locks stay, because another process may wait for one, and so
+/// does the client id.
 pub(crate) fn forget(volume: &str) {
     // What is not there needs not be removed.
     for gone in [name_of(volume), file(volume, "json"), file(volume, "log")] {

@@ -2,7 +2,7 @@
 //! that it is passed on to.
 
 use crate::{admission::Connections, claims, member::Member, served};
-use holdfast_block::{Arrival, BlockDevice, Geometry};
+use holdfast_block::{Arrival, BlockDevice, Geometry, Identity};
 use holdfast_engine::runtime::{Shard, ShardGone};
 use holdfast_frontend::{
     Export, Relay,
@@ -81,7 +81,8 @@ pub(crate) async fn pass_on(
             }
             return;
         }
-        let (relay, engine) = (Relay::new(shard.pool(), geometry), Rc::new(Cell::new(engine)));
+        let relay = Relay::new(shard.pool(), geometry, Identity::random());
+        let engine = Rc::new(Cell::new(engine));
         let (offered, withdrawn) = oneshot::channel();
         let (at, _offered) = (engine.clone(), offered);
         let passing = Passing { relay: relay.clone(), attachment, engine: at, _offered };

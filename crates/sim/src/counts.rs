@@ -236,6 +236,8 @@ counts! {
     unknown_outcomes,
     /// Blocks of such writes that were decided: a newer connection of the client changed something.
     late_writes_decided,
+    /// Writes that an identified client abandoned while the network delayed them.
+    writes_abandoned,
     /// Clients that gave a node up.
     clients_left,
     /// Requests answered with an error.

@@ -167,6 +167,7 @@ const CLUSTER: &[(&str, u64)] = &[
     ("remote_reads", 35_000),
     ("unknown_outcomes", 5_000),
     ("late_writes_decided", 10_000),
+    ("writes_abandoned", 500),
     ("disks_compared", 8_000),
     ("digests", 4_500),
     ("operations", 1_600_000),

@@ -117,6 +117,10 @@ pub enum Mutant {
     OtherSourceBehind,
     /// A node that relays answers writes itself when it loses the engine's node. Breaks I6.
     RelayAnswersForEngine,
+    /// A client's new generation leaves its previous connection open. Breaks I6.
+    OlderGenerationServed,
+    /// A relay keeps identified clients connected when it loses the engine that admitted them. Breaks I6.
+    IdentityOutlivesEngine,
     /// A discard leaves no mark in the map, so that a replica that was away does not hear of it. Breaks I7.
     DiscardUnmarked,
     /// The metadata group carries out what a manager decided before another one's command. Breaks liveness.
@@ -202,6 +206,8 @@ impl Mutant {
         Self::DeltaBaseTooHigh,
         Self::OtherSourceBehind,
         Self::RelayAnswersForEngine,
+        Self::OlderGenerationServed,
+        Self::IdentityOutlivesEngine,
         Self::DiscardUnmarked,
         Self::OvertakenPlanAccepted,
         Self::AnswersAfterHandOver,

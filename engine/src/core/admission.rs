@@ -82,12 +82,13 @@ impl Admission<'_> {
                 let len = len.min(super::STATUS_BYTES_MAX);
                 Kind::Status { fetch: Fetch::new(offset, len), one }
             }
-            Ask::Flush if self.log.commit() >= self.log.last() => {
+            // The older connection's session is closed by now. What it had sequenced commits first.
+            Ask::Flush | Ask::Identify(_) if self.log.commit() >= self.log.last() => {
                 self.requests.tally.flushed(wait.until(self.time.now));
                 self.answers().answer(session, tag, Reply::Done);
                 return;
             }
-            Ask::Flush => Kind::Flush(self.log.last()),
+            Ask::Flush | Ask::Identify(_) => Kind::Flush(self.log.last()),
             Ask::Write { offset, data } => {
                 let len = data.len as u64;
                 assert_eq!(

@@ -33,7 +33,7 @@ impl Volume {
     /// Whether the request is one that this volume takes while it has so many blocks.
     pub(super) fn check(&self, op: &Ask, blocks: u64) -> Result<(), BlockError> {
         let (offset, len, largest, writes) = match op {
-            Ask::Flush => return Ok(()),
+            Ask::Flush | Ask::Identify(_) => return Ok(()),
             Ask::Read { offset, len } => {
                 (*offset, u64::from(*len), u64::from(REQUEST_BYTES_MAX), false)
             }

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::core::{Event, REQUEST_BYTES_MAX};
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Geometry, Op, Reply, Request, Session, SessionId,
+    BlockDevice, BlockError, Completion, Generations, Geometry, Op, Reply, Request, Session,
+    SessionId,
 };
 use holdfast_types::{BLOCK_BYTES, IdMap, VolumeId};
 use std::{
@@ -38,6 +39,7 @@ pub struct Desk {
     access: Cell<Access>,
     sessions: RefCell<IdMap<SessionId, Rc<Session>>>,
     last_session: Cell<u64>,
+    generations: RefCell<Generations>,
     /// What the engine has not heard yet, in the order in which it came. Bounded by what the
     /// sessions have under way, and by what one read of each member's stream brings.
     inbox: RefCell<VecDeque<Event>>,
@@ -66,6 +68,7 @@ impl Desk {
             access: Cell::new(Access::Everybody),
             sessions: RefCell::default(),
             last_session: Cell::new(0),
+            generations: RefCell::default(),
             inbox: RefCell::default(),
             agenda,
             listed: Cell::default(),
@@ -249,6 +252,11 @@ impl BlockDevice for Desk {
         if self.access.get() == Access::Nobody {
             session.close();
             return;
+        }
+        if let Op::Identify(identity) = request.op
+            && let Err(error) = self.generations.borrow_mut().admit(identity, session)
+        {
+            return session.complete(Completion { tag: request.tag, result: Err(error) });
         }
         self.tell(Event::Request { session: session.id(), request });
     }

@@ -137,8 +137,10 @@ impl Connections {
         self.steer(Course::With(device));
     }
 
-    /// Ends every connection at once, without answers to what is under way.
+    /// Ends every connection at once, without answers to what is under way. A connection that is
+    /// still being admitted ends when it joins.
     pub fn close(&self) {
+        *self.shared.course.borrow_mut() = Course::Stop;
         for member in self.shared.members.borrow().iter() {
             member.session.close();
             // One that rests looks at its session only when it is woken here.

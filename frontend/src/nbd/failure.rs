@@ -19,6 +19,7 @@ pub(super) fn explain(error: BlockError) -> (Errno, &'static str) {
             (Errno::IlSeq, "the data is not what it was compared with")
         }
         BlockError::Uncertain => (Errno::Io, "the request may have been carried out"),
+        BlockError::Superseded => (Errno::Stale, refusal(Errno::Stale)),
     }
 }
 
@@ -32,5 +33,6 @@ pub(super) fn refusal(error: Errno) -> &'static str {
         Errno::Inval => "unknown command or flag, misaligned, too long, or out of range",
         Errno::Io | Errno::IlSeq => "input/output error",
         Errno::Shutdown => "the server is stopping",
+        Errno::Stale => "a newer connection of the same client has replaced this one",
     }
 }

@@ -39,6 +39,7 @@ impl Entry {
             Command::Status { .. } => STATUS_CHARGE_BYTES,
             Command::Nothing
             | Command::Flush
+            | Command::Identify(_)
             | Command::Trim { .. }
             | Command::WriteZeroes { .. } => 0,
         }

@@ -150,6 +150,9 @@ pub mod command {
     /// Not of the specification, and between nodes only: writes the second half of the payload where the first
     /// half is found. The length is that of the payload.
     pub const COMPARE_AND_WRITE: u16 = 0x4843;
+    /// A Holdfast extension that fences the client's earlier connections. The offset field holds the
+    /// client's id, and the length field holds the connection's generation. It has no payload.
+    pub const IDENTIFY: u16 = 0x4853;
 }
 
 /// Command flags.
@@ -216,4 +219,6 @@ pub enum Errno {
     NotSup = 95,
     /// The volume is being shut down here.
     Shutdown = 108,
+    /// The generation in [`command::IDENTIFY`] is not the client's newest.
+    Stale = 116,
 }

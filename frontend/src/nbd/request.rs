@@ -10,6 +10,7 @@ use super::{
         command_flag,
     },
 };
+use holdfast_block::Identity;
 
 /// A request's header as it came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub enum Command {
     },
     /// `NBD_CMD_FLUSH`.
     Flush,
+    /// [`command::IDENTIFY`].
+    Identify(Identity),
     /// `NBD_CMD_TRIM`.
     Trim {
         /// Bytes, not zero.
@@ -228,6 +231,11 @@ impl Rules {
                     return Err(Errno::Inval);
                 }
                 Ok(Command::Flush)
+            }
+            // A connection that cannot write has nothing to fence, and may not end a writer's.
+            command::IDENTIFY if self.read_only => Ok(Command::Nothing),
+            command::IDENTIFY => {
+                Ok(Command::Identify(Identity { client: header.offset, generation: len }))
             }
             command::TRIM => {
                 self.check_writable()?;

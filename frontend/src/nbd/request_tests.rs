@@ -338,7 +338,7 @@ fn any_header_is_judged_safely() {
             Verdict::Execute(command) => {
                 executed += 1;
                 let len = match command {
-                    Command::Nothing | Command::Flush => continue,
+                    Command::Nothing | Command::Flush | Command::Identify(_) => continue,
                     Command::Read { len, .. } | Command::Write { len } => {
                         assert!(len <= MAX);
                         u64::from(len)

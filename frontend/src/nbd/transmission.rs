@@ -65,6 +65,9 @@ pub enum End {
     /// [`Connections::stop`]; what had been read was carried out.
     #[error("the server is stopping")]
     Stopped,
+    /// The device refused the identity of the connection, or is no longer the one that admitted it.
+    #[error("the client has to identify itself on a new connection")]
+    Unidentified,
     /// The client broke the protocol in a way that has no error reply.
     #[error("the client broke the protocol: {0}")]
     Violation(&'static str),
@@ -138,6 +141,10 @@ pub struct Transmission {
     paused: bool,
     /// Requests that the device has not ended.
     asked: usize,
+    /// The client is a node, whose connection carries the identities of all its own clients.
+    by_node: bool,
+    /// The client has sent its identity, which binds the connection to the current device.
+    identified: bool,
 }
 
 impl Transmission {
@@ -168,6 +175,8 @@ impl Transmission {
             full: false,
             paused: false,
             asked: 0,
+            by_node: negotiated.by_node,
+            identified: false,
             session,
             device,
             pool,
@@ -401,6 +410,14 @@ impl Transmission {
             }
             Command::Read { len, .. } => Op::Read { offset, len },
             Command::Flush => Op::Flush,
+            Command::Identify(_) if self.identified && !self.by_node => {
+                self.refuse(tag, Errno::Inval);
+                return false;
+            }
+            Command::Identify(identity) => {
+                self.identified = true;
+                Op::Identify(identity)
+            }
             Command::Trim { len } => Op::Discard { offset, len },
             Command::WriteZeroes { len, no_hole } => {
                 Op::WriteZeroes { offset, len, keep_allocated: no_hole }
@@ -419,7 +436,7 @@ impl Transmission {
             | Op::WriteZeroes { .. } => {
                 self.membership.writer().before_write();
             }
-            Op::Read { .. } | Op::Flush | Op::Status { .. } => {}
+            Op::Read { .. } | Op::Flush | Op::Identify(_) | Op::Status { .. } => {}
         }
         let context = RequestContext { arrived: now, priority: Priority::Normal, patience: None };
         self.asked += 1;
@@ -448,6 +465,7 @@ impl Transmission {
                 Command::Write { .. }
                 | Command::CompareAndWrite { .. }
                 | Command::Flush
+                | Command::Identify(_)
                 | Command::Trim { .. }
                 | Command::WriteZeroes { .. },
             ) => {
@@ -462,6 +480,9 @@ impl Transmission {
                 let (errno, message) = explain(error);
                 let bytes = self.encoder.error(echo, errno, message);
                 self.reply(tag, &bytes);
+                if matches!(command, Command::Identify(_)) && !self.by_node {
+                    self.leave(End::Unidentified);
+                }
             }
             (Ok(_), _) => unreachable!("the device answered another request than {command:?}"),
         }

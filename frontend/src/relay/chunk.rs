@@ -104,7 +104,9 @@ fn failure(errno: u32) -> Result<BlockError, Broken> {
     const INVAL: u32 = Errno::Inval as u32;
     const NO_SPC: u32 = Errno::NoSpc as u32;
     const SHUTDOWN: u32 = Errno::Shutdown as u32;
+    const STALE: u32 = Errno::Stale as u32;
     match errno {
+        STALE => Ok(BlockError::Superseded),
         PERM => Ok(BlockError::ReadOnly),
         INVAL => Ok(BlockError::Invalid),
         NO_SPC => Ok(BlockError::NoSpace),

@@ -1,17 +1,25 @@
-//! Requests on their way to the engine and back, without I/O.
+//! Forwards requests to the engine and matches the replies, without doing any I/O.
 //!
-//! A connection may end at any moment, with requests that the engine has carried out, or not. All
-//! that have no answer are sent again on the next one. That does no harm as long as nothing else has
-//! changed the same bytes in between: so a change waits until every earlier one that overlaps it is
-//! answered. Only a compare-and-write is not sent again: it would find what it wrote itself. And the engine's node drops what it has not begun of an older connection before it takes a
-//! newer one.
+//! A connection may end at any moment, and the engine may or may not have carried out the requests
+//! that were in flight. They are sent again on the next connection. Three rules make that safe:
+//!
+//! - Every connection starts with the relay's identity and a new generation. Nothing else is sent
+//!   until the engine has fenced the previous connection (ADR 0039).
+//! - A write waits until every earlier write that overlaps it is answered.
+//! - A compare-and-write is never sent again, because it would compare against its own data.
+//!
+//! Clients that identify themselves retry for themselves, possibly through another node. Their
+//! sessions end with the connection on which the engine admitted them.
 
 use super::{
-    chunk::{Broken, What, parse},
+    chunk::{Broken, Chunk, What, parse},
     job::Job,
 };
 use crate::clients::{Filling, Inbox, Room};
-use holdfast_block::{BlockError, Completion, Extent, Payload, Reply, Request, Segments, Session};
+use holdfast_block::{
+    BlockError, Completion, Extent, Generations, Identity, Payload, Reply, Request, Segments,
+    Session,
+};
 use holdfast_io::{
     Buf, BufPool,
     net::{Outbox, Pieces},
@@ -29,6 +37,9 @@ use std::{
 
 /// Names a request while it has no answer. It is its cookie, too.
 type Slot = usize;
+
+/// The cookie of the relay's own `IDENTIFY`, which no slot has.
+const OWN_COOKIE: u64 = u64::MAX;
 
 /// A request without an answer.
 struct Flight {
@@ -65,6 +76,10 @@ struct Arriving {
 /// simulator.
 pub struct Core {
     pool: BufPool,
+    /// The relay's own identity, with the generation of its latest connection.
+    identity: Identity,
+    /// The clients of the relay that have identified themselves.
+    clients: Generations,
     flights: Vec<Option<Flight>>,
     free: Vec<Slot>,
     orders: u64,
@@ -79,12 +94,16 @@ struct Connection {
     outbox: Outbox,
     inbox: Inbox,
     arriving: Option<Arriving>,
+    /// The engine has answered the relay's identity, so requests may be sent.
+    admitted: bool,
 }
 
 impl Core {
-    pub(super) fn new(pool: BufPool) -> Self {
+    pub(super) fn new(pool: BufPool, identity: Identity) -> Self {
         Self {
             pool,
+            identity,
+            clients: Generations::default(),
             flights: Vec::new(),
             free: Vec::new(),
             orders: 0,
@@ -100,6 +119,11 @@ impl Core {
         let Some(job) = Job::of(op) else {
             return session.complete(Completion { tag, result: Ok(Reply::Done) });
         };
+        if let Job::Identify(identity) = job
+            && let Err(error) = self.clients.admit(identity, session)
+        {
+            return session.complete(Completion { tag, result: Err(error) });
+        }
         let slot = self.free.pop().unwrap_or_else(|| {
             self.flights.push(None);
             self.flights.len() - 1
@@ -128,15 +152,28 @@ impl Core {
     /// There is a connection to the engine's node: everything without an answer goes there.
     pub fn connected(&mut self) {
         self.disconnected();
-        let (outbox, inbox) = (Outbox::default(), Inbox::new(&[]));
-        self.connection = Some(Connection { outbox, inbox, arriving: None });
-        self.pass_on();
+        self.identity.generation += 1;
+        let (mut outbox, inbox) = (Outbox::default(), Inbox::new(&[]));
+        outbox.push(&Job::Identify(self.identity).header(OWN_COOKIE));
+        self.connection = Some(Connection { outbox, inbox, arriving: None, admitted: false });
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
+    /// Returns whether there is a connection on which the engine has admitted the relay.
+    pub(super) fn is_admitted(&self) -> bool {
+        self.connection.as_ref().is_some_and(|connection| connection.admitted)
     }
 
     /// There is none any more.
     pub fn disconnected(&mut self) {
         if self.connection.take().is_none() {
             return;
+        }
+        if !mutant::active(Mutant::IdentityOutlivesEngine) {
+            self.clients.close_all();
         }
         let (mut unanswered, mut ended) = (Vec::new(), Vec::new());
         for (slot, flight) in self.flights.iter_mut().enumerate() {
@@ -192,7 +229,7 @@ impl Core {
 
     /// Sends what can be sent.
     fn pass_on(&mut self) {
-        let Some(mut connection) = self.connection.take() else { return };
+        let Some(mut connection) = self.connection.take_if(|it| it.admitted) else { return };
         let mut at = 0;
         while let Some(&slot) = self.queue.get(at) {
             if self.flight(slot).session.is_closed() {
@@ -212,10 +249,12 @@ impl Core {
         self.connection = Some(connection);
     }
 
-    /// Whether an earlier change of the same bytes has no answer.
+    /// Returns whether an earlier write of the same bytes is unanswered. An identity waits for all
+    /// earlier writes, because those of the client's previous generation may be among them.
     fn has_to_wait(&self, slot: Slot) -> bool {
         let Some(flight) = &self.flights[slot] else { return false };
-        let Some(own) = flight.job.changes() else { return false };
+        let everything = matches!(flight.job, Job::Identify(_)).then_some(0..u64::MAX);
+        let Some(own) = flight.job.changes().or(everything) else { return false };
         self.changes.iter().any(|other| {
             let overlaps = other.bytes.start < own.end && own.start < other.bytes.end;
             overlaps && other.order < flight.order
@@ -296,12 +335,20 @@ impl Core {
             }
             let Some((chunk, bytes)) = parse(connection.inbox.unread())? else { return Ok(()) };
             connection.inbox.consume(bytes);
+            if !connection.admitted {
+                check_admission(&chunk)?;
+                connection.admitted = true;
+                continue;
+            }
             let asked = |flight: &&Option<Flight>| flight.as_ref().is_some_and(|held| held.sent);
             let slot = usize::try_from(chunk.cookie).unwrap_or(usize::MAX);
             if self.flights.get(slot).filter(asked).is_none() {
                 return Err(Broken("it answered what nobody asked"));
             }
             match chunk.what {
+                // An engine of version 0.2 does not know the command. This node still fences.
+                What::Failed(BlockError::Invalid)
+                    if matches!(self.flight(slot).job, Job::Identify(_)) => {}
                 What::Failed(error) => {
                     self.answer(slot, Err(error));
                     continue;
@@ -366,11 +413,24 @@ impl Core {
                 return Err(Broken("it answered less than was asked for"));
             }
             Job::Write { .. }
+            | Job::Identify(_)
             | Job::CompareAndWrite { .. }
             | Job::Discard { .. }
             | Job::WriteZeroes { .. } => Reply::Done,
         };
         self.answer(slot, Ok(reply));
         Ok(())
+    }
+}
+
+/// Checks the reply to the relay's own identity. A node of version 0.2 does not know the command,
+/// and is used without fencing.
+fn check_admission(chunk: &Chunk) -> Result<(), Broken> {
+    match chunk.what {
+        _ if chunk.cookie != OWN_COOKIE || !chunk.last => {
+            Err(Broken("the server answered a request that was not sent"))
+        }
+        What::Done | What::Failed(BlockError::Invalid) => Ok(()),
+        _ => Err(Broken("the engine did not admit the connection")),
     }
 }

@@ -1,7 +1,7 @@
 //! What is asked of the engine's node, as NBD writes it ("Request message", extended form).
 
 use crate::nbd::proto::{EXTENDED_REQUEST_BYTES, EXTENDED_REQUEST_MAGIC, command, command_flag};
-use holdfast_block::{Op, Segments};
+use holdfast_block::{Identity, Op, Segments};
 use holdfast_io::Buf;
 use std::ops::Range;
 
@@ -38,6 +38,7 @@ pub(super) enum Job {
         len: u64,
         one: bool,
     },
+    Identify(Identity),
 }
 
 impl Job {
@@ -45,6 +46,7 @@ impl Job {
     pub(super) fn of(op: Op) -> Option<Self> {
         Some(match op {
             Op::Flush => return None,
+            Op::Identify(identity) => Self::Identify(identity),
             Op::Read { offset, len } => Self::Read { offset, len },
             Op::Write { offset, data } => {
                 Self::Write { offset, len: data.len as u32, data: data.into_segments() }
@@ -66,7 +68,7 @@ impl Job {
     /// The bytes of the volume that it changes.
     pub(super) fn changes(&self) -> Option<Range<u64>> {
         match *self {
-            Self::Read { .. } | Self::Status { .. } => None,
+            Self::Read { .. } | Self::Status { .. } | Self::Identify(_) => None,
             Self::Write { offset, len, .. } | Self::CompareAndWrite { offset, len, .. } => {
                 Some(offset..offset + u64::from(len))
             }
@@ -111,6 +113,9 @@ impl Job {
             Self::Status { offset, len, one } => {
                 let flags = if one { command_flag::REQ_ONE } else { 0 };
                 (command::BLOCK_STATUS, flags, offset, len)
+            }
+            Self::Identify(Identity { client, generation }) => {
+                (command::IDENTIFY, 0, client, generation)
             }
         };
         let mut header = [0; EXTENDED_REQUEST_BYTES];

@@ -12,11 +12,12 @@ mod job;
 mod tests;
 
 pub use self::{chunk::Broken, core::Core};
-use holdfast_block::{BlockDevice, Geometry, Request, Session, SessionId};
+use holdfast_block::{BlockDevice, Geometry, Identity, Request, Session, SessionId};
 use holdfast_io::{BufPool, net::Stream};
 use std::{
     cell::{Cell, RefCell},
-    future::poll_fn,
+    convert::Infallible,
+    future::{pending, poll_fn},
     io,
     rc::Rc,
     task::{Context, Poll, Waker},
@@ -51,22 +52,23 @@ pub struct Relay {
     /// The engine is somewhere else than it was when there was last a look.
     moved: Cell<bool>,
     moves: Notify,
-    /// Since when there is no connection.
-    away: Cell<Option<Instant>>,
+    /// The time at which the last connection that the engine had admitted was lost.
+    away: Cell<Instant>,
 }
 
 impl Relay {
-    /// A device with this geometry, without a connection.
+    /// Creates a relay without a connection. Its connections use the generations after that of
+    /// `identity`.
     #[must_use]
-    pub fn new(pool: BufPool, geometry: Geometry) -> Rc<Self> {
+    pub fn new(pool: BufPool, geometry: Geometry, identity: Identity) -> Rc<Self> {
         Rc::new(Self {
-            core: RefCell::new(Core::new(pool)),
+            core: RefCell::new(Core::new(pool, identity)),
             geometry: RefCell::new(geometry),
             last_session: Cell::new(0),
             task: RefCell::default(),
             moved: Cell::new(false),
             moves: Notify::new(),
-            away: Cell::new(Some(Instant::now())),
+            away: Cell::new(Instant::now()),
         })
     }
 
@@ -101,7 +103,7 @@ impl Relay {
     /// Whether the engine's node is connected.
     #[must_use]
     pub fn is_connected(&self) -> bool {
-        self.away.get().is_none()
+        self.core.borrow().is_connected()
     }
 
     /// Whether every request has its answer.
@@ -131,42 +133,50 @@ impl Relay {
                     why = self.has_moved() => Err(why),
                 }
             };
-            let why = match self.patiently(connected).await {
+            let (why, admitted) = match self.patiently(connected).await {
                 Ok(stream) => {
-                    pause = RETRY_FIRST;
-                    self.away.set(None);
                     self.core.borrow_mut().connected();
                     let why = tokio::select! {
                         why = self.drive(&stream) => why,
                         why = is_silent(&stream) => why,
+                        never = self.expire_until_admitted() => match never {},
                         why = self.has_moved() => why,
                     };
+                    let admitted = self.core.borrow().is_admitted();
                     self.core.borrow_mut().disconnected();
-                    self.away.set(Some(Instant::now()));
-                    why
+                    stream.abort();
+                    (why, admitted)
                 }
-                Err(why) if self.moved.get() => why,
-                Err(why) => {
-                    self.patiently(sleep(pause)).await;
-                    pause = (pause * 2).min(RETRY_MAX);
-                    why
-                }
+                Err(why) => (why, false),
             };
             tracing::debug!(why, "not connected to the volume's engine");
+            if admitted {
+                pause = RETRY_FIRST;
+                self.away.set(Instant::now());
+            } else if !self.moved.get() {
+                self.patiently(sleep(pause)).await;
+                pause = (pause * 2).min(RETRY_MAX);
+            }
         }
     }
 
     /// Waits for something while there is no connection.
     async fn patiently<T>(&self, what: impl Future<Output = T>) -> T {
-        tokio::pin!(what);
+        tokio::select! {
+            done = what => done,
+            never = self.expire_until_admitted() => match never {},
+        }
+    }
+
+    /// Enforces the requests' timeouts for as long as they cannot be sent to an engine.
+    async fn expire_until_admitted(&self) -> Infallible {
         let mut looks = interval(LOOK_EVERY);
         loop {
-            tokio::select! {
-                done = &mut what => return done,
-                now = looks.tick() => if let Some(away) = self.away.get() {
-                    self.core.borrow_mut().expire(now.into_std(), away);
-                },
+            let now = looks.tick().await.into_std();
+            if self.core.borrow().is_admitted() {
+                return pending().await;
             }
+            self.core.borrow_mut().expire(now, self.away.get());
         }
     }
 

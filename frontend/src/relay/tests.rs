@@ -1,10 +1,14 @@
 //! A relay's core against the server that it talks to in earnest, over a connection that breaks.
 
 use super::core::Core;
-use crate::nbd::{Connections, Contexts, Mode, Negotiated, Transmission};
+use crate::nbd::{
+    Connections, Contexts, Mode, Negotiated, Transmission,
+    proto::{Errno, command},
+    reply::{Echo, Encoder},
+};
 use holdfast_block::{
-    Arrival, BlockDevice, BlockError, Completion, Context, Extent, Geometry, Op, Payload, Peer,
-    Priority, Reply, Request, Session, SessionId,
+    Arrival, BlockDevice, BlockError, Completion, Context, Extent, Geometry, Identity, Op, Payload,
+    Peer, Priority, Reply, Request, Session, SessionId,
 };
 use holdfast_io::{BufPool, net::Hangup};
 use rand::{Rng, SeedableRng};
@@ -83,6 +87,7 @@ impl Device {
                 Reply::Done
             }
             Op::Status { len, .. } => Reply::Status(vec![Extent { len, allocated: true }]),
+            Op::Identify(_) => Reply::Done,
             Op::Flush => unreachable!("the relay answers it"),
         };
         session.complete(Completion { tag: request.tag, result: Ok(reply) });
@@ -161,7 +166,7 @@ impl World {
         Self {
             rng: ChaCha8Rng::seed_from_u64(seed),
             now: 1,
-            core: Core::new(pool.clone()),
+            core: Core::new(pool.clone(), Identity::random()),
             device,
             pool,
             server: None,
@@ -379,7 +384,7 @@ fn connections_come_and_go_and_clients_do_not_notice() {
 
 #[test]
 fn who_does_not_wait_for_ever_gets_an_error() {
-    let mut core = Core::new(BufPool::new(0));
+    let mut core = Core::new(BufPool::new(0), Identity::random());
     let session = Rc::new(Session::new(SessionId(1)));
     let (began, second) = (Instant::now(), Duration::from_secs(1));
     for (tag, patience) in [(1, None), (2, Some(second)), (3, Some(3 * second))] {
@@ -393,13 +398,13 @@ fn who_does_not_wait_for_ever_gets_an_error() {
     // It was away only since then.
     core.expire(began + 4 * second, began + 2 * second);
     assert!(session.try_next().is_none());
-    core.connected();
+    admit(&mut core, None);
     assert_eq!(core.gather().1, 64, "two are left");
 }
 
 #[test]
 fn a_client_that_has_left_gets_nothing_done() {
-    let mut core = Core::new(BufPool::new(0));
+    let mut core = Core::new(BufPool::new(0), Identity::random());
     let sessions = [1, 2].map(|id| Rc::new(Session::new(SessionId(id))));
     for session in &sessions {
         let context =
@@ -408,6 +413,59 @@ fn a_client_that_has_left_gets_nothing_done() {
         core.submit(session, Request { tag: 1, context, op });
     }
     sessions[0].close();
-    core.connected();
+    admit(&mut core, None);
     assert_eq!(core.gather().1, 32);
+}
+
+/// Takes the one request that the relay has to send, and answers it.
+fn answer(core: &mut Core, error: Option<Errno>) -> u16 {
+    let (pieces, total) = core.gather();
+    let header: Vec<u8> = pieces.iter().flat_map(|piece| piece.to_vec()).collect();
+    drop(pieces);
+    assert_eq!(total, 32, "exactly one request is sent");
+    core.sent(total);
+    let echo = Echo { cookie: u64::from_be_bytes(header[8..16].try_into().unwrap()), offset: 0 };
+    let encoder = Encoder::new(Mode::Extended);
+    let mut reply = match error {
+        None => encoder.done(echo).to_vec(),
+        Some(errno) => encoder.error(echo, errno, "").to_vec(),
+    };
+    let taken = put(&mut core.room(), &mut reply);
+    core.received(taken).unwrap();
+    u16::from_be_bytes([header[6], header[7]])
+}
+
+/// Connects the relay, and answers its identity.
+fn admit(core: &mut Core, error: Option<Errno>) {
+    core.connected();
+    assert_eq!(answer(core, error), command::IDENTIFY);
+}
+
+#[test]
+fn a_new_generation_waits_for_older_writes_and_ends_with_the_connection_to_the_engine() {
+    // An engine of version 0.2 answers EINVAL.
+    for error in [None, Some(Errno::Inval)] {
+        let mut core = Core::new(BufPool::new(0), Identity::random());
+        let [old, new, anonymous] = [1, 2, 3].map(|id| Rc::new(Session::new(SessionId(id))));
+        let context =
+            Context { arrived: Instant::now(), priority: Priority::Normal, patience: None };
+        let request = |op| Request { tag: 1, context, op };
+        let identify = |generation| request(Op::Identify(Identity { client: 7, generation }));
+        admit(&mut core, error);
+        core.submit(&old, identify(1));
+        assert_eq!(answer(&mut core, error), command::IDENTIFY);
+        core.submit(&old, request(Op::Discard { offset: 0, len: 4096 }));
+        core.submit(&new, identify(2));
+        assert!(old.is_closed());
+        assert_eq!(answer(&mut core, None), command::TRIM);
+        assert!(new.try_next().is_none());
+        assert_eq!(answer(&mut core, error), command::IDENTIFY);
+        assert!(new.try_next().unwrap().result.is_ok());
+
+        core.submit(&new, request(Op::Discard { offset: 0, len: 4096 }));
+        core.submit(&anonymous, request(Op::Read { offset: 0, len: 4096 }));
+        admit(&mut core, error);
+        assert!(new.is_closed() && !anonymous.is_closed());
+        assert_eq!(core.gather().1, 32, "only the anonymous client's request is sent again");
+    }
 }

@@ -124,6 +124,6 @@ pub(super) fn explain(error: BlockError, writes: bool) -> Sense {
         BlockError::TimedOut | BlockError::Stopped => Sense::BECOMING_READY,
         BlockError::Unsupported => Sense::TARGET_FAILURE,
         BlockError::Miscompare { at } => Sense::miscompare(at),
-        BlockError::Uncertain => Sense::CLEARED_BY_SERVER,
+        BlockError::Uncertain | BlockError::Superseded => Sense::CLEARED_BY_SERVER,
     }
 }

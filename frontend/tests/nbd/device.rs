@@ -85,7 +85,7 @@ impl MemoryDevice {
                 self.write(offset, data);
                 Ok(Reply::Done)
             }
-            Op::Flush => Ok(Reply::Done),
+            Op::Flush | Op::Identify(_) => Ok(Reply::Done),
             Op::Discard { offset, len } => {
                 let whole = offset.div_ceil(BLOCK)..(offset + len) / BLOCK;
                 self.blocks.borrow_mut().retain(|block, _| !whole.contains(block));
@@ -203,6 +203,7 @@ impl BlockDevice for MemoryDevice {
             Op::Write { offset, .. } => ("write", *offset),
             Op::CompareAndWrite { offset, .. } => ("compare and write", *offset),
             Op::Flush => ("flush", 0),
+            Op::Identify(identity) => ("identify", identity.client),
             Op::Discard { offset, .. } => ("discard", *offset),
             Op::WriteZeroes { offset, keep_allocated: false, .. } => ("zeroes", *offset),
             Op::WriteZeroes { offset, keep_allocated: true, .. } => ("zeroes kept", *offset),

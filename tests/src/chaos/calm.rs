@@ -8,7 +8,7 @@ use crate::{Error, Result, processes};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Load in a calm, and how long a slow machine gets for [`OPERATIONS_MIN`].
 const LOAD: Duration = Duration::from_millis(1500);
@@ -62,9 +62,6 @@ async fn served(field: &Arc<Field>, client: &Client) -> Result<usize> {
     while Instant::now() < deadline {
         let found = blocking(field, |field| Ok(field.attached())).await?;
         if let Some((engine, true)) = found {
-            // It may be on a node that relays, whose requests stay valid when it leaves (docs/nbd.md). So it
-            // waits for them, as every client has to.
-            let _ = timeout(LOAD_MAX, client.pause()).await;
             client.serve(field.cluster.target(engine));
             if client.answers(1, ANSWER).await {
                 return Ok(engine);

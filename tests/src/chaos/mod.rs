@@ -109,6 +109,7 @@ pub fn run_alone(dir: &Path, campaign: &Campaign) -> Result<Outcome> {
     let load = Load {
         seed: campaign.seed << 16 | campaign.number,
         moves: true,
+        identifies: true,
         hang: HANG,
         ..Load::default()
     };

@@ -165,6 +165,14 @@ impl Connection {
         self.call(Request { command: CMD_READ, flags: 0, offset, len, data: &[] }).await
     }
 
+    /// Fences the client's connections of earlier generations.
+    pub async fn identify(&self, client: u64, generation: u32) -> Result<()> {
+        let (offset, len) = (client, generation);
+        self.call(Request { command: CMD_IDENTIFY, flags: 0, offset, len, data: &[] })
+            .await
+            .map(drop)
+    }
+
     /// Says goodbye and waits until the server closes.
     pub async fn disconnect(mut self) {
         let mut message = Vec::with_capacity(28);

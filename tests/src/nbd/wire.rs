@@ -64,6 +64,8 @@ pub const CMD_FLUSH: u16 = 3;
 pub const CMD_TRIM: u16 = 4;
 /// Command: write zeroes.
 pub const CMD_WRITE_ZEROES: u16 = 6;
+/// Holdfast's extension that fences a client's earlier connections (docs/nbd.md).
+pub const CMD_IDENTIFY: u16 = 0x4853;
 
 /// Command flag: force unit access.
 pub const CMD_FLAG_FUA: u16 = 1;

@@ -40,6 +40,9 @@ pub struct Load {
     /// The server may refuse a connection for a while, as a node does that does
     /// not serve the volume yet, or any more.
     pub moves: bool,
+    /// Each connection is a client with an identity of its own, as a device is. Its abandoned writes
+    /// must then be fenced on whichever node it reconnects. Only Holdfast understands this.
+    pub identifies: bool,
     /// All operations lie within so many bytes from the start; 0: the whole volume.
     pub area: u64,
     /// Only whole blocks of 4 KiB are written and read, one at a time.
@@ -57,6 +60,7 @@ impl Default for Load {
             discard: true,
             hang: Duration::from_secs(30),
             moves: false,
+            identifies: false,
             area: 0,
             single_blocks: false,
             rest: Duration::ZERO,
@@ -244,8 +248,17 @@ impl Client {
     }
 }
 
+/// When a connection was opened, and by which client. Anonymous connections all count as client 0.
+#[derive(Clone, Copy, Debug)]
+struct Opened {
+    at: Tick,
+    client: u64,
+}
+
 async fn keep_connected(shared: Rc<Shared>, index: usize) {
     let mut target = shared.target.subscribe();
+    let client = if shared.load.identifies { index as u64 + 1 } else { 0 };
+    let mut generation = 0;
     loop {
         let Ok(current) = target.wait_for(Option::is_some).await.map(|target| target.clone())
         else {
@@ -254,10 +267,16 @@ async fn keep_connected(shared: Rc<Shared>, index: usize) {
         let Some(current) = current else { continue };
         shared.active.send_modify(|count| *count += 1);
         let endpoint = &current.endpoints[index % current.endpoints.len()];
-        let mut opened = 0;
-        shared.history(|history| opened = history.connecting());
-        let opening =
-            tokio::time::timeout(shared.load.hang, Connection::open(endpoint, &current.name));
+        let mut opened = Opened { at: 0, client };
+        shared.history(|history| opened.at = history.connecting());
+        generation += 1;
+        let opening = tokio::time::timeout(shared.load.hang, async {
+            let connection = Connection::open(endpoint, &current.name).await?;
+            if shared.load.identifies {
+                connection.identify(client, generation).await?;
+            }
+            Ok(connection)
+        });
         let opening = async {
             tokio::select! {
                 answer = opening => answer.unwrap_or_else(|_| Err(Error::Lost)),
@@ -345,7 +364,7 @@ impl Shared {
         let _ = target.wait_for(|now| now.as_ref().is_some_and(|now| now != serving)).await;
     }
 
-    async fn work(&self, connection: &Connection, serving: &Target, opened: Tick) {
+    async fn work(&self, connection: &Connection, serving: &Target, opened: Opened) {
         while self.target.borrow().as_ref() == Some(serving) && !connection.is_lost() {
             let operation = {
                 let State { volume, rng, .. } = &mut *self.state.borrow_mut();
@@ -383,7 +402,7 @@ impl Shared {
         &self,
         connection: &Connection,
         operation: Operation,
-        opened: Option<Tick>,
+        opened: Option<Opened>,
     ) -> Result<()> {
         let Operation { command, flags, offset, len } = operation;
         let op = self.next_op.get();
@@ -407,7 +426,8 @@ impl Shared {
             }
             _ => {}
         });
-        let mut under_way = UnderWay { shared: self, op, read_issued, over: false };
+        let client = opened.map_or(0, |opened| opened.client);
+        let mut under_way = UnderWay { shared: self, op, client, read_issued, over: false };
         let started = Instant::now();
         let call = connection.call(Request { command, flags, offset, len, data: &data });
         let answer = match tokio::time::timeout(self.load.hang, call).await {
@@ -460,7 +480,7 @@ impl Shared {
             None => {
                 history.end_write(op);
                 if let Some(opened) = opened {
-                    history.settled(opened);
+                    history.settled(opened.at, client);
                 }
             }
         }
@@ -485,6 +505,7 @@ impl Shared {
 struct UnderWay<'a> {
     shared: &'a Shared,
     op: u64,
+    client: u64,
     read_issued: Option<Tick>,
     over: bool,
 }
@@ -496,7 +517,7 @@ impl Drop for UnderWay<'_> {
         }
         self.shared.history(|history| match self.read_issued {
             Some(issued) => drop(history.end_read(issued, 0, &[])),
-            None => history.lost(self.op),
+            None => history.lost(self.op, self.client),
         });
     }
 }

@@ -77,8 +77,8 @@ pub struct History {
     clock: Tick,
     /// Writes that are not answered, with their sectors.
     open: HashMap<u64, Range<u64>>,
-    /// Those of them whose connection was lost, and when.
-    lost: Vec<(u64, Tick)>,
+    /// Those of them whose connection was lost, when, and by which client.
+    lost: Vec<(u64, Tick, u64)>,
     /// Issue times of the reads that are not answered, and how many have each.
     reads: BTreeMap<Tick, u32>,
 }
@@ -208,22 +208,21 @@ impl History {
     }
 
     /// The connection of operation `op` was lost before its answer. It may still happen.
-    pub fn lost(&mut self, op: u64) {
+    pub fn lost(&mut self, op: u64, client: u64) {
         let now = self.tick();
         if self.open.contains_key(&op) {
-            self.lost.push((op, now));
+            self.lost.push((op, now, client));
         }
     }
 
     /// A write was acknowledged on a connection that was opened at `opened`: of
-    /// the connections lost before that, whatever was not in order ahead of this
+    /// the connections that `client` lost before that, whatever was not in order ahead of this
     /// write was dropped, so it has happened by now or never will.
-    pub fn settled(&mut self, opened: Tick) {
+    pub fn settled(&mut self, opened: Tick, client: u64) {
         let now = self.tick();
-        let over: Vec<u64> =
-            self.lost.iter().filter(|(_, at)| *at < opened).map(|(op, _)| *op).collect();
-        self.lost.retain(|(_, at)| *at >= opened);
-        for op in over {
+        let over: Vec<_> =
+            self.lost.extract_if(.., |(_, at, by)| *at < opened && *by == client).collect();
+        for (op, ..) in over {
             if let Some(range) = self.open.remove(&op) {
                 self.bound(op, &range, now);
             }

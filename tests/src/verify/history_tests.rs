@@ -212,12 +212,12 @@ fn a_lost_write_may_still_happen_until_a_later_connection_wrote() {
         let mut history = History::new(2);
         write(&mut history, 1);
         history.begin_write(2, AT, Content::Written(2));
-        history.lost(2);
+        history.lost(2, 0);
         let early = history.connecting();
         history.begin_write(3, 1..2, Content::Written(3));
         history.end_write(3);
         if settle {
-            history.settled(early);
+            history.settled(early, 0);
         }
         assert!(read(&mut history, Found::Written(1)), "it had not happened yet");
         assert_eq!(read(&mut history, Found::Written(2)), !settle, "{settle}");
@@ -229,8 +229,8 @@ fn a_write_on_an_older_connection_settles_nothing() {
     let mut history = History::new(1);
     let early = history.connecting();
     history.begin_write(1, AT, Content::Written(1));
-    history.lost(1);
-    history.settled(early);
+    history.lost(1, 0);
+    history.settled(early, 0);
     assert!(read(&mut history, Found::Zero));
     assert!(read(&mut history, Found::Written(1)));
 }

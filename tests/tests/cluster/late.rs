@@ -1,7 +1,8 @@
-//! A write that was sent on a connection since given up never overwrites what the
-//! client wrote later on a new one, once the server can know that the old one is closed.
+//! A write on an abandoned connection never overwrites what the client wrote on a newer one, if the
+//! client identifies its connections or the server can see that the old one is closed.
 
 use crate::on_cluster;
+use holdfast_tests::Error;
 use holdfast_tests::cluster::{Setup, VOLUME};
 use holdfast_tests::nbd::{Connection, Request, wire};
 use rustix::process::Signal;
@@ -10,6 +11,7 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 
 const LEN: usize = 4096;
+const ESTALE: u32 = 116;
 const ROUNDS: u8 = 40;
 
 fn request(data: &[u8]) -> Request<'_> {
@@ -47,5 +49,38 @@ fn a_write_of_a_closed_connection_comes_before_the_next_ones_or_never() {
             }
         });
         cluster.identical(0).unwrap();
+    });
+}
+
+#[test]
+fn a_client_that_moves_to_another_node_fences_what_its_relay_still_holds() {
+    on_cluster(Setup::three(), |cluster, _| {
+        cluster.cli(0, &["volume", "relay", VOLUME, "node2"]).unwrap();
+        let open = async |node: usize| {
+            Connection::open(&cluster.target(node).endpoints[0], VOLUME).await.unwrap()
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        LocalSet::new().block_on(&runtime, async {
+            let old = open(1).await;
+            old.identify(7, 1).await.unwrap();
+            cluster.freeze(1).unwrap();
+            let moved = async {
+                let new = open(0).await;
+                new.identify(7, 3).await.unwrap();
+                new.call(request(&[b'B'; LEN])).await.unwrap();
+                cluster.signal(1, Signal::CONT).unwrap();
+                new
+            };
+            let (late, new) = tokio::join!(old.call(request(&[b'A'; LEN])), moved);
+            assert!(late.is_err(), "the write of the older generation was carried out");
+            for node in [0, 1] {
+                let refused = open(node).await.identify(7, 2).await;
+                assert!(
+                    matches!(refused, Err(Error::Refused { errno: ESTALE, .. })),
+                    "{refused:?}"
+                );
+            }
+            assert_eq!(new.read(0, LEN as u32).await.unwrap(), [b'B'; LEN]);
+        });
     });
 }

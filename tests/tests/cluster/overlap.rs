@@ -25,6 +25,7 @@ const MANY: Load = Load {
     discard: true,
     hang: Duration::from_secs(30),
     moves: true,
+    identifies: false,
     area: 256 << 10,
     single_blocks: true,
     rest: std::time::Duration::ZERO,

@@ -8,6 +8,7 @@ mod commands;
 mod databases;
 mod faults;
 mod kinds;
+mod late;
 mod service;
 mod takeover;
 

@@ -14,9 +14,10 @@ mod uplink;
 use crate::{
     Kind, Link, Order, Record,
     netlink::Nbd,
-    registry::{Lock, name_of, now},
+    registry::{self, Lock, name_of, now},
     source::{NoLink, Source},
 };
+use holdfast_block::Identity;
 use holdfast_frontend::nbd::{Agreed, Mode};
 use holdfast_io::net::Stream;
 use rustix::{
@@ -103,6 +104,7 @@ fn protect() {
 /// What both kinds have in common.
 struct Helper {
     order: Order,
+    identity: Identity,
     kind: Kind,
     record: RefCell<Option<Record>>,
     signals: RefCell<Signals>,
@@ -134,7 +136,14 @@ impl Helper {
             // Either way the module has to be loaded.
             wanted => wanted.unwrap_or(best()),
         };
-        Ok(Self { order, kind, record: RefCell::default(), signals: RefCell::new(signals) })
+        let identity = registry::identity(&order.source.volume)?;
+        Ok(Self {
+            order,
+            identity,
+            kind,
+            record: RefCell::default(),
+            signals: RefCell::new(signals),
+        })
     }
 
     fn source(&self) -> &Source {

@@ -47,7 +47,7 @@ impl Uplink {
     /// Begins with the connection `first`, or makes one.
     pub(super) fn new(helper: &Helper, geometry: Geometry, first: Option<Stream>) -> Rc<Self> {
         let pool = BufPool::new(BUFFERS_BYTES);
-        let relay = Relay::new(pool.clone(), geometry);
+        let relay = Relay::new(pool.clone(), geometry, helper.identity);
         Rc::new(Self {
             pool,
             session: relay.open(),

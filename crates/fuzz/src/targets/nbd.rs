@@ -285,7 +285,12 @@ fn converse(
         End::Violation(what) => (Ending::Violation, what),
         End::Disconnected => (Ending::Disconnected, "disconnected"),
         End::Closed => (Ending::Closed, "closed"),
-        End::Lost | End::Vanished | End::Stalled | End::SessionClosed | End::Stopped => {
+        End::Lost
+        | End::Vanished
+        | End::Stalled
+        | End::SessionClosed
+        | End::Stopped
+        | End::Unidentified => {
             panic!("nobody ended it so: {end}")
         }
     };

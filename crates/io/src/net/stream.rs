@@ -198,6 +198,12 @@ impl Stream {
         Cutter(Arc::downgrade(self.socket()))
     }
 
+    /// Closes the connection with a reset, so that the kernel does not retransmit unsent data later.
+    pub fn abort(self) {
+        // If the option cannot be set, the connection closes normally.
+        let _ = rustix::net::sockopt::set_socket_linger(self.socket(), Some(Duration::ZERO));
+    }
+
     pub(super) fn socket(&self) -> &Arc<OwnedFd> {
         self.socket.get_ref()
     }

@@ -374,6 +374,20 @@ pub const HUNTS: &[Hunt] = &[
         breaks: I6ReadsAreLinearizable,
     },
     Hunt {
+        mutant: Mutant::OlderGenerationServed,
+        what: "a client's new generation leaves its previous connection open",
+        places: &["crates/block/src/generations.rs"],
+        scenario: Scenario::Cluster,
+        breaks: I6ReadsAreLinearizable,
+    },
+    Hunt {
+        mutant: Mutant::IdentityOutlivesEngine,
+        what: "a relay keeps identified clients connected when it loses the engine that admitted them",
+        places: &["frontend/src/relay/core.rs"],
+        scenario: Scenario::Cluster,
+        breaks: I6ReadsAreLinearizable,
+    },
+    Hunt {
         mutant: Mutant::DiscardUnmarked,
         what: "a discard leaves no mark in the map, so that a replica that was away does not hear of it",
         places: &["replica/src/shelf/apply.rs"],

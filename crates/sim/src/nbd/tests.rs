@@ -87,7 +87,9 @@ impl BlockDevice for Memory {
             }
             Op::Status { len, .. } => Reply::Status(vec![Extent { len, allocated: true }]),
             Op::CompareAndWrite { .. } => unreachable!("the client is no node"),
-            Op::Flush | Op::Discard { .. } | Op::WriteZeroes { .. } => Reply::Done,
+            Op::Flush | Op::Identify(_) | Op::Discard { .. } | Op::WriteZeroes { .. } => {
+                Reply::Done
+            }
         };
         session.complete(Completion { tag: request.tag, result: Ok(reply) });
     }

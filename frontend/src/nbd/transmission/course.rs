@@ -44,6 +44,10 @@ impl Transmission {
         if self.asked > 0 {
             return;
         }
+        if self.identified {
+            // The next device does not know whether the client has a newer connection elsewhere.
+            return self.leave(End::Unidentified);
+        }
         self.session = device.open();
         self.membership = self.membership.renew(self.session.clone(), self.in_flight.purse());
         self.device = device.clone();

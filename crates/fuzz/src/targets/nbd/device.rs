@@ -95,7 +95,7 @@ impl Memory {
                     at += part.len();
                 }
             }
-            Op::Flush => {}
+            Op::Flush | Op::Identify(_) => {}
             Op::Discard { offset, len } => {
                 let range = range(offset, len);
                 let (first, end) = (range.start.div_ceil(BLOCK_BYTES), range.end / BLOCK_BYTES);

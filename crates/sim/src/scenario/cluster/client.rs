@@ -5,6 +5,7 @@
 //! those are decided: late ones must not take effect behind it.
 
 mod answer;
+mod identify;
 
 use super::{
     What, World,
@@ -115,6 +116,8 @@ pub(super) struct Client {
     reads: u32,
     way_since_ns: u64,
     stopped: bool,
+    /// It gives up on its connection at its next turn.
+    abandons: bool,
 }
 
 impl Client {
@@ -140,7 +143,7 @@ impl World {
                 way: Way::None,
                 talk: None,
                 mode: MODES[rng.within(0..MODES.len() as u64) as usize],
-                writes: !self.shape.relays || index < self.volumes.len(),
+                writes: !self.shape.relays || self.shape.identified || index < self.volumes.len(),
                 changed: false,
                 has_read: false,
                 has_changed: false,
@@ -154,6 +157,7 @@ impl World {
                 rng,
                 way_since_ns: 0,
                 stopped: false,
+                abandons: false,
             };
             self.clients.push(client);
             self.plan(index, RETRY_NS);
@@ -200,7 +204,8 @@ impl World {
                 let oldest = client.under.values().map(|under| under.since_ns).min();
                 let stays = self.stays(index);
                 let client = &self.clients[index];
-                if !stays && oldest.is_some_and(|since_ns| now_ns > since_ns + client.patience_ns) {
+                let is_late = |since_ns| now_ns > since_ns + client.patience_ns;
+                if client.abandons || !stays && oldest.is_some_and(is_late) {
                     return self.client_leaves(index, conn);
                 }
                 if client.under.len() < DEPTH_MAX {
@@ -219,6 +224,7 @@ impl World {
         let machine = &self.machines[client.node];
         let volume = self.metadata.catalogue().volume(self.volumes[client.volume].id);
         self.shape.relays
+            && !self.shape.identified
             && client.writes
             && machine.state != MachineState::Down
             && volume.is_some_and(|held| is_offered(self.metadata.catalogue(), held, machine.id))
@@ -282,6 +288,7 @@ impl World {
         client.way = Way::None;
         client.talk = None;
         client.decides = None;
+        client.abandons = false;
         self.plan(index, RETRY_NS);
     }
 
@@ -386,14 +393,19 @@ impl World {
             client.changed = true;
             // Connections of which the node knows by now that they are closed; what a node has passed on for
             // them may still arrive at the engine's.
-            let relays = self.shape.relays;
-            let known = |(conn, _): &&(NetConn, _)| !relays && self.net.nodes_of(*conn).is_none();
+            let (relays, identified) = (self.shape.relays, self.shape.identified);
+            let known = |(conn, _): &&(NetConn, _)| {
+                identified || !relays && self.net.nodes_of(*conn).is_none()
+            };
             let late = client.lost.iter().filter(known).flat_map(|(_, ids)| ids.clone()).collect();
             client.decides = Some((tag, late));
         }
         client.under.insert(tag, under);
         let Some(talk) = &mut client.talk else { unreachable!("an open connection is talked on") };
         let said = talk.ask(tag, ask);
+        if under.write().is_some() {
+            self.maybe_abandon(index, conn);
+        }
         self.say(index, conn, said);
     }
 
@@ -445,18 +457,26 @@ impl World {
                 self.trace.note(&[71, index as u64, conn.0], || {
                     format!("client {index} is welcome on {}", conn.0)
                 });
-                self.clients[index].way = Way::Open(conn);
                 self.clients[index].blocks = size_bytes / BLOCK_BYTES as u64;
                 self.clients[index].unit = u64::from(block_bytes);
-                self.plan(index, 1..MS);
+                match self.shape.identified {
+                    true => self.client_identifies(index, conn),
+                    false => self.client_begins(index, conn),
+                }
             }
-            Heard::Refused => {
+            Heard::Answer(identify::TAG, Ok(_)) => self.client_begins(index, conn),
+            Heard::Refused | Heard::Answer(identify::TAG, Err(_)) => {
                 self.close(EndId { conn, dialled: true });
                 self.client_lost(index);
             }
             Heard::Answer(tag, result) => self.client_answered(index, tag, result)?,
         }
         Ok(())
+    }
+
+    fn client_begins(&mut self, index: usize, conn: NetConn) {
+        self.clients[index].way = Way::Open(conn);
+        self.plan(index, 1..MS);
     }
 
     /// No client begins anything any more; true once all have their answers.

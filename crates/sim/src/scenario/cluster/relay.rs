@@ -12,7 +12,7 @@ use super::{
     shape::MS,
 };
 use crate::net::{ConnId as NetConn, EndId};
-use holdfast_block::{Arrival, BlockDevice, Geometry};
+use holdfast_block::{Arrival, BlockDevice, Geometry, Identity};
 use holdfast_frontend::{
     Relay,
     nbd::{Connections, Contexts, Mode, Negotiated},
@@ -87,6 +87,11 @@ impl Process {
         (relay.geometry().size_bytes >= told.size_bytes).then_some(relay)
     }
 
+    /// Returns the connection over which this node relays a volume.
+    pub(super) fn relay_conn(&self, volume: VolumeId) -> Option<NetConn> {
+        self.routes.passing.get(&volume)?.conn
+    }
+
     fn is_leaving(&self, volume: VolumeId) -> bool {
         let leaving = self.routes.leaving.get(&volume);
         leaving.is_some_and(|leaving| leaving.step != Step::Resting)
@@ -120,7 +125,10 @@ impl World {
                     }
                 }
                 None if at.node != me => {
-                    let relay = Relay::new(self.pool.clone(), geometry);
+                    // No other relay is made for this volume on this node in the same turn.
+                    let client = (node as u64 + 1) << 48 | self.turns;
+                    let identity = Identity { client, generation: 0 };
+                    let relay = Relay::new(self.pool.clone(), geometry, identity);
                     let passing = Passing { relay, engine: at.node, conn: None, dial_at_ns: 0 };
                     process.routes.passing.insert(volume.id, passing);
                 }

@@ -16,6 +16,8 @@ const TIGHT_BLOCKS: std::ops::Range<u64> = 1150..1450;
 const TWO_DISKS_PERCENT: u32 = 60;
 /// Clusters in which nodes relay volumes, among a hundred.
 const RELAYS_PERCENT: u32 = 25;
+/// The percentage of those in which clients identify their connections.
+const IDENTIFIED_PERCENT: u32 = 50;
 /// Of so many seeds, one has encrypted volumes.
 const ENCRYPTED_EVERY: u64 = 4;
 /// A millisecond in simulated time.
@@ -54,10 +56,12 @@ pub(super) struct Shape {
     pub(super) replace_after_ms: Option<u64>,
     /// Disks of each node.
     pub(super) disks: usize,
-    /// Nodes relay volumes, and engines go while clients stay. Then one client of each volume writes: what
-    /// clients of *several* nodes write at the same time to the same block may come back in another order when
-    /// an engine is lost.
+    /// Nodes relay volumes, and engines move while clients stay connected.
     pub(super) relays: bool,
+    /// Clients identify their connections, as a device does. All of them write, and they move between
+    /// nodes. In the other clusters with relays, each volume has one writer, which stays on its node:
+    /// a relay resends the writes of anonymous clients, so those can take effect twice or late.
+    pub(super) identified: bool,
     /// All volumes are encrypted, with keys and salts from this seed.
     pub(super) encrypted: Option<u64>,
     pub(super) disk: DiskOptions,
@@ -74,6 +78,8 @@ impl Shape {
         shape.shelf.slots_bytes_max = slots * SLOT_BYTES;
         // Fewer clients write then, which would fill no disks.
         shape.relays = room == Room::Drawn && SimRng::of(seed, "relays").percent(RELAYS_PERCENT);
+        shape.identified =
+            shape.relays && SimRng::of(seed, "identified").percent(IDENTIFIED_PERCENT);
         shape.encrypted = (seed % ENCRYPTED_EVERY == 1).then_some(seed);
         shape.trimmed(trim)
     }
@@ -132,6 +138,7 @@ impl Shape {
             replace_after_ms: None,
             disks: 1,
             relays: false,
+            identified: false,
             encrypted: None,
         };
         // A volume for each, or both on one; what is tight is so for both volumes together.

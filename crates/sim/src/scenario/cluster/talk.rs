@@ -127,6 +127,18 @@ impl Talk {
         bytes
     }
 
+    /// Returns the request that fences the client's earlier connections.
+    pub(super) fn identify(&mut self, tag: u64, client: u64, generation: u64) -> Vec<u8> {
+        let Self::Open { mode, replies, .. } = self else {
+            unreachable!("a client identifies itself after the handshake")
+        };
+        replies.expect(tag, client, Expected::Done);
+        let (command, mut bytes) = (command::IDENTIFY, Vec::new());
+        let header = Header { flags: 0, command, cookie: tag, offset: client, len: generation };
+        request(*mode, header, &mut bytes);
+        bytes
+    }
+
     /// The bytes that end a conversation in order.
     pub(super) fn disconnect(&self) -> Vec<u8> {
         let mut bytes = Vec::new();

@@ -212,8 +212,8 @@ impl World {
 
     /// An engine serves: what earlier ones had not committed by now they never will.
     fn watch_serving(&mut self, index: usize, epoch: Epoch) {
-        // What a relay has no answer to, it sends to the next engine.
-        if self.shape.relays {
+        // What a relay has no answer to, it sends to the next engine, unless its client is identified.
+        if self.shape.relays && !self.shape.identified {
             return;
         }
         let moment = self.next_moment();

@@ -1,0 +1,113 @@
+//! Session generations, which fence the abandoned connections of a client (ADR 0039).
+//!
+//! A client that retries on a new connection cannot recall what it sent on the old one. It
+//! therefore starts every connection with [`Op::Identify`](crate::Op::Identify), and sends nothing
+//! else until that request succeeds. The device closes the session that carried the client's
+//! previous generation, which drops every request of that session that is not sequenced yet.
+//!
+//! The table is not persistent, and need not be: an identified connection ends with the device that
+//! answered it, and an engine that was replaced cannot commit anything.
+
+use crate::{BlockError, Session};
+use holdfast_types::mutant::{self, Mutant};
+use std::{
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+};
+
+/// The number of clients that one session may carry. A relay's session collects an entry for
+/// every client that has ever used it. At this limit the session is closed, and the relay
+/// reconnects. The limit is twice the number of connections that a node accepts.
+const CLIENTS_MAX: usize = 8192;
+
+/// Names one connection of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// A random number that the client keeps across its connections.
+    pub client: u64,
+    /// A number that increases with every connection of the client.
+    pub generation: u64,
+}
+
+impl Identity {
+    /// Returns the identity of a new client, before its first connection.
+    #[must_use]
+    pub fn random() -> Self {
+        let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+        Self { client: high ^ low, generation: 0 }
+    }
+}
+
+/// The newest generation of each client of one device, and the session that carries it.
+#[derive(Debug, Default)]
+pub struct Generations {
+    newest: BTreeMap<u64, (u64, Weak<Session>)>,
+}
+
+impl Generations {
+    /// Makes `session` the only one that carries the client, and closes the one that did before.
+    ///
+    /// # Errors
+    /// Returns [`BlockError::Superseded`] if an open session carries this generation or a newer one.
+    pub fn admit(&mut self, identity: Identity, session: &Rc<Session>) -> Result<(), BlockError> {
+        self.newest.retain(|_, (_, held)| held.upgrade().is_some_and(|held| !held.is_closed()));
+        let this = Rc::downgrade(session);
+        if let Some((generation, held)) = self.newest.get(&identity.client) {
+            if *generation >= identity.generation {
+                return Err(BlockError::Superseded);
+            }
+            if !held.ptr_eq(&this)
+                && !mutant::active(Mutant::OlderGenerationServed)
+                && let Some(older) = held.upgrade()
+            {
+                older.close();
+            }
+        }
+        if self.newest.values().filter(|(_, held)| held.ptr_eq(&this)).count() >= CLIENTS_MAX {
+            session.close();
+        }
+        self.newest.insert(identity.client, (identity.generation, this));
+        Ok(())
+    }
+
+    /// Closes every session that carries a client.
+    pub fn close_all(&mut self) {
+        let sessions = std::mem::take(&mut self.newest).into_values();
+        sessions.filter_map(|(_, held)| held.upgrade()).for_each(|session| session.close());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SessionId;
+
+    fn sessions<const N: usize>() -> [Rc<Session>; N] {
+        std::array::from_fn(|index| Rc::new(Session::new(SessionId(index as u64))))
+    }
+
+    #[test]
+    fn a_newer_generation_closes_the_older_and_an_older_is_refused() {
+        let (mut table, [old, new, late, other]) = (Generations::default(), sessions());
+        table.admit(Identity { client: 1, generation: 1 }, &old).unwrap();
+        table.admit(Identity { client: 2, generation: 9 }, &other).unwrap();
+        table.admit(Identity { client: 1, generation: 3 }, &new).unwrap();
+        for generation in [2, 3] {
+            let refused = table.admit(Identity { client: 1, generation }, &late);
+            assert_eq!(refused, Err(BlockError::Superseded));
+        }
+        assert_eq!([old, new, other].map(|session| session.is_closed()), [true, false, false]);
+    }
+
+    #[test]
+    fn a_relay_stays_open_for_new_generations_but_carries_a_bounded_number_of_clients() {
+        let (mut table, [relay]) = (Generations::default(), sessions());
+        table.admit(Identity { client: 0, generation: 1 }, &relay).unwrap();
+        for client in 0..CLIENTS_MAX as u64 {
+            table.admit(Identity { client, generation: 2 }, &relay).unwrap();
+        }
+        assert!(!relay.is_closed());
+        table.admit(Identity { client: u64::MAX, generation: 1 }, &relay).unwrap();
+        assert!(relay.is_closed());
+    }
+}
