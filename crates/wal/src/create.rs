@@ -1,4 +1,4 @@
-//! Lays out an empty log.
+//! Creates an empty log.
 
 use crate::{
     Wal, frame,
@@ -7,11 +7,11 @@ use crate::{
 use holdfast_io::{Disk, DiskError, Op};
 
 impl Wal {
-    /// Lays out an empty log: sets the ring's space aside. What the space holds is of no
-    /// concern, since no frame of another log passes for one of this. Durable on return.
+    /// Creates an empty log by allocating the ring, and returns once that is durable. The space is
+    /// not zeroed, because frames of another log never validate in this one.
     ///
     /// # Panics
-    /// If the ring's shape is out of bounds, or something is in flight.
+    /// If the ring's geometry is invalid or the disk has operations in flight.
     pub fn create(disk: &mut dyn Disk, ring: Ring) -> Result<Start, DiskError> {
         assert!(ring.config.validate().is_ok(), "shape of the ring was not checked");
         assert_eq!(disk.in_flight(), 0, "the log is created beside other operations");
@@ -24,7 +24,7 @@ impl Wal {
 }
 
 impl Ring {
-    /// Where the log starts that has never been written to.
+    /// Returns the recovery start point of a log that has never been written.
     #[must_use]
     pub fn first(&self) -> Start {
         Start {

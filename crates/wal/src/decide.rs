@@ -1,43 +1,44 @@
-//! The recovery table: what is found where the next frame should be, and what
-//! that means below and above the greatest durable mark.
+//! The recovery decision table. It maps what recovery finds at the next frame position to a
+//! verdict, depending on whether that position is below the highest durable mark.
 
 use std::fmt;
 
-/// What is found at the position where the next frame should be.
+/// What recovery finds at the position where it expects the next frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Finding {
-    /// The next frame, whole.
+    /// The expected frame, complete and valid.
     Intact,
-    /// The end of the ring: the space beyond is the log's own start.
+    /// The end of the ring. Reading further would wrap into the start of the log.
     RingEnd,
     /// A block of zeroes: never written, or wiped.
     NeverWritten,
     /// Bytes that do not start like a frame.
     NotAFrame,
-    /// A frame's start, but the header does not match its checksum.
+    /// The magic number is present, but the header fails its checksum.
     BadChecksum,
-    /// A sound frame of another log.
+    /// A valid frame that belongs to another log.
     OtherStream,
-    /// A sound frame of an earlier life of the segment, or of another position.
+    /// A valid frame from an earlier use of the segment, or one written for another position.
     StaleLife,
-    /// A sound frame for this position, but not the successor of the frame before.
+    /// A valid frame for this position that does not chain to the previous frame.
     WrongChain,
-    /// A sound successor, but of an incarnation that is over.
+    /// A valid, correctly chained frame from a superseded incarnation.
     OlderIncarnation,
-    /// A sound header, but a block of its payload does not match its checksum.
+    /// A valid header with a payload block that fails its checksum.
     TornPayload,
-    /// A whole frame, but the data that an entry names elsewhere is not there.
+    /// A complete frame with an entry whose external data is missing.
     ExternalMissing,
 }
 
-/// What a finding means.
+/// The action that recovery takes for a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// Part of the log; go on behind it.
+    /// The frame is part of the log, and recovery continues after it.
     Accept,
-    /// Never known to be durable, so never acknowledged: the log ends here.
+    /// The log ends here. No durable mark covers this position, so it is treated as an
+    /// unacknowledged tail.
     Tail,
-    /// It was durable once: the log is suspect.
+    /// A frame that was once durable is missing, so the log is suspect.
     Damage,
 }
 
@@ -58,8 +59,8 @@ impl Finding {
     ];
 }
 
-/// The table. `below_mark`: the position lies below the greatest durable mark
-/// seen, so a frame there was durable once.
+/// Looks up the verdict for a finding. `below_mark` is true if the position is below the highest
+/// durable mark seen, which proves that a frame there was once durable.
 #[must_use]
 pub const fn decide(finding: Finding, below_mark: bool) -> Verdict {
     match (finding, below_mark) {

@@ -1,4 +1,4 @@
-//! Shows what is in a stopped node's log, whatever state it is in. Changes nothing.
+//! Read-only inspection of a stopped node's log, including a damaged one.
 
 use crate::{
     RecoverError,
@@ -13,7 +13,7 @@ use std::fmt;
 /// Everything that a log's ring holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dump {
-    /// The log's name.
+    /// The id of the log.
     pub stream: StreamId,
     /// Where the walk started.
     pub start: Start,
@@ -21,28 +21,28 @@ pub struct Dump {
     pub frames: Vec<DumpFrame>,
     /// Where the chain ends.
     pub end: Position,
-    /// What is there. External data is not looked at.
+    /// What was found at the end of the chain. External data is not checked.
     pub finding: Finding,
-    /// The greatest durable mark seen; above [`Self::end`], the log is damaged.
+    /// The highest durable mark seen. If it is above [`Self::end`], the log is damaged.
     pub mark: Position,
-    /// Sound frames behind the end, which are not part of the log.
+    /// Valid frames found after the end, which are not part of the log.
     pub behind: Vec<DumpFrame>,
 }
 
-/// A frame.
+/// The decoded header of one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DumpFrame {
-    /// Where.
+    /// The frame's position in the stream.
     pub position: Position,
     /// Byte offset in the log's file.
     pub offset: u64,
-    /// Number of its segment in the endless stream.
+    /// The sequence number of the frame's segment.
     pub life: u64,
-    /// What it is for.
+    /// The frame type.
     pub kind: FrameKind,
-    /// Under which incarnation it was written.
+    /// The incarnation that wrote the frame.
     pub incarnation: u64,
-    /// Everything below was durable when it was written.
+    /// The durable mark: all earlier positions were durable when the frame was written.
     pub mark: Position,
     /// Its checksum.
     pub checksum: u32,
@@ -56,22 +56,22 @@ pub struct DumpFrame {
     pub entries: Vec<DumpEntry>,
 }
 
-/// An entry; what its meta bytes mean is the replica's business.
+/// One entry of a frame. Only the replica layer can interpret its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DumpEntry {
-    /// Where its payload is.
+    /// The position of the payload.
     pub payload_at: Position,
-    /// Bytes of payload; 0: none.
+    /// Payload length in bytes, or 0 if there is no payload.
     pub payload_bytes: u32,
-    /// As appended.
+    /// The opaque metadata, as appended.
     pub meta: Vec<u8>,
-    /// As appended.
+    /// The block checksums, as appended.
     pub crcs: Vec<u32>,
-    /// Its data is elsewhere.
+    /// Whether the entry's data is stored outside the log.
     pub external: bool,
 }
 
-/// Reads the log from `start`, and what lies behind its end.
+/// Reads the log from `start`, along with any valid frames after its end.
 pub fn dump(
     disk: &mut dyn Disk,
     pool: &BufPool,
@@ -137,7 +137,7 @@ impl fmt::Display for FrameKind {
     }
 }
 
-/// One line, without the entries.
+/// Formats the frame on one line, without its entries.
 impl fmt::Display for DumpFrame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

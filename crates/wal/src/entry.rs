@@ -1,36 +1,37 @@
-//! What is logged: an entry's opaque meta bytes, block checksums and payload,
-//! and how an entry's header is laid out within a frame's.
+//! Log entries (opaque metadata, block checksums and payload) and the encoding of their headers
+//! within a frame header.
 
 use crate::layout::{BLOCK, Position};
 use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, RECORD_BLOCKS_MAX, RECORD_BYTES_MAX};
 use std::fmt;
 
-/// Meta bytes of an entry at most: a record's header with the slots it went to
-/// takes about 100, and 36 more for each block that is encrypted.
+/// Maximum size of an entry's metadata. A record header with its slot numbers takes about 100
+/// bytes, plus 36 for each encrypted block.
 pub const META_BYTES_MAX: usize = 2560;
-/// Block checksums of an entry at most: those of one record.
+/// Maximum number of block checksums in an entry, enough for the largest record.
 pub const CRCS_MAX: usize = RECORD_BLOCKS_MAX;
 
 /// Bytes before an entry's checksums.
 const FIXED_BYTES: usize = 8;
 /// Entry headers start on multiples of this.
 const ENTRY_ALIGN: usize = 8;
-/// An entry header's bytes at most.
+/// Maximum size of an encoded entry header.
 pub(crate) const ENTRY_HEADER_MAX: usize =
     (FIXED_BYTES + 4 * CRCS_MAX + META_BYTES_MAX).next_multiple_of(ENTRY_ALIGN);
 
 const FLAG_EXTERNAL: u8 = 1;
 
-/// Numbers the entries of one open log, from 1, in append order; recovered ones first.
+/// The sequence number of an entry in an open log. Numbering starts at 1 with the recovered entries
+/// and continues in append order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId(pub u64);
 
 impl EntryId {
-    /// Before the first.
+    /// The id that precedes the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The one after this.
+    /// Returns the next id.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -43,23 +44,23 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// Something to log.
+/// An entry to append to the log.
 #[derive(Debug)]
 pub struct Entry<'a> {
-    /// What it means, opaque here; at most [`META_BYTES_MAX`] bytes. Copied.
+    /// Opaque metadata of at most [`META_BYTES_MAX`] bytes. The log copies it.
     pub meta: &'a [u8],
     /// `block_crc` of each block of the payload, or of the external data.
     pub crcs: &'a [u32],
-    /// Data that the log itself holds; whole blocks, at most a record's. Not copied.
+    /// Data to store in the log: whole blocks, up to the maximum record size. It is not copied.
     pub payload: Option<Buf>,
-    /// The data is elsewhere and its write still in flight: the entry counts as
-    /// durable only once [`crate::Wal::release`] is called for it. Without payload.
+    /// Whether the data is stored outside the log and its write is still in flight. Such an entry
+    /// has no payload, and is not durable until [`crate::Wal::release`] is called for it.
     pub external: bool,
 }
 
 impl Entry<'_> {
-    /// Ring space that an entry with `payload_bytes` is counted with while it
-    /// waits: a frame of its own. Sharing a frame makes it cheaper.
+    /// Returns the ring space reserved for a waiting entry with `payload_bytes` of payload. This
+    /// assumes the worst case, in which the entry gets a frame of its own.
     #[must_use]
     pub const fn ring_bytes(payload_bytes: u64) -> u64 {
         BLOCK + payload_bytes
@@ -69,8 +70,10 @@ impl Entry<'_> {
         self.payload.as_ref().map_or(0, |payload| payload.len())
     }
 
+    /// Asserts the entry's size limits.
+    ///
     /// # Panics
-    /// If the entry breaks a bound that its maker has to keep.
+    /// If the caller built an entry that exceeds them.
     pub(crate) fn check(&self) {
         let bytes = self.payload_bytes();
         assert!(self.meta.len() <= META_BYTES_MAX, "meta of {} bytes", self.meta.len());
@@ -143,32 +146,32 @@ impl<'a> EntryHeader<'a> {
     }
 }
 
-/// Where an entry came to lie, told as its frame is formed.
+/// The location of an entry in the log, reported when its frame is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// Which.
+    /// The entry that was placed.
     pub entry: EntryId,
-    /// Its frame.
+    /// The position of its frame.
     pub frame: Position,
-    /// Its payload; meaningless when it has none.
+    /// The position of its payload. Meaningless if the entry has none.
     pub payload_at: Position,
 }
 
 /// An entry read back by recovery.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveredEntry<'a> {
-    /// Its number from now on.
+    /// The id of the entry in the reopened log.
     pub id: EntryId,
-    /// Its frame.
+    /// The position of its frame.
     pub frame: Position,
-    /// Its payload; [`crate::Ring::offset`] says where that is in the file.
+    /// The position of its payload. [`crate::Ring::offset`] converts it to a file offset.
     pub payload_at: Position,
-    /// Bytes of payload; 0: none.
+    /// Payload length in bytes, or 0 if there is no payload.
     pub payload_bytes: u32,
-    /// As appended.
+    /// The opaque metadata, as appended.
     pub meta: &'a [u8],
-    /// As appended.
+    /// The block checksums, as appended.
     pub crcs: &'a [u32],
-    /// As appended.
+    /// Whether the entry's data is stored outside the log.
     pub external: bool,
 }

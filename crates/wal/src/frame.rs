@@ -1,5 +1,4 @@
-//! The bytes of a frame's header: how they are laid out, sealed with a checksum
-//! and judged when read back. docs/format/wal.md has the picture.
+//! Encoding, checksumming and validation of frame headers. docs/format/wal.md shows the layout.
 
 use crate::{
     decide::Finding,
@@ -10,20 +9,21 @@ use holdfast_types::BLOCK_BYTES;
 
 /// First bytes of every frame.
 const MAGIC: [u8; 8] = *b"HFwalfrm";
-/// The newest format that this version reads. It writes the oldest that holds a frame's entries.
+/// The newest frame format that this release reads. Each frame is written in the oldest format that
+/// can hold its entries.
 pub const VERSION: u32 = 2;
-/// Meta bytes of an entry in format 1 at most. Whoever knows only that format would take a frame
-/// with more for a torn one.
+/// Maximum size of an entry's metadata in format 1. A release that knows only format 1 would
+/// mistake a frame with larger metadata for a torn write.
 const FIRST_META_BYTES_MAX: usize = 1024;
 /// Bytes before the first entry header.
 pub(crate) const FIXED_BYTES: usize = 128;
-/// Bytes of a frame's header blocks at most: bounds what has to be intact
-/// together, and fits one pooled buffer.
+/// Maximum size of a frame header. It bounds how much must be intact as a unit, and fits in one
+/// pooled buffer.
 pub(crate) const HEADER_BYTES_MAX: usize = 64 * 1024;
-/// Payload of a frame at most: long enough to keep a device busy, short enough
-/// that the first of a batch does not wait long for the last.
+/// Maximum payload of a frame: large enough to keep a device busy, and small enough that the first
+/// entry of a batch does not wait long for the last.
 pub(crate) const PAYLOAD_BYTES_MAX: u64 = 2 * 1024 * 1024;
-/// Buffers of one vectored write at most (Linux `UIO_MAXIOV`, one for the header).
+/// Maximum number of buffers in one vectored write (Linux `UIO_MAXIOV`), including the header.
 pub(crate) const BUFS_MAX: usize = 1024;
 
 static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
@@ -42,7 +42,7 @@ const ENTRIES_AT: usize = 76;
 const KIND_AT: usize = 80;
 const KIND_END: usize = 84;
 
-/// What a frame is for.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameKind {
     /// Holds entries.
@@ -51,7 +51,7 @@ pub enum FrameKind {
     Seal,
     /// Empty; records a durable mark.
     Mark,
-    /// Empty; the first of an incarnation, and the only kind that may raise it.
+    /// An empty frame that starts an incarnation. No other frame type may raise the incarnation.
     Open,
 }
 
@@ -76,7 +76,7 @@ impl FrameKind {
     }
 }
 
-/// A frame header's own fields.
+/// The fixed fields of a frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) kind: FrameKind,
@@ -109,7 +109,7 @@ impl Header {
         u64::from(self.header_bytes) + u64::from(self.payload_blocks) * BLOCK
     }
 
-    /// Where the frame after this one is, if this one lies at `position`.
+    /// Returns the position of the following frame, given that this one is at `position`.
     pub(crate) fn next(&self, ring: &Ring, position: Position) -> Position {
         match self.kind {
             FrameKind::Seal => ring.config.next_segment(position),
@@ -119,8 +119,8 @@ impl Header {
         }
     }
 
-    /// Whether a frame of this incarnation may follow one of `before`: an open frame raises it,
-    /// no other may.
+    /// Whether this frame may follow a frame of incarnation `before`. An open frame must raise the
+    /// incarnation, and every other frame must keep it.
     pub(crate) fn continues(&self, before: u64) -> bool {
         match self.kind {
             FrameKind::Open => self.incarnation > before,
@@ -136,8 +136,8 @@ impl Header {
         if metas.any(|bytes| bytes > FIRST_META_BYTES_MAX) { VERSION } else { 1 }
     }
 
-    /// Writes the fields into `bytes` (the header blocks, entry headers already
-    /// behind [`FIXED_BYTES`]) and seals them; returns the checksum.
+    /// Writes the fixed fields and the checksum into the header blocks `bytes`, and returns the
+    /// checksum. The entry headers must already be in place after [`FIXED_BYTES`].
     pub(crate) fn seal(&self, ring: &Ring, bytes: &mut [u8]) -> u32 {
         assert_eq!(bytes.len(), self.header_bytes as usize, "header blocks of another size");
         let life = ring.config.life(self.position);
@@ -160,8 +160,8 @@ impl Header {
     }
 }
 
-/// Bytes of header blocks that the frame starting with `block` claims to have,
-/// or what is there instead. The claim is not verified yet.
+/// Returns the unverified header length of the frame that starts with `block`, or the reason why no
+/// frame starts there.
 pub(crate) fn claimed_header_bytes(block: &[u8]) -> Result<usize, Finding> {
     if block[..MAGIC.len()] != MAGIC {
         let zero = block == ZERO_BLOCK;
@@ -177,17 +177,17 @@ pub(crate) fn claimed_header_bytes(block: &[u8]) -> Result<usize, Finding> {
 /// Result of [`judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Judgement {
-    /// Sound, and for this place; the predecessor is not looked at here.
+    /// The header is valid for this position. Its link to the previous frame is not checked.
     Sound(Header),
-    /// Sound, but of the place's earlier life.
+    /// The header is valid, but comes from an earlier use of the segment.
     Stale(Header),
-    /// Anything else that is not acceptable.
+    /// The header is invalid for any other reason.
     Bad(Finding),
-    /// Sound, and of a version that is not known here.
+    /// The header is valid, but has a format version that this release does not know.
     Newer(u32),
 }
 
-/// Judges header blocks that were found at `position`.
+/// Validates the header blocks that were read at `position`.
 pub(crate) fn judge(ring: &Ring, position: Position, bytes: &[u8]) -> Judgement {
     let stored = get32(bytes, CRC_AT);
     let stream = stream_of(bytes);
@@ -195,7 +195,7 @@ pub(crate) fn judge(ring: &Ring, position: Position, bytes: &[u8]) -> Judgement 
     let here = ring.config.life(position);
     let at = Position::new(get64(bytes, POSITION_AT));
     if checksum(bytes, ring.stream, here) != stored {
-        // Not ours here and now. Whose it is only names the row of the table.
+        // The frame is rejected either way. The remaining checks only classify the finding.
         return match checksum(bytes, stream, life) == stored {
             false => Judgement::Bad(Finding::BadChecksum),
             true if stream != ring.stream => Judgement::Bad(Finding::OtherStream),
@@ -218,13 +218,12 @@ pub(crate) fn judge(ring: &Ring, position: Position, bytes: &[u8]) -> Judgement 
     }
 }
 
-/// The fields of sealed header blocks, if they make sense at `position`.
+/// Decodes checksummed header blocks, if their fields are consistent at `position`.
 fn fields(ring: &Ring, position: Position, bytes: &[u8]) -> Option<Header> {
     fields_of(ring, position, bytes, bytes.len())
 }
 
-/// The fields of a header that an index has: header blocks up to the end of the last entry
-/// header.
+/// Decodes a header from a segment index, which omits the padding after the last entry header.
 pub(crate) fn indexed(ring: &Ring, position: Position, bytes: &[u8]) -> Option<Header> {
     if bytes.len() < FIXED_BYTES {
         return None;
@@ -233,7 +232,7 @@ pub(crate) fn indexed(ring: &Ring, position: Position, bytes: &[u8]) -> Option<H
     (header.position == position && header.mark <= position).then_some(header)
 }
 
-/// As [`fields`]; the header blocks have `len` bytes, those that `bytes` lacks being zero.
+/// Like [`fields`], for header blocks of `len` bytes. Bytes missing from `bytes` count as zero.
 fn fields_of(ring: &Ring, position: Position, bytes: &[u8], len: usize) -> Option<Header> {
     let header = Header {
         kind: FrameKind::from_code(get32(bytes, KIND_AT))?,
@@ -272,8 +271,8 @@ fn entries_add_up(header: &Header, bytes: &[u8]) -> bool {
     payload_blocks == header.payload_blocks && rest.iter().all(|byte| *byte == 0)
 }
 
-/// The entry headers of header blocks that were judged sound, each with the
-/// place of its payload in a frame at `position`.
+/// Iterates over the entry headers of a validated frame at `position`, each with the position of
+/// its payload.
 pub(crate) fn entries<'a>(
     header: &Header,
     position: Position,
@@ -308,7 +307,7 @@ pub(crate) fn stored_checksum(bytes: &[u8]) -> u32 {
     get32(bytes, CRC_AT)
 }
 
-/// The predecessor's checksum that the first frame of a stream carries.
+/// The value that the first frame of a stream uses as its predecessor's checksum.
 pub(crate) fn first_chain(stream: StreamId) -> u32 {
     crc32fast::hash(&stream.to_bytes())
 }

@@ -1,9 +1,9 @@
-//! The index of a segment: the headers of its frames in one piece, beside the ring. A restart
-//! reads these instead of the segment, whose payload is most of it.
+//! Segment indexes. An index holds all frame headers of one segment and is stored after the ring.
+//! Recovery reads it instead of the segment, which is mostly payload.
 //!
-//! An index is written when its segment is closed and all in it is durable, so that there is
-//! one says as much as a durable mark at the segment's end. Nothing depends on it: where none
-//! is, or none that fits, the segment is read frame by frame.
+//! An index is written only when its segment is closed and fully durable, so a valid index acts as
+//! a durable mark at the end of the segment. Indexes are optional: if one is missing or does not
+//! match, recovery reads the segment frame by frame.
 
 use crate::{
     frame::{self, Header},
@@ -18,7 +18,7 @@ const MAGIC: [u8; 8] = *b"HFwalidx";
 const VERSION: u32 = 1;
 /// Bytes before the first frame's header.
 const FIXED_BYTES: usize = 64;
-/// Before each header: where its frame starts in the segment, and the header's length.
+/// Size of the prefix of each header: the frame's offset in the segment and the header's length.
 const PREFIX_BYTES: usize = 8;
 
 const VERSION_AT: usize = 8;
@@ -27,22 +27,22 @@ const STREAM_AT: usize = 16;
 const LIFE_AT: usize = 32;
 const BYTES_AT: usize = 40;
 
-/// Bytes of one buffer of an index that is written: all that the pool has in one piece.
+/// Size of each buffer of an index write, which is the largest buffer that the pool holds.
 const PIECE_BYTES: usize = 256 * 1024;
-/// Indexes that may wait to be written; more are left out.
+/// Maximum number of indexes waiting to be written. Further indexes are dropped.
 const CLOSED_MAX: usize = 8;
-/// Indexes that are read at a time.
+/// Number of indexes that recovery reads concurrently.
 const READS: u64 = 8;
 
-/// Gathers the headers of the frames that are written.
+/// Collects the headers of written frames into segment indexes.
 pub(crate) struct Indexer {
     ring: Ring,
     /// The segment whose frames are gathered.
     segment: Position,
-    /// The index so far; empty: no frame yet, or more than there is room for.
+    /// The index under construction. It is empty before the first frame and after an overflow.
     bytes: Vec<u8>,
     overflowed: bool,
-    /// Of closed segments, oldest first.
+    /// Indexes of closed segments that are waiting to be written, oldest first.
     closed: VecDeque<(Position, Vec<u8>)>,
     writing: bool,
     spare: Vec<u8>,
@@ -61,7 +61,7 @@ impl Indexer {
         }
     }
 
-    /// A frame lies at `position`; `header` is its header up to the end of the last entry's.
+    /// Records the frame at `position`. `header` ends with the last entry header.
     pub(crate) fn note(&mut self, position: Position, header: &[u8]) {
         if !self.ring.indexed {
             return;
@@ -89,7 +89,7 @@ impl Indexer {
         self.bytes.extend_from_slice(header);
     }
 
-    /// No more frames come to the segment.
+    /// Closes the current segment and queues its index.
     fn close(&mut self) {
         self.overflowed = false;
         if self.bytes.is_empty() {
@@ -107,7 +107,7 @@ impl Indexer {
         self.spare = bytes;
     }
 
-    /// Queues the write of the next index that is due; all frames below `durable` are durable.
+    /// Queues the write of the next index whose segment lies entirely below `durable`.
     pub(crate) fn write(
         &mut self,
         durable: Position,
@@ -140,7 +140,7 @@ impl Indexer {
         self.keep(bytes);
     }
 
-    /// The write has ended.
+    /// Records that the index write has completed.
     pub(crate) fn written(&mut self) {
         self.writing = false;
     }
@@ -182,18 +182,18 @@ fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// Where the chain of frames has been followed to.
+/// The current point in a traversal of the frame chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     /// Where the next frame is.
     pub(crate) position: Position,
     /// Checksum of the frame before.
     pub(crate) chain: u32,
-    /// In force there.
+    /// The incarnation in effect at this position.
     pub(crate) incarnation: u64,
 }
 
-/// Frames of a segment: each header, and its bytes up to the end of the last entry's.
+/// The frames of a segment: each decoded header with its bytes up to the last entry header.
 type Frames<'a> = Vec<(Header, &'a [u8])>;
 
 /// The index of a segment as read back.
@@ -204,8 +204,8 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Reads the indexes of the segment that `from` lies in and of those behind it, a few at a
-    /// time: those that are whole, up to the first that is not.
+    /// Reads a batch of indexes, starting with the segment that contains `from`. Returns those
+    /// before the first invalid one.
     pub(crate) fn load(
         disk: &mut dyn Disk,
         pool: &BufPool,
@@ -262,13 +262,13 @@ impl Index {
         fits.then_some(Self { segment, bytes, len })
     }
 
-    /// Where all frames of the segment end: the next begins.
+    /// Returns the start of the next segment.
     pub(crate) fn end(&self, ring: &Ring) -> Position {
         ring.config.next_segment(self.segment)
     }
 
-    /// The frames from `cursor` on, and where the chain goes on behind them; `None` if they do
-    /// not continue it.
+    /// Returns the frames from `cursor` onward and the cursor after them, or `None` if they do not
+    /// continue the chain.
     pub(crate) fn frames(&self, ring: &Ring, cursor: Cursor) -> Option<(Frames<'_>, Cursor)> {
         let mut frames = Frames::new();
         let mut rest = &self.bytes[FIXED_BYTES..self.len];

@@ -1,5 +1,5 @@
-//! Where things are: positions in the endless stream, the ring of segments that
-//! they map to, and the point from which recovery starts.
+//! Log addressing: positions in the stream, their mapping onto the ring of segments, and the
+//! recovery start point.
 
 use crate::index::Cursor;
 use holdfast_io::FileId;
@@ -9,7 +9,7 @@ use std::fmt;
 /// One block, the unit of everything in the log, in bytes.
 pub(crate) const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// Byte offset in the endless stream of frames. Never reused; the ring holds
+/// A byte offset in the unbounded stream of frames. Positions are never reused. The ring holds only
 /// the part of the stream that is still needed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(u64);
@@ -53,13 +53,13 @@ impl fmt::Display for Position {
     }
 }
 
-/// Names one log for ever; part of every frame and of every checksum, so that a
-/// frame of another log never passes.
+/// The permanent id of a log. It is part of every frame and header checksum, so a frame from
+/// another log never validates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct StreamId([u8; 16]);
 
 impl StreamId {
-    /// The id whose stored form is `bytes`; random bytes, a UUID for example.
+    /// Creates an id from its stored form, which should be random (a UUID, for example).
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
@@ -78,25 +78,24 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// Segments in a ring at least: one being freed, one kept back, two to write to.
+/// Minimum number of segments: one being freed, one in reserve, and two to write to.
 pub const SEGMENTS_MIN: u32 = 4;
-/// Bytes of a segment at least: holds the largest single-entry frame and leaves
-/// most of a segment to others.
+/// Minimum segment size. The largest single-entry frame fits with room to spare.
 pub const SEGMENT_BYTES_MIN: u32 = 512 * 1024;
-/// Bytes of a segment at most: offsets within one stay below 2^31.
+/// Maximum segment size, which keeps offsets within a segment below 2^31.
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
-/// Bytes that [`crate::Wal::append`] leaves free, in segments: room for control
-/// and carried entries, without which no checkpoint could free anything.
+/// Number of segments that [`crate::Wal::append`] leaves free. They are reserved for control
+/// entries and carried-forward records, without which a checkpoint could not free any space.
 pub(crate) const HEADROOM_SEGMENTS: u64 = 1;
-/// Part of a segment that also [`crate::Wal::append_reserved`] leaves free: room
-/// for marks, and for the frame that each restart opens its incarnation with.
+/// Even [`crate::Wal::append_reserved`] leaves a segment divided by this value free, for mark
+/// frames and for the open frame that each restart writes.
 pub(crate) const HEADROOM_MARKS_DIVISOR: u64 = 4;
 
-/// The index of a segment has this part of the segment's size: enough while most frames hold
-/// payload. A segment of small entries without any has none, and is read whole.
+/// The size of a segment divided by the size of its index. That suffices while most frames carry
+/// payload. A segment of small entries without payload gets no index and is read in full.
 const INDEX_DIVISOR: u64 = 32;
 
-/// Shape of the ring; fixed when it is created, stored in the superblock.
+/// The geometry of a ring. It is fixed at creation and stored in the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Bytes of a segment; a multiple of 4096.
@@ -105,7 +104,7 @@ pub struct Config {
     pub segments: u32,
 }
 
-/// A shape that no ring can have.
+/// An invalid ring geometry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// Segment size out of bounds.
@@ -120,7 +119,7 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Checks the bounds; values read from a user or a disk pass here first.
+    /// Checks the geometry's bounds. Call this on any value from a user or from disk.
     pub fn validate(self) -> Result<Self, ConfigError> {
         let bytes = self.segment_bytes;
         if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes)
@@ -146,14 +145,13 @@ impl Config {
         self.segment_bytes as u64 * self.segments as u64
     }
 
-    /// Bytes of the place that the index of a segment has, behind the ring.
+    /// Bytes reserved for each segment's index, after the ring.
     #[must_use]
     pub const fn index_bytes(self) -> u64 {
         (self.segment() / INDEX_DIVISOR).next_multiple_of(BLOCK)
     }
 
-    /// How often the ring's space at `position` had been started on before: the
-    /// number of the segment in the endless stream.
+    /// Returns the sequence number, in the stream, of the segment that contains `position`.
     #[must_use]
     pub const fn life(self, position: Position) -> u64 {
         position.get() / self.segment()
@@ -172,23 +170,23 @@ impl Config {
     }
 }
 
-/// Where a log lives: a range of a file, its shape and its name.
+/// The location, geometry and id of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ring {
-    /// The file.
+    /// The file that contains the ring.
     pub file: FileId,
     /// Byte offset of the ring within the file; a multiple of 4096.
     pub base: u64,
-    /// Its shape.
+    /// The ring's geometry.
     pub config: Config,
-    /// Its name.
+    /// The id of the log.
     pub stream: StreamId,
-    /// Behind it there is place for an index of each segment.
+    /// Whether space for segment indexes follows the ring.
     pub indexed: bool,
 }
 
 impl Ring {
-    /// Bytes of the ring, and of the indexes behind it.
+    /// Total size in bytes of the ring and its indexes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         let indexes = if self.indexed { self.config.index_bytes() } else { 0 };
@@ -201,27 +199,27 @@ impl Ring {
         self.base + self.config.ring_bytes() + place * self.config.index_bytes()
     }
 
-    /// Byte offset in [`Self::file`] of `position`. What starts there runs on
-    /// without a break to the end of its segment.
+    /// Returns the byte offset of `position` in [`Self::file`]. The stream is contiguous in the
+    /// file from there to the end of the segment.
     #[must_use]
     pub const fn offset(&self, position: Position) -> u64 {
         self.base + position.get() % self.config.ring_bytes()
     }
 
-    /// The end of the ring as seen from a log that starts at `start`: nothing at
-    /// or above it can be part of that log.
+    /// Returns the exclusive upper bound on the positions of a log that starts at `start`.
     pub(crate) const fn limit(&self, start: Position) -> Position {
         self.config.segment_start(start).plus(self.config.ring_bytes())
     }
 }
 
-/// Where recovery starts, and what it has to know there; a superblock holds one.
+/// The point at which recovery starts, with the state needed to validate the first frame. It is
+/// stored in the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Start {
     /// The first frame that is still needed.
     pub position: Position,
-    /// Everything below was durable when this was taken. A superblock may raise
-    /// it to what [`crate::Wal::durable_mark`] says as it is written.
+    /// All earlier positions were durable when this value was taken. A superblock may raise it to
+    /// the current [`crate::Wal::durable_mark`] when it is written.
     pub mark: Position,
     /// Incarnation in force at `position`.
     pub incarnation: u64,
@@ -250,8 +248,7 @@ impl Start {
         out
     }
 
-    /// The start whose stored form is `bytes`; whoever stores it covers it with
-    /// a checksum.
+    /// Decodes the stored form. It has no checksum of its own, so the caller must protect it.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Self {
         let word = |at: usize| {

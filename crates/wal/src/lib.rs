@@ -1,15 +1,20 @@
-//! Write-ahead log of one disk and shard: an endless stream of frames in a ring
-//! of preallocated segments, opaque to what its entries mean.
+//! The write-ahead log (WAL) of one disk: an unbounded stream of frames stored in a ring of
+//! preallocated segments. The WAL does not interpret its entries.
 //!
-//! [`Wal`] is sans-IO: entries and completions in, disk operations out. Entries
-//! that wait are written as one *frame* (group commit), a few frames may be in
-//! flight, and an entry counts as durable when its frame, every frame before it
-//! and all external data that those name are on stable storage. Creating,
-//! recovering and dumping a log happen before anything else is in flight and
-//! take the disk itself.
+//! [`Wal`] is sans-IO: it takes entries and completions, and emits disk operations. Waiting entries
+//! are written together as one *frame* (group commit), and several frames may be in flight. An
+//! entry is durable once its frame, every earlier frame, and all external data that those frames
+//! refer to are on stable storage. Creating, recovering and dumping a log use the disk directly and
+//! require that no other I/O is in flight.
 //!
-//! The bytes, the recovery table and the crash order of each write are in
-//! docs/format/wal.md.
+//! Three terms recur in this crate:
+//! - A *durable mark* is a position below which every frame is known to have been durable. Frames
+//!   and superblocks carry one, so recovery can tell a torn tail from lost data.
+//! - A segment's *life* is its sequence number in the stream. It is part of each frame's checksum,
+//!   so frames left over in a recycled segment are rejected.
+//! - The *incarnation* increases with each recovery, so frames of a discarded tail are rejected.
+//!
+//! docs/format/wal.md gives the byte layout, the recovery table and the write ordering.
 
 #[cfg(test)]
 mod crash_tests;

@@ -1,5 +1,4 @@
-//! Reads the ring in order, in large pieces, with several reads ahead of what is
-//! being looked at.
+//! Sequential reads of the ring, in large chunks with readahead.
 
 use crate::layout::{BLOCK, Position, Ring};
 use holdfast_io::{BufMut, BufPool, Completion, Disk, DiskError, IoQueue, Op, OpResult, Token};
@@ -10,7 +9,7 @@ pub(crate) const CHUNK_BYTES: u64 = 1024 * 1024;
 /// Reads in flight, so that the device works while checksums are computed.
 const CHUNKS_AHEAD: usize = 4;
 
-/// A run through the stream from one position to another.
+/// A sequential reader over a range of the stream.
 pub(crate) struct Reader<'a> {
     disk: &'a mut dyn Disk,
     pool: &'a BufPool,
@@ -19,7 +18,7 @@ pub(crate) struct Reader<'a> {
     next: Position,
     limit: Position,
     chunks: VecDeque<Chunk>,
-    /// Reads started so far; the tokens.
+    /// Number of reads started so far, used as the next I/O token.
     started: u64,
     queue: IoQueue,
     done: Vec<Completion>,
@@ -76,7 +75,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Nothing below `at` will be asked for any more.
+    /// Releases the buffers below `at`. The caller must not request those blocks again.
     pub(crate) fn pass(&mut self, at: Position) -> Result<(), DiskError> {
         while let Some(chunk) = self.chunks.front() {
             if chunk.end > at {
@@ -92,7 +91,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Starts reads: up to the block at `at` in any case, else as many as may be ahead.
+    /// Starts the reads needed to reach the block at `at`, and more up to the readahead limit.
     fn read_ahead(&mut self, at: Position) {
         while self.next < self.limit && (self.next <= at || self.chunks.len() < CHUNKS_AHEAD) {
             // No chunk crosses a segment's end, so none crosses the ring's.
@@ -132,7 +131,7 @@ impl<'a> Reader<'a> {
 }
 
 impl Drop for Reader<'_> {
-    /// Whoever uses the disk next finds nothing in flight.
+    /// Waits for outstanding reads, so that the disk's next user finds nothing in flight.
     fn drop(&mut self) {
         while self.disk.in_flight() > 0 {
             self.done.clear();

@@ -1,4 +1,5 @@
-//! Finds the log's entries and its end after any crash, and seals that end off.
+//! Crash recovery: replays the log's entries, finds its end, and seals the end so that a discarded
+//! tail can never reappear.
 
 use crate::{
     RecoverError, RecoveredEnd, RecoveredEntry, Wal,
@@ -18,29 +19,30 @@ use holdfast_types::{
 };
 use std::collections::VecDeque;
 
-/// Is shown what recovery finds.
+/// Receives the entries that recovery finds.
 pub trait Visitor {
-    /// Whether the data that the external `entry` names is there and matches its
-    /// checksums. Asked before the entry's frame is accepted, and only for frames
-    /// at or above the greatest durable mark; the disk has nothing in flight. The
-    /// file it reads must have been synced since it was opened, else what it
-    /// verifies may only be in the device's cache.
+    /// Checks that the external data of `entry` is present and matches its checksums.
+    ///
+    /// Recovery calls this before it accepts the entry's frame, only for frames at or above the
+    /// highest durable mark, and with no I/O in flight. The file that holds the data must have been
+    /// synced since it was opened. Otherwise the verified data might exist only in the device's
+    /// cache.
     fn verify(
         &mut self,
         disk: &mut dyn Disk,
         entry: &RecoveredEntry<'_>,
     ) -> Result<bool, DiskError>;
 
-    /// The next entry of the log, in append order.
+    /// Receives the next entry, in append order.
     fn entry(&mut self, entry: &RecoveredEntry<'_>);
 }
 
 impl Wal {
-    /// Reads the log from `start`, shows every entry to `visitor`, and makes sure
-    /// that what lies behind its end can never become part of it. When this
-    /// returns, every entry shown is durable in the log. A damaged log
-    /// ([`RecoveredEnd::is_suspect`]) comes back readable, but takes no entries,
-    /// and nothing of it is changed.
+    /// Reads the log from `start`, passes every entry to `visitor`, and ensures that nothing after
+    /// the end can ever become part of the log. On return, every visited entry is durable.
+    ///
+    /// A damaged log ([`RecoveredEnd::is_suspect`]) is left unmodified. It can be read, but it
+    /// rejects appends.
     pub fn recover(
         disk: &mut dyn Disk,
         pool: BufPool,
@@ -48,13 +50,13 @@ impl Wal {
         start: Start,
         visitor: &mut dyn Visitor,
     ) -> Result<(Self, RecoveredEnd), RecoverError> {
-        // 1. What is read from here on must be what a power cut would leave: a
-        //    process that died may have left writes in the device's cache.
+        // Step 1: sync, so that recovery reads only what would survive a power loss. A crashed
+        // process may have left writes in the device's cache.
         disk.run(Op::Sync { file: ring.file })?;
 
-        // 2. The chain, as far as it goes; frames below a mark are part of the log
-        //    for sure and shown at once, the others wait for the last evidence.
-        //    Where there is an index, it takes the place of a segment.
+        // Step 2: follow the chain, using segment indexes where they exist. Frames below a durable
+        // mark are certainly part of the log and are visited at once. The others wait until all
+        // marks have been seen.
         let mut evidence = Evidence::new(&start);
         let mut shown = Shown::new(visitor, ring);
         let mut held: VecDeque<Held> = VecDeque::new();
@@ -97,15 +99,15 @@ impl Wal {
         let (mut position, mut chain) = (cursor.position, cursor.chain);
         let incarnation = cursor.incarnation;
 
-        // 3. The rest of the ring, where intact frames are evidence too.
+        // Step 3: scan the rest of the ring, because intact frames there carry marks too.
         let mut behind = 0;
         scan_behind(disk, &pool, ring, &start, position, |at, header, _| {
             behind += 1;
             evidence.see(MarkSource::Behind(at), header);
         })?;
 
-        // 4. With the greatest mark known: what no mark covers has to have its
-        //    external data, or ends the log.
+        // Step 4: verify the external data of frames that no mark covers. Missing data ends the
+        // log.
         while let Some(frame) = held.pop_front() {
             if frame.header.position >= evidence.mark && !shown.verify(disk, &frame.found())? {
                 finding = Finding::ExternalMissing;
@@ -116,7 +118,7 @@ impl Wal {
             shown.show(&frame.found());
         }
 
-        // 5. What the end means.
+        // Step 5: decide whether the end is a normal tail or damage.
         let below_mark = position < evidence.mark && !mutant::active(Mutant::HoleTakenForTail);
         let end = match decide(finding, below_mark) {
             Verdict::Accept => unreachable!("an intact frame does not end the walk"),
@@ -134,7 +136,7 @@ impl Wal {
         };
         let mut indexer = shown.indexer;
         if end == End::Tail {
-            // 6. Seal the end off before anything is written behind it.
+            // Step 6: seal the end before anything is written after it.
             resume.incarnation = evidence.incarnation + 1;
             open_incarnation(disk, &pool, ring, &start, &mut resume, &mut indexer)?;
         }
@@ -154,15 +156,14 @@ impl Wal {
     }
 }
 
-/// Makes the end of the log final, in this order, each step durable before the next:
-/// 1. the first sector at the end is wiped, so that no frame that was torn there
-///    can be completed by later writes to its other sectors;
-/// 2. a frame is written there that opens the new incarnation and records that
-///    everything before it is durable.
+/// Seals the end of the log in two steps, each durable before the next. First it zeroes the first
+/// sector at the end, so that later writes to other sectors cannot complete a frame that was torn
+/// there. Then it writes an open frame there, which starts the new incarnation and marks everything
+/// before it as durable.
 ///
-/// Frames with entries are only written under an incarnation whose opening frame
-/// is durable, so none of their numbers is ever used twice: whatever lies behind
-/// the end belongs to an older one for good.
+/// Entries are written only after their incarnation's open frame is durable. An incarnation number
+/// under which entries were written is therefore never reused, and any frame left after the end
+/// belongs to an older one.
 fn open_incarnation(
     disk: &mut dyn Disk,
     pool: &BufPool,
@@ -206,7 +207,7 @@ fn write_block(disk: &mut dyn Disk, ring: Ring, at: Position, block: Buf) -> Res
     Ok(())
 }
 
-/// A frame of the chain of which it is not known yet whether it was durable.
+/// A frame in the chain that no durable mark covers yet.
 struct Held {
     header: Header,
     bytes: Box<[u8]>,
@@ -225,7 +226,7 @@ struct Found<'a> {
     bytes: &'a [u8],
 }
 
-/// What the frames seen so far say about the log.
+/// The highest durable mark and incarnation seen so far.
 struct Evidence {
     mark: Position,
     source: MarkSource,
@@ -242,7 +243,7 @@ impl Evidence {
         self.reach(source, header.mark);
     }
 
-    /// All below `mark` was durable.
+    /// Records that everything below `mark` was durable.
     fn reach(&mut self, source: MarkSource, mark: Position) {
         if mark > self.mark {
             (self.mark, self.source) = (mark, source);
@@ -257,13 +258,13 @@ impl Evidence {
     }
 }
 
-/// The entries shown to the visitor so far.
+/// Passes entries to the visitor and numbers them.
 struct Shown<'a> {
     visitor: &'a mut dyn Visitor,
     last: EntryId,
     frames: u64,
     crcs: Vec<u32>,
-    /// Gets what the open log goes on with.
+    /// Rebuilds the segment indexes that the reopened log continues with.
     indexer: Indexer,
 }
 
@@ -278,7 +279,7 @@ impl<'a> Shown<'a> {
         self.show_indexed(frame);
     }
 
-    /// As [`Self::show`], of a segment that has its index.
+    /// Like [`Self::show`], for a segment that already has an index.
     fn show_indexed(&mut self, frame: &Found<'_>) {
         let Self { visitor, last, crcs, .. } = self;
         let each = each_entry(frame, *last, crcs, |entry| {
@@ -300,8 +301,8 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// Calls `what` with the entries of a frame, the first numbered after `last`,
-/// until it fails or says no.
+/// Calls `what` for each entry of a frame, numbering them after `last`. Stops at the first error or
+/// `false`.
 fn each_entry(
     frame: &Found<'_>,
     last: EntryId,

@@ -1,5 +1,5 @@
-//! Which of the ring's space may be written: whole segments, in order, once
-//! nothing in them is needed any more.
+//! Free space accounting for the ring. Segments are recycled whole and in order, once nothing in
+//! them is needed.
 
 use crate::{
     entry::ENTRY_HEADER_MAX,
@@ -11,13 +11,12 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 
-/// The largest frame of a single entry, and so the most that stays unused at a
-/// segment's end.
+/// Size of the largest single-entry frame, which bounds the unused space at the end of a segment.
 const ENTRY_FRAME_MAX: u64 = BLOCK + RECORD_BYTES_MAX as u64;
 const _: () = assert!(ENTRY_FRAME_MAX < crate::SEGMENT_BYTES_MIN as u64);
 const _: () = assert!(frame::FIXED_BYTES + ENTRY_HEADER_MAX <= BLOCK as usize);
 
-/// The ring's space.
+/// Tracks which part of the ring is writable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
     config: Config,
@@ -26,12 +25,12 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    /// All from `needed` on is in use.
+    /// Creates the accounting for a log that is in use from `needed` onward.
     pub(crate) fn new(config: Config, needed: Position) -> Self {
         Self { config, floor: config.segment_start(needed) }
     }
 
-    /// Nothing at or above it may be written.
+    /// Returns the exclusive upper bound on writable positions.
     pub(crate) fn limit(&self) -> Position {
         self.floor.plus(self.config.ring_bytes())
     }
@@ -45,8 +44,8 @@ impl Space {
         self.floor = self.floor.max(floor);
     }
 
-    /// Bytes of single-entry frames that fit between `head` and the limit,
-    /// whatever their sizes: each segment may lose an unused rest.
+    /// Returns how many bytes of single-entry frames are guaranteed to fit between `head` and the
+    /// limit, allowing for unused space at the end of each segment.
     pub(crate) fn usable(&self, head: Position) -> u64 {
         let segment = self.config.segment();
         let room = self.limit().since(head);

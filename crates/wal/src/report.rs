@@ -1,16 +1,16 @@
-//! What recovery says, and how it and appends fail.
+//! The recovery report, and the errors of recovery and append.
 
 use crate::{decide::Finding, layout::Position};
 use holdfast_io::DiskError;
 use std::fmt;
 
-/// Why an entry was not taken. Nothing of it was logged.
+/// The reason an append was rejected. No part of the entry was logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     /// The ring has no room until [`crate::Wal::recycle`] frees some.
     #[error("the log is full until a checkpoint frees space")]
     Full,
-    /// The log is damaged at or below its durable mark: it can be read, not continued.
+    /// The log is damaged below its durable mark. It can be read but not appended to.
     #[error("the log is damaged and takes no more entries")]
     Damaged,
     /// A write failed earlier; [`crate::Wal::failure`] says which.
@@ -24,28 +24,28 @@ pub enum RecoverError {
     /// A device operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A later version wrote part of it.
+    /// A newer release wrote part of the log.
     #[error(
         "the log at {position} has format {found}, newer than {supported}, \
          which this version understands; upgrade holdfast"
     )]
     NewerFormat {
-        /// Where.
+        /// The position of the frame with the newer format.
         position: Position,
-        /// On disk.
+        /// The format version found on disk.
         found: u32,
-        /// Ours.
+        /// The newest format version that this release reads.
         supported: u32,
     },
-    /// Not even the space kept back for restarts is left.
+    /// The ring is full, including the space reserved for restarts.
     #[error("the log is full to the last block: too many restarts without a checkpoint")]
     NoRoom,
 }
 
-/// Whether anything that had been durable can be missing.
+/// Whether the log ended cleanly or lost durable data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The log ends above everything that is known to have been durable.
+    /// The log contains everything that is known to have been durable.
     Tail,
     /// Something below a durable mark is missing: the log is suspect.
     Damage,
@@ -58,7 +58,7 @@ pub enum MarkSource {
     Start,
     /// The intact frame at this position, before the end.
     Frame(Position),
-    /// The intact frame at this position, behind the end.
+    /// The intact frame at this position, after the end.
     Behind(Position),
     /// The index of the segment that ends here.
     Index(Position),
@@ -67,15 +67,15 @@ pub enum MarkSource {
 /// What recovery found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveredEnd {
-    /// The log's first position that is not part of it.
+    /// The first position after the end of the log.
     pub position: Position,
-    /// What is there.
+    /// What recovery found at that position.
     pub finding: Finding,
-    /// What that means.
+    /// Whether the finding is a normal tail or damage.
     pub end: End,
     /// The greatest durable mark seen anywhere.
     pub mark: Position,
-    /// Where.
+    /// Where that mark was found.
     pub mark_source: MarkSource,
     /// Entries recovered.
     pub entries: u64,
@@ -83,7 +83,7 @@ pub struct RecoveredEnd {
     pub frames: u64,
     /// Bytes of log from the start to the end.
     pub log_bytes: u64,
-    /// Intact frames behind the end, which are not part of the log.
+    /// Number of intact frames after the end, which are not part of the log.
     pub frames_behind: u64,
     /// The incarnation in force from now on.
     pub incarnation: u64,

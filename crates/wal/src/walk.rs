@@ -1,4 +1,4 @@
-//! Follows the chain of frames, and looks for frames behind its end.
+//! Traverses the frame chain, and scans for valid frames after its end.
 
 use crate::{
     RecoverError,
@@ -14,14 +14,14 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 
-/// What the walk came to.
+/// The result of one step along the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// The next frame of the chain, whole; its header blocks are in [`Walk::bytes`].
     Frame {
-        /// Where.
+        /// The frame's position in the stream.
         position: Position,
-        /// Its fields.
+        /// The frame's decoded header.
         header: Header,
     },
     /// The chain ends at [`Walk::cursor`].
@@ -48,7 +48,7 @@ impl<'a> Walk<'a> {
         Self::go_on(disk, pool, ring, start, start.cursor())
     }
 
-    /// Goes on at `cursor` in the log that starts at `start`.
+    /// Resumes at `cursor` in the log that starts at `start`.
     pub(crate) fn go_on(
         disk: &'a mut dyn Disk,
         pool: &'a BufPool,
@@ -99,7 +99,7 @@ impl<'a> Walk<'a> {
         Ok(Step::Frame { position, header })
     }
 
-    /// Whether a sound frame is the successor of the one before.
+    /// Checks that a valid frame chains to the previous one.
     fn follows(&self, header: &Header) -> Finding {
         if mutant::active(Mutant::FrameChainIgnored) {
             return Finding::Intact;
@@ -130,14 +130,12 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Calls `found` with sound frame headers that lie in the ring from `from` on and
-/// claim to be part of the log that starts at `start`. They need not follow each
-/// other, and their payload is not looked at.
+/// Calls `found` for valid frame headers from `from` onward that claim to belong to the log
+/// starting at `start`. The frames need not form a chain, and payloads are not checked.
 ///
-/// Every block of the segment of `from` and of the next one is looked at. A later
-/// segment is looked at whole if a sound frame stands at its start, where one
-/// stands in every segment that the log has reached; so a restart reads two
-/// segments beyond the log's end and not the whole ring.
+/// The scan covers every block from `from` to the end of the next segment. A later segment is
+/// scanned only if it starts with a valid frame, as every segment that the log has reached does. A
+/// restart therefore normally reads two segments past the end instead of the whole ring.
 pub(crate) fn scan_behind(
     disk: &mut dyn Disk,
     pool: &BufPool,
@@ -160,7 +158,7 @@ pub(crate) fn scan_behind(
     Ok(())
 }
 
-/// Whether a sound frame stands at `position`.
+/// Whether a valid frame header starts at `position`.
 fn sound_at(
     disk: &mut dyn Disk,
     pool: &BufPool,
@@ -180,7 +178,7 @@ fn sound_at(
     Ok(matches!(judgement, Judgement::Sound(_) | Judgement::Newer(_)))
 }
 
-/// Looks at every block from `from` to `end` for the start of a sound frame.
+/// Checks every block from `from` to `end` for the start of a valid frame.
 fn scan_segment(
     disk: &mut dyn Disk,
     pool: &BufPool,
@@ -207,7 +205,7 @@ fn scan_segment(
     Ok(())
 }
 
-/// Reads the header blocks at `position` into `bytes` and judges them.
+/// Reads the header blocks at `position` into `bytes` and validates them.
 fn read_header(
     reader: &mut Reader<'_>,
     ring: &Ring,

@@ -1,5 +1,5 @@
-//! The open log: groups what waits into frames, keeps a few writes in flight, and
-//! says what is durable.
+//! The log writer. It batches waiting entries into frames (group commit), keeps a bounded number of
+//! writes in flight, and tracks which entries are durable.
 
 use crate::{
     AppendError, Entry, EntryId, Placed, Position, Ring,
@@ -15,15 +15,16 @@ use std::collections::VecDeque;
 /// Top byte of the tokens of all operations of the log.
 pub const TOKEN_OWNER: u8 = 0x57;
 const TOKEN_OWNER_SHIFT: u32 = 56;
-/// Of what concerns a segment's index; all others count frames.
+/// The I/O token for index writes. All other tokens carry a frame's serial number.
 const TOKEN_INDEX: Token = Token((TOKEN_OWNER as u64) << TOKEN_OWNER_SHIFT | 1 << 55);
 
-/// Frames in flight unless [`Wal::set_window`] says otherwise: enough to hide a
-/// flush behind the next write, few enough that batches grow under load.
+/// The default limit on frames in flight, which [`Wal::set_window`] overrides. It is large enough
+/// to overlap a flush with the next write, and small enough that batches grow under load.
 pub const WINDOW_DEFAULT: usize = 4;
 
-/// Where the disk flushes, a frame starts beside others only with so much waiting, by [`Entry::ring_bytes`]: a smaller one
-/// would be written long before its flush can begin, and leave those behind it to a frame of their own.
+/// On a disk that needs flushes, a frame starts while others are in flight only if this much is
+/// waiting, measured by [`Entry::ring_bytes`]. A smaller frame would be written long before its
+/// flush could begin, and would force later entries into a separate frame.
 const BESIDE_OTHERS_BYTES: u64 = 256 << 10;
 
 /// Encoded headers of entries already framed are dropped from the front of the
@@ -44,14 +45,14 @@ pub struct Wal {
     /// Checksum of the frame before it.
     chain: u32,
     incarnation: u64,
-    /// Durable mark that the last frame formed carries.
+    /// The durable mark in the most recently built frame.
     carried_mark: Position,
 
     /// Entries not yet in a frame, oldest first.
     waiting: VecDeque<Waiting>,
-    /// Their ring space, each in a frame of its own.
+    /// Ring space reserved for the waiting entries, assuming one frame each.
     waiting_bytes: u64,
-    /// Their encoded headers, from `staged_at` on.
+    /// The encoded headers of the waiting entries, starting at `staged_at`.
     staged: Vec<u8>,
     staged_at: usize,
     last_appended: EntryId,
@@ -59,13 +60,13 @@ pub struct Wal {
 
     /// Frames formed and not yet durable, oldest first.
     flights: VecDeque<Flight>,
-    /// Serial number of the first of them.
+    /// The serial number of the first frame in `flights`.
     first_serial: u64,
-    /// Those whose write has not ended.
+    /// Number of frames whose write has not completed.
     writing: usize,
     /// External entries not yet released, ascending.
     holds: VecDeque<EntryId>,
-    /// Lists of buffers to use again.
+    /// Empty buffer lists, kept to avoid allocation.
     spare: Vec<Vec<Buf>>,
     indexer: Indexer,
 
@@ -75,7 +76,7 @@ pub struct Wal {
     requested_mark: Position,
 }
 
-/// Whether the log goes on.
+/// Whether the log accepts appends.
 enum Condition {
     Sound,
     Damaged,
@@ -102,7 +103,7 @@ struct Flight {
     written: bool,
 }
 
-/// What recovery found, for the log to go on from.
+/// The state from which the log continues after recovery.
 pub(crate) struct Resume {
     pub(crate) needed: Position,
     pub(crate) head: Position,
@@ -114,7 +115,7 @@ pub(crate) struct Resume {
 }
 
 impl Wal {
-    /// A log that goes on where recovery left off.
+    /// Opens the log at the point where recovery ended.
     pub(crate) fn resume(ring: Ring, pool: BufPool, at: &Resume, indexer: Indexer) -> Self {
         Self {
             ring,
@@ -146,7 +147,7 @@ impl Wal {
         }
     }
 
-    /// Frames that may be in flight at a time; [`WINDOW_DEFAULT`] unless set.
+    /// Sets the limit on frames in flight. The default is [`WINDOW_DEFAULT`].
     ///
     /// # Panics
     /// If `frames` is 0.
@@ -155,12 +156,12 @@ impl Wal {
         self.window = frames;
     }
 
-    /// Says whether writes of the ring wait for flushes ([`holdfast_io::Disk::flushes`]).
+    /// Sets whether writes to the ring wait for device flushes ([`holdfast_io::Disk::flushes`]).
     pub fn set_flushing(&mut self, flushes: bool) {
         self.flushes = flushes;
     }
 
-    /// Takes an entry, to be written by the next [`Self::flush`]es.
+    /// Queues an entry, which a later [`Self::flush`] writes.
     ///
     /// # Panics
     /// If the entry breaks one of the bounds that [`Entry`] states.
@@ -168,8 +169,8 @@ impl Wal {
         self.take(entry, self.headroom())
     }
 
-    /// As [`Self::append`], and may use the space that is kept back for control
-    /// and carried entries.
+    /// Like [`Self::append`], but may use the space reserved for control entries and
+    /// carried-forward records.
     ///
     /// # Panics
     /// As [`Self::append`].
@@ -201,7 +202,7 @@ impl Wal {
         Ok(id)
     }
 
-    /// Ring space that [`Self::append`] would take now, in the measure of [`Entry::ring_bytes`].
+    /// Ring space available to [`Self::append`], measured as in [`Entry::ring_bytes`].
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.free_above(self.headroom())
@@ -225,8 +226,8 @@ impl Wal {
         self.space.usable(self.head).saturating_sub(self.waiting_bytes + headroom)
     }
 
-    /// Forms frames from what waits, as far as the window allows, queues their
-    /// writes, and adds where each entry came to lie to `placed`, in order.
+    /// Builds frames from the waiting entries as far as the window allows, and queues their writes.
+    /// Appends each entry's location to `placed`, in order.
     pub fn flush(&mut self, queue: &mut IoQueue, placed: &mut Vec<Placed>) {
         if !matches!(self.condition, Condition::Sound) {
             return;
@@ -248,7 +249,8 @@ impl Wal {
         indexer.write(self.durable_mark, TOKEN_INDEX, pool, spare, queue);
     }
 
-    /// Whether what waits does so until the frames under way are written. Never an external entry: its data waits with it.
+    /// Whether the waiting entries should be batched until the frames in flight are written. An
+    /// external entry is never delayed this way, because that would delay its data too.
     fn gathers(&self) -> bool {
         self.flushes
             && self.writing > 0
@@ -261,8 +263,8 @@ impl Wal {
         self.ring.config.next_segment(self.head).since(self.head)
     }
 
-    /// How many of the waiting entries the next frame takes: as many as its
-    /// limits and the segment's rest allow. 0: not even one fits the rest.
+    /// Returns how many waiting entries fit in the next frame, given the frame limits and the space
+    /// left in the segment. Zero means that the segment must be sealed.
     fn fitting(&self) -> usize {
         let rest = self.segment_rest();
         let mut header = frame::FIXED_BYTES;
@@ -342,7 +344,7 @@ impl Wal {
         }
     }
 
-    /// Queues the write of a frame at the head, and moves the head behind it.
+    /// Queues the write of a frame at the head, and advances the head past it.
     fn launch(&mut self, header: &Header, bufs: Vec<Buf>, queue: &mut IoQueue) {
         let end = header.next(&self.ring, self.head);
         assert!(end <= self.space.limit(), "a frame runs into space that is still needed");
@@ -367,16 +369,16 @@ impl Wal {
         self.head = end;
     }
 
-    /// Whether an operation with this token is the log's.
+    /// Whether `token` belongs to an operation of the log.
     #[must_use]
     pub fn owns(token: Token) -> bool {
         (token.0 >> TOKEN_OWNER_SHIFT) as u8 == TOKEN_OWNER
     }
 
-    /// Takes an ended write. Call [`Self::flush`] afterwards.
+    /// Handles a completed write. Call [`Self::flush`] afterwards.
     ///
     /// # Panics
-    /// If the operation is not one of the log's, or ended before.
+    /// If the operation does not belong to the log or has already completed.
     pub fn complete(&mut self, completion: Completion) {
         assert!(Self::owns(completion.token), "not an operation of the log");
         if completion.token == TOKEN_INDEX {
@@ -419,16 +421,20 @@ impl Wal {
         }
     }
 
-    /// Never tried again: what a device says after a failed write is worth nothing.
+    /// Latches the first error. The write is never retried, because a device's success reports
+    /// cannot be trusted after a failed write.
     fn fail(&mut self, error: DiskError) {
         if !matches!(self.condition, Condition::Failed(_)) {
             self.condition = Condition::Failed(error);
         }
     }
 
-    /// What is at `offset` of the log's file does not match its checksum any more. The next
-    /// recovery has to see that, so it must not take an index for the segment. Submit the
-    /// operation even though the log has failed.
+    /// Returns a write that invalidates the index of the segment containing file offset `offset`,
+    /// where a checksum mismatch was found. The next recovery then reads the segment itself and
+    /// sees the damage. Submit the write even if the log has failed.
+    ///
+    /// Returns `None` if the ring has no indexes, the offset is outside the ring, or an index write
+    /// is in flight.
     #[must_use]
     pub fn distrust(&self, offset: u64) -> Option<(Token, Op)> {
         let at = offset.checked_sub(self.ring.base)?;
@@ -441,7 +447,7 @@ impl Wal {
         Some((TOKEN_INDEX, Op::Write { file, offset, bufs, durable: true }))
     }
 
-    /// The external data of `entry` is durable.
+    /// Reports that the external data of `entry` is durable.
     ///
     /// # Panics
     /// If the entry is not external or was released before.
@@ -453,9 +459,9 @@ impl Wal {
         self.advance();
     }
 
-    /// Moves the durable marks over frames that are on stable storage with all
-    /// that they name, in order. A frame's own mark counts as recorded only here:
-    /// a frame that is written but not durable may yet be discarded by recovery.
+    /// Advances the durable marks, in order, over frames that are on stable storage together with
+    /// their external data. A frame's own mark counts as recorded only at this point, because
+    /// recovery may still discard a frame that is written but not yet durable.
     fn advance(&mut self) {
         while let Some(flight) = self.flights.front() {
             let held = self.holds.front().is_some_and(|entry| *entry <= flight.last);
@@ -470,13 +476,13 @@ impl Wal {
         }
     }
 
-    /// All entries up to this one are durable.
+    /// Returns the last entry of the durable prefix of the log.
     #[must_use]
     pub fn durable(&self) -> EntryId {
         self.durable
     }
 
-    /// The first write that failed, if one has; the log takes nothing any more.
+    /// Returns the first write error, if any. After one, the log rejects all appends.
     #[must_use]
     pub fn failure(&self) -> Option<&DiskError> {
         match &self.condition {
@@ -485,7 +491,7 @@ impl Wal {
         }
     }
 
-    /// Where the log lives; [`Ring::offset`] finds a payload in the file.
+    /// Returns the log's ring. [`Ring::offset`] locates a payload in the file.
     #[must_use]
     pub fn ring(&self) -> &Ring {
         &self.ring

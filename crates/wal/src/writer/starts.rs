@@ -1,26 +1,25 @@
-//! Where recovery will start, what it will know to have been durable, and logs that go on
-//! elsewhere.
+//! Durable marks, recovery start points, and restarting the log after damage or in a new ring.
 
 use super::{Condition, Resume, Wal};
 use crate::{Position, Ring, Start, index::Indexer};
 
 impl Wal {
-    /// All frames below are durable.
+    /// Returns the position below which all frames are durable.
     #[must_use]
     pub fn durable_mark(&self) -> Position {
         self.durable_mark
     }
 
-    /// The greatest durable mark that a durable frame or superblock carries:
-    /// whatever happens, recovery knows everything below to have been durable.
+    /// Returns the highest durable mark stored in a durable frame or superblock. After a crash,
+    /// recovery knows that everything below it was durable.
     #[must_use]
     pub fn recorded_mark(&self) -> Position {
         self.recorded_mark
     }
 
-    /// Sees to it that [`Self::recorded_mark`] reaches `position`: once all below
-    /// it is durable, [`Self::flush`] writes a frame that says so, an empty one
-    /// if nothing else waits.
+    /// Requests that [`Self::recorded_mark`] reach `position`. Once everything below it is durable,
+    /// [`Self::flush`] writes a frame with that mark, using an empty frame if no entries are
+    /// waiting.
     ///
     /// # Panics
     /// If `position` lies above every frame formed so far.
@@ -29,7 +28,8 @@ impl Wal {
         self.requested_mark = self.requested_mark.max(position);
     }
 
-    /// A superblock with `start` is durable (all its copies): its mark counts as recorded.
+    /// Reports that all copies of a superblock containing `start` are durable, so its mark counts
+    /// as recorded.
     ///
     /// # Panics
     /// If its mark lies above [`Self::durable_mark`].
@@ -38,8 +38,8 @@ impl Wal {
         self.recorded_mark = self.recorded_mark.max(start.mark);
     }
 
-    /// The point at which the next frame will be formed, as a superblock stores
-    /// it. Entries that wait come to lie above it.
+    /// Returns the current head as a recovery start point for a superblock. Entries that are still
+    /// waiting will be placed at or after it.
     #[must_use]
     pub fn cut(&self) -> Start {
         Start {
@@ -50,9 +50,8 @@ impl Wal {
         }
     }
 
-    /// Nothing below `position` is needed any more: whole segments below it are
-    /// free to be written again. Only after a superblock whose start lies at or
-    /// above `position` is durable.
+    /// Frees the whole segments below `position` for reuse. Call this only after a superblock whose
+    /// start is at or above `position` is durable.
     ///
     /// # Panics
     /// If `position` lies above [`Self::durable_mark`].
@@ -61,20 +60,20 @@ impl Wal {
         self.space.recycle(position);
     }
 
-    /// Whether nothing waits, no write is in flight, and all external data is durable.
+    /// Whether no entries are waiting, no write is in flight, and all external data is durable.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.flights.is_empty() && !self.indexer.is_writing()
     }
 
-    /// Whether the log is damaged: readable, but not to be continued.
+    /// Whether the log is damaged, in which case it can be read but not appended to.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         matches!(self.condition, Condition::Damaged)
     }
 
-    /// Where a damaged log can go on: above all that its ring may hold, so that
-    /// nothing found there is part of it, and nothing that is left of it is evidence.
+    /// Returns the start point at which a damaged log can restart. It is above every position that
+    /// the ring may hold, so recovery ignores all leftover frames and their marks.
     ///
     /// # Panics
     /// If the log is not damaged.
@@ -85,29 +84,29 @@ impl Wal {
         Start { position, mark: position, incarnation: self.incarnation + 1, chain: self.chain }
     }
 
-    /// Gives a damaged log up and goes on, empty, at [`Self::beyond`]. Only after a superblock
-    /// with that start is durable (all its copies): it is the moment at which nothing of the
-    /// old log is needed any more.
+    /// Abandons a damaged log and restarts it empty at [`Self::beyond`]. Call this only after all
+    /// copies of a superblock with that start are durable, because the old log is needed until
+    /// then.
     ///
     /// # Panics
-    /// If the log is not damaged, or has its start elsewhere.
+    /// If the log is not damaged or `start` is any other start point.
     pub fn restart(&mut self, start: &Start) {
         assert_eq!(*start, self.beyond(), "a log goes on where it was said to");
         self.go_on(self.ring, start);
     }
 
-    /// Goes on in another ring, which is empty: `start` is what [`Wal::create`] gave for it.
-    /// Only after a superblock with that start is durable (all its copies), and with nothing in
-    /// the old ring that is still needed. Entries are numbered on.
+    /// Switches to an empty ring, for which [`Wal::create`] returned `start`. Entry ids continue.
+    /// Call this only after all copies of a superblock with that start are durable and nothing in
+    /// the old ring is needed.
     ///
     /// # Panics
-    /// If something waits or is in flight.
+    /// If the log is not idle.
     pub fn move_to(&mut self, ring: Ring, start: &Start) {
         assert!(self.is_idle(), "the log moves while it is written");
         self.go_on(ring, start);
     }
 
-    /// Empty, from `start`.
+    /// Resets the writer to an empty log at `start`.
     fn go_on(&mut self, ring: Ring, start: &Start) {
         let resume = Resume {
             needed: start.position,
