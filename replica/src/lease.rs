@@ -1,28 +1,28 @@
-//! Leases, the side that grants them: what this node owes to the engines of other
-//! nodes that may still serve reads.
+//! The granting side of read leases. It tracks how long engines on other nodes may still serve
+//! reads, so that a new engine can wait for them to stop.
 //!
-//! Leases run per pair of nodes. A holder renews, the granter answers with a
-//! [`Grant`]; from the receipt of the renewal on it owes the holder `lease_ms`, and tells it of less,
-//! for the sake of clocks that run at another rate. When a
-//! replica promises a higher epoch to an engine of another node, what the old
-//! holder's node has been granted by then becomes a *debt* of that volume: the promise names it
-//! ([`LeaseGranter::owed_ms`]), and the new engine waits for so long. From then on every
-//! grant to the old node lists the volume as *fenced*, until the node confirms that it has
-//! stopped its engine; so no later grant extends what was fenced off.
+//! Leases are held per pair of nodes. The holder sends a renewal and the granter replies with a
+//! [`Grant`]. The granter honours the lease for `lease_ms` from the receipt of the renewal, but
+//! reports a shorter duration to allow for clock drift.
 //!
-//! The granter remembers all this in memory only. After a restart it does not know to
-//! whom its replicas had promised, nor what it had granted. So it owes a whole
-//! `lease_ms` from its start, for every volume, to any node but the one that asks;
-//! and it lists every promise that it found on its disks
-//! ([`LeaseGranter::adopt`]) to every node that renews, once.
+//! When a replica promises a higher epoch to an engine on another node, the remainder of the old
+//! holder's lease becomes a *debt* of that volume. The promise reports the debt
+//! ([`LeaseGranter::owed_ms`]), and the new engine waits that long. Every later grant to the old
+//! node lists the volume as *fenced* until that node confirms that it has stopped its engine, so no
+//! later grant extends the fenced engine's lease.
 //!
-//! A replica whose log was damaged may have lost a promise, so it is not known whom it has
-//! fenced off. Until its node is told how high its promises can have been
-//! ([`LeaseGranter::floor`]), grants extend nothing, for any volume: a grant is of the whole
-//! node, and there is nothing true to list.
+//! This state is kept only in memory. After a restart, the granter knows neither which nodes its
+//! replicas had promised to nor what it had granted. It therefore assumes, for every volume, that
+//! any node but the requester holds a full `lease_ms` from the time of the restart. It also reports
+//! every promise found on its disks ([`LeaseGranter::adopt`]) as fenced to each node that renews,
+//! until that node confirms it.
 //!
-//! There is no clock in here: `now_ms` is the boot clock of the moment
-//! ([`holdfast_io::BootClock`]), and never decreases. See also `docs/adr/0013`.
+//! A replica with a damaged log may have lost a promise, so the granter cannot tell which engines
+//! it had fenced. Until it learns an upper bound on those promises ([`LeaseGranter::floor`]), its
+//! grants extend no lease for any volume, because a grant covers the whole node.
+//!
+//! This module reads no clock. The caller passes the boot clock ([`holdfast_io::BootClock`]) as
+//! `now_ms`, which must never decrease. See also `docs/adr/0013`.
 
 use holdfast_types::{
     Epoch, NodeId, VolumeId,
@@ -31,15 +31,15 @@ use holdfast_types::{
 use holdfast_wire::peer::{Grant, Renew, less_margin_ms};
 use std::collections::{BTreeMap, HashMap};
 
-/// Fenced volumes that one grant lists at most: bounds the message. As long as there are more,
-/// grants extend nothing.
+/// Maximum number of fenced volumes listed in one grant, which bounds the message size. While more
+/// are pending, grants do not extend the lease.
 pub const FENCED_PER_GRANT_MAX: usize = 1024;
 
-/// Nodes that are remembered at most: more than a cluster has. One that is forgotten is
-/// told of every promise again when it renews.
+/// Number of holders at which expired ones are evicted. It exceeds the size of any cluster. An
+/// evicted node is told of every promise again when it renews.
 pub const HOLDERS_MAX: usize = 1024;
 
-/// See the module's documentation.
+/// Grants read leases to other nodes, and tracks what fenced engines may still hold.
 #[derive(Clone, Debug)]
 pub struct LeaseGranter {
     node: NodeId,
@@ -47,61 +47,61 @@ pub struct LeaseGranter {
     started_ms: u64,
     volumes: HashMap<VolumeId, Promised>,
     holders: HashMap<NodeId, Holder>,
-    /// Volumes whose replica here may have lost a promise, and since when nothing was
-    /// granted for each.
+    /// Volumes whose local replica may have lost a promise, each with the time since which nothing
+    /// has been granted for it.
     unfloored: HashMap<VolumeId, u64>,
 }
 
-/// To whom a volume's replica has promised last.
+/// The latest promise of a volume's replica.
 #[derive(Clone, Debug)]
 struct Promised {
     epoch: Epoch,
     to: To,
-    /// What earlier engines may still count on.
+    /// Leases that earlier engines may still rely on.
     debts: Vec<Debt>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum To {
-    /// Promised before the disk was opened.
+    /// The promise predates the opening of the disk, so its recipient is unknown.
     Unknown,
     Node(NodeId),
-    /// The engine has given its lease back.
+    /// The engine has released its lease.
     Nobody,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Debt {
-    /// `None`: to whoever held the volume before the disk was opened.
+    /// The lease holder. `None` stands for whichever node held it before the disk was opened.
     to: Option<NodeId>,
     until_ms: u64,
 }
 
-/// A node that has renewed.
+/// A node that has renewed its lease with this one.
 #[derive(Clone, Debug)]
 struct Holder {
     granted_until_ms: u64,
-    /// What it has yet to confirm.
+    /// The fenced volumes that the node has not yet confirmed.
     fenced: BTreeMap<VolumeId, Epoch>,
 }
 
 impl LeaseGranter {
-    /// The granter of `node`, whose process starts now.
+    /// Creates the granter of `node`, whose process started at `now_ms`.
     #[must_use]
     pub fn new(node: NodeId, lease_ms: u64, now_ms: u64) -> Self {
         let (volumes, holders, unfloored) = (HashMap::new(), HashMap::new(), HashMap::new());
         Self { node, lease_ms, started_ms: now_ms, volumes, holders, unfloored }
     }
 
-    /// The length of the leases.
+    /// Returns the lease duration in milliseconds.
     #[must_use]
     pub fn lease_ms(&self) -> u64 {
         self.lease_ms
     }
 
-    /// A disk was opened that holds a replica which has promised `epoch`, to nobody
-    /// knows whom, and for which nothing was granted since `since_ms`. Before any
-    /// renewal is answered. Of several copies, one of them given up, the highest promise counts.
+    /// Registers a replica on a newly opened disk that promised `epoch` to an unknown node, and for
+    /// which nothing has been granted since `since_ms`. Call this before answering any renewal. If
+    /// the node has several copies of a volume, such as an abandoned one, the highest promise wins.
     pub fn adopt(&mut self, since_ms: u64, volume: VolumeId, epoch: Epoch) {
         let known = self.volumes.get(&volume).map_or(Epoch::ZERO, |promised| promised.epoch);
         if epoch <= known {
@@ -117,15 +117,17 @@ impl LeaseGranter {
         }
     }
 
-    /// A disk was opened that holds a suspect replica, or is not there that may hold one, and nothing
-    /// was granted for it since `since_ms`: until [`Self::floor`], grants extend nothing. Called
-    /// beside [`Self::adopt`], or for want of it.
+    /// Stops grants from extending any lease until [`Self::floor`] is called for `volume`. Nothing
+    /// has been granted for the volume since `since_ms`.
+    ///
+    /// Call this along with [`Self::adopt`] for a suspect replica, or instead of it for a missing
+    /// disk that may hold one.
     pub fn suspend(&mut self, since_ms: u64, volume: VolumeId) {
         self.unfloored.insert(volume, since_ms);
     }
 
-    /// What the suspect replica has promised and lost is not above `epoch`: from now on it
-    /// counts as having promised that, before its disk was opened.
+    /// Sets `epoch` as the upper bound on the promises that a suspect replica may have lost. The
+    /// replica is then treated as having promised that epoch before its disk was opened.
     pub fn floor(&mut self, volume: VolumeId, epoch: Epoch) {
         let Some(since_ms) = self.unfloored.remove(&volume) else { return };
         if self.volumes.get(&volume).is_none_or(|promised| promised.epoch < epoch) {
@@ -134,13 +136,13 @@ impl LeaseGranter {
         }
     }
 
-    /// The volumes that grants wait for: see [`Self::suspend`].
+    /// Returns the volumes that currently block grants (see [`Self::suspend`]).
     #[must_use]
     pub fn unfloored(&self) -> Vec<VolumeId> {
         self.unfloored.keys().copied().collect()
     }
 
-    /// The replica is deleted: nobody reads from it any more.
+    /// Drops the state of a deleted replica, which no engine can read from any more.
     pub fn forget(&mut self, volume: VolumeId) {
         self.volumes.remove(&volume);
         self.unfloored.remove(&volume);
@@ -149,8 +151,8 @@ impl LeaseGranter {
         }
     }
 
-    /// Whether the replica may promise `epoch` to an engine of `node`: not when the
-    /// same epoch was promised to another node's.
+    /// Whether the replica may promise `epoch` to an engine on `node`. It may not if it has
+    /// promised a higher epoch, or the same epoch to another node.
     #[must_use]
     pub fn may_promise(&self, volume: VolumeId, epoch: Epoch, node: NodeId) -> bool {
         let other = |promised: &Promised| match promised.to {
@@ -162,10 +164,10 @@ impl LeaseGranter {
         })
     }
 
-    /// The volume's replica answers only to the engine of `epoch` on `node` from now on.
+    /// Records that the replica now serves only the engine of `epoch` on `node`.
     ///
     /// # Panics
-    /// If [`Self::may_promise`] says no.
+    /// If [`Self::may_promise`] returns `false`.
     pub fn promise(&mut self, now_ms: u64, volume: VolumeId, epoch: Epoch, node: NodeId) {
         assert!(self.may_promise(volume, epoch, node), "a promise was broken");
         // Neither adopted nor promised since: the replica is new, and owes nobody.
@@ -208,7 +210,8 @@ impl LeaseGranter {
         }
     }
 
-    /// For how long an engine of `node` that was promised `epoch` must not serve yet.
+    /// Returns how long the engine of `epoch` on `node` must wait for older leases to expire before
+    /// it serves.
     #[must_use]
     pub fn owed_ms(&self, now_ms: u64, volume: VolumeId, epoch: Epoch, node: NodeId) -> u64 {
         let Some(promised) = self.volumes.get(&volume) else { return 0 };
@@ -220,7 +223,7 @@ impl LeaseGranter {
         debts.map(|debt| debt.until_ms.saturating_sub(now_ms)).max().unwrap_or(0)
     }
 
-    /// The engine of `epoch` on `node` has answered its last read.
+    /// Records that the engine of `epoch` on `node` has stopped serving reads.
     pub fn release(&mut self, volume: VolumeId, epoch: Epoch, node: NodeId) {
         if let Some(promised) = self.volumes.get_mut(&volume)
             && promised.epoch == epoch
@@ -230,7 +233,7 @@ impl LeaseGranter {
         }
     }
 
-    /// Answers a renewal of `from`, received at `now_ms`.
+    /// Answers a renewal that node `from` sent and this node received at `now_ms`.
     pub fn renew(&mut self, now_ms: u64, from: NodeId, renew: &Renew) -> Grant {
         if self.holders.len() >= HOLDERS_MAX && !self.holders.contains_key(&from) {
             self.holders.retain(|_, holder| holder.granted_until_ms > now_ms);

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub struct LeftReplica {
     /// Of which volume.
     pub volume: VolumeId,
-    /// Which.
+    /// The id of the replica.
     pub replica: ReplicaId,
     /// The volume's history.
     pub history: HistoryId,

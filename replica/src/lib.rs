@@ -1,10 +1,9 @@
-//! A replica: one copy of a volume on one disk.
+//! Replicas: the copies of a volume, each stored on one disk.
 //!
-//! [`Shelf`] owns everything on one disk of one shard: the WAL stream, the slot
-//! store below it, and for each volume the log of records that are not yet
-//! applied. It is sans-IO: calls and completions in, disk operations
-//! ([`holdfast_io::IoQueue`]) and [`Event`]s out. It has no clock, no thread and
-//! no async in it, so the simulator drives the very same code.
+//! The disk store ([`Shelf`]) owns everything on one disk: the WAL, the slot store below it, and
+//! each volume's log of unapplied records. It is sans-IO: it takes calls and completions, and emits
+//! disk operations ([`holdfast_io::IoQueue`]) and [`Event`]s. It reads no clock and uses no threads
+//! or async code, so the simulator runs the production code.
 
 mod catchup;
 pub mod inspect;

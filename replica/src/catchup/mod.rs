@@ -106,7 +106,7 @@ pub(crate) enum ShelfCall {
     Append(Append),
 }
 
-/// See the module's documentation.
+/// The state machine of one catch-up, which brings a local replica up to date from its peers.
 #[derive(Debug)]
 pub(crate) struct Puller {
     job: Job,

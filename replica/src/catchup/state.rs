@@ -23,7 +23,7 @@ pub(crate) enum State {
     Draining,
     /// Every source failed.
     Pausing,
-    /// Over.
+    /// The catch-up has ended. No transition leaves this state.
     Ended,
 }
 

@@ -1,4 +1,4 @@
-//! The calls of shelves that are open: who is to hear the answer.
+//! Tracks outstanding calls to the disk stores, so that each answer reaches its requester.
 
 use super::{ConnId, Place};
 use crate::shelf::{Event, Tag};
@@ -6,10 +6,10 @@ use holdfast_types::{BlockRange, VolumeId};
 use holdfast_wire::{StreamSession, StreamTag};
 use std::collections::HashMap;
 
-/// Marks the tags of the server's calls among those of a shelf; the driver's own have it clear.
+/// The tag bit that marks the server's calls. It is clear in the driver's own tags.
 const OURS: u64 = 1 << 63;
 
-/// Who asked for what.
+/// The requester and purpose of an outstanding call.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Call {
     Fence {
@@ -35,11 +35,11 @@ pub(super) enum Call {
         volume: VolumeId,
         range: BlockRange,
     },
-    /// Of a replica that catches up here.
+    /// A request from a remote replica that is catching up from this one.
     Question {
         conn: ConnId,
     },
-    /// Of a pull; `reserved`: the range that space is asked for.
+    /// A call by a local catch-up. `reserved` is the range for which it requests space, if any.
     Pull {
         place: Place,
         number: u64,
@@ -66,7 +66,7 @@ impl Calls {
     }
 }
 
-/// The call that an event answers.
+/// Returns the tag of the call that an event answers.
 pub(super) fn tag_of(event: &Event) -> Option<Tag> {
     match event {
         Event::Promised { tag, .. }

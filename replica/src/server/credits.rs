@@ -1,39 +1,38 @@
-//! What engines elsewhere are told that they may send.
+//! Credit-based flow control for remote engines.
 //!
-//! Engines on this shard look at the shelf's credits whenever they give out an LSN. One
-//! elsewhere is *lent* some, of which what it sends is taken off. Slots lent to one are lent
-//! to no one else: applying must never lack space. The log takes more than it
-//! says when it has to, and refuses what is too much; so its bytes are only divided among
-//! those that write.
+//! Local engines check the disk store's credits whenever they assign an LSN. A remote engine is
+//! *lent* credits, and each record it sends is deducted from them. Slots are lent exclusively,
+//! because applying must never run out of space. WAL bytes are only divided among the active
+//! writers, because the WAL tolerates some overrun and rejects the rest.
 //!
-//! Credits are said after a promise and after a pull, with an acknowledgement when what is left
-//! has become a poor picture of what there is, and when the shelf says that there is more. An
-//! engine that may lack room for its next record sends nothing that would be acknowledged, so
-//! streams that have so little left are also looked at as time passes.
+//! Credits are sent after a promise, after a catch-up, with an acknowledgement if the engine's
+//! balance is outdated, and when the disk store reports more space. An engine that is out of
+//! credits sends nothing that would be acknowledged, so low balances are also reviewed on a timer.
 
 use super::{Conn, ConnId, Server};
 use crate::shelf::Shelf;
 use holdfast_types::{DISCARD_SLOTS_MAX, DiskId, SLOT_BLOCKS};
 use holdfast_wire::{Credits, FromReplica};
 
-/// Slots lent to one stream at most: twice the records that an engine has under way at most
-/// (8192), so that none waits for want of them on a disk that has room.
+/// Maximum slots lent to one stream. This is twice an engine's limit on records in flight (8192),
+/// so that no record waits for credits on a disk with free space.
 pub(super) const SLOTS_LENT_MAX: u64 = 16384;
-/// As long as a stream has most of what it was told left, it is told again so often at most.
+/// Minimum interval between credit updates while a stream has at least half of its credits left.
 pub(super) const CREDITS_EVERY_MS: u64 = 10;
-/// A stream that has sent nothing for so long has no part in the bytes of the log.
+/// The accounting window. A stream that stops writing for a full window no longer counts when WAL
+/// bytes are divided.
 pub(super) const WRITES_MS: u64 = 1000;
-/// What the largest record takes of the log: no share is smaller if there is that much.
+/// The WAL charge of the largest record. No share is smaller if that much is available.
 const LARGEST_BYTES: u64 = Credits::discard_wal_bytes(DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64);
 
-/// What one stream was told, and has used.
+/// The credits last granted to one stream, and its remaining balance.
 #[derive(Debug)]
 pub(super) struct Line {
     told: Credits,
     left: Credits,
-    /// When; `None`: it was not told anything yet.
+    /// The time of the last update, or `None` if none has been sent.
     said_ms: Option<u64>,
-    /// The span of time in which it wrote last.
+    /// The accounting window in which the stream last wrote.
     wrote: Option<u64>,
 }
 
@@ -43,13 +42,14 @@ impl Default for Line {
     }
 }
 
-/// What is lent of one disk.
+/// The credits lent out for one disk.
 #[derive(Debug, Default)]
 pub(super) struct Lending {
     slots: u64,
-    /// Streams that have been told anything.
+    /// Number of streams that have been granted credits.
     streams: u64,
-    /// The span of time now, and streams that wrote in it and in the one before.
+    /// The current accounting window. The next fields count the writers in it and in the previous
+    /// one.
     span: u64,
     writers: u64,
     writers_before: u64,
@@ -60,7 +60,7 @@ impl Lending {
         self.slots
     }
 
-    /// Begins a new span of time when the old one is over.
+    /// Starts a new accounting window if the current one has ended, and returns its number.
     fn turn(&mut self, now_ms: u64) -> u64 {
         let span = now_ms / WRITES_MS;
         if span != self.span {
@@ -72,7 +72,7 @@ impl Lending {
 }
 
 impl Server {
-    /// Records of this cost have come on a stream.
+    /// Deducts the cost of received records from a stream's balance.
     pub(super) fn spend(&mut self, conn: ConnId, cost: Credits, now_ms: u64) {
         let Some(Conn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
         let Some(lending) = self.disks.get_mut(&stream.disk) else { return };
@@ -85,7 +85,7 @@ impl Server {
         lending.writers += u64::from(wrote.replace(span) != Some(span));
     }
 
-    /// A stream that ends gives back what it was lent.
+    /// Reclaims the unused credits of a closed stream.
     pub(super) fn call_in(&mut self, disk: DiskId, line: &Line) {
         if let Some(lending) = self.disks.get_mut(&disk) {
             lending.slots -= line.left.slots;
@@ -93,12 +93,13 @@ impl Server {
         }
     }
 
-    /// Tells a stream its credits if they are worth a message; `always`: also if not.
+    /// Sends a stream its credits if its balance is outdated, or unconditionally if `always` is
+    /// set.
     pub(super) fn say_credits(&mut self, conn: ConnId, shelf: &Shelf, now_ms: u64, always: bool) {
         self.say_if(conn, shelf, now_ms, |line, now| always || line.is_outdated(now, now_ms));
     }
 
-    /// Tells a stream if there is more room in the log than it knows, however little.
+    /// Sends a stream its credits if its WAL allowance has grown by any amount.
     pub(super) fn say_more(&mut self, conn: ConnId, shelf: &Shelf, now_ms: u64) {
         self.say_if(conn, shelf, now_ms, |line, now| now.wal_bytes > line.left.wal_bytes);
     }
@@ -135,18 +136,18 @@ impl Server {
 }
 
 impl Line {
-    /// What differs is to be said at once: the shelf has said that there is more, and may
-    /// not say it again.
+    /// Lifts the rate limit for the next update, because the disk store may not report the new
+    /// space again.
     pub(super) fn hurry(&mut self) {
         self.said_ms = self.said_ms.map(|_| 0);
     }
 
-    /// There may be records that are too large for what is left.
+    /// Whether the balance is too low for the largest record.
     pub(super) fn is_short(&self) -> bool {
         self.left.wal_bytes < LARGEST_BYTES
     }
 
-    /// Whether `now` is so different from what is left that it should be said.
+    /// Whether `now` differs enough from the balance to justify an update.
     fn is_outdated(&self, now: Credits, now_ms: u64) -> bool {
         let differ = |now: u64, left: u64, told: u64| now.abs_diff(left) > told / 4;
         let differs = differ(now.wal_bytes, self.left.wal_bytes, self.told.wal_bytes)

@@ -1,6 +1,6 @@
-//! Promises: which engine a replica listens to. A newer engine ends the stream of an older
-//! one, a newer stream of the same engine ends its older one, and whatever was
-//! fetched for either is dropped.
+//! Fencing, which determines the engine that a replica accepts requests from. A newer engine closes
+//! an older engine's stream, and a newer session of the same engine closes its older one. Any
+//! catch-up started for the old stream is aborted.
 
 use super::{Call, ConnId, Output, Server, stream::Phase};
 use crate::shelf::{Shelf, is_of};
@@ -61,8 +61,8 @@ impl Server {
         shelf.fence(tag, fence);
     }
 
-    /// The local engine asks its replica for a promise: called right before
-    /// [`Shelf::fence`]. Ends the streams and pulls that the promise fences off.
+    /// Closes the streams and catch-ups that a local engine's fence supersedes. Call this directly
+    /// before [`Shelf::fence`].
     pub fn local_fence(&mut self, fence: &Fence, shelf: &mut Shelf, now_ms: u64) {
         let disk = self.adopted(shelf);
         let Some(report) = shelf.volume_report(fence.volume) else { return };
@@ -81,9 +81,9 @@ impl Server {
         self.promise(fence.volume, fence.epoch, self.node, shelf, now_ms);
     }
 
-    /// The volume goes on from this replica under another history, and `epoch` is in force: called
-    /// right before [`Shelf::begin_history`]. Ends what is under way for an engine of the old one. Who is
-    /// owed a lease is left to the next engine's fence: until then nobody else can serve.
+    /// Ends all work for engines of the old history when this replica starts a new one at `epoch`.
+    /// Call this directly before [`Shelf::begin_history`]. Outstanding leases are left to the next
+    /// engine's fence, since no new engine can serve before it.
     pub fn leave_history(
         &mut self,
         volume: VolumeId,
@@ -105,25 +105,25 @@ impl Server {
         }
     }
 
-    /// A suspect replica is told how high the promises can have been that it may have lost:
-    /// called before [`Shelf::set_floor`], and also when the shelf cannot keep it: it promises nothing
-    /// then. From now on leases are granted again.
+    /// Sets the upper bound on a suspect replica's lost promises, so that the volume no longer
+    /// blocks lease grants. Call this before [`Shelf::set_floor`]. Call it even if the disk store
+    /// cannot persist the bound, since the replica then makes no promises.
     pub fn floor(&mut self, volume: VolumeId, epoch: Epoch) {
         self.leases.floor(volume, epoch);
     }
 
-    /// This node has a replica of the volume on a disk that is not open, and what it has promised is
-    /// not known: nothing is granted until [`Self::floor`]. Before any renewal is answered.
+    /// Suspends lease grants until [`Self::floor`], because this node has a replica with unknown
+    /// promises on a disk that is not open. Call this before answering any renewal.
     pub fn suspend(&mut self, volume: VolumeId, now_ms: u64) {
         self.leases.suspend(now_ms, volume);
     }
 
-    /// There is no such volume any more, by the word of the metadata group: nobody reads from it.
+    /// Drops the lease state of a volume that the metadata group reports as deleted.
     pub fn forget(&mut self, volume: VolumeId) {
         self.leases.forget(volume);
     }
 
-    /// The volumes that grants wait for.
+    /// Returns the volumes that currently block lease grants.
     #[must_use]
     pub fn unfloored(&self) -> Vec<VolumeId> {
         self.leases.unfloored()
@@ -142,8 +142,8 @@ impl Server {
         self.leases.promise(now_ms, volume, epoch, to);
     }
 
-    /// Closes the stream that the replica listened to until now, unless it is `by` itself;
-    /// `false` when that stream is newer.
+    /// Closes the replica's current stream, unless that is `by` itself. Returns `false`, and closes
+    /// nothing, if the current stream is at least as new.
     fn replace_owner(
         &mut self,
         by: Option<ConnId>,
@@ -168,7 +168,7 @@ impl Server {
         true
     }
 
-    /// The shelf has answered a fence.
+    /// Forwards the disk store's answer to a fence, adding the remaining lease time.
     pub(super) fn promised(
         &mut self,
         conn: ConnId,

@@ -1,16 +1,16 @@
-//! Inbound connections: opened, closed, and what a shelf says that concerns them all.
+//! Opens and closes inbound connections, and routes disk store events to them.
 
 use super::{Call, Conn, ConnId, Output, Server, SourceConn, Stream, stream::Phase};
 use crate::shelf::{Event, Shelf};
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{Ack, FromReplica, Refusal, StreamSession};
 
-/// Inbound connections of a shard at most: several for each volume that it can have (4096).
+/// Maximum number of inbound connections per shard: several for each of up to 4096 volumes.
 pub(super) const CONNS_MAX: usize = 16384;
 
 impl Server {
-    /// An engine's node connected for a replica's stream. On a refusal the connection
-    /// is to be closed, and is not known here.
+    /// Registers a replication stream from a remote engine. If this fails, the connection is not
+    /// registered and the caller must close it.
     ///
     /// # Errors
     /// No such replica on this disk, or the disk has failed, or there are too many connections.
@@ -28,8 +28,8 @@ impl Server {
         Ok(())
     }
 
-    /// A replica's node connected to fetch what it lacks; an older connection of the same
-    /// node for the same volume is closed.
+    /// Registers a catch-up connection from a remote replica, and closes any older one from the
+    /// same node for the same volume.
     ///
     /// # Errors
     /// As [`Self::open_stream`].
@@ -67,7 +67,7 @@ impl Server {
         assert!(before.is_none(), "{conn:?} is open already");
     }
 
-    /// An inbound connection is gone.
+    /// Cleans up after an inbound connection has closed.
     pub fn close(&mut self, conn: ConnId, shelf: &mut Shelf, now_ms: u64) {
         match self.conns.remove(&conn) {
             None | Some(Conn::Source(_)) => {}
@@ -85,7 +85,7 @@ impl Server {
         }
     }
 
-    /// Closes a connection from here.
+    /// Closes a connection from this side, giving `why` as the reason.
     pub(super) fn close_with(&mut self, conn: ConnId, why: &str, shelf: &mut Shelf, now_ms: u64) {
         if self.conns.contains_key(&conn) {
             self.close(conn, shelf, now_ms);
@@ -93,12 +93,12 @@ impl Server {
         }
     }
 
-    /// The peer does not keep to the protocol.
+    /// Closes a connection because the peer violated the protocol.
     pub(super) fn violation(&mut self, conn: ConnId, what: &str, shelf: &mut Shelf, now_ms: u64) {
         self.close_with(conn, &format!("the peer sent {what}"), shelf, now_ms);
     }
 
-    /// Closes all connections to a disk whose volume fits.
+    /// Closes all connections to this disk whose volume matches `fits`.
     pub(super) fn close_all(
         &mut self,
         shelf: &mut Shelf,
@@ -119,7 +119,8 @@ impl Server {
         }
     }
 
-    /// Records are on stable storage. Returns what is the local engine's.
+    /// Routes an acknowledgement to its stream or catch-up. Returns it if it is for the local
+    /// engine.
     pub(super) fn ack(&mut self, ack: Ack, shelf: &mut Shelf, now_ms: u64) -> Option<Ack> {
         let place = (shelf.disk_id(), ack.volume);
         let pulled = self.pull_acked(place, ack, shelf, now_ms);
@@ -137,7 +138,7 @@ impl Server {
         None
     }
 
-    /// An append was refused. Whether it was one of the local engine.
+    /// Routes the rejection of an append. Returns whether it is for the local engine.
     pub(super) fn refused(
         &mut self,
         volume: VolumeId,
@@ -163,7 +164,7 @@ impl Server {
         }
     }
 
-    /// There is more room on a disk that was short of it.
+    /// Offers new credits to streams and catch-ups after space has become available.
     pub(super) fn credits_grew(&mut self, shelf: &mut Shelf, now_ms: u64) {
         let conns = self.promised_on(shelf, |_| true);
         for conn in &conns {
@@ -176,8 +177,8 @@ impl Server {
         self.offer_pulls(shelf, now_ms);
     }
 
-    /// Time passed, and with it what others took of a disk's room: tells those of it that may
-    /// wait for some. Called with [`Self::tick`], for each shelf.
+    /// Updates the streams that are low on credits, since other writers may have released space.
+    /// Call this for each disk along with [`Self::tick`].
     pub fn review(&mut self, shelf: &mut Shelf, now_ms: u64) {
         let conns = self.promised_on(shelf, |stream| stream.line.is_short());
         for conn in &conns {
@@ -187,8 +188,8 @@ impl Server {
         self.offer_pulls(shelf, now_ms);
     }
 
-    /// The streams of a disk on which records may come, and which fit. The list is to be put
-    /// back in its place.
+    /// Lists this disk's streams that hold a promise and match `fits`. The caller must return the
+    /// list to `self.listed` for reuse.
     fn promised_on(&mut self, shelf: &Shelf, fits: impl Fn(&Stream) -> bool) -> Vec<ConnId> {
         let mut conns = std::mem::take(&mut self.listed);
         conns.clear();
@@ -203,7 +204,7 @@ impl Server {
         conns
     }
 
-    /// A disk has failed: nothing is promised, logged or fetched on it any more.
+    /// Rejects and closes all streams, and fails all catch-ups, of a failed disk.
     pub(super) fn disk_failed(&mut self, shelf: &mut Shelf, now_ms: u64) {
         let disk = shelf.disk_id();
         self.fail_pulls(disk, now_ms);
@@ -228,7 +229,7 @@ impl Server {
         self.close_all(shelf, now_ms, "the disk has failed", |_| true);
     }
 
-    /// A shelf has answered a call of the server's.
+    /// Dispatches the disk store's answer to one of the server's calls.
     pub(super) fn answered(&mut self, call: Call, answer: Event, shelf: &mut Shelf, now_ms: u64) {
         match (call, answer) {
             (Call::Fence { conn, session }, Event::Promised { result, .. }) => {

@@ -1,4 +1,4 @@
-//! What an engine asks on its stream, once it has its promise; and the answers.
+//! Handles the requests on an engine's replication stream, and sends the replies.
 
 use super::{
     Call, ConnId, Server,
@@ -11,22 +11,22 @@ use holdfast_wire::{
     StreamTag, ToReplica,
 };
 
-/// Blocks of one read or reservation at most: the largest request of a client is 32 MiB, and
-/// need not begin or end with a block.
+/// Maximum number of blocks in a read or reservation. The largest client request is 32 MiB, and may
+/// be unaligned at both ends.
 pub(super) const ASK_BLOCKS_MAX: u64 = (32 << 20) / BLOCK_BYTES as u64 + 2;
-/// Blocks of one question for what is allocated: engines ask for 128 MiB at most.
+/// Maximum number of blocks in an allocation query. Engines ask for at most 128 MiB.
 pub(super) const STATUS_BLOCKS_MAX: u64 = (128 << 20) / BLOCK_BYTES as u64 + 2;
-/// Questions of one stream that are open at most: an engine has 4096 requests under way, each
-/// with two reads or a reservation.
+/// Maximum number of outstanding requests per stream. An engine has up to 4096 client requests in
+/// flight, each with two reads or a reservation.
 pub(super) const ASKED_MAX: usize = 16384;
-/// Bytes of reads that one stream has the shelf read at a time; the others wait. A
-/// device is busy with far less.
+/// Maximum bytes that one stream may have the disk store read concurrently. Further reads wait. Far
+/// less saturates a device.
 pub(super) const READ_BYTES_MAX: u64 = 64 << 20;
-/// In place of a call that the shelf has answered already.
+/// A placeholder tag for a call that the disk store has already answered.
 const ANSWERED: Tag = Tag(u64::MAX);
 
 impl Server {
-    /// A message on a stream.
+    /// Handles a message from an engine's stream.
     pub fn message(&mut self, conn: ConnId, message: ToReplica, shelf: &mut Shelf, now_ms: u64) {
         let Some(stream) = self.stream(conn) else { return };
         assert_eq!(stream.disk, shelf.disk_id(), "the connection is of another disk");
@@ -139,7 +139,8 @@ impl Server {
         self.keep_spare(records);
     }
 
-    /// Notes a question; `false` when the connection has been closed for it.
+    /// Registers an outstanding request. Returns `false` if it violated the protocol and the
+    /// connection was closed.
     fn ask(&mut self, conn: ConnId, asked: Asked, shelf: &mut Shelf, now_ms: u64) -> bool {
         let Some(stream) = self.stream(conn) else { return false };
         if stream.asked.len() >= ASKED_MAX {
@@ -183,7 +184,8 @@ impl Server {
         }
     }
 
-    /// Whether the answer to the call `tag` is still waited for; not any more after this.
+    /// Whether the stream is still waiting for the answer to call `tag`. If so, the request is
+    /// removed.
     fn hears(&mut self, conn: ConnId, asked: Asked, tag: Tag) -> bool {
         let Some(stream) = self.stream(conn) else { return false };
         let hears = stream.asked.get(&asked) == Some(&Some(tag));

@@ -1,12 +1,11 @@
-//! What other nodes ask of the replicas on a shard: inbound streams of engines,
-//! inbound catch-up questions, leases; and the pulls by which a replica here becomes
-//! level with a complete one elsewhere.
+//! The replica server. It handles what other nodes request from a shard's replicas: replication
+//! streams from engines, catch-up requests and lease renewals. It also runs *pulls*, the catch-ups
+//! in which a local replica fetches what it lacks from a peer.
 //!
-//! [`Server`] is sans-IO, one for a shard, for all of its disks. The driver hands it what
-//! comes in on connections together with the [`Shelf`] of the disk that the
-//! connection is for, and every shelf event before anyone else sees it; it carries the
-//! [`Output`]s out. Whatever a remote peer sends is input: it may get its connection
-//! closed, never a panic.
+//! Each shard has one sans-IO [`Server`] for all its disks. The driver passes it each incoming
+//! message with the [`Shelf`] of that connection's disk, gives it every disk store event before
+//! anything else sees it, and executes its [`Output`]s. Messages from peers are untrusted input: an
+//! invalid one may close the connection, but never causes a panic.
 //!
 //! ```text
 //!   engine elsewhere ──ToReplica──▶ Server ──calls──▶ Shelf      replica elsewhere ──Question──▶ Server
@@ -14,9 +13,9 @@
 //!          └───────FromReplica────────┴─────events──────┘               └─────────Answer──────────┘
 //! ```
 //!
-//! The order within a turn: connections' messages and shelf events go in; then [`Server::take`];
-//! the outputs are carried out in their order; then local engines are served. An
-//! [`Output::EngineFenced`] comes before every other output, and so before any read of that engine.
+//! In each turn, the driver first delivers messages and events, then calls [`Server::take`] and
+//! executes the outputs in order, and then runs the local engines. An [`Output::EngineFenced`]
+//! precedes all other outputs, and therefore any further read by that engine.
 
 mod calls;
 mod credits;
@@ -47,50 +46,50 @@ use holdfast_wire::{
 };
 use std::collections::HashMap;
 
-/// The driver's number for an inbound connection, of a stream or of catch-up. Never used again.
+/// The driver's id for an inbound replication or catch-up connection. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnId(pub u64);
 
-/// The server's number for a connection to a source that it asked for. Never used again.
+/// The server's id for an outbound connection to a catch-up source. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PullId(pub u64);
 
-/// What the driver is to do. Outputs about a connection that is gone by now are void.
+/// An action for the driver. It ignores outputs for connections that have since closed.
 #[derive(Debug)]
 pub enum Output {
-    /// The local replica has promised `promised` to another engine: the engine of
-    /// this volume here, if its epoch is lower, stops now (`MemberLost` with
-    /// `Refusal::Fenced`), before it serves another read.
+    /// The local replica has promised the epoch `promised` to another engine. A local engine of
+    /// this volume with a lower epoch must stop (`MemberLost` with `Refusal::Fenced`) before it
+    /// serves another read.
     EngineFenced {
         /// The volume.
         volume: VolumeId,
         /// The higher epoch.
         promised: Epoch,
     },
-    /// To an engine, on its stream.
+    /// Sends a message to an engine on its stream.
     Send(ConnId, FromReplica),
-    /// To a replica that catches up.
+    /// Sends a reply to a replica that is catching up.
     Answer(ConnId, Answer),
-    /// Send what was said before, then close the connection. No call of
-    /// [`Server::close`] is needed for it, and one does no harm.
+    /// Closes the connection after sending the earlier outputs. Calling [`Server::close`]
+    /// afterwards is unnecessary but harmless.
     Close(ConnId, String),
     /// Open a connection (`Purpose::CatchUp`) to a source, then call [`Server::source_up`]
     /// or [`Server::source_down`].
     Connect {
-        /// Names the connection.
+        /// The id of the new connection.
         pull: PullId,
-        /// The disk whose shelf is given with every call about it.
+        /// The disk whose store must be passed with every call about this connection.
         disk: DiskId,
         /// The volume.
         volume: VolumeId,
-        /// Whom to connect to.
+        /// The replica to connect to.
         source: Source,
     },
-    /// To a source.
+    /// Sends a request to a catch-up source.
     Ask(PullId, Question),
     /// Close the connection to a source, or stop opening it.
     Hangup(PullId),
-    /// The end of [`Server::local_catch_up`].
+    /// Reports the result of [`Server::local_catch_up`].
     CaughtUp {
         /// The volume.
         volume: VolumeId,
@@ -101,27 +100,27 @@ pub enum Output {
     },
 }
 
-/// A replica: a volume on a disk.
+/// Identifies a replica by its disk and volume.
 type Place = (DiskId, VolumeId);
 
-/// Emptied lists of records that are kept: an append in hand for each of a turn's streams.
+/// Number of empty record lists kept for reuse, enough for one append per stream in a turn.
 const SPARE_MAX: usize = 64;
 
-/// See the module's documentation.
+/// Serves a shard's replicas to other nodes, and runs their catch-ups.
 pub struct Server {
     node: NodeId,
     leases: LeaseGranter,
     conns: HashMap<ConnId, Conn>,
-    /// The stream that each replica listens to.
+    /// The stream from which each replica currently accepts requests.
     owners: HashMap<Place, ConnId>,
     disks: HashMap<DiskId, Lending>,
     calls: Calls,
     pulls: Pulls,
-    /// Comes before everything in `out`.
+    /// Fencing outputs, which are delivered before everything in `out`.
     fenced: Vec<Output>,
     out: Vec<Output>,
     spare: Vec<Vec<Record>>,
-    /// Connections that a call is about, for reuse.
+    /// A scratch list of connections, kept to avoid allocation.
     listed: Vec<ConnId>,
 }
 
@@ -131,18 +130,18 @@ enum Conn {
     Source(SourceConn),
 }
 
-/// A pull, for status.
+/// The status of one catch-up.
 #[derive(Clone, Debug)]
 pub struct PullReport {
-    /// The volume that becomes level.
+    /// The volume whose replica is catching up.
     pub volume: VolumeId,
     /// Where the data comes from now.
     pub source: Option<Source>,
-    /// What it does, in a word.
+    /// The name of the current state.
     pub state: &'static str,
     /// The last record held.
     pub last: Lsn,
-    /// How far it is.
+    /// The progress of the catch-up.
     pub progress: Progress,
 }
 
@@ -165,8 +164,8 @@ impl Server {
         }
     }
 
-    /// A disk was opened. Comes before any renewal is answered, and before any other call with
-    /// this shelf: what its replicas promised before is owed to nobody knows whom.
+    /// Registers a newly opened disk. Call this before answering any renewal and before any other
+    /// call with this disk, because its replicas' earlier promises may be backed by unknown leases.
     pub fn adopt(&mut self, shelf: &Shelf, now_ms: u64) {
         self.disks.entry(shelf.disk_id()).or_default();
         for report in shelf.volumes() {
@@ -177,7 +176,8 @@ impl Server {
         }
     }
 
-    /// A disk is being taken away: its connections close, its pulls end. The last call with this shelf.
+    /// Unregisters a disk, closing its connections and ending its catch-ups. This must be the last
+    /// call with that disk.
     pub fn disown(&mut self, shelf: &mut Shelf, now_ms: u64) {
         for report in shelf.volumes() {
             self.delete(report.volume, shelf, now_ms);
@@ -185,16 +185,16 @@ impl Server {
         self.disks.remove(&shelf.disk_id());
     }
 
-    /// The replica is being deleted: its connections close, its pull ends, its leases are
-    /// forgotten. Called with [`Shelf::delete_volume`].
+    /// Closes the connections, ends the catch-up and drops the leases of a replica that is being
+    /// deleted. Call this together with [`Shelf::delete_volume`].
     pub fn delete(&mut self, volume: VolumeId, shelf: &mut Shelf, now_ms: u64) {
         self.close_all(shelf, now_ms, "the replica is deleted", |at| at == volume);
         self.abort_pull((shelf.disk_id(), volume), now_ms);
         self.leases.forget(volume);
     }
 
-    /// Everything that a shelf says goes through here first. What is returned is the
-    /// local engine's, or the driver's own.
+    /// Handles a disk store event. Every event must pass through here first. Returns the event if
+    /// it is meant for a local engine or the driver.
     pub fn event(&mut self, event: Event, shelf: &mut Shelf, now_ms: u64) -> Option<Event> {
         match event {
             Event::Ack(ack) => self.ack(ack, shelf, now_ms).map(Event::Ack),
@@ -219,18 +219,19 @@ impl Server {
         }
     }
 
-    /// Time passed: called a few times a second (bounds of catch-up count on it).
+    /// Advances the clock. Call this a few times per second, because catch-up timeouts depend on
+    /// it.
     pub fn tick(&mut self, now_ms: u64) {
         self.tick_pulls(now_ms);
     }
 
-    /// What is to be done now, in order; appended to `into`.
+    /// Appends the pending outputs to `into`, in the order in which they must be executed.
     pub fn take(&mut self, into: &mut Vec<Output>) {
         into.append(&mut self.fenced);
         into.append(&mut self.out);
     }
 
-    /// An emptied list of records for the next append that is read from a connection.
+    /// Returns an empty, reusable record list for decoding the next append.
     pub fn spare_records(&mut self) -> Vec<Record> {
         self.spare.pop().unwrap_or_default()
     }
@@ -241,14 +242,14 @@ impl Server {
         }
     }
 
-    /// For how long the engine of `epoch` on `node` must not serve yet: what
-    /// `Promise::lease_owed_ms` is to say. For the local engine's promise; on streams it is filled in here.
+    /// Returns how long the engine of `epoch` on `node` must wait before it serves. The driver uses
+    /// this for `Promise::lease_owed_ms` of a local engine. The server fills it in for remote ones.
     #[must_use]
     pub fn owed_ms(&self, volume: VolumeId, epoch: Epoch, node: NodeId, now_ms: u64) -> u64 {
         self.leases.owed_ms(now_ms, volume, epoch, node)
     }
 
-    /// The local engine of `epoch` has answered its last read.
+    /// Records that the local engine of `epoch` has stopped serving reads.
     pub fn local_release(&mut self, volume: VolumeId, epoch: Epoch) {
         self.leases.release(volume, epoch, self.node);
     }
@@ -258,8 +259,8 @@ impl Server {
         self.leases.renew(now_ms, from, renew)
     }
 
-    /// Slots of this disk that were promised to engines elsewhere and are not used yet:
-    /// not to be promised to local engines.
+    /// Returns the unused slot credits of this disk that remote engines hold. They must not be
+    /// promised to local engines.
     #[must_use]
     pub fn slots_lent(&self, disk: DiskId) -> u64 {
         self.disks.get(&disk).map_or(0, Lending::slots)
@@ -276,8 +277,10 @@ impl Server {
         }
     }
 
+    /// Returns the id of a registered disk.
+    ///
     /// # Panics
-    /// If the disk was not adopted: its promises would be forgotten, which no test would show.
+    /// If the disk was not adopted. Its promises would otherwise be silently ignored.
     fn adopted(&self, shelf: &Shelf) -> DiskId {
         let disk = shelf.disk_id();
         assert!(self.disks.contains_key(&disk), "disk {disk} is used before it is adopted");

@@ -1,4 +1,4 @@
-//! The pulls of a shard: at most one a replica, a few of each disk at a time.
+//! Schedules a shard's catch-ups (*pulls*): at most one per replica, and a few per disk at a time.
 
 use super::{Call, ConnId, Output, Place, PullId, PullReport, Server};
 use crate::catchup::{Action, Job, Lane, Puller, ShelfCall};
@@ -10,26 +10,26 @@ use holdfast_wire::{
 };
 use std::collections::BTreeMap;
 
-/// Pulls of one disk at a time; the others wait in order. Each has up to four answers of
-/// 4 MiB in memory, and a disk that is written to by a few streams of slots is busy.
+/// Maximum number of concurrent catch-ups per disk. The others wait in order. Each holds up to four
+/// 4 MiB replies in memory, and a few are enough to saturate a disk.
 pub(super) const PULLS_PER_DISK: usize = 4;
-/// Sources that are tried for one pull: no set has more members.
+/// Maximum number of sources for one catch-up. No replica set has more members.
 const SOURCES_MAX: usize = 16;
 
-/// All pulls.
+/// All running and waiting catch-ups of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
-    /// Ordered, so that a run can be repeated.
+    /// An ordered map, which keeps simulation runs deterministic.
     pulls: BTreeMap<Place, Pull>,
     last_number: u64,
     last_link: u64,
 }
 
-/// One pull.
+/// One catch-up and its connections.
 #[derive(Debug)]
 struct Pull {
     puller: Puller,
-    /// Counts the pulls, so that no answer to an earlier one is taken for this one's.
+    /// A serial number, so that answers to an earlier catch-up are not mistaken for this one's.
     number: u64,
     /// The stream that asked for it; `None`: the local engine.
     by: Option<ConnId>,
@@ -39,8 +39,8 @@ struct Pull {
 }
 
 impl Server {
-    /// The local engine wants its local replica level. Ends in [`Output::CaughtUp`], unless a newer
-    /// fence or another call comes first.
+    /// Starts a catch-up of the local engine's local replica. It ends with [`Output::CaughtUp`],
+    /// unless a newer fence or another call supersedes it.
     pub fn local_catch_up(
         &mut self,
         volume: VolumeId,
@@ -51,7 +51,7 @@ impl Server {
         self.start_pull(None, volume, Generation::ZERO, catch_up, shelf, now_ms);
     }
 
-    /// The pulls under way or waiting.
+    /// Reports the running and waiting catch-ups.
     #[must_use]
     pub fn pulls(&self) -> Vec<PullReport> {
         let report = |((_, volume), pull): (&Place, &Pull)| PullReport {
@@ -88,7 +88,7 @@ impl Server {
         self.start_waiting(place.0, now_ms);
     }
 
-    /// Starts pulls of a disk that wait, the oldest first, as many as may run.
+    /// Starts a disk's waiting catch-ups, oldest first, up to the concurrency limit.
     fn start_waiting(&mut self, disk: DiskId, now_ms: u64) {
         loop {
             let of_disk = self.pulls.pulls.iter().filter(|((on, _), _)| *on == disk);
@@ -106,7 +106,8 @@ impl Server {
         }
     }
 
-    /// Ends a pull without a word: whoever asked for it has gone or asks anew.
+    /// Aborts a catch-up without reporting a result, because its requester is gone or has asked
+    /// again.
     pub(super) fn abort_pull(&mut self, place: Place, now_ms: u64) {
         let Some(pull) = self.pulls.pulls.remove(&place) else { return };
         self.out.extend(pull.links.into_values().map(Output::Hangup));
@@ -120,7 +121,7 @@ impl Server {
         }
     }
 
-    /// The disk has failed: nothing can be fetched to it.
+    /// Fails all catch-ups of a failed disk.
     pub(super) fn fail_pulls(&mut self, disk: DiskId, now_ms: u64) {
         let places: Vec<Place> =
             self.pulls.pulls.keys().filter(|(on, _)| *on == disk).copied().collect();
@@ -159,7 +160,7 @@ impl Server {
         }
     }
 
-    /// The pull over this connection, whose shelf is given.
+    /// Finds the catch-up that uses this connection. `shelf` must be the store of its disk.
     fn linked(&mut self, link: PullId, shelf: &Shelf) -> Option<(Place, Lane, &mut Pull)> {
         let (place, lane, pull) = self.pulls.pulls.iter_mut().find_map(|(place, pull)| {
             let (lane, _) = pull.links.iter().find(|(_, of)| **of == link)?;
@@ -169,7 +170,7 @@ impl Server {
         Some((place, lane, pull))
     }
 
-    /// The connection to a source is there and welcomed.
+    /// Reports that the connection to a source is established and its handshake has succeeded.
     pub fn source_up(&mut self, link: PullId, shelf: &mut Shelf, now_ms: u64) {
         let Some((place, lane, pull)) = self.linked(link, shelf) else { return };
         match shelf.volume_report(place.1) {
@@ -183,7 +184,7 @@ impl Server {
         }
     }
 
-    /// It could not be opened, or has ended.
+    /// Reports that the connection to a source could not be opened or has closed.
     pub fn source_down(&mut self, link: PullId, cause: String, shelf: &mut Shelf, now_ms: u64) {
         let Some((place, lane, pull)) = self.linked(link, shelf) else { return };
         pull.links.remove(&lane);
@@ -191,14 +192,14 @@ impl Server {
         self.act(place, Some(shelf), now_ms);
     }
 
-    /// A source answers.
+    /// Handles a reply from a source.
     pub fn answer(&mut self, link: PullId, answer: Answer, shelf: &mut Shelf, now_ms: u64) {
         let Some((place, lane, pull)) = self.linked(link, shelf) else { return };
         pull.puller.answer(lane, answer, now_ms);
         self.offer(place, shelf, now_ms);
     }
 
-    /// Gives a pull the room there is for its records, and carries out what it wants.
+    /// Offers a catch-up the available credits, and executes its resulting actions.
     fn offer(&mut self, place: Place, shelf: &mut Shelf, now_ms: u64) {
         let lent = self.slots_lent(place.0);
         if let Some(pull) = self.pulls.pulls.get_mut(&place) {
@@ -218,7 +219,8 @@ impl Server {
         }
     }
 
-    /// Whether the acknowledgement is a pull's, and not for its engine.
+    /// Passes an acknowledgement to the replica's catch-up. Returns whether it belonged to the
+    /// catch-up instead of the engine.
     pub(super) fn pull_acked(
         &mut self,
         place: Place,
@@ -236,7 +238,8 @@ impl Server {
         true
     }
 
-    /// Whether the refusal is of a pull's records, and not of its engine's.
+    /// Passes a rejection to the replica's catch-up. Returns whether it concerned the catch-up's
+    /// records instead of the engine's.
     pub(super) fn pull_refused(
         &mut self,
         place: Place,
@@ -281,7 +284,7 @@ impl Server {
         self.offer(place, shelf, now_ms);
     }
 
-    /// Carries out what a pull wants.
+    /// Executes a catch-up's pending actions.
     fn act(&mut self, place: Place, mut shelf: Option<&mut Shelf>, now_ms: u64) {
         let Some(pull) = self.pulls.pulls.get_mut(&place) else { return };
         let number = pull.number;
@@ -314,9 +317,9 @@ impl Server {
         }
     }
 
-    /// The engine sends what is above `level` from here on. The credits that it knows are as
-    /// of a record before the pull: it would take all that the pull brought off them, and
-    /// with nothing left it would send nothing that could make them be said again.
+    /// Refreshes the engine's credits after a catch-up that ended at `level`. Its old credits
+    /// predate the catch-up, so it would deduct all fetched records from them. With none left, it
+    /// would send nothing that could trigger an update.
     fn is_level(&mut self, conn: ConnId, level: Lsn, shelf: &Shelf, now_ms: u64) {
         if let Some(stream) = self.stream(conn) {
             stream.received = stream.received.max(level);

@@ -1,5 +1,5 @@
-//! The source's side of a catch-up: a replica elsewhere asks, one question at a time, and
-//! the shelf answers.
+//! The source side of a catch-up. A remote replica sends one request at a time, and the disk store
+//! answers it.
 
 use super::{Call, Conn, ConnId, Output, Server};
 use crate::shelf::{Event, Shelf};
@@ -9,9 +9,9 @@ use holdfast_wire::{
     catchup::{Answer, Question},
 };
 
-/// Replicas elsewhere that one disk serves as a source at a time; an answer holds up to 4 MiB.
+/// Maximum number of remote replicas that one disk serves at a time. Each reply holds up to 4 MiB.
 pub(super) const SOURCES_MAX: usize = 16;
-/// No log has an LSN above: at a million records a second, after 292,000 years.
+/// An upper bound on valid LSNs. At a million records per second, reaching it takes 292,000 years.
 const LSN_MAX: Lsn = Lsn::new(u64::MAX / 2);
 
 /// An inbound connection of a replica that catches up.
@@ -20,7 +20,7 @@ pub(super) struct SourceConn {
     pub(super) volume: VolumeId,
     pub(super) disk: DiskId,
     from: NodeId,
-    /// A question is open.
+    /// Whether a request is outstanding.
     asked: bool,
 }
 
@@ -31,7 +31,7 @@ impl SourceConn {
 }
 
 impl Server {
-    /// A replica asks over one connection at a time.
+    /// Closes a node's existing catch-up connection for the volume, since it may have only one.
     pub(super) fn replace_source(&mut self, volume: VolumeId, from: NodeId) {
         let same = |conn: &Conn| matches!(conn, Conn::Source(source) if source.volume == volume && source.from == from);
         let older = self.conns.iter().find(|(_, conn)| same(conn)).map(|(id, _)| *id);
@@ -47,7 +47,7 @@ impl Server {
         if open >= SOURCES_MAX { Err(Refusal::Full) } else { Ok(()) }
     }
 
-    /// A question on a catch-up connection.
+    /// Handles a request on a catch-up connection.
     pub fn question(&mut self, conn: ConnId, question: Question, shelf: &mut Shelf, now_ms: u64) {
         let Some(Conn::Source(source)) = self.conns.get_mut(&conn) else { return };
         let volume = source.volume;
@@ -74,7 +74,7 @@ impl Server {
         }
     }
 
-    /// The shelf has an answer.
+    /// Sends the disk store's answer to the requesting replica.
     pub(super) fn source_answers(&mut self, conn: ConnId, answer: Event) {
         let Some(Conn::Source(source)) = self.conns.get_mut(&conn) else { return };
         source.asked = false;

@@ -1,4 +1,4 @@
-//! One inbound stream: an engine elsewhere, and its replica here.
+//! The state of one replication stream from a remote engine to a local replica.
 
 use super::credits::Line;
 use crate::shelf::Tag;
@@ -6,18 +6,18 @@ use holdfast_types::{BlockRange, DiskId, Epoch, Generation, Lsn, NodeId, Replica
 use holdfast_wire::{StreamSession, StreamTag};
 use std::collections::{HashMap, VecDeque};
 
-/// How far an engine has got on its stream.
+/// The fencing state of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Connected; it has to ask for a promise first.
+    /// The engine is connected and must fence the replica first.
     Greeted,
-    /// The promise is on its way to stable storage.
+    /// The promise is being persisted.
     Fencing,
-    /// Everything else may be asked.
+    /// The promise is durable, and all requests are allowed.
     Promised,
 }
 
-/// Every legal step.
+/// The legal phase transitions.
 const STEPS: &[(Phase, Phase)] = {
     use Phase::{Fencing, Greeted, Promised};
     &[
@@ -31,7 +31,8 @@ const STEPS: &[(Phase, Phase)] = {
     ]
 };
 
-/// A question on a stream: what kind, since an engine uses its number for one of each.
+/// Identifies an outstanding request. It includes the kind, because an engine may use the same tag
+/// for one request of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Asked {
     Read(StreamTag),
@@ -39,17 +40,17 @@ pub(super) enum Asked {
     Reserve(StreamTag),
 }
 
-/// A read that waits for its turn.
+/// A read that is queued behind the stream's limit on bytes in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingRead {
-    /// No data is wanted.
+    /// Whether only authentication metadata is requested.
     pub(super) only_stamps: bool,
     pub(super) tag: StreamTag,
     pub(super) at: Lsn,
     pub(super) range: BlockRange,
 }
 
-/// See the module's documentation.
+/// An inbound replication stream.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) volume: VolumeId,
@@ -57,19 +58,19 @@ pub(super) struct Stream {
     pub(super) disk: DiskId,
     pub(super) from: NodeId,
     phase: Phase,
-    /// Of the fence that came last.
+    /// The epoch of the latest fence.
     pub(super) epoch: Epoch,
     pub(super) session: StreamSession,
-    /// Of the append that came last.
+    /// The replica set generation of the latest append.
     pub(super) generation: Generation,
     /// The last record that came, or that was there when the promise was made.
     pub(super) received: Lsn,
     /// The volume's size, as of that record.
     pub(super) blocks: u64,
-    /// Questions that are not answered yet; the shelf's tag once it was called.
+    /// The outstanding requests, each with its disk store tag once it has been submitted.
     pub(super) asked: HashMap<Asked, Option<Tag>>,
     pub(super) reads: VecDeque<WaitingRead>,
-    /// Bytes of reads that the shelf has in hand.
+    /// Bytes of reads in progress in the disk store.
     pub(super) read_bytes: u64,
     pub(super) line: Line,
 }
@@ -98,15 +99,17 @@ impl Stream {
         self.phase == phase
     }
 
+    /// Moves the stream to another phase.
+    ///
     /// # Panics
-    /// If the table has no such step.
+    /// If the transition is not in `STEPS`.
     pub(super) fn step(&mut self, to: Phase) {
         assert!(STEPS.contains(&(self.phase, to)), "no step from {:?} to {to:?}", self.phase);
         self.phase = to;
     }
 
-    /// Whether the range is within the volume. What the replica holds by now may be more than
-    /// what came on the stream: `held` is the size as of the last record that it fetched.
+    /// Whether the range is within the volume. A catch-up may have grown the replica without the
+    /// stream seeing it, so `held` supplies the replica's current size when needed.
     pub(super) fn has(&mut self, range: BlockRange, held: impl FnOnce() -> u64) -> bool {
         let Some(end) = range.start.get().checked_add(range.count) else { return false };
         if end > self.blocks {

@@ -1,6 +1,6 @@
-//! What an append must be to be taken, beside following the log: records that an
-//! engine can make, and no more of them than there is room for. Both are questions to
-//! a remote peer's message, so both are answered by a refusal.
+//! Admission control for appends. Besides continuing the log, an append must contain only
+//! well-formed records and must fit the available space. Appends come from remote peers, so a
+//! failed check is a rejection and never a panic.
 
 use super::{
     append::Appender,
@@ -13,22 +13,22 @@ use holdfast_types::{BlockRange, DISCARD_SLOTS_MAX, RECORD_BLOCKS_MAX, SLOT_BLOC
 use holdfast_wire::{ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal};
 use std::collections::BTreeSet;
 
-/// What may be unapplied beyond twice the limit: memory, for what several engines sent on
-/// the same credits.
+/// Unapplied bytes tolerated beyond twice the limit, for when several engines spend the same
+/// credits.
 const OVERRUN_BYTES_MAX: u64 = 64 << 20;
-/// What may be unsettled, as parts of the limit: more than one engine is told of, less
-/// than what makes others wait.
+/// The cap on unsettled bytes, as a fraction of the unapplied limit. It is more than one engine's
+/// credits, and less than would stall other volumes.
 const UNSETTLED_MAX: (u64, u64) = (3, 2);
-/// Data goes into fresh slots while so many others are free, or a part of them on a small disk:
-/// what an engine has under way at most, in records.
+/// Writes use fresh slots only while this many other slots are free (or an eighth of a small disk).
+/// It equals an engine's limit on records in flight.
 const SPARE_SLOTS: u64 = 8192;
 const SPARE_PART: u64 = 8;
-/// Records that an epoch begins with: its start, and the volume's new size.
+/// Maximum number of records that open an epoch: the epoch start and a resize.
 const BEGIN_RECORDS_MAX: usize = 2;
 
 impl Appender<'_> {
-    /// Whether there is room for new records. Engines on several nodes may each have been
-    /// told of the same room, so even one that minds its credits can be refused.
+    /// Checks that there is memory and WAL space for new records. Several engines may have been
+    /// offered the same space, so even one that respects its credits can be rejected.
     pub(super) fn may_take(
         &self,
         at: VolIx,
@@ -59,13 +59,13 @@ impl Appender<'_> {
         if !begins && (memory || ring) { Err(Refusal::Full) } else { Ok(()) }
     }
 
-    /// Whether there are slots for the data of new records: applying must never lack one. An
-    /// engine sends also to those of its members that have no room for what the others have.
+    /// Checks that there are slots for the new records, because applying must never run out. An
+    /// engine also sends records to replicas that have less space than the rest.
     ///
-    /// True: so many that data may go into fresh ones too. On a nearly full disk it goes where the
-    /// slot has its place: an engine counts on that for what it overwrites, and on the slots
-    /// that are free for other records. They may all come at once and from another
-    /// engine, that has to bring a quorum what one replica alone holds.
+    /// Returns `true` if there are enough to use fresh slots as well. A nearly full disk overwrites
+    /// mapped slots in place instead. Engines rely on overwrites needing no space, and on the free
+    /// slots remaining available for other records. Those may all arrive at once, from a new engine
+    /// that must replicate what only one replica holds.
     pub(super) fn may_place(&mut self, at: VolIx, new: &[Record]) -> Result<bool, Refusal> {
         let available = self.storage.available();
         let writes = || {
@@ -105,7 +105,7 @@ impl Appender<'_> {
     }
 }
 
-/// Whether a record is one that an engine may make; `blocks` is the volume's size.
+/// Whether a record is well formed. `blocks` is the volume's size, and a resize updates it.
 pub(super) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
     match &record.op {
         RecordOp::Write { range, data, crcs } => {
@@ -130,7 +130,7 @@ pub(super) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
     }
 }
 
-/// Whether a record is one of an encrypted volume, or of a plain one.
+/// Whether a record is valid for the volume's encryption setting.
 fn suits(record: &Record, encrypted: bool) -> bool {
     match &record.op {
         RecordOp::Write { crcs, .. } => crcs.suit(encrypted),

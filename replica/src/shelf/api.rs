@@ -1,4 +1,4 @@
-//! What a shelf is asked and what it says.
+//! The options, events, errors and reports of the disk store's public interface.
 
 use super::{
     copy::COPY_BYTES_MAX,
@@ -14,55 +14,56 @@ use std::sync::Arc;
 
 pub use holdfast_wire::ReadSegments;
 
-/// The caller's number for a call that is answered by an [`Event`].
+/// A caller-chosen id that matches a call to the [`Event`] that answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tag(pub u64);
 
-/// Allocation state in address order: blocks, and whether they hold data.
+/// Allocation state in address order. Each run is a block count and whether those blocks hold data.
 pub type Extents = Vec<(u64, bool)>;
 
-/// How a disk is laid out; fixed when it is formatted.
+/// The layout that a disk is formatted with.
 #[derive(Clone, Debug)]
 pub struct FormatOptions {
     /// Bytes of a WAL segment; a multiple of 1 MiB.
     pub segment_bytes: u32,
     /// Segments in the WAL's ring; at least 4.
     pub segments: u32,
-    /// Bytes that slots may take at most; `None`: all that the root has. A
-    /// directory's data file grows towards it, a device has it from the start.
+    /// Maximum size of the slot area in bytes, or `None` to use all available space. In a directory
+    /// the data file grows towards this size. A device has it from the start.
     pub capacity_bytes: Option<u64>,
 }
 
-/// How a disk is run.
+/// Runtime settings of a disk store.
 #[derive(Clone, Debug)]
 pub struct ShelfOptions {
-    /// Logged and not yet applied, in bytes of WAL, before appends wait (default 256 MiB).
+    /// Limit on WAL bytes that are logged but not applied, above which backpressure delays appends
+    /// (default 256 MiB).
     pub unapplied_bytes_max: u64,
-    /// Payload of unapplied records kept in memory; above it they are read back from the WAL.
+    /// Memory budget for the payload of unapplied records. The rest is read back from the WAL.
     pub payload_cache_bytes: u64,
-    /// Map pages kept in memory, dirty ones included.
+    /// Memory budget for map pages, including dirty ones.
     pub map_cache_bytes: u64,
-    /// How much free space stays with the data, and for how long.
+    /// How much free space the data area retains, and for how long.
     pub spare: SpareSpace,
-    /// Data in one answer to a replica that fetches slots, but for a single slot that has more.
+    /// Maximum data in one reply to a replica that is fetching slots. A single slot may exceed it.
     pub slots_bytes_max: usize,
 }
 
 impl ShelfOptions {
-    /// For real disks.
+    /// The production value of `slots_bytes_max`.
     pub const SLOTS_BYTES: usize = COPY_BYTES_MAX;
 }
 
-/// What becomes of free space. The default is for real disks.
+/// The policy for preallocating and returning free space. The default suits production.
 #[derive(Clone, Copy, Debug)]
 pub struct SpareSpace {
-    /// Slots that the data area grows by at least (default 1024, 64 MiB). Two to three times as
-    /// much is kept ready to be written.
+    /// Minimum number of slots by which the data area grows (default 1024, or 64 MiB). Two to three
+    /// times this amount is kept ready for writes.
     pub step_slots: u64,
-    /// More than that is given back when it has been there for so long: what is freed may be
-    /// used again at once (default 3 s).
+    /// How long excess free space is kept before it is returned, because freed space is often
+    /// reused at once (default 3 s).
     pub for_ms: u64,
-    /// After so long a little is given back also while the disk is in use (default 60 s).
+    /// After this long, excess space is returned gradually even if the disk is busy (default 60 s).
     pub at_most_ms: u64,
 }
 
@@ -77,17 +78,17 @@ impl Default for SpareSpace {
 pub struct NewVolume {
     /// The volume.
     pub volume: VolumeId,
-    /// This copy.
+    /// The id of the new replica.
     pub replica: ReplicaId,
     /// The volume's history.
     pub history: HistoryId,
-    /// Size in blocks, until a record of the log says another; 0 where the log is to say it.
+    /// Size in blocks, until a resize record changes it. Use 0 if the log will supply the size.
     pub blocks: u64,
-    /// Its engines encrypt: each block comes with a stamp.
+    /// Whether the volume is encrypted, so that each block has authentication metadata.
     pub encrypted: bool,
 }
 
-/// What the shelf has to say.
+/// A notification from the disk store, or its answer to a call.
 #[derive(Debug)]
 pub enum Event {
     /// Records are on stable storage.
@@ -96,129 +97,129 @@ pub enum Event {
     Refused {
         /// The volume.
         volume: VolumeId,
-        /// The append's stream.
+        /// The session on which the append arrived.
         session: StreamSession,
-        /// Why.
+        /// The reason for the rejection.
         refusal: Refusal,
     },
     /// Answer to [`Shelf::fence`](super::Shelf::fence).
     Promised {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
         /// The promise, on stable storage.
         result: Result<Promise, Refusal>,
     },
     /// Answer to [`Shelf::truncate`](super::Shelf::truncate).
     Truncated {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
         /// The truncation is on stable storage.
         result: Result<(), Refusal>,
     },
     /// Answer to [`Shelf::read`](super::Shelf::read).
     Read {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
         /// Exactly the blocks asked for.
         result: Result<ReadSegments, ReadError>,
     },
     /// Answer to [`Shelf::status`](super::Shelf::status).
     Status {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// Runs that together cover the range asked for, or the first of very many.
+        /// Runs that cover the requested range, or only its beginning if there are too many.
         result: Result<Extents, ReadError>,
     },
     /// Answer to [`Shelf::reserve`](super::Shelf::reserve).
     Reserved {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// Whether the range can be written; space for it is set aside until it is.
+        /// Whether the range can be written. If so, its space stays reserved until the write.
         granted: bool,
     },
     /// Answer to [`Shelf::create_volume`](super::Shelf::create_volume), [`Shelf::delete_volume`](super::Shelf::delete_volume),
     /// [`Shelf::set_floor`](super::Shelf::set_floor), [`Shelf::reset`](super::Shelf::reset) and
     /// [`Shelf::begin_history`](super::Shelf::begin_history).
     VolumeChanged {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// On stable storage.
+        /// On success, the change is durable.
         result: Result<(), ShelfError>,
     },
     /// Answer to [`Shelf::source_open`](super::Shelf::source_open).
     SourceOpened {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// Where the source stands.
+        /// The state of the source replica.
         result: Result<Opened, ReadError>,
     },
     /// Answer to [`Shelf::source_slots`](super::Shelf::source_slots).
     SourceSlots {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// Slots in address order; where to go on, unless that was all; and how far
-        /// the source had applied: no slot is newer.
+        /// The slots in address order, the slot to resume from (`None` at the end), and the
+        /// source's applied LSN, which no returned slot is newer than.
         result: Result<(Vec<SlotCopy>, Option<SlotNo>, Lsn), ReadError>,
     },
     /// Answer to [`Shelf::source_records`](super::Shelf::source_records).
     SourceRecords {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// Records in order, from the one asked for on; the epoch of the one before;
-        /// and up to where all is known to be committed.
+        /// The records in order from the requested LSN, the epoch of the preceding record, and the
+        /// highest LSN known to be committed.
         result: Result<(Vec<Record>, Epoch, Lsn), ReadError>,
     },
     /// Answer to [`Shelf::fill`](super::Shelf::fill).
     Filled {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// All slots are here; durable with the next checkpoint. After an error
-        /// some may be.
+        /// On success, all slots are stored and become durable with the next checkpoint. After an
+        /// error, some of them may be stored.
         result: Result<(), FillError>,
     },
     /// Answer to [`Shelf::fill_done`](super::Shelf::fill_done).
     FillDone {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// The log goes on above, on stable storage.
+        /// On success, the log's new starting point is durable.
         result: Result<(), FillError>,
     },
     /// Answer to [`Shelf::settle_all`](super::Shelf::settle_all).
     SettledAll {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
-        /// All up to here is applied, and the log holds nothing above.
+        /// The applied LSN. The log holds no records above it.
         result: Result<Lsn, Refusal>,
     },
     /// Answer to [`Shelf::digest`](super::Shelf::digest).
     Digest {
-        /// The call.
+        /// The tag of the call.
         tag: Tag,
         /// The slots in address order.
         result: Result<Vec<SlotDigest>, ReadError>,
     },
-    /// Credits grew after having been short.
+    /// Space credits increased after a shortage.
     CreditsGrew,
-    /// The disk failed; nothing more is logged. Said once.
+    /// The disk failed and nothing more will be logged. This event is emitted once.
     DiskFailed(DiskError),
 }
 
 /// Why a read failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The replica does not answer.
+    /// The replica rejected the read.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// A block does not match its checksum, also when read again.
     #[error("block {block} does not match its checksum")]
     Corrupt {
-        /// Which.
+        /// The number of the corrupt block in the volume.
         block: u64,
     },
-    /// What was there at the LSN asked for has been overwritten by what came after.
+    /// The version at the requested LSN has been overwritten by later records.
     #[error("the replica has applied all up to LSN {applied}, which is above what was asked for")]
     Overwritten {
-        /// Applied, or being applied.
+        /// The highest LSN that is applied or being applied.
         applied: Lsn,
     },
     /// The device failed.
@@ -226,17 +227,17 @@ pub enum ReadError {
     Disk(#[from] DiskError),
 }
 
-/// The log that a disk is to have.
+/// The desired geometry and location of a disk's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WantedLog {
     /// Bytes of a segment; a multiple of 1 MiB.
     pub segment_bytes: u32,
     /// Segments; at least 4.
     pub segments: u32,
-    /// On the disk that the log was given for its own, not on that of the data.
+    /// Whether the WAL belongs on its dedicated disk instead of the data disk.
     pub apart: bool,
-    /// Only once the log that there is has been written full: whoever hardly writes needs no
-    /// larger one.
+    /// Whether to wait until the current WAL has been filled once. A disk that is rarely written
+    /// does not need a larger one.
     pub once_used: bool,
 }
 
@@ -249,36 +250,36 @@ pub enum ShelfError {
     /// Formatted already.
     #[error("the disk already holds a Holdfast store; give an empty one")]
     AlreadyFormatted,
-    /// A directory with files of something else, which a format must not destroy.
+    /// The directory contains unrelated files, which a format must not destroy.
     #[error("{0}; give an empty directory")]
     Foreign(String),
-    /// A device that holds something, which a format must not destroy.
+    /// The device contains data, which a format must not destroy.
     #[error(
         "it holds {held}; give an empty disk, or destroy what it holds with --overwrite {fingerprint}"
     )]
     Occupied {
-        /// What.
+        /// A description of the existing contents.
         held: String,
-        /// What stands for it, and gives leave to overwrite it.
+        /// The fingerprint of the contents, which the operator passes to permit overwriting them.
         fingerprint: Fingerprint,
     },
-    /// A layout that no disk can have.
+    /// The requested layout is invalid.
     #[error("{0}")]
     Options(String),
-    /// A later version wrote it.
+    /// A newer release wrote the disk.
     #[error(
         "on-disk format {found} is newer than {supported}, which this version understands; upgrade holdfast"
     )]
     NewerFormat {
-        /// On disk.
+        /// The format version found on disk.
         found: u32,
-        /// Ours.
+        /// The newest format version that this release reads.
         supported: u32,
     },
     /// Both superblocks are damaged, or what they point to is.
     #[error("the store is damaged: {0}; restore it from another replica")]
     Damaged(String),
-    /// The log lies on a disk of its own, which is not there.
+    /// The WAL is on a separate disk, which is missing.
     #[error("{0}")]
     LogAway(String),
     /// Too small for the layout asked for.
@@ -287,28 +288,28 @@ pub enum ShelfError {
          (--wal-segments, --wal-segment-mib)"
     )]
     TooSmall {
-        /// Bytes there.
+        /// The size of the disk in bytes.
         available: u64,
         /// Bytes needed.
         needed: u64,
     },
-    /// The volume is there already.
+    /// The disk already has a replica of the volume.
     #[error("a replica of volume {0} is on this disk already")]
     VolumeExists(VolumeId),
-    /// The disk has as many as it can list.
+    /// The disk has reached its limit on replicas.
     #[error("the disk holds as many replicas as it can; delete some or use another disk")]
     TooManyVolumes,
-    /// It is not.
+    /// The disk has no replica of the volume.
     #[error("no replica of volume {0} is on this disk")]
     NoVolume(VolumeId),
-    /// The replica cannot start over yet.
+    /// The replica cannot be reset until the current engine has fenced it.
     #[error(
         "no engine of epoch {epoch} has asked the replica of volume {volume} since its disk was opened"
     )]
     Unheard {
         /// The volume.
         volume: VolumeId,
-        /// The epoch.
+        /// The epoch whose engine has not fenced the replica.
         epoch: Epoch,
     },
     /// The replica has promised a higher epoch than the one it is asked under.
@@ -318,7 +319,7 @@ pub enum ShelfError {
     Fenced {
         /// The volume.
         volume: VolumeId,
-        /// The promise.
+        /// The epoch that the replica has promised.
         promised: Epoch,
     },
     /// A device operation failed.
@@ -327,21 +328,21 @@ pub enum ShelfError {
     /// Opening a file failed.
     #[error("{context}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         context: String,
-        /// What the system said.
+        /// The error from the operating system.
         source: std::io::Error,
     },
 }
 
-/// What opening a disk found.
+/// The result of recovering a disk.
 #[derive(Clone, Debug)]
 pub struct RecoveryReport {
     /// Records found in the WAL and indexed.
     pub records: u64,
     /// Bytes of WAL read.
     pub wal_bytes: u64,
-    /// Why the log ended where it did, in words.
+    /// A human-readable explanation of where and why the log ended.
     pub end: String,
     /// The log may have lost what it acknowledged: the disk's replicas do not vote.
     pub suspect: bool,
@@ -352,38 +353,38 @@ pub struct RecoveryReport {
 pub struct VolumeReport {
     /// The volume.
     pub volume: VolumeId,
-    /// This copy.
+    /// The id of this replica.
     pub replica: ReplicaId,
     /// The volume's history.
     pub history: HistoryId,
     /// Size in blocks.
     pub blocks: u64,
-    /// Its engines encrypt: each block comes with a stamp.
+    /// Whether the volume is encrypted, so that each block has authentication metadata.
     pub encrypted: bool,
     /// Highest epoch promised.
     pub promised: Epoch,
     /// Last record held.
     pub last_lsn: Lsn,
-    /// All up to here is on stable storage.
+    /// The highest LSN on stable storage.
     pub durable_lsn: Lsn,
-    /// All up to here is known to be committed.
+    /// The highest LSN known to be committed.
     pub commit_lsn: Lsn,
-    /// All up to here is in the store.
+    /// The highest LSN applied to the slot store.
     pub applied_lsn: Lsn,
-    /// The store may hold slots as of up to here, fetched from a source; above
+    /// The slot store may hold slots fetched from a peer that are as new as this LSN. It exceeds
     /// `applied_lsn` while a catch-up is unfinished.
     pub fetched_lsn: Lsn,
     /// First LSN of each epoch.
     pub epochs: Vec<EpochSpan>,
-    /// Its log is suspect: it may have lost what it acknowledged and promised.
+    /// Whether the replica may have lost acknowledged records or promises.
     pub suspect: bool,
-    /// A page of its map was damaged: it is suspect, and never trusted again. It is to be deleted.
+    /// Whether a map page was damaged. Such a replica is permanently suspect and must be deleted.
     pub map_lost: bool,
-    /// It may answer fences. A suspect replica may not until it was told how high its lost
-    /// promises can have been ([`Shelf::set_floor`](super::Shelf::set_floor)).
+    /// Whether the replica may answer fences. A suspect replica may not until it has an upper bound
+    /// on its lost promises ([`Shelf::set_floor`](super::Shelf::set_floor)).
     pub floored: bool,
-    /// The highest epoch that an engine was promised since the disk was opened; zero: none.
+    /// The highest epoch promised to an engine since the disk was opened, or zero if none.
     pub heard: Epoch,
-    /// What was given to be kept with it ([`Shelf::set_memo`](super::Shelf::set_memo)).
+    /// The replica's label ([`Shelf::set_memo`](super::Shelf::set_memo)).
     pub memo: Arc<[u8]>,
 }

@@ -1,8 +1,8 @@
-//! Taking records: into the log and the index at once, into the WAL at the end of the turn
-//! (`intake`), acknowledged when they are on stable storage (`journal`).
+//! The start of a replica's write path. Records enter the in-memory log and the index at once, go
+//! to the WAL at the end of the turn (`intake`), and are acknowledged once durable (`journal`).
 //!
-//! Small writes go into the WAL with their payload. Writes of whole slots go
-//! straight into slots of the data area (`fresh`).
+//! Small writes are stored in the WAL with their payload. Writes of whole slots go directly to
+//! newly allocated slots in the data area (`fresh`).
 
 use super::{
     clock::Clock,
@@ -19,7 +19,7 @@ use super::{
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Append, Record, RecordOp, Refusal};
 
-/// Takes records, and the word of what is committed.
+/// Handles appends and commit notifications.
 pub(super) struct Appender<'a> {
     pub(super) replicas: &'a mut Replicas,
     pub(super) journal: &'a mut Journal,
@@ -30,7 +30,8 @@ pub(super) struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Takes the new records out of an append, or refuses all of it.
+    /// Accepts the records of an append that the log does not yet hold, or rejects the whole
+    /// append.
     pub(super) fn try_append(&mut self, append: &mut Append) -> Result<(), Refusal> {
         let at = self.replicas.serving(append.volume)?;
         if self.health.has_failed() {
@@ -69,7 +70,8 @@ impl Appender<'_> {
         }
     }
 
-    /// `plenty`: there are slots for all that comes with it, also fresh ones.
+    /// Adds one record to the log and queues it for the WAL. `plenty` means that there are enough
+    /// free slots for the whole append, including fresh slots.
     fn take_record(&mut self, at: VolIx, record: Record, plenty: bool) {
         let lsn = record.lsn;
         let op = match record.op {

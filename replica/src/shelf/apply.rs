@@ -1,11 +1,10 @@
-//! Applying one slot: the newest settled version of each block, from however
-//! many records, becomes the slot's data and its map record.
+//! Applies records to one slot. The newest settled version of each block, merged from any number of
+//! records, becomes the slot's data and map record.
 //!
-//! Data is written in place: into the slot's place in the map; or, when a fresh
-//! write is among the versions, into that fresh slot, which takes the place
-//! over. Writing in place is safe because everything that is overwritten is
-//! still in the log, which is known to be durable up to there, and reads are
-//! served from the log until the map record says otherwise.
+//! Data is written in place, to the physical slot in the map. If one of the versions is a
+//! fresh-slot write, the data goes to that slot instead, and it replaces the mapped one. Writing in
+//! place is safe because the new content of every overwritten block is durable in the WAL, and
+//! reads are served from the WAL until the map record is updated.
 
 use super::{
     find::{Finder, bits},
@@ -47,10 +46,10 @@ pub(super) struct SlotTask {
     waiting: u32,
 }
 
-/// What becomes of the map record.
+/// The effect of applying on the slot's map record.
 #[derive(Clone, Copy, Debug)]
 enum Outcome {
-    /// It is right as it is; whether it has a place.
+    /// The record is unchanged. The flag tells whether it has a physical slot.
     Stays(bool),
     Becomes(MapRecord),
 }
@@ -79,7 +78,7 @@ impl SlotTask {
         }
     }
 
-    /// Notes that block `i` is at `offset` of the log's file.
+    /// Records that block `i` must be read from `offset` in the WAL's file.
     fn read_from_log(&mut self, i: usize, offset: u64) {
         if let Some(last) = self.reads.last_mut()
             && last.first + last.count == i
@@ -92,7 +91,7 @@ impl SlotTask {
     }
 }
 
-/// Applies the slots of a piece. An error is a failure of the disk, for the caller to take up.
+/// Applies the slots of a piece. Any error is a disk failure that the caller must handle.
 pub(super) struct Applier<'a> {
     pub(super) piece: &'a mut Piece,
     pub(super) tasks: &'a mut Slab<SlotTask>,
@@ -107,7 +106,7 @@ impl Applier<'_> {
         Finder { store: &mut self.storage.store, replicas: self.replicas, ring: self.ring }
     }
 
-    /// Starts slots of the piece, until there are `at_a_time`.
+    /// Starts applying further slots until `at_a_time` are in progress.
     pub(super) fn apply_more(&mut self, at_a_time: usize) -> Result<(), DiskError> {
         let mut in_turn = APPLY_IN_TURN_MAX;
         while self.tasks.len() < at_a_time && in_turn > 0 {
@@ -120,7 +119,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Merges the slot's settled records; waits for its map leaf if need be.
+    /// Merges the slot's settled records and starts the I/O. Suspends if the map leaf must be
+    /// loaded.
     pub(super) fn start_apply(&mut self, number: u32) -> Result<(), DiskError> {
         let Some(task) = self.tasks.get_mut(number) else { return Ok(()) };
         let (at, slot) = (task.volume, task.slot);
@@ -220,7 +220,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Payload that was only in the log has come.
+    /// Verifies payload read back from the WAL, and writes the slot once all of it has arrived.
     pub(super) fn apply_read(
         &mut self,
         number: u32,
@@ -257,7 +257,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Writes the slot's new blocks, neighbours together.
+    /// Writes the slot's new blocks, merging adjacent ones into one operation.
     fn write_slot(&mut self, number: u32) {
         let Some(task) = self.tasks.get_mut(number) else { return };
         if let Outcome::Becomes(MapRecord { phys: Some(place), .. }) = task.outcome {
@@ -304,7 +304,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// The slot's data is where it belongs: map and index follow, at once.
+    /// Updates the map and the index together, once the slot's data has been written.
     fn slot_applied(&mut self, number: u32) {
         let Some(task) = self.tasks.remove(number) else { return };
         let (at, slot) = (task.volume, task.slot);
@@ -334,14 +334,14 @@ impl Applier<'_> {
     }
 }
 
-/// The newest versions over what the map has.
+/// Merges records, newest first, over a slot's existing map record.
 struct Merge {
     map: Option<MapRecord>,
     wanted: BlockMask,
     newest: Lsn,
     mask: BlockMask,
     crcs: [u32; SLOT_BLOCKS],
-    /// Where the slot goes, if a record decides it.
+    /// The new physical slot, if the merge assigns one.
     place: Option<PhysSlot>,
     stores_data: bool,
 }
@@ -363,7 +363,8 @@ impl Merge {
         self.map.and_then(|map| map.phys)
     }
 
-    /// The blocks that the next older record decides: none if the map has it already.
+    /// Returns the blocks that the next older record supplies, or none if the map already includes
+    /// it.
     fn take(&mut self, lsn: Lsn, covers: BlockMask) -> BlockMask {
         if self.map.is_some_and(|map| lsn <= map.lsn) {
             return 0;
@@ -379,7 +380,7 @@ impl Merge {
         self.crcs[i] = crc;
     }
 
-    /// The blocks that stay as the map has them.
+    /// Returns the blocks that keep their mapped content.
     fn kept(&self) -> BlockMask {
         self.map.map_or(0, |map| map.mask & self.wanted)
     }

@@ -1,5 +1,5 @@
-//! Catch-ups that wait until something is applied here: a source before it says where it stands, a
-//! sink before it fetches slots.
+//! Catch-up calls that wait for records to be applied. A source waits before it reports its state,
+//! and a sink waits before it fetches slots.
 
 use super::{
     Event, Tag, clock::Clock, health::Health, out::Out, replica::VolIx, replicas::Replicas,
@@ -7,8 +7,8 @@ use super::{
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Refusal, catchup::Opened};
 
-/// Sources that apply before they answer, at most; the one that waits longest gives way,
-/// whoever asked may be gone.
+/// Maximum number of waiting source calls. The oldest is rejected first, since its requester may be
+/// gone.
 const OPENS_MAX: usize = 16;
 
 /// A source that applies before it answers.
@@ -19,7 +19,7 @@ struct Open {
     until: Lsn,
 }
 
-/// See the module's documentation.
+/// The catch-up calls that are waiting for an apply pass.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     /// Sources that apply before they answer.
@@ -33,7 +33,7 @@ impl Awaited {
         !self.opens.is_empty()
     }
 
-    /// Whether someone waits for what a round can apply now.
+    /// Whether an apply pass could satisfy a waiting call now.
     pub(super) fn is_due(&self, replicas: &Replicas) -> bool {
         let settles = |(_, at): &(Tag, VolIx)| {
             replicas.get(*at).is_some_and(|volume| {
@@ -51,8 +51,8 @@ impl Awaited {
         })
     }
 
-    /// Ends holds that keep a source or a sink from applying what a catch-up waits for: whoever compares
-    /// waits for that catch-up in turn.
+    /// Ends the holds that block what a catch-up is waiting for. The comparison that set the hold
+    /// is itself waiting for that catch-up.
     pub(super) fn end_holds(&self, replicas: &mut Replicas) {
         let sources = self.opens.iter().map(|open| (open.volume, Some(open.until)));
         let sinks = self.settling.iter().map(|(_, at)| (*at, None));
@@ -66,7 +66,7 @@ impl Awaited {
     }
 }
 
-/// Takes these calls, and answers them.
+/// Registers and answers the waiting calls.
 pub(super) struct Awaiter<'a> {
     pub(super) awaited: &'a mut Awaited,
     pub(super) clock: &'a mut Clock,
@@ -142,8 +142,7 @@ impl Awaiter<'_> {
         self.awaited.settling.push((tag, at));
     }
 
-    /// Answers those who wait until something is applied, and those who wait for
-    /// what has gone.
+    /// Answers the calls whose records have been applied, or whose replica or disk is gone.
     pub(super) fn turn_applied(&mut self) {
         self.turn_opens();
         let mut at = 0;

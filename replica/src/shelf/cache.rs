@@ -1,5 +1,4 @@
-//! What unapplied records take: the sums that limits are held against, and the
-//! payload that is kept in memory beside the log.
+//! Accounting for unapplied records, and the in-memory cache of their payload.
 
 use super::{
     record::{LogOp, LogRecord},
@@ -11,13 +10,13 @@ use holdfast_types::Lsn;
 use holdfast_wal::EntryId;
 use std::collections::VecDeque;
 
-/// Entries of the list of droppable payloads before it is first swept.
+/// Length that the list of evictable payloads must reach before it is first swept.
 const CACHE_SWEEP_MIN: usize = 4096;
 
 /// Payload of unapplied records in memory.
 #[derive(Debug)]
 pub(super) struct PayloadCache {
-    /// Durable ones, oldest first; some have gone meanwhile.
+    /// Durable, and so evictable, payloads, oldest first. Some entries may be stale.
     droppable: VecDeque<(VolIx, Lsn, EntryId)>,
     sweep_at: usize,
     bytes_max: u64,
@@ -26,9 +25,9 @@ pub(super) struct PayloadCache {
 /// Sums over all unapplied records, in bytes.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    /// What counts against the limit.
+    /// The total charge against the unapplied limit.
     pub(super) unapplied: u64,
-    /// Volumes that have a part in it.
+    /// Number of volumes with unapplied records.
     pub(super) active: u64,
     /// The part of it that is settled.
     pub(super) settled: u64,
@@ -48,7 +47,7 @@ pub(super) struct Share {
 }
 
 impl Counts {
-    /// Takes a record in that comes into the log, not settled yet; what it is charged.
+    /// Accounts for a new, unsettled record, and returns its charge.
     pub(super) fn add(&mut self, share: &mut Share, op: &LogOp) -> u64 {
         if let LogOp::Write { payload: Some(payload), .. } = op {
             self.cached += payload.len() as u64;
@@ -66,7 +65,7 @@ impl Counts {
         share.settled += charge;
     }
 
-    /// Takes a record out that leaves the log.
+    /// Removes the charge of a record that leaves the log.
     pub(super) fn remove(&mut self, share: &mut Share, record: &LogRecord, settled: bool) {
         let charge = record.op.charge();
         self.unapplied -= charge;
@@ -89,7 +88,7 @@ impl PayloadCache {
         Self { droppable: VecDeque::new(), sweep_at: CACHE_SWEEP_MIN, bytes_max }
     }
 
-    /// The record is durable in `entry`: its payload can be read back from there.
+    /// Makes a record's payload evictable, because it is durable in `entry` and can be read back.
     pub(super) fn note_durable(&mut self, at: VolIx, lsn: Lsn, entry: EntryId, op: &LogOp) {
         if let LogOp::Write { payload: Some(_), .. } = op {
             self.droppable.push_back((at, lsn, entry));

@@ -1,8 +1,8 @@
-//! Carrying forward: records below a round's cut that are not settled are logged
-//! again, so that one volume that stands still never pins the log.
+//! Carry-forward. Records below an apply pass's cut that cannot be applied yet are logged again, so
+//! that one stalled volume never pins the WAL.
 //!
-//! A copy takes over when it is durable; until then reads and a crash find the
-//! original. What is only in the log is read back first.
+//! A copy replaces its original once it is durable. Until then, reads and recovery use the
+//! original. Payload that is no longer cached is first read back from the WAL.
 
 use super::{
     clock::Clock,
@@ -24,21 +24,21 @@ use holdfast_types::{
 };
 use holdfast_wal::{AppendError, Entry, EntryId};
 
-/// Payloads read back at the same time (4 MiB).
+/// Maximum number of payloads being read back at once (4 MiB).
 const CARRY_READS_MAX: usize = 16;
-/// Part of a segment that copies leave for promises and epoch starts: with these
-/// even a ring full of copies, left by crashes in the middle of carrying, gets
-/// settled and empty. Frames for 2048 of them with segments of 64 MiB.
+/// Copies leave a segment divided by this value free for promises and epoch starts. With those,
+/// even a ring filled with copies by repeated crashes can be settled and emptied. With 64 MiB
+/// segments, that is room for 2048 frames.
 const KEPT_FOR_EPOCHS_DIVISOR: u64 = 8;
 
-/// Records on their way forward.
+/// The progress of carry-forward in the current pass.
 #[derive(Debug, Default)]
 pub(super) struct Carry {
-    /// Where to go on looking: volume and the LSN looked at last.
+    /// The volume being scanned. `lsn` is the last record examined in it.
     volume: u32,
     lsn: Lsn,
     tasks: Slab<CarryTask>,
-    /// Tasks whose payload has come.
+    /// Tasks whose payload has been read back.
     ready: Vec<u32>,
 }
 
@@ -50,7 +50,7 @@ struct CarryTask {
     payload: Option<Buf>,
 }
 
-/// Why carrying cannot go on.
+/// The reason that carry-forward is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stuck {
     /// It waits for the disk.
@@ -73,12 +73,12 @@ pub(super) struct Carrier<'a> {
     pub(super) out: &'a mut Out,
     pub(super) replicas: &'a Replicas,
     pub(super) clock: &'a Clock,
-    /// The entries that lie below the cut.
+    /// The last entry below the cut.
     pub(super) upto: EntryId,
 }
 
 impl Carrier<'_> {
-    /// Logs again what can be, reads back what must be; `Ok` when nothing is left.
+    /// Logs copies and starts the reads that they need. Returns `Ok` when nothing is left to carry.
     pub(super) fn carry_more(&mut self) -> Result<(), Stuck> {
         while let Some(number) = self.carry.ready.pop() {
             let Some(task) = self.carry.tasks.get_mut(number) else { continue };

@@ -1,11 +1,11 @@
-//! Whether clients use the disk. What is copied to and from it for other replicas gives way to them: it goes in
-//! small pieces, each of which a client's request may have to wait for, with pauses between them.
+//! Detects client activity on the disk. Catch-up traffic yields to clients: it is then split into
+//! small transfers with pauses, because a client request may have to wait for each transfer.
 
-/// The calls that clients' reads and writes lead to.
+/// Counts client reads and writes between ticks.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     calls: u64,
-    /// At the last tick.
+    /// The value of `calls` at the last tick.
     seen: u64,
     are_there: bool,
 }

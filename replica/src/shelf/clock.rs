@@ -1,20 +1,21 @@
-//! The time, as far as it is told, and how long ago anything happened.
+//! The time supplied by the caller's ticks, and detection of idle periods.
 
 use super::clients::Clients;
 
-/// Without new records for this long, what is left is applied.
+/// After this long without changes, all remaining records are applied.
 const IDLE_MS: u64 = 2000;
-/// So long nobody has written anything in a quiet hour.
+/// After this long without changes, the disk counts as quiet and background work runs at full
+/// speed.
 const QUIET_MS: u64 = 300;
 
-/// See the module's documentation.
+/// The time of the last tick, and how long the disk has been idle.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     pub(super) clients: Clients,
     now_ms: u64,
     /// Counts calls that change something.
     activity: u64,
-    /// At the last tick.
+    /// The value of `activity` at the last tick.
     activity_seen: u64,
     idle_since_ms: u64,
 }
@@ -24,7 +25,7 @@ impl Clock {
         self.now_ms
     }
 
-    /// A call has changed something.
+    /// Records a call that changed something.
     pub(super) fn note_activity(&mut self) {
         self.activity += 1;
     }
@@ -38,12 +39,12 @@ impl Clock {
         }
     }
 
-    /// Whether nobody writes.
+    /// Whether nothing has changed for `QUIET_MS`.
     pub(super) fn is_quiet(&self) -> bool {
         self.has_rested(QUIET_MS)
     }
 
-    /// Whether nobody has written for so long that what is left is applied.
+    /// Whether nothing has changed for `IDLE_MS`.
     pub(super) fn is_idle(&self) -> bool {
         self.has_rested(IDLE_MS)
     }

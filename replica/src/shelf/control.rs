@@ -1,9 +1,9 @@
-//! Control: promises, truncation, creation and deletion of replicas. Each is an
-//! entry of the WAL in order with the records, and is answered when that entry
-//! is on stable storage (I8); what it refuses it refuses at once.
+//! Control operations: promises, truncation, and the creation and deletion of replicas. Each is a
+//! WAL entry ordered with the records, and is answered once that entry is durable (invariant I8).
+//! Invalid requests are rejected immediately.
 //!
-//! A damaged log takes no entries. There, promises are made durable by a
-//! checkpoint that leaves the log as it is; nothing else is accepted.
+//! A damaged WAL accepts no entries. Promises are then persisted by a checkpoint that leaves the
+//! WAL unchanged, and all other control operations are rejected.
 
 use super::{
     Event, NewVolume, ShelfError, Tag,
@@ -30,12 +30,12 @@ use holdfast_wal::EntryId;
 use holdfast_wire::{Fence, Promise, Refusal, Truncate};
 use std::sync::Arc;
 
-/// A call that is on its way to stable storage.
+/// A control operation that is not yet durable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Control {
     pub(super) tag: Tag,
     pub(super) volume: VolIx,
-    /// For answers about a volume that is gone.
+    /// The volume id, for replying after the replica has been removed.
     pub(super) id: VolumeId,
     pub(super) what: What,
 }
@@ -50,22 +50,22 @@ pub(super) enum What {
     Delete,
 }
 
-/// Controls that wait for more than the log.
+/// Control operations that wait for something other than a WAL write.
 #[derive(Debug, Default)]
 pub(super) struct Controls {
-    /// Those that a checkpoint makes durable, since the log is damaged.
+    /// Operations that a checkpoint must persist because the WAL is damaged.
     by_checkpoint: Vec<Control>,
-    /// How many of them the checkpoint that runs has.
+    /// How many of them the running checkpoint includes.
     in_checkpoint: usize,
-    /// Suspect replicas that are to start over.
+    /// Suspect replicas that are waiting to be reset.
     pub(super) resets: Resets,
-    /// Deletions that are durable, of replicas that are still here.
+    /// Durable deletions whose replicas have not been removed yet.
     deletions: Vec<Control>,
     pub(super) memos: Memos,
 }
 
-/// Takes the calls that change a replica other than by records. Those about its history, its way back
-/// from damage, its memo and its map are in `history`, `rejoin`, `memo` and `lost_map`.
+/// Handles the calls that change a replica other than by appending records. Further methods are in
+/// `history`, `rejoin`, `memo` and `lost_map`.
 pub(super) struct Controller<'a> {
     pub(super) controls: &'a mut Controls,
     pub(super) replicas: &'a mut Replicas,
@@ -112,9 +112,9 @@ impl Controller<'_> {
         if fence.epoch < promised && !mutant::active(Mutant::PromiseRegresses) {
             return Err(Refusal::Fenced { promised });
         }
-        // From now on the old engine is refused; the new one hears of it when it
-        // is durable. A promise that is asked for again is logged again: its
-        // first entry may not be durable yet.
+        // The old engine is rejected from now on, and the new one gets its reply once the promise
+        // is durable. A repeated promise is logged again, because its first entry may not be
+        // durable yet.
         volume.log.step(Step::Promise(fence.epoch));
         if fence.epoch > promised {
             self.storage.space.drop_grants(self.replicas, at);
@@ -204,7 +204,8 @@ impl Controller<'_> {
         self.controls.by_checkpoint.push(control);
     }
 
-    /// A damaged log was given up: the controls that still waited for a checkpoint go into the log.
+    /// After a damaged WAL was abandoned, logs the operations that were still waiting for a
+    /// checkpoint.
     pub(super) fn send_again(&mut self) {
         for control in std::mem::take(&mut self.controls.by_checkpoint) {
             self.send(control);
@@ -213,7 +214,7 @@ impl Controller<'_> {
 }
 
 impl Control {
-    /// What is to be logged; `None` when the call makes no sense any more.
+    /// Returns the WAL metadata for this operation, or `None` if it is no longer valid.
     pub(super) fn meta(&self, replicas: &Replicas) -> Option<Meta> {
         let volume = replicas.get(self.volume)?;
         let body = match self.what {
@@ -234,8 +235,8 @@ impl Control {
         Some(Meta::new(volume.replica, body))
     }
 
-    /// The control's entry is in the WAL, in order with the records: from here on
-    /// the log in memory is as it says.
+    /// Updates the in-memory state at the moment the operation's entry is appended to the WAL,
+    /// which keeps it ordered with the records.
     pub(super) fn logged(&self, entry: EntryId, replicas: &mut Replicas, space: &mut Space) {
         match self.what {
             What::Promise(_) | What::Floor(_) | What::History(..) | What::Create => {}
@@ -248,7 +249,7 @@ impl Control {
         }
     }
 
-    /// The control was overtaken by another before it was logged: its answer.
+    /// Returns the reply to an operation that was superseded before it was logged.
     pub(super) fn moot(&self, replicas: &Replicas, health: &Health) -> Event {
         let refusal = match (replicas.get(self.volume), self.what) {
             (Some(volume), What::Truncate(epoch, last)) => {
@@ -277,23 +278,23 @@ impl Control {
 }
 
 impl Controls {
-    /// Whether any waits for a checkpoint, since the log is damaged.
+    /// Whether any operation is waiting for a checkpoint because the WAL is damaged.
     pub(super) fn await_checkpoint(&self) -> bool {
         !self.by_checkpoint.is_empty()
     }
 
-    /// A checkpoint begins, and has those that wait by now.
+    /// Assigns the waiting operations to the checkpoint that is starting.
     pub(super) fn checkpoint_begins(&mut self) {
         self.in_checkpoint = self.by_checkpoint.len();
     }
 
-    /// The checkpoint is durable, and so are these.
+    /// Returns the operations that the completed checkpoint made durable.
     #[must_use]
     pub(super) fn take_checkpointed(&mut self) -> Vec<Control> {
         self.by_checkpoint.drain(..self.in_checkpoint).collect()
     }
 
-    /// The control is on stable storage.
+    /// Completes an operation that has become durable.
     pub(super) fn confirm(&mut self, control: Control, replicas: &mut Replicas, out: &mut Out) {
         let tag = control.tag;
         match control.what {
@@ -325,8 +326,8 @@ impl Controls {
         }
     }
 
-    /// Forgets replicas whose deletion is durable; a checkpoint that shows it must
-    /// not come before. Not while a round applies: its writes and pins are in flight.
+    /// Removes the replicas whose deletion is durable. No checkpoint may omit a replica before
+    /// then. Do not call this while a pass is applying, because it has writes and pins in flight.
     pub(super) fn reap(&mut self, replicas: &mut Replicas, storage: &mut Storage, out: &mut Out) {
         while let Some(Control { tag, volume: at, .. }) = self.deletions.pop() {
             let Some(id) = replicas.remove(at, &mut storage.space) else { continue };
@@ -335,7 +336,7 @@ impl Controls {
         }
     }
 
-    /// The disk has failed: refuses those that wait here, then those that were `on_their_way`.
+    /// After a disk failure, rejects the operations waiting here and then those in `on_their_way`.
     pub(super) fn refuse_all(
         &mut self,
         on_their_way: Vec<Control>,

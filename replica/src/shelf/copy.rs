@@ -1,10 +1,9 @@
-//! Reading slots and records for others: from the device, each block compared with
-//! its checksum before it is handed out.
+//! Reads slots and records for catch-up and comparison. Every block read from the device is
+//! verified against its checksum before it is returned.
 //!
-//! As with reads (`read.rs`), looking up and reading are two moments, and a mismatch
-//! means that something may have moved between them: the whole answer is looked up
-//! and read again. Only a block whose place and checksum have stayed the same over
-//! two reads is corrupt.
+//! As in `read.rs`, data may move between the lookup and the read, so a mismatch restarts the whole
+//! lookup. A block is reported as corrupt if it fails twice with the same location and checksum, or
+//! if the retries run out.
 
 use super::{
     Event, ReadError, Tag,
@@ -27,18 +26,19 @@ use holdfast_wal::Ring;
 use holdfast_wire::{BlockCrcs, Refusal};
 use std::collections::VecDeque;
 
-/// Payload of one answer at most, but for a single record that has more.
+/// Maximum payload of one reply. A single record may exceed it.
 pub(super) const COPY_BYTES_MAX: usize = 4 << 20;
-/// And of one with slots, while clients use the disk: a request that comes in between waits about as long as it takes itself.
+/// Maximum slot data in one reply to a full rebuild while clients use the disk. A client request
+/// that queues behind it waits about as long as its own service time.
 pub const SLOTS_BYTES_BESIDE_CLIENTS: usize = 128 << 10;
-/// Questions that are being answered at most: bounds their payload to 64 MiB.
+/// Maximum number of requests in progress, which bounds their payload to 64 MiB.
 const COPY_TASKS_MAX: usize = 16;
-/// Disk reads in flight for them: background work, beside up to 256 reads of clients.
+/// Maximum number of their disk reads in flight, in addition to up to 256 client reads.
 const COPY_READS_MAX: usize = 16;
-/// Times that an answer is looked up again because something moved; see `read.rs`.
+/// Maximum number of retries after data has moved (see `read.rs`).
 const COPY_RETRIES_MAX: u8 = 16;
 
-/// A question that needs the device.
+/// A request that needs disk reads.
 #[derive(Debug)]
 struct CopyTask {
     tag: Tag,
@@ -48,7 +48,7 @@ struct CopyTask {
     /// Runs queued or in flight.
     waiting: u32,
     retries: u8,
-    /// What did not match, the time before.
+    /// The mismatches of the previous attempt.
     before: Vec<Mismatch>,
     error: Option<ReadError>,
 }
@@ -60,7 +60,7 @@ pub(super) enum What {
     Records(RecordsTask),
 }
 
-/// Neighbouring blocks of one item (a slot or a record) that lie side by side.
+/// Consecutive blocks of one item (a slot or a record) that are contiguous on disk.
 #[derive(Debug)]
 pub(super) struct Run {
     /// Number of the item in the answer.
@@ -80,7 +80,7 @@ impl Run {
         Self { item, block, file, offset, crcs, data: None, bad: None }
     }
 
-    /// Adds a block if it is the next here and on the device.
+    /// Extends the run with a block if it is next both in the volume and on the device.
     fn continues(&mut self, item: u32, block: u64, place: (FileId, u64), crc: u32) -> bool {
         let blocks = self.crcs.len() as u64;
         let next = (self.file, self.offset + blocks * BLOCK_BYTES as u64);
@@ -101,14 +101,14 @@ struct Mismatch {
     crc: u32,
 }
 
-/// All questions of a shelf that need the device.
+/// All catch-up and digest reads in progress on one disk.
 #[derive(Debug)]
 pub(super) struct Copies {
     tasks: Slab<CopyTask>,
     /// Runs to be read: task and run.
     queue: VecDeque<(u32, u32)>,
     in_flight: usize,
-    /// Data in one answer with slots, but for a single slot that has more.
+    /// Maximum slot data in one reply. A single slot may exceed it.
     slots_bytes_max: usize,
 }
 
@@ -122,7 +122,7 @@ impl Copies {
     }
 }
 
-/// Has a block read, with the run before where it continues it.
+/// Adds a block to the read list, extending the last run if possible.
 pub(super) fn add_block(
     runs: &mut Vec<Run>,
     item: u32,
@@ -135,7 +135,7 @@ pub(super) fn add_block(
     }
 }
 
-/// Answers the questions that need the device. What each kind looks up is in `source` and `digest`.
+/// Serves the requests that need disk reads. The lookups are in `source` and `digest`.
 pub(super) struct Copier<'a> {
     pub(super) copies: &'a mut Copies,
     pub(super) storage: &'a mut Storage,
@@ -151,7 +151,7 @@ impl Copier<'_> {
         Finder { store: &mut self.storage.store, replicas: self.replicas, ring: self.ring }
     }
 
-    /// Begins to answer a question.
+    /// Starts serving a request, or rejects it if too many are in progress.
     pub(super) fn start_copy(&mut self, tag: Tag, volume: VolIx, what: What) {
         if self.copies.tasks.len() >= COPY_TASKS_MAX {
             return self.out.say(what.answer_error(tag, Refusal::Full.into()));
@@ -163,7 +163,7 @@ impl Copier<'_> {
         self.resume_copy(number);
     }
 
-    /// Looks up what is to be read next, and reads it; waits for a map leaf if need be.
+    /// Looks up and reads the next blocks. Suspends if a map leaf must be loaded.
     pub(super) fn resume_copy(&mut self, number: u32) {
         let Some(mut task) = self.copies.tasks.remove(number) else { return };
         if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
@@ -229,7 +229,8 @@ impl Copier<'_> {
         self.start_copy_reads();
     }
 
-    /// All that was looked up is there: answers, goes on, or looks up again what moved.
+    /// After all reads have completed, replies, continues with the next batch, or retries a
+    /// mismatch.
     fn copy_is_read(&mut self, number: u32) {
         let Some(mut task) = self.copies.tasks.remove(number) else { return };
         let bad: Vec<Mismatch> = task.runs.iter().filter_map(|run| run.bad).collect();
@@ -268,8 +269,8 @@ impl Copier<'_> {
         self.resume_copy(number);
     }
 
-    /// A record that is being applied, or has been, may be overwritten where it lies:
-    /// then the log no longer reaches back to it.
+    /// Handles a mismatch in a record that is applied or being applied, and so may have been
+    /// overwritten legitimately. Returns whether the reply was cut short before that record.
     fn gives_up_applied(&self, task: &mut CopyTask) -> bool {
         let Some(volume) = self.replicas.get(task.volume) else { return false };
         let What::Records(records) = &mut task.what else { return false };
@@ -299,7 +300,7 @@ impl Copier<'_> {
         }
     }
 
-    /// A leaf that a question needs cannot be had.
+    /// Fails a request whose map leaf could not be loaded.
     pub(super) fn fail_copy(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
         let Some(task) = self.copies.tasks.remove(number) else { return };
         let gone = self.replicas.get(task.volume).is_none();
@@ -313,7 +314,7 @@ impl Copier<'_> {
 }
 
 impl Run {
-    /// Takes what was read; `drop_data`: only the checksums are of interest.
+    /// Verifies the data of a run. With `drop_data`, the data is discarded afterwards.
     fn verify(&mut self, read: Buf, drop_data: bool) {
         let blocks = read.chunks_exact(BLOCK_BYTES).zip(&self.crcs);
         let bad = blocks.enumerate().find(|(_, (block, crc))| block_crc(block) != **crc);

@@ -1,4 +1,4 @@
-//! Credits: what engines are told that they may send.
+//! Computes credits, the slots and WAL bytes that engines may use. They provide backpressure.
 
 use super::{
     cache::Counts, health::Health, journal::Journal, replica::VolIx, replicas::Replicas,
@@ -7,15 +7,15 @@ use super::{
 use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::Credits;
 
-/// What a volume is told of however many there are, if it is there at all: the record that
-/// takes the most of the limit fits, and so do a few of the largest writes.
+/// The minimum WAL share of a volume, if that much is available at all. It fits the record with the
+/// highest charge, or a few of the largest writes.
 const PART_WAL_BYTES_MIN: u64 = Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX);
 const _: () = assert!(PART_WAL_BYTES_MIN >= 1 << 20);
 
-/// The record that takes the most of the limit.
+/// The size of the largest discard, which is the record with the highest charge.
 const DISCARD_BLOCKS_MAX: u64 = DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64;
 
-/// Works out credits.
+/// Computes the credits of a disk and of each volume.
 pub(super) struct Creditor<'a> {
     pub(super) replicas: &'a Replicas,
     pub(super) journal: &'a Journal,
@@ -46,13 +46,13 @@ impl Creditor<'_> {
         }
     }
 
-    /// Credits of one volume. Several engines may use theirs before any hears of the
-    /// others, so what is there is divided among the volumes that have records
-    /// unapplied. And what a volume has unsettled (or held back) stays until its
-    /// engine says more, for ever perhaps; so a volume may have as much of that as
-    /// is left for all: one such volume takes half of the limit at most, two of
-    /// them a third each, and there is always something left. What is settled is
-    /// soon applied and does not count.
+    /// Returns the credits of one volume. Several engines may spend theirs concurrently, so the WAL
+    /// bytes are divided among the volumes with unapplied records.
+    ///
+    /// Unsettled or held records can remain indefinitely if their engine stalls. A volume may
+    /// therefore have only as much of them as remains free for all volumes. One stalled volume
+    /// takes at most half of the limit and two take a third each, so some is always left. Settled
+    /// records are applied soon and do not count.
     pub(super) fn credits_of_volume(&self, at: VolIx) -> Credits {
         let mut credits = self.credits_now();
         let is_active = self.replicas.get(at).is_some_and(|volume| volume.share.unapplied > 0);
@@ -65,8 +65,8 @@ impl Creditor<'_> {
         credits
     }
 
-    /// Holds under which the next record may not fit the volume's share any more: better no comparison
-    /// than clients that wait, or a replica that leaves its set.
+    /// Returns the volumes whose hold leaves too few credits for the next record. Abandoning the
+    /// comparison is better than stalling clients or dropping the replica from its set.
     pub(super) fn holds_in_the_way(&self) -> Vec<VolumeId> {
         // A small limit never gives more than its half.
         let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);

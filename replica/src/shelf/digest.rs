@@ -1,5 +1,5 @@
-//! Comparing replicas: what this one holds at a stated LSN, read back from the
-//! device. A hold (`hold`) keeps that LSN's state from being overwritten meanwhile.
+//! Digests for comparing replicas: the checksums of a replica's contents at a given LSN, read back
+//! from the device. A hold (`hold`) keeps that state from being overwritten in the meantime.
 
 use super::{
     Event, ReadError, Tag,
@@ -12,7 +12,7 @@ use super::{
 use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
 use holdfast_wire::Refusal;
 
-/// A question for digests, answered in waves of as many slots as are read at a time.
+/// A digest request, processed in batches (*waves*) of slots.
 #[derive(Debug)]
 pub(super) struct DigestTask {
     at: Lsn,
@@ -32,7 +32,7 @@ impl DigestTask {
         self.items.clear();
     }
 
-    /// Takes a wave in that was read, and matches.
+    /// Adds the digests of a batch that has been read and verified.
     pub(super) fn take_wave(&mut self, runs: &[Run]) {
         let mut read = runs.iter().flat_map(|run| run.crcs.iter().copied());
         for SlotItem { slot, mask, stamps, .. } in self.items.drain(..) {
@@ -47,7 +47,7 @@ impl DigestTask {
         self.from = self.next;
     }
 
-    /// The answer, when the last wave was taken in.
+    /// Returns the result if the last batch has been processed.
     pub(super) fn take_answer(&mut self) -> Option<Vec<SlotDigest>> {
         (self.next >= self.end).then(|| std::mem::take(&mut self.found))
     }
@@ -79,7 +79,7 @@ impl Copier<'_> {
         self.start_copy(tag, volume, What::Digest(task));
     }
 
-    /// Looks up the next wave; a slot whose map leaf is missing, if it meets one.
+    /// Looks up the next batch. Returns a slot if its map leaf must be loaded first.
     pub(super) fn look_up_digest(
         &mut self,
         at: VolIx,

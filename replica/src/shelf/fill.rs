@@ -1,17 +1,16 @@
-//! The sink of a catch-up: slots that were fetched from a source become slots here.
+//! The sink side of a catch-up, which stores the slots fetched from a source.
 //!
-//! No log protects them, so nothing is overwritten: the data of a slot goes into a
-//! *fresh* place, and when it is there, the map record turns to it; the old place
-//! is free after the next checkpoint, whose sync makes the new one durable. The volume's
-//! page says since the same checkpoint how new the source was (*fetched*): a
-//! crash leaves a store that knows what it may hold of the future.
+//! Fetched slots bypass the WAL, so nothing is overwritten in place. Each slot's data is written to
+//! a *fresh* physical slot, and the map record is then switched to it. The next checkpoint makes
+//! the new slot durable and frees the old one. That checkpoint also stores the source's applied LSN
+//! (*fetched*), so after a crash the store knows how far ahead of its own log some slots may be.
 //!
-//! A slot that is as new here already is left alone. A discarded one gets its
-//! tombstone even where nothing ever was: this replica may be the source of the next,
-//! which may have data there.
+//! A slot that is already as new locally is skipped. A discarded slot gets a tombstone even if it
+//! was never written here, because this replica may later be the source for one that has data
+//! there.
 //!
-//! Maps do not change while a checkpoint writes them or a round has planned what
-//! it dirties; then fetched slots wait.
+//! Fetched slots wait while a pass is applying or a checkpoint is running, because maps must not
+//! change then.
 
 use super::{
     Event, ReadError, Tag,
@@ -38,9 +37,9 @@ use holdfast_types::{
 };
 use holdfast_wire::{Refusal, Stamp, catchup::SlotCopy};
 
-/// Calls that are open at most: a source's answer each, 4 MiB of data.
+/// Maximum number of calls in progress. Each holds one reply from a source, up to 4 MiB.
 const FILLS_MAX: usize = 16;
-/// Slots in one call at most; a source looks at 4096 for an answer.
+/// Maximum number of slots in one call. A source examines at most 4096 per reply.
 const FILL_SLOTS_MAX: usize = 8192;
 
 /// A call of [`Shelf::fill`](super::Shelf::fill).
@@ -48,34 +47,34 @@ const FILL_SLOTS_MAX: usize = 8192;
 struct FillTask {
     tag: Tag,
     volume: VolIx,
-    /// How new the source was.
+    /// The source's applied LSN.
     applied: Lsn,
     slots: Vec<SlotCopy>,
-    /// What becomes of the first of them.
+    /// The plans made so far, for a prefix of `slots`.
     plans: Vec<Plan>,
-    /// Of these, those that are in the map.
+    /// Number of plans that have been applied to the map.
     turned: usize,
-    /// Writes in flight: neither placing nor turning goes on meanwhile.
+    /// Number of writes in flight. Planning and map updates pause until they complete.
     writes: u32,
     /// Waits for a map leaf.
     on_leaf: bool,
     /// Found no free slot.
     is_short: bool,
-    /// Checkpoints since it went on.
+    /// Number of checkpoints since the task last made progress.
     checkpoints: u8,
     failed: Option<FillError>,
 }
 
-/// What becomes of a slot.
+/// What to do with one fetched slot.
 #[derive(Clone, Copy, Debug)]
 enum Plan {
-    /// It is as new here.
+    /// The local slot is already as new.
     Keep,
     Tombstone,
     Move(PhysSlot),
 }
 
-/// What a shelf fetches.
+/// The calls in progress that store fetched slots.
 #[derive(Debug, Default)]
 pub(super) struct Fills {
     tasks: Slab<FillTask>,
@@ -88,7 +87,7 @@ impl Fills {
         self.tasks.is_empty()
     }
 
-    /// Whether one waits for slots to be freed.
+    /// Whether any call is waiting for free slots.
     pub(super) fn is_short(&self) -> bool {
         self.tasks.find(|task| task.is_short).is_some()
     }
@@ -103,13 +102,13 @@ impl Fills {
         self.unsaved
     }
 
-    /// A checkpoint begins.
+    /// Records that the checkpoint now starting includes all fetched slots.
     pub(super) fn saved(&mut self) {
         self.unsaved = false;
     }
 }
 
-/// Takes what was fetched, and the end of it (`jump`).
+/// Stores fetched slots, and completes the transfer (`jump`).
 pub(super) struct Filler<'a> {
     pub(super) fills: &'a mut Fills,
     pub(super) jumps: &'a mut Jumps,
@@ -173,7 +172,8 @@ impl Filler<'_> {
         Ok(at)
     }
 
-    /// Takes up every call that can go on; `checkpointed`: a checkpoint has ended.
+    /// Advances every call that can make progress. `checkpointed` means that a checkpoint just
+    /// ended.
     pub(super) fn turn_fills(&mut self, checkpointed: bool) {
         if self.fills.tasks.is_empty() {
             return;
@@ -194,7 +194,7 @@ impl Filler<'_> {
         }
     }
 
-    /// A leaf that a slot needs cannot be had.
+    /// Fails a call whose map leaf could not be loaded.
     pub(super) fn fail_fill(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
         if let Some(task) = self.fills.tasks.get_mut(number) {
             task.on_leaf = false;
@@ -205,7 +205,7 @@ impl Filler<'_> {
         }
     }
 
-    /// A write has ended, well or not. The caller has taken up its result.
+    /// Records that a write has completed. The caller has already handled any error.
     pub(super) fn fill_written(&mut self, number: u32) {
         let Some(task) = self.fills.tasks.get_mut(number) else {
             unreachable!("a write without a task ended")
@@ -266,8 +266,8 @@ impl Filler<'_> {
         self.out.say(Event::Filled { tag: task.tag, result });
     }
 
-    /// Finds places for as many slots as there are, and starts writing; a slot whose
-    /// map leaf is missing, if it meets one.
+    /// Allocates physical slots and starts writing to them. Returns a slot if its map leaf must be
+    /// loaded first.
     fn place_slots(&mut self, number: u32, task: &mut FillTask) -> Option<SlotNo> {
         task.is_short = false;
         while let Some(copy) = task.slots.get(task.plans.len()) {
@@ -310,7 +310,7 @@ impl Filler<'_> {
         None
     }
 
-    /// Starts to write a slot's blocks; the number of writes.
+    /// Starts writing a slot's blocks, and returns the number of writes.
     fn write_copy(&mut self, number: u32, place: PhysSlot, copy: &SlotCopy) -> u32 {
         let (file, base) = self.storage.store.place(place);
         let mut left = Pieces { bufs: &copy.data, at: 0 };
@@ -334,7 +334,7 @@ impl Filler<'_> {
         writes
     }
 
-    /// Turns the map to slots whose data is in place, as far as it may be changed now.
+    /// Switches map records to the written slots, for as long as the map may be changed.
     fn turn_slots(&mut self, task: &mut FillTask) -> Option<SlotNo> {
         while let Some(plan) = task.plans.get(task.turned).copied() {
             let copy = &task.slots[task.turned];
@@ -407,7 +407,7 @@ fn stamps_of(copy: &SlotCopy) -> SlotStamps {
     stamps
 }
 
-/// What is wrong with a slot that a source has sent.
+/// Validates a slot from a source, and describes the problem if there is one.
 fn fault_of(copy: &SlotCopy, applied: Lsn, encrypted: bool) -> Option<&'static str> {
     let blocks = copy.mask.count_ones() as usize;
     let bytes: usize = copy.data.iter().map(|data| data.len()).sum();

@@ -1,4 +1,5 @@
-//! Where the blocks of a slot are: in the newest record that covers them, else where the map says.
+//! Locates the blocks of a slot: in the newest unapplied record that covers them, or else through
+//! the map.
 
 use super::{record::LogOp, replica::VolIx, replicas::Replicas};
 use crate::store::{Lookup, PhysSlot, Store};
@@ -17,7 +18,7 @@ pub(super) enum Found {
     Disk(FileId, u64, u32),
 }
 
-/// Looks blocks up. The store is changed only in that its cache learns what is used.
+/// Looks up blocks. It changes nothing in the store except the cache's access state.
 pub(super) struct Finder<'a> {
     pub(super) store: &'a mut Store,
     pub(super) replicas: &'a Replicas,
@@ -25,8 +26,9 @@ pub(super) struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    /// Finds the blocks `mask` of a slot; `found` comes with zeroes. `Err(Unknown)`: the volume has gone;
-    /// any other: the map leaf is not in memory.
+    /// Locates the blocks in `mask` of a slot. `found` must be initialized to `Found::Zeroes`. The
+    /// error `Unknown` means that the volume is gone, and any other that the map leaf is not
+    /// cached.
     pub(super) fn find_blocks(
         &mut self,
         at: VolIx,

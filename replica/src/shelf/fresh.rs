@@ -1,9 +1,10 @@
-//! Writes of whole slots go straight into *fresh* slots of the data area, at the same time as their
-//! description goes into the WAL; the WAL counts the entry as durable only once
-//! the data is ([`holdfast_wal::Wal::release`]), so an acknowledgement is of both.
+//! Direct writes of whole slots. The data goes to newly allocated (*fresh*) slots in the data area,
+//! in parallel with a WAL entry that describes it. The WAL treats the entry as durable only once
+//! the data is ([`holdfast_wal::Wal::release`]), so an acknowledgement covers both.
 //!
-//! Data starts when the frame with its entry does. It could not count before, and so it is grouped as
-//! entries are: neighbours become one operation, and all of a frame share the device's flushes.
+//! The data write starts together with the frame that holds its entry, since it could not be
+//! acknowledged any earlier. This batches data like entries: adjacent writes merge into one
+//! operation, and all writes of a frame share the device's flushes.
 
 use super::{
     meta::FreshSlots,
@@ -25,23 +26,24 @@ use holdfast_wal::EntryId;
 use holdfast_wire::BlockCrcs;
 use std::collections::VecDeque;
 
-/// Neighbours are joined up to this.
+/// Adjacent writes are merged until the operation reaches this size.
 const JOINED_BYTES_MAX: usize = 1 << 20;
 
-/// Data on its way into fresh slots.
+/// A write to fresh slots that has not completed.
 #[derive(Debug)]
 struct FreshWrite {
     volume: VolIx,
     lsn: Lsn,
     /// Runs that are not written yet.
     ops: u32,
-    /// Once it is in the WAL.
+    /// The write's WAL entry, once it has one.
     entry: Option<EntryId>,
-    /// The next write, if all of it is in an operation of this one: it has ended when this has.
+    /// The next write, if it was merged entirely into an operation of this one and completes with
+    /// it.
     rider: Option<u32>,
 }
 
-/// A part of a [`FreshWrite`] for slots in a row, which has not started.
+/// A queued part of a [`FreshWrite`] that covers consecutive slots.
 #[derive(Debug)]
 struct FreshRun {
     write: u32,
@@ -51,20 +53,20 @@ struct FreshRun {
     is_whole: bool,
 }
 
-/// All data on its way into fresh slots.
+/// Tracks all queued and in-flight writes to fresh slots.
 #[derive(Debug, Default)]
 pub(super) struct Fresh {
     writes: Slab<FreshWrite>,
     /// Data that has not started, oldest first.
     runs: VecDeque<FreshRun>,
-    /// Fresh slots that data was put into, since the last round's cut.
+    /// Number of fresh slots filled since the last apply pass cut the WAL.
     since_cut: u64,
 }
 
 /// A write whose data is all on stable storage.
 #[must_use]
 pub(super) struct Written {
-    /// Its entry, which the WAL may count now.
+    /// The WAL entry that can now be released.
     pub(super) entry: Option<EntryId>,
     /// The next write, which was in the same operation.
     pub(super) rider: Option<u32>,
@@ -89,19 +91,20 @@ impl Fresh {
         self.since_cut
     }
 
-    /// The log was cut; the slots that were filled since the cut before.
+    /// Returns and resets the number of slots filled since the previous cut.
     pub(super) fn cut(&mut self) -> u64 {
         std::mem::take(&mut self.since_cut)
     }
 
-    /// The write's record is in the WAL.
+    /// Associates a write with its WAL entry.
     pub(super) fn logged(&mut self, write: u32, entry: EntryId) {
         if let Some(write) = self.writes.get_mut(write) {
             write.entry = Some(entry);
         }
     }
 
-    /// Decides where a write's data goes.
+    /// Routes a write to fresh slots if it is slot-aligned and slots are free, otherwise to the
+    /// WAL.
     pub(super) fn place_write(
         &mut self,
         storage: &mut Storage,
@@ -137,8 +140,8 @@ impl Fresh {
         LogOp::Fresh { range, crcs, slots, payload: Some(data), writing: Some(write) }
     }
 
-    /// Starts all data but that whose entry waits for a frame: it is above `framed`. `None`: the
-    /// disk has failed, and no frame will come.
+    /// Starts the queued data writes, stopping at one whose entry is above `framed` and so not yet
+    /// in a frame. `None` starts them all, because the disk has failed and no frame will follow.
     pub(super) fn start(&mut self, framed: Option<EntryId>, out: &mut Out) {
         while let Some(first) = self.next_run(framed, |_| true) {
             let (file, offset) = first.place;
@@ -176,7 +179,7 @@ impl Fresh {
         })
     }
 
-    /// A run of the write is on stable storage; `None` if others are not.
+    /// Records that one run of a write is durable. Returns `None` while other runs are outstanding.
     pub(super) fn run_written(&mut self, write: u32, replicas: &mut Replicas) -> Option<Written> {
         let Some(state) = self.writes.get_mut(write) else {
             unreachable!("an unknown write ended")
@@ -198,7 +201,7 @@ impl Fresh {
     }
 }
 
-/// Fresh slots for a write of whole slots, if there are any to spare.
+/// Allocates fresh slots for a slot-aligned write, if enough are available.
 fn take_fresh_slots(storage: &mut Storage, range: BlockRange) -> Option<FreshSlots> {
     let wanted = range.count / SLOT_BLOCKS as u64;
     if !range.is_slot_aligned() || storage.available() < wanted {

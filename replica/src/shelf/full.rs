@@ -1,36 +1,36 @@
-//! Writes that found no space where space was thought to be ours: on a file system that
-//! copies what it overwrites, on a thin device, behind a limit of file sizes.
+//! Handles writes that run out of space in an already allocated range, as happens on a
+//! copy-on-write file system, on a thin device, or under a file size limit.
 //!
-//! That passes, so it is no failure of the disk. The write is *held*, and submitted again
-//! when there is room; to all that waits for it, it is a slow write. No sync has failed: the
-//! disk says so of those in another way, and they are never repeated. Meanwhile the shelf
-//! promises nothing, so that engines answer writes with "no space" instead of adding more.
+//! The condition is temporary, so it does not fail the disk. The write is *held* and retried, and
+//! its waiters see only a slow write. Failed syncs are reported differently and are never retried.
+//! While a write is held, the disk store grants no slot credits, so engines fail new writes with
+//! "no space" instead of adding more.
 //!
-//! Where overwriting takes space, the shelf is told how much there is left and stops
-//! promising before it runs out: what is logged takes space again when it is applied.
+//! Where overwrites consume space, the caller reports how much is left. The disk store stops
+//! granting credits before it runs out, because logged data needs space again when it is applied.
 
 use super::new_log::is_for_new_log;
 use holdfast_io::{Completion, DiskError, IoQueue, Op, Token, Unwritten};
 use std::collections::VecDeque;
 
-/// How often one of the held writes is submitted again, to see whether there is room.
+/// The interval at which one held write is retried to probe for free space.
 const RETRY_MS: u64 = 500;
-/// Full again within this time, the disk has not been anything else.
+/// How long the disk is still reported as full after the last write was held, to avoid flapping.
 const CALM_MS: u64 = 3000;
-/// Left where overwriting takes space, beyond what is logged: discards, which free some, the
-/// pages of checkpoints, and what is on its way when it runs short.
+/// Free space to keep, beyond the unapplied data, where overwrites consume space. It covers
+/// discards, checkpoint pages and writes already in flight.
 const ROOM_MIN_BYTES: u64 = 32 << 20;
 
-/// See the module's documentation.
+/// The writes that are waiting for free space.
 #[derive(Debug, Default)]
 pub(super) struct Full {
     held: VecDeque<(Token, Unwritten)>,
-    /// The one that was submitted again.
+    /// The write that is being retried as a probe.
     trying: Option<Token>,
     tried_ms: u64,
-    /// There is room: all of them go.
+    /// The probe succeeded, so all held writes can be retried.
     go: bool,
-    /// Why the last was held, and when.
+    /// The error and time of the most recently held write.
     why: Option<(DiskError, u64)>,
     room_bytes: Option<u64>,
 }
@@ -41,12 +41,12 @@ impl Full {
         !self.held.is_empty() || self.trying.is_some()
     }
 
-    /// What a write that waits, or did a moment ago, was told.
+    /// Returns the error of a write that is held or was held recently.
     pub(super) fn why(&self) -> Option<&DiskError> {
         self.why.as_ref().map(|(error, _)| error)
     }
 
-    /// Takes an ended operation before anybody else, and keeps a write that found no space.
+    /// Intercepts a completion. Holds a write that ran out of space, and returns anything else.
     pub(super) fn hold_unwritten(
         &mut self,
         mut completion: Completion,
@@ -68,7 +68,7 @@ impl Full {
         None
     }
 
-    /// The disk has failed: the writes that wait are never submitted again.
+    /// Abandons the held writes after a disk failure, and returns their tokens.
     pub(super) fn give_up(&mut self) -> impl Iterator<Item = Token> + use<> {
         std::mem::take(&mut self.held).into_iter().map(|(token, _)| token)
     }
@@ -89,7 +89,7 @@ impl Full {
         }
     }
 
-    /// Time passed.
+    /// Clears the reported error once it has expired.
     pub(super) fn tick(&mut self, now_ms: u64) {
         if !self.holds() {
             self.why.take_if(|(_, since_ms)| now_ms.saturating_sub(*since_ms) >= CALM_MS);
@@ -100,7 +100,7 @@ impl Full {
         self.room_bytes = room_bytes;
     }
 
-    /// Whether nothing may be promised, whatever slots are free.
+    /// Whether no space may be promised, regardless of how many slots are free.
     pub(super) fn is_starved(&self, unapplied_bytes: u64) -> bool {
         let needed = ROOM_MIN_BYTES + unapplied_bytes;
         self.holds() || self.room_bytes.is_some_and(|room| room < needed)

@@ -1,18 +1,18 @@
-//! When free space goes back to what lies below: in the background, and only when it has been
-//! left alone for a while. What may go, and how, is the store's ([`Store::give_back`]).
+//! Decides when free space is returned to the underlying storage: in the background, and only after
+//! it has been unused for a while. [`Store::give_back`] selects and returns the slots.
 //!
-//! One run of slots after the other while nobody uses the disk. A disk that is never at rest has
-//! to give space back too, so after a minute one run goes at each tick.
+//! On an idle disk, runs of slots are returned back to back. A disk that is never idle returns one
+//! run per tick after a minute.
 //!
 //! [`Store::give_back`]: crate::store::Store::give_back
 
 use super::SpareSpace;
 
-/// See the module's documentation.
+/// The timer that paces the return of free space.
 #[derive(Debug)]
 pub(super) struct GivingBack {
     spare: SpareSpace,
-    /// Since when there has been more free space than is kept.
+    /// The time since which there has been surplus free space.
     since_ms: Option<u64>,
     /// A tick has passed since the last run.
     may_go: bool,
@@ -23,7 +23,7 @@ impl GivingBack {
         Self { spare, since_ms: None, may_go: false }
     }
 
-    /// Whether a run goes now.
+    /// Whether a run should be returned now.
     #[must_use]
     pub(super) fn takes_turn(&mut self, has_surplus: bool, now_ms: u64, is_unused: bool) -> bool {
         if !has_surplus {
@@ -38,7 +38,7 @@ impl GivingBack {
         goes
     }
 
-    /// Time passed.
+    /// Allows a busy disk to return one more run.
     pub(super) fn tick(&mut self) {
         self.may_go = true;
     }

@@ -1,7 +1,7 @@
-//! Which parts of the shelf each handler borrows, and which of them it may change.
+//! Constructs the handlers, and so defines which parts of the disk store each may read or change.
 //!
-//! A handler lives for one call. It calls parts, never the shelf or another of these handlers:
-//! what it cannot do itself, it returns.
+//! A handler lives for one call. It calls only the parts, never the disk store or another handler,
+//! and returns any work that it cannot do itself.
 
 use super::{
     Shelf,

@@ -1,12 +1,13 @@
-//! What is wrong with the disk: it has failed, its log is damaged, or it lacks room for now.
+//! The health of a disk, which may have failed, have a damaged WAL, or be temporarily out of space.
 //!
-//! Handlers only read this. One that finds a failure returns it, and the shelf takes it up.
+//! Handlers only read this state. A handler that detects a failure returns it, and the disk store
+//! latches it.
 
 use super::full::Full;
 use holdfast_io::{DiskError, DiskErrorKind};
 use holdfast_types::BLOCK_BYTES;
 
-/// See the module's documentation.
+/// The failure, damage and out-of-space state of a disk.
 #[derive(Debug)]
 pub(super) struct Health {
     pub(super) full: Full,
@@ -15,11 +16,11 @@ pub(super) struct Health {
     damaged: bool,
 }
 
-/// How the disk was found to have failed, by someone who reads its log back.
+/// A failure detected while applying or carrying records.
 #[derive(Debug)]
 pub(super) enum Failure {
     Disk(DiskError),
-    /// The block at this offset of the log's file is durable, and does not match its checksum.
+    /// The durable block at this offset of the WAL's file fails its checksum.
     Payload(u64),
 }
 
@@ -47,12 +48,12 @@ impl Health {
         self.damaged
     }
 
-    /// Whether nothing can be logged, for either reason.
+    /// Whether nothing can be logged, because the disk has failed or the WAL is damaged.
     pub(super) fn is_dead(&self) -> bool {
         self.has_failed() || self.damaged
     }
 
-    /// Keeps the first failure; whether this is it.
+    /// Latches a failure, and returns whether it is the first.
     #[must_use]
     pub(super) fn latch(&mut self, error: &DiskError) -> bool {
         let is_first = self.failed.is_none();
@@ -60,7 +61,7 @@ impl Health {
         is_first
     }
 
-    /// The log begins above the damage.
+    /// Clears the damaged state after the WAL has restarted above the damage.
     pub(super) fn leave_damage(&mut self) {
         self.damaged = false;
     }

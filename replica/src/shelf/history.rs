@@ -1,12 +1,12 @@
-//! Another history: data of the volume was declared lost, and it goes on from this very replica.
+//! Starts a new history from this replica, after an operator has accepted data loss.
 //!
-//! All that engines and replicas say to each other is bound to one history: a fence and records by its
-//! id, everything else by an epoch, which the metadata group grants under one history only. So the step
-//! into another one does two things in one entry of the log: it says the new id, and it promises the
-//! epoch that the metadata group had come to by then. An engine of the old history is refused by either.
+//! Every message between engines and replicas is bound to one history. Fences and records carry its
+//! id, and all other messages carry an epoch, which the metadata group grants under only one
+//! history. A single WAL entry therefore both records the new id and promises the metadata group's
+//! current epoch. Either one rejects an engine of the old history.
 //!
-//! The log and what is applied stay as they are: they are what the volume goes on from. A replica whose
-//! log is damaged starts over first (see `rejoin`); a damaged log takes no entries.
+//! The log and the applied data are unchanged, since the volume continues from them. A replica with
+//! a damaged WAL must be reset first (see `rejoin`), because that WAL accepts no entries.
 
 use super::{
     Event, ShelfError, Tag,
@@ -18,7 +18,7 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 
-/// Whether a replica of the history `held` may listen to an engine of `other`.
+/// Whether a replica of history `held` may accept an engine of history `other`.
 pub(crate) fn is_of(held: HistoryId, other: HistoryId) -> bool {
     held == other || mutant::active(Mutant::OldHistoryLetIn)
 }

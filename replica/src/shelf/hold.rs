@@ -1,4 +1,5 @@
-//! Holds: nothing above a stated LSN is applied for a while, so that replicas can be compared there.
+//! Holds, which temporarily stop applying above an LSN so that replicas can be compared at that
+//! LSN.
 
 use super::{
     log::Step,
@@ -37,7 +38,7 @@ impl Replicas {
         }
     }
 
-    /// Ends all holds; whether there was any.
+    /// Ends all holds, and returns whether there were any.
     pub(super) fn end_holds(&mut self) -> bool {
         let mut held = self.iter_mut().filter(|v| v.log.held().is_some());
         let any = held.next().map(Replica::end_hold).is_some();

@@ -1,13 +1,13 @@
-//! Which unapplied records touch a slot: for every slot a chain of nodes,
-//! newest first. A node says only *that* a record covers some blocks of the
-//! slot; where the data lies stands in the record, once.
+//! The index of unapplied records by slot. Each slot has a chain of nodes, newest first. A node
+//! records only which blocks of the slot a record covers. The location of the data is stored once,
+//! in the record.
 //!
-//! A node also knows which node below it is the first that it does not cover: a block that is
-//! written again and again until a round comes has a chain as long as that, and whoever looks
-//! for its neighbour must not walk it.
+//! Each node also has a skip link to the first older node that it does not fully cover. A block
+//! that is rewritten many times between apply passes builds a long chain, and the link lets a
+//! lookup for a neighbouring block skip it.
 //!
-//! Nodes live in a slab that all volumes of a shelf share, so that appending and
-//! applying take and give nodes without touching the heap.
+//! Nodes live in a slab shared by all volumes on the disk, so appending and applying reuse nodes
+//! instead of allocating them.
 
 use holdfast_types::{BlockMask, IdMap, Lsn, SlotNo};
 
@@ -36,7 +36,7 @@ impl Does {
 struct Node {
     lsn: Lsn,
     next: u32,
-    /// As `next`, but for records that say nothing to whoever has taken this one's blocks.
+    /// Like `next`, but skips older records that this one fully overwrites.
     uncovered: u32,
     mask: BlockMask,
     does: Does,
@@ -77,9 +77,9 @@ impl Nodes {
         at
     }
 
-    /// The first node from `at` on that matters beside a newer one with this mask. A discard
-    /// covers nothing: whether data was stored below it decides what becomes of the slot. And a
-    /// fresh slot is never covered, since it has to be found to be freed.
+    /// Returns the first node from `at` onward that a newer node with `mask` does not cover. A
+    /// discard covers nothing, because the slot's fate depends on whether data was stored below it.
+    /// A fresh slot is never covered, because it must be found in order to be freed.
     fn uncovered(&self, mut at: u32, mask: BlockMask, does: Does) -> u32 {
         while at != NIL && does.stores_data() {
             let below = &self.slab[at as usize];
@@ -105,14 +105,14 @@ impl Nodes {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotEntry {
     head: u32,
-    /// Of the node at the head, so that the next record need not look at it: it is cold by then.
+    /// Cached from the head node, so that adding the next record avoids a CPU cache miss.
     newest_lsn: Lsn,
     newest_mask: BlockMask,
     /// Unapplied records that store data in the slot.
     pub(super) writes: u32,
     /// Writes that were granted space ahead of their append.
     pub(super) grants: u32,
-    /// A free slot of the disk is set aside for this one.
+    /// Whether a free physical slot is reserved for this slot.
     pub(super) reserved: bool,
 }
 
@@ -133,7 +133,7 @@ impl SlotEntry {
             node.map_or((Lsn::ZERO, 0), |node| (node.lsn, node.mask));
     }
 
-    /// Whether applying, or an append that was granted, may need a place for the slot.
+    /// Whether an unapplied write or a granted append may need a physical slot.
     pub(super) fn wants_space(&self) -> bool {
         self.writes > 0 || self.grants > 0
     }
@@ -146,7 +146,7 @@ pub(super) struct SlotIndex {
 }
 
 impl SlotIndex {
-    /// The entry of a slot, made if it is not there.
+    /// Returns the entry for a slot, creating it if necessary.
     pub(super) fn entry(&mut self, slot: SlotNo) -> &mut SlotEntry {
         self.slots.entry(slot).or_insert(SlotEntry::EMPTY)
     }
@@ -189,7 +189,7 @@ impl SlotIndex {
         entry
     }
 
-    /// Takes the newest record of a slot out, which must be `lsn` (truncation).
+    /// Removes the newest record of a slot during truncation. That record must be `lsn`.
     pub(super) fn pop_newest(
         &mut self,
         nodes: &mut Nodes,
@@ -245,7 +245,7 @@ impl SlotIndex {
         }
     }
 
-    /// Gives all nodes back.
+    /// Empties the index and returns all its nodes to the slab.
     pub(super) fn clear(&mut self, nodes: &mut Nodes) {
         for (_, entry) in self.slots.drain() {
             let mut at = entry.head;
@@ -255,8 +255,8 @@ impl SlotIndex {
         }
     }
 
-    /// The records of a slot at or below `seen`, newest first: LSN and the blocks it covers.
-    /// Writes of which a newer one covers every block are left out.
+    /// Iterates over a slot's records at or below `seen`, newest first, yielding each LSN and block
+    /// mask. Writes that a newer write fully covers are skipped.
     pub(super) fn chain<'a>(&self, nodes: &'a Nodes, slot: SlotNo, seen: Lsn) -> Chain<'a> {
         Chain { nodes, seen, at: self.slots.get(&slot).map_or(NIL, |entry| entry.head) }
     }

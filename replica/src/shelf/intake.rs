@@ -1,8 +1,7 @@
-//! What is on its way into the write-ahead log.
+//! Queues entries for the WAL and tracks them until they are durable.
 //!
-//! Everything that goes to the WAL passes the *outbox* in order, records and
-//! control entries alike. It empties in the same turn unless the ring is short
-//! of space.
+//! Records and control entries pass through one FIFO queue, the *outbox*. It is emptied in the same
+//! turn unless the ring is short of space or the WAL is switching rings.
 
 use super::{
     control::Control,
@@ -21,10 +20,10 @@ use holdfast_types::Lsn;
 use holdfast_wal::{AppendError, Entry, EntryId, Placed, Position, Wal};
 use std::collections::VecDeque;
 
-/// Something that waits to go into the WAL.
+/// An item in the outbox.
 #[derive(Debug)]
 pub(super) enum Outgoing {
-    /// With what it was charged.
+    /// A record, with the amount it was charged against the unapplied limit.
     Record {
         volume: VolIx,
         lsn: Lsn,
@@ -41,7 +40,7 @@ pub(super) enum Pending {
         lsn: Lsn,
         committed: Lsn,
     },
-    /// A copy of a durable record; replaces the original, which was `of`.
+    /// A carried-forward copy of a durable record. It replaces the original entry `of`.
     Carried {
         volume: VolIx,
         lsn: Lsn,
@@ -49,7 +48,7 @@ pub(super) enum Pending {
         payload_at: Option<Position>,
         committed: Lsn,
     },
-    /// Says what is committed, for a round.
+    /// A commit note, logged for an apply pass.
     Note {
         volume: VolIx,
         committed: Lsn,
@@ -57,24 +56,24 @@ pub(super) enum Pending {
     Control(Control),
 }
 
-/// See the module's documentation.
+/// The outbox, and the WAL entries that are not yet durable.
 #[derive(Debug, Default)]
 pub(super) struct Intake {
-    /// The meta of the entry that is being logged.
+    /// A scratch buffer for encoding entry metadata.
     meta: Vec<u8>,
     outbox: VecDeque<Outgoing>,
     /// In the log, but not durable yet.
     pending: VecDeque<(EntryId, Pending)>,
     placed: Vec<Placed>,
     placed_upto: EntryId,
-    /// Entries that are not copies, since the last round's cut.
+    /// Number of records and control entries logged since the last apply pass cut the WAL.
     entries_since_cut: u64,
-    /// The ring had no room for the outbox.
+    /// Whether the ring was too full to empty the outbox.
     blocked: bool,
 }
 
 impl Intake {
-    /// Behind a log that was found with so many entries, up to `last`.
+    /// Creates the state for a recovered WAL with `entries` entries, the last of which is `last`.
     pub(super) fn behind(last: EntryId, entries: u64) -> Self {
         Self { placed_upto: last, entries_since_cut: entries, ..Self::default() }
     }
@@ -87,7 +86,7 @@ impl Intake {
         !self.outbox.is_empty()
     }
 
-    /// Whether the ring had no room for the outbox.
+    /// Whether the ring was too full to empty the outbox.
     pub(super) fn is_blocked(&self) -> bool {
         self.blocked
     }
@@ -97,7 +96,7 @@ impl Intake {
         self.pending.len()
     }
 
-    /// The last of them; zero if there is none.
+    /// Returns the last entry that is not yet durable, or zero if there is none.
     pub(super) fn last_under_way(&self) -> EntryId {
         self.pending.back().map_or(EntryId::ZERO, |(entry, _)| *entry)
     }
@@ -106,7 +105,7 @@ impl Intake {
         !self.has_outgoing() && self.pending.is_empty()
     }
 
-    /// The last entry that a frame holds.
+    /// Returns the last entry that has been placed in a frame.
     pub(super) fn placed_upto(&self) -> EntryId {
         self.placed_upto
     }
@@ -115,7 +114,7 @@ impl Intake {
         self.entries_since_cut
     }
 
-    /// Those of them that would lie below a cut that is made now.
+    /// Returns how many of `entries_since_cut` would be below a cut made now.
     pub(super) fn entries_below_cut(&self) -> u64 {
         // What no frame holds yet comes to lie above the cut.
         let above = self.pending.iter().rev().take_while(|(entry, _)| *entry > self.placed_upto);
@@ -125,13 +124,13 @@ impl Intake {
         self.entries_since_cut - above.count() as u64
     }
 
-    /// So many entries are behind the log's start now.
+    /// Discounts `entries` entries, which now precede the start of the WAL.
     pub(super) fn forget_entries(&mut self, entries: u64) {
         self.entries_since_cut -= entries;
     }
 
-    /// Logs a round's own entry, a note or a copy. It does not wait in the outbox, and may take the room
-    /// that the ring keeps back.
+    /// Logs a commit note or a carried-forward record for an apply pass. The entry bypasses the
+    /// outbox and may use the ring's reserved space.
     pub(super) fn log_for_round(
         &mut self,
         wal: &mut Wal,
@@ -146,7 +145,7 @@ impl Intake {
         Ok(entry)
     }
 
-    /// Writes what the WAL holds back, and learns where it came to lie.
+    /// Flushes the WAL and records the position of each newly framed payload.
     pub(super) fn flush(&mut self, wal: &mut Wal, replicas: &mut Replicas, queue: &mut IoQueue) {
         wal.flush(queue, &mut self.placed);
         for placed in self.placed.drain(..) {
@@ -169,12 +168,13 @@ impl Intake {
         }
     }
 
-    /// The oldest entry under way, if it is one of those up to `durable`.
+    /// Removes the oldest pending entry if it is at or below `durable`.
     pub(super) fn pop_durable(&mut self, durable: EntryId) -> Option<(EntryId, Pending)> {
         self.pending.pop_front_if(|(entry, _)| *entry <= durable)
     }
 
-    /// The disk has failed: nothing is on its way any more. The controls that were, in order.
+    /// Drops everything queued or pending after a disk failure. Returns the dropped control
+    /// operations in order, so that they can be rejected.
     #[must_use]
     pub(super) fn abandon(&mut self) -> Vec<Control> {
         let mut controls = Vec::new();
@@ -203,7 +203,7 @@ pub(super) struct Logger<'a> {
 }
 
 impl Logger<'_> {
-    /// Moves what waits into the WAL, as far as the ring has room.
+    /// Moves entries from the outbox into the WAL until the ring is full.
     pub(super) fn empty_outbox(&mut self) {
         self.journal.intake.blocked = false;
         if self.new_log.is_leaving() {
@@ -264,18 +264,19 @@ impl Logger<'_> {
         self.journal.intake.entries_since_cut += 1;
     }
 
-    /// Puts a record into the WAL. `Ok(None)`: there is nothing to put any more.
+    /// Appends a record to the WAL. Returns `Ok(None)` if the record or its replica no longer
+    /// exists.
     fn log_record(&mut self, at: VolIx, lsn: Lsn) -> Result<Option<EntryId>, AppendError> {
         let to_carry = self.replicas.counts().carry;
         let Some(volume) = self.replicas.get_mut(at) else { return Ok(None) };
         let (settled, replica) = (volume.log.settled(), volume.replica);
         let Some(record) = volume.log.record_mut(lsn) else { return Ok(None) };
         let carry = carry_charge(record);
-        // What begins an epoch settles all before it, and nothing else can: after
-        // crashes in the middle of carrying, the ring is full until it is logged.
+        // An epoch-start record settles all earlier records, and nothing else can. After crashes
+        // during carry-forward, the ring stays full until that record is logged.
         let settles = matches!(record.op, LogOp::EpochStart);
-        // Whatever is not settled has to fit into the ring a second time, or a
-        // checkpoint could not carry it forward and the ring would stay full.
+        // Unsettled records must fit in the ring a second time. Otherwise they could not be carried
+        // forward, and the ring would stay full.
         if !settles && self.journal.wal.free_reserved_bytes() < to_carry + 2 * carry {
             return Err(AppendError::Full);
         }

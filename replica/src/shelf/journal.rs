@@ -1,5 +1,5 @@
-//! The WAL, with all that is on its way to stable storage: entries (`intake`), data in fresh slots
-//! (`fresh`), and how much of both its ring allows.
+//! Combines the WAL with the writes in progress, both entries (`intake`) and fresh-slot data
+//! (`fresh`), and derives the backpressure limits from the size of the ring.
 
 use super::{
     control::Control,
@@ -11,20 +11,21 @@ use super::{
 use holdfast_types::BLOCK_BYTES;
 use holdfast_wal::{Config, EntryId, Ring, Start, Wal};
 
-/// A log without indexes is read whole at a restart: there the unapplied limit is this part of
-/// the ring at most.
+/// A WAL without indexes is read in full at restart, so its unapplied limit is capped at the ring
+/// size divided by this value.
 const RING_PER_UNAPPLIED: u64 = 4;
-/// What is unsettled has to fit into the ring twice, or nothing behind it would ever be logged.
+/// Unsettled records must fit in the ring twice so that they can be carried forward. Otherwise
+/// nothing after them could ever be logged.
 const RING_PER_UNSETTLED: u64 = 2;
 
-/// What may be unapplied.
+/// Limits on the amount of unapplied data.
 #[derive(Debug)]
 pub(super) struct Limits {
-    /// The limit in force: the option's, or what the ring allows.
+    /// The effective limit: the configured one, capped by the ring size.
     pub(super) unapplied_max: u64,
-    /// What the WAL takes when nothing in it is needed.
+    /// The usable capacity of an empty ring.
     pub(super) ring_capacity: u64,
-    /// The option's.
+    /// The configured limit.
     wanted_max: u64,
 }
 
@@ -38,21 +39,21 @@ impl Limits {
         Self { unapplied_max: wanted_max.min(most), ring_capacity, wanted_max }
     }
 
-    /// What may be unsettled, since it has to fit into the ring a second time.
+    /// Returns the limit on unsettled data, which must fit in the ring twice.
     pub(super) fn unsettled_max(&self) -> u64 {
         self.ring_capacity / RING_PER_UNSETTLED
     }
 }
 
-/// What an empty ring takes, as [`Wal::free_bytes`] counts: a segment is kept
-/// back, and each may lose the rest that its last record does not fit.
+/// Returns the capacity of an empty ring as [`Wal::free_bytes`] counts it. One segment is reserved,
+/// and each segment may waste a tail that is too short for the next record.
 fn ring_capacity(config: Config) -> u64 {
     let lost = (BLOCK_BYTES + holdfast_types::RECORD_BYTES_MAX) as u64;
     let kept_back = config.segment();
     (u64::from(config.segments) * (config.segment() - lost)).saturating_sub(kept_back)
 }
 
-/// See the module's documentation.
+/// The WAL and all writes that are not yet durable.
 pub(super) struct Journal {
     pub(super) wal: Wal,
     pub(super) intake: Intake,
@@ -79,26 +80,26 @@ impl Journal {
         self.limits.ring_capacity.saturating_sub(self.wal.free_bytes())
     }
 
-    /// Whether nothing is on its way.
+    /// Whether no write is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.intake.is_empty() && self.fresh.is_empty() && self.wal.is_idle()
     }
 
-    /// The log goes on in another ring, and the limits follow it.
+    /// Switches the WAL to another ring and recomputes the limits.
     pub(super) fn move_to(&mut self, ring: Ring, start: &Start, flushes: bool) {
         self.wal.move_to(ring, start);
         self.wal.set_flushing(flushes);
         self.limits = Limits::of(self.wal.ring(), self.limits.wanted_max);
     }
 
-    /// A damaged log begins again at `start`, with nothing in it.
+    /// Restarts a damaged WAL empty at `start`.
     pub(super) fn restart(&mut self, start: &Start) {
         self.wal.restart(start);
         self.intake.forget_entries(self.intake.entries_since_cut());
     }
 
-    /// Takes up what the WAL has made durable, in order, as far as the next control: that is for
-    /// the caller, who asks again then. `upto`: the entries below the round's cut.
+    /// Processes newly durable entries in order. Stops at a control entry and returns it, and the
+    /// caller handles it and calls again. `upto` is the last entry below the apply pass's cut.
     #[must_use]
     pub(super) fn take_durable(
         &mut self,

@@ -1,11 +1,10 @@
-//! The end of a catch-up: all slots are here that a source had changed up to some
-//! LSN, so the log, which is empty, goes on above it.
+//! Completes the slot transfer of a catch-up. Once every slot that the source changed up to some
+//! LSN is stored, the empty log *jumps* to that LSN.
 //!
-//! The order of the durable steps: slots and their map pages, the new applied LSN
-//! with its epoch history and size in the volume's page, all in one checkpoint; then
-//! the log in memory, and only then records above. Were a record logged before,
-//! a crash would find it above a gap. Until the checkpoint is durable the replica
-//! ends where it did and refuses records.
+//! One checkpoint persists the slots, their map pages, and the new applied LSN with its epoch
+//! history and size. Only then does the in-memory log jump and accept later records. A record
+//! logged earlier would follow a gap after a crash, so the replica keeps its old position and
+//! rejects records until the checkpoint is durable.
 
 use super::{
     Event, Tag,
@@ -23,20 +22,20 @@ use holdfast_wire::{Refusal, catchup::Opened};
 
 /// Blocks that a map can hold.
 const BLOCKS_MAX: u64 = MAP_SLOTS_MAX * SLOT_BLOCKS as u64;
-/// No log gets there; far enough from the end of the numbers that none that follow overflow.
+/// An upper bound on valid LSNs, low enough that later ones cannot overflow.
 pub(super) const LSN_MAX: Lsn = Lsn::new(u64::MAX / 2);
 
-/// A log that is to go on elsewhere.
+/// A jump that is waiting for its checkpoint.
 #[derive(Debug)]
 struct PendingJump {
     tag: Tag,
     volume: VolIx,
     to: Opened,
-    /// The checkpoint that runs, or waits for its barrier, says so.
+    /// Whether the jump is included in the checkpoint that is running or waiting at its barrier.
     staged: bool,
 }
 
-/// All such logs.
+/// The pending jumps of a disk.
 #[derive(Debug, Default)]
 pub(super) struct Jumps {
     pending: Vec<PendingJump>,
@@ -51,17 +50,17 @@ impl Jumps {
         self.pending.push(PendingJump { tag, volume, to, staged: false });
     }
 
-    /// Whether the volume's log is about to go on elsewhere.
+    /// Whether the volume has a pending jump.
     pub(super) fn is_jumping(&self, at: VolIx) -> bool {
         self.pending.iter().any(|jump| jump.volume == at)
     }
 
-    /// Whether a checkpoint is wanted for one.
+    /// Whether any jump needs a checkpoint.
     pub(super) fn is_due(&self) -> bool {
         self.pending.iter().any(|jump| !jump.staged)
     }
 
-    /// A checkpoint is about to begin: it says where the logs go on.
+    /// Stages the pending jumps in the store for the next checkpoint.
     pub(super) fn stage(&mut self, replicas: &Replicas, store: &mut Store) {
         for jump in &mut self.pending {
             let volume = replicas.get(jump.volume);
@@ -75,7 +74,7 @@ impl Jumps {
         }
     }
 
-    /// The checkpoint is durable.
+    /// Performs the staged jumps after their checkpoint has become durable.
     pub(super) fn finish(&mut self, replicas: &mut Replicas, out: &mut Out) {
         let (staged, rest) = self.pending.drain(..).partition(|jump| jump.staged);
         self.pending = rest;
@@ -92,7 +91,7 @@ impl Jumps {
         }
     }
 
-    /// Answers those that will never be made: the disk has failed, or the replica has gone.
+    /// Rejects the jumps whose disk has failed or whose replica is gone.
     pub(super) fn refuse_hopeless(&mut self, replicas: &Replicas, health: &Health, out: &mut Out) {
         if health.has_failed() {
             for jump in std::mem::take(&mut self.pending) {
@@ -121,7 +120,7 @@ impl Filler<'_> {
         self.out.say(Event::FillDone { tag, result });
     }
 
-    /// `None`: the log has gone on that far already.
+    /// Validates a jump. Returns `None` if the log has already reached that LSN.
     fn try_fill_done(&self, id: VolumeId, opened: &Opened) -> Result<Option<VolIx>, FillError> {
         let at = self.may_fill(id)?;
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
@@ -142,7 +141,7 @@ impl Filler<'_> {
     }
 }
 
-/// What is wrong with where a source says that it stands.
+/// Validates the state that a source reported, and describes the problem if there is one.
 fn fault_of(opened: &Opened, log: &VolumeLog) -> Option<&'static str> {
     let Opened { applied, applied_epoch, epochs, blocks, .. } = opened;
     let ascending = epochs

@@ -1,26 +1,21 @@
-//! A volume's log: the records above the applied LSN, what is known of them,
-//! and the rules by which any of that changes.
+//! A replica's in-memory log: the records above the applied LSN, their state, and the rules for
+//! changing it.
 //!
-//! Five marks divide the log, and every change keeps them in order:
-//!
-//! ```text
-//!   applied ≤ floor ≤ known ≤ settled,   floor ≤ durable ≤ last,   settled ≤ last
-//! ```
-//!
-//! - *applied*: in map and data; records at or below it are gone from here.
-//! - *floor*: being applied; reads look at least this high (see `read.rs`).
-//! - *held*: nothing above it is applied for now, though it may be settled.
-//! - *known*: what the entries that a recovery would find say is committed, or the store.
-//!   Nothing above it is applied: a crash in the middle would leave blocks that are newer
-//!   than all that this replica can still tell to be committed, and that it could not
-//!   show to others.
-//! - *settled*: known to be committed, and known to be the committed record: at or
-//!   below both the commit LSN and the last LSN that an engine matched under the
-//!   epoch in force. Only what is settled is ever applied (I7).
+//! Several watermarks divide the log. Every change preserves
+//! `applied ≤ floor ≤ known ≤ settled ≤ last` and `floor ≤ durable ≤ last`.
+//! - *applied*: written to the map and the data area. Records up to here have left this log.
+//! - *floor*: being applied. Reads see at least this LSN (see `read.rs`).
+//! - *held*: an optional temporary cap on applying, even for settled records.
+//! - *known*: the commit LSN that recovery would learn from the WAL or the store. Nothing above it
+//!   is applied. Otherwise a crash during apply could leave blocks newer than anything the replica
+//!   can prove committed, which it could not serve to its peers.
+//! - *settled*: at or below both the commit LSN and the last LSN that an engine matched in the
+//!   current epoch, so the local record is the committed one. Only settled records are ever applied
+//!   (invariant I7).
 //! - *durable*: on stable storage.
 //! - *last*: the newest record held.
 //!
-//! All changes go through [`VolumeLog::step`], which refuses to leave this order.
+//! Changes go through [`VolumeLog::step`], which asserts this order.
 
 use super::{
     admit::is_well_formed,
@@ -34,49 +29,51 @@ use holdfast_types::{
 use holdfast_wire::{Append, Refusal, StreamSession};
 use std::collections::VecDeque;
 
-/// The stream that appends come on.
+/// The replication stream on which appends arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stream {
     pub(super) session: StreamSession,
-    /// Up to here this log is known to be the engine's.
+    /// The highest LSN at which this log is known to match the engine's.
     pub(super) matched: Lsn,
 }
 
 /// A change of the log.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// The stream in force matched the log up to here.
+    /// The current stream matched the log up to this LSN.
     Match(StreamSession, Lsn),
-    /// A new record, the next.
+    /// Appends the next record.
     Push(LogRecord),
-    /// All up to here is committed, an engine says.
+    /// An engine reported this commit LSN.
     Commit(Lsn),
     /// All up to here is on stable storage.
     Durable(Lsn),
-    /// A durable entry of the WAL says that all up to `committed` is.
+    /// A durable WAL entry records that the log is committed up to `committed`.
     Known { committed: Lsn, above_cut: bool },
-    /// The WAL is cut: what its entries said so far counts until the next [`Step::Start`].
+    /// The WAL was cut. Commit LSNs recorded below the cut count only until the next
+    /// [`Step::Start`].
     Cut,
-    /// Recovery starts from the cut.
+    /// The recovery start point has moved to the cut.
     Start,
     /// All up to here is being applied.
     Floor(Lsn),
     /// All up to here is in map and data.
     Applied(Lsn),
-    /// Records above are dropped; the caller took them out with [`VolumeLog::pop`].
+    /// Completes a truncation to this LSN. The caller has removed the records with
+    /// [`VolumeLog::pop`].
     Truncate(Lsn),
-    /// No engine of a lower epoch is heard any more.
+    /// Engines of lower epochs are rejected from now on.
     Promise(Epoch),
-    /// The log goes on under another history, and hears engines from this epoch on.
+    /// The log continues under a new history, and accepts engines from this epoch onward.
     Begin(Epoch),
-    /// Nothing above is applied until this is taken back.
+    /// Sets or clears a cap on the applied LSN.
     Hold(Option<Lsn>),
-    /// The store has, from another replica, all that is committed up to there: the
-    /// log, which is empty, goes on above.
+    /// The store has fetched everything committed up to an LSN from another replica. The log, which
+    /// must be empty, continues from there.
     Jump(Jump),
 }
 
-/// See [`Step::Jump`].
+/// The state from which the log continues after [`Step::Jump`].
 #[derive(Debug)]
 pub(super) struct Jump {
     pub(super) applied: Lsn,
@@ -93,7 +90,7 @@ pub(super) struct VolumeLog {
     floor: Lsn,
     held: Option<Lsn>,
     known: Lsn,
-    /// As `known`, by what lies above the cut alone.
+    /// Like `known`, but counting only WAL entries above the cut.
     known_above_cut: Lsn,
     settled: Lsn,
     commit: Lsn,
@@ -107,10 +104,10 @@ pub(super) struct VolumeLog {
     applied_blocks: u64,
 }
 
-/// What an [`Append`] is found to be.
+/// The result of validating an [`Append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Accepted {
-    /// Records at its front that are here already.
+    /// Number of leading records that the log already holds.
     pub(super) known: usize,
     /// Its last LSN.
     pub(super) last: Lsn,
@@ -177,7 +174,7 @@ impl VolumeLog {
         &self.epochs
     }
 
-    /// Those in which something is applied.
+    /// Returns the epochs that contain applied records.
     pub(super) fn applied_epochs(&self) -> impl Iterator<Item = EpochSpan> + '_ {
         self.epochs.iter().filter(|span| span.first <= self.applied).copied()
     }
@@ -209,41 +206,41 @@ impl VolumeLog {
         self.records.back().map_or(self.applied_epoch, |record| record.epoch)
     }
 
-    /// Settled and on stable storage: what others can be given.
+    /// Returns the highest LSN that is both settled and durable.
     pub(super) fn firm(&self) -> Lsn {
         self.settled.min(self.durable)
     }
 
-    /// What a replica that lags can be given as records: what is settled, and what else is
-    /// the log of the engine that this replica follows. After a loss of all power the
-    /// best log may end with records that nobody knows to be committed; they have to
-    /// reach a quorum before the epoch's first record can.
+    /// Returns the highest LSN that may be sent to a lagging replica. This includes unsettled
+    /// durable records that match the log of this replica's current engine. After a total power
+    /// loss, the best log may end with records that are not known to be committed, and they must
+    /// reach a quorum before the new epoch's first record can.
     ///
-    /// One that still follows an older engine may get records here that are not in that
-    /// one's log, and be counted for them. No harm: this replica follows the newer engine
-    /// only once a quorum has promised it, which the asker was not part of, and
-    /// which meets every commit quorum of the older engine without the asker too.
+    /// A requester that still follows an older engine may receive records that are not in that
+    /// engine's log, and be counted for them. That is safe: this replica follows the newer engine
+    /// only after a quorum has promised to it. That quorum excludes the requester and intersects
+    /// every commit quorum of the older engine.
     pub(super) fn followed(&self) -> Lsn {
         let matched = self.stream.map_or(Lsn::ZERO, |stream| stream.matched);
         self.firm().max(matched.min(self.durable))
     }
 
-    /// What may be applied.
+    /// Returns the highest LSN that is settled, durable and not blocked by a hold.
     pub(super) fn appliable(&self) -> Lsn {
         self.held.map_or(self.firm(), |held| self.firm().min(held))
     }
 
-    /// Up to here, a recovery would know all to be committed.
+    /// Returns the commit LSN that recovery would learn after a crash.
     pub(super) fn known(&self) -> Lsn {
         if mutant::active(Mutant::AppliesAheadOfLog) { self.settled } else { self.known }
     }
 
-    /// What a hold leaves unapplied.
+    /// Returns the cap on the applied LSN, if a hold is in place.
     pub(super) fn held(&self) -> Option<Lsn> {
         self.held
     }
 
-    /// Up to here, reads can be answered.
+    /// Returns the highest LSN at which reads can be served.
     pub(super) fn readable(&self) -> Lsn {
         let matched = self.stream.map_or(Lsn::ZERO, |stream| stream.matched);
         self.settled.max(matched.min(self.last()))
@@ -284,7 +281,7 @@ impl VolumeLog {
         Refusal::Mismatch { last: self.last(), last_epoch: self.last_epoch() }
     }
 
-    /// Whether an append may be taken: everything is checked before anything changes.
+    /// Validates a whole append without changing anything.
     pub(super) fn accept(&self, held: HistoryId, append: &Append) -> Result<Accepted, Refusal> {
         if !is_of(held, append.history) {
             return Err(Refusal::History { held });
@@ -328,13 +325,13 @@ impl VolumeLog {
         if last < self.settled { Err(self.mismatch()) } else { Ok(()) }
     }
 
-    /// Takes the newest record out, on the way to [`Step::Truncate`].
+    /// Removes the newest record, in preparation for [`Step::Truncate`].
     pub(super) fn pop(&mut self) -> Option<(Lsn, LogRecord)> {
         let lsn = self.last();
         self.records.pop_back().map(|record| (lsn, record))
     }
 
-    /// Takes the oldest record out, on the way to [`Step::Applied`].
+    /// Removes the oldest record, in preparation for [`Step::Applied`].
     pub(super) fn pop_applied(&mut self) -> Option<(Lsn, LogRecord)> {
         let record = self.records.pop_front()?;
         self.applied = self.applied.next();
@@ -345,11 +342,11 @@ impl VolumeLog {
         Some((self.applied, record))
     }
 
-    /// The one place where the log changes.
+    /// Applies a state change and checks the order of the watermarks.
     ///
     /// # Panics
-    /// If the step breaks the order of the marks: the caller checked it against
-    /// [`Self::accept`], [`Self::accept_truncate`] or the marks before.
+    /// If the step violates that order. The caller must first validate it with [`Self::accept`],
+    /// [`Self::accept_truncate`] or the watermarks.
     pub(super) fn step(&mut self, step: Step) {
         match step {
             Step::Match(session, lsn) => {
@@ -437,8 +434,8 @@ impl VolumeLog {
         self.check();
     }
 
-    /// Everything recovered was found in the log, so it is durable; and up to
-    /// `settled` it was known to be committed when it was written.
+    /// Sets the watermarks after recovery. Every recovered record is durable, and the WAL recorded
+    /// that those up to `settled` are committed.
     pub(super) fn recovered(&mut self, settled: Lsn) {
         self.durable = self.last();
         self.settled = self.settled.max(settled.min(self.last()));
@@ -464,7 +461,7 @@ impl VolumeLog {
     }
 }
 
-/// Epoch spans of applied records kept: what a volume page of the store holds.
+/// Number of applied epoch spans to retain, which is as many as a volume page of the store holds.
 pub(super) const EPOCHS_KEPT: usize = 160;
 
 #[cfg(test)]

@@ -1,19 +1,21 @@
-//! A replica with a damaged page in its map.
+//! Handles a replica with a damaged map page.
 //!
-//! What lies under the page is answered with an error, and is read from other replicas. Nothing can mend
-//! the page: only it knew which slots hold what. So the replica is *given up* as soon as a write has to go there,
-//! and made anew as a whole; that write may be the one that mends a block which could not be read.
+//! Reads of the blocks that the page mapped fail, and are served by other replicas. The page cannot
+//! be repaired, because it was the only record of where those blocks are. The replica is therefore
+//! abandoned and rebuilt in full as soon as a write must be applied there, including a write that
+//! repairs an unreadable block.
 //!
-//! From then on it is suspect, durably, and says so to engines: they have it leave the set, as one whose log
-//! is damaged. But it never starts over. An empty page is in the place of the damaged one, so that the log
-//! goes on for the disk's other replicas until this one is deleted.
+//! The replica is then durably marked as suspect, and engines remove it from the replica set as
+//! they do after WAL damage. Unlike such a replica, it is never reset. An empty page replaces the
+//! damaged one, so that the WAL keeps working for the disk's other replicas until this one is
+//! deleted.
 
 use super::{Event, control::Controller};
 use holdfast_types::{SlotNo, VolumeId};
 use holdfast_wire::Refusal;
 
 impl Controller<'_> {
-    /// A write has to go under the damaged page.
+    /// Abandons the replica because a write must be applied under its damaged page.
     pub(super) fn lose_map(&mut self, id: VolumeId, slot: SlotNo) {
         self.give_up(id);
         self.storage.store.blank_leaf(id, slot);

@@ -1,7 +1,7 @@
-//! What whoever runs the disk wants kept with a replica: bytes that mean nothing here.
+//! Replica labels (*memos*): opaque bytes that the node stores with a replica.
 //!
-//! A memo has no entry in the log. The next checkpoint stores it, and one is made for it soon. A crash
-//! before that leaves the memo before, so it is for what can be said again.
+//! A label has no WAL entry. The next checkpoint persists it, and one is scheduled soon. A crash
+//! before then restores the previous label, so it suits only data that can be written again.
 
 use super::{ShelfError, control::Controller};
 use holdfast_types::{ReplicaId, VolumeId};
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 pub use crate::store::MEMO_BYTES_MAX;
 
-/// Longest wait for a checkpoint that comes anyway: a few memos share one.
+/// How long a label waits before it forces a checkpoint, so that several labels can share one.
 const SOON_MS: u64 = 1000;
 
-/// Since when a memo waits for a checkpoint.
+/// Tracks how long a changed label has waited for a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Memos {
     since_ms: Option<u64>,
@@ -33,7 +33,7 @@ impl Memos {
         self.since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= SOON_MS)
     }
 
-    /// The store has them, for its next checkpoint.
+    /// Records that the labels are staged for the next checkpoint.
     pub(super) fn saved(&mut self) {
         self.since_ms = None;
     }

@@ -1,5 +1,4 @@
-//! What the replica writes into the WAL beside payload: one *meta* for each
-//! entry, which the WAL carries without looking at it.
+//! The encoding of WAL entry metadata (`Meta`). Each entry has one, which is opaque to the WAL.
 //!
 //! ```text
 //! byte  0      version of this encoding (1)
@@ -27,11 +26,11 @@
 //!  20 Note     20..28 committed: as in records
 //!  21 History  20..28 epoch, 28..44 history
 //! ```
-//! All numbers are little-endian. The WAL's frame covers a meta with its own
-//! checksum, so a meta that does not decode was written by a later version or by
-//! a bug. Entries name the *replica*, not the volume: a volume that is deleted
-//! and created again gets a new replica id, so entries of the old copy can never
-//! be taken for the new one's, wherever a checkpoint cut the log.
+//!
+//! All numbers are little-endian. The frame's checksum covers the metadata, so metadata that does
+//! not decode comes from a newer release or a bug. Entries identify the *replica*, not the volume.
+//! A volume that is deleted and recreated gets a new replica id, so entries of the old replica are
+//! never mistaken for the new one's, wherever a checkpoint cut the WAL.
 
 use holdfast_types::{
     BlockNo, BlockRange, DISCARD_SLOTS_MAX, Epoch, HistoryId, Lsn, RECORD_BLOCKS_MAX, ReplicaId,
@@ -65,31 +64,31 @@ pub(super) const RECORD_SLOTS_MAX: usize = RECORD_BLOCKS_MAX / SLOT_BLOCKS;
 /// Physical slots of a fresh write, in address order.
 pub type FreshSlots = SmallVec<[u64; RECORD_SLOTS_MAX]>;
 
-/// A decoded meta.
+/// The decoded metadata of a WAL entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// Whose log this is.
+    /// The replica that the entry belongs to.
     pub replica: ReplicaId,
-    /// Whether it is a copy that a checkpoint moved forward.
+    /// Whether the entry is a carried-forward copy of an earlier one.
     pub carried: bool,
-    /// What it says.
+    /// The type and fields of the entry.
     pub body: Body,
-    /// Of the blocks of an encrypted write.
+    /// The authentication metadata of each block of an encrypted write.
     pub stamps: Stamps,
 }
 
-/// What an entry says.
+/// The type and fields of a WAL entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// A log record of the volume.
     Record {
-        /// Its number.
+        /// The record's log sequence number.
         lsn: Lsn,
         /// The epoch it was first written under.
         epoch: Epoch,
         /// All up to here was known to be committed when the entry was made.
         committed: Lsn,
-        /// What it does.
+        /// The record's operation.
         op: MetaOp,
     },
     /// The replica promises `epoch`.
@@ -104,7 +103,7 @@ pub enum Body {
         /// The last record that stays.
         last: Lsn,
     },
-    /// The replica comes into being.
+    /// Creates the replica.
     Create {
         /// Its volume.
         volume: VolumeId,
@@ -115,17 +114,17 @@ pub enum Body {
         /// Its blocks are encrypted.
         encrypted: bool,
     },
-    /// The replica goes.
+    /// Deletes the replica.
     Delete {
         /// Its volume.
         volume: VolumeId,
     },
-    /// Says what is committed, before a round applies it.
+    /// Records the commit LSN before an apply pass relies on it.
     Note {
         /// All up to here was known to be committed when the entry was made.
         committed: Lsn,
     },
-    /// The volume goes on from this replica under another history, and the replica promises `epoch`.
+    /// Starts a new history from this replica, and promises `epoch`.
     History {
         /// The epoch.
         epoch: Epoch,
@@ -139,34 +138,34 @@ pub enum Body {
 pub enum MetaOp {
     /// Stores blocks; the data is the entry's payload.
     Write {
-        /// Where.
+        /// The blocks written.
         range: BlockRange,
     },
     /// Stores whole slots; the data is in slots of the data area.
     Fresh {
-        /// Where.
+        /// The blocks written, aligned to slots.
         range: BlockRange,
         /// The data area's slots, one for each slot of `range`.
         slots: FreshSlots,
     },
     /// Makes blocks read as zeroes.
     Discard {
-        /// Where.
+        /// The blocks discarded.
         range: BlockRange,
     },
     /// First record of an epoch.
     EpochStart,
     /// The volume's size from here on.
     Resize {
-        /// In blocks.
+        /// The new size in blocks.
         blocks: u64,
     },
 }
 
-/// Why a meta does not decode.
+/// An error from decoding entry metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
-    /// A later version wrote it.
+    /// A newer release wrote the entry.
     #[error("entry has version {0}, this version of holdfast understands up to {META_VERSION}")]
     Version(u8),
     /// No such kind.
@@ -178,13 +177,13 @@ pub enum MetaError {
     /// Too short or too long for its kind.
     #[error("entry's description has {0} bytes, which does not fit its kind")]
     Length(usize),
-    /// A number that no record can have.
+    /// The block range is invalid.
     #[error("entry's description holds an impossible range")]
     Range,
 }
 
 impl Meta {
-    /// Of an entry that is no copy and has no stamps.
+    /// Creates metadata for an original entry without authentication metadata.
     pub(super) fn new(replica: ReplicaId, body: Body) -> Self {
         Self { replica, carried: false, body, stamps: Stamps::NONE }
     }
@@ -194,7 +193,7 @@ impl Meta {
         if creates || !self.stamps.is_empty() { TRANSFORM_ENCRYPTED } else { 0 }
     }
 
-    /// The stored form, in place of what `out` held.
+    /// Encodes the metadata into `out`, replacing its contents.
     pub(super) fn encode<'a>(&self, out: &'a mut Vec<u8>) -> &'a [u8] {
         let kind = match &self.body {
             Body::Record { op: MetaOp::Write { .. }, .. } => KIND_WRITE,
@@ -256,7 +255,7 @@ impl Meta {
         out
     }
 
-    /// Reads a stored meta.
+    /// Decodes stored metadata.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         let mut from = Reader { bytes, at: 0 };
         let [version, kind, flags, transform] = from.take::<4>()?;

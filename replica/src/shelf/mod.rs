@@ -1,17 +1,23 @@
-//! A *shelf*: the replicas on one disk, with the log and the store that they share. See the crate's
-//! documentation.
+//! The disk store (`Shelf`): the replicas on one disk, with the WAL and the slot store they share.
 //!
-//! [`Shelf`] is a few *parts*, each of which owns its state. An operation that needs several is a
-//! method of a *handler*, which borrows those (`handlers`). Calls go one way: from the public calls
-//! (here and in `peer`) and `turn` to handlers, and from handlers to parts.
+//! [`Shelf`] consists of a few *parts*, each of which owns its state. An operation that needs
+//! several parts is a method of a *handler*, which borrows them (`handlers`). Calls go in one
+//! direction: from the public methods (here, in `peer` and in `turn`) to handlers, and from
+//! handlers to parts.
 //!
-//! The way of a record, file by file: `append` takes it into the log (`log`) and
-//! the index (`index`) of its replica (`replicas`), and `intake` puts it, described by a meta
-//! (`meta`), into the WAL; durable, it is acknowledged (`journal`). `read` and `status` look
-//! into the index first and into the store's maps second. A round (`round`)
-//! applies what is settled (`apply`), carries forward what is not (`carry`) and
-//! checkpoints. `space` sets slots aside, `control` persists promises and the
-//! like, `recover` builds all of it again from the disk.
+//! The main paths run through these modules:
+//! - Write: `append` adds a record to its replica's in-memory log (`log`) and index (`index`).
+//!   `intake` appends it to the WAL with its metadata (`meta`), and `journal` acknowledges it once
+//!   it is durable. `space` reserves the slots that it will need.
+//! - Read: `read` and `status` consult the index first and the store's maps second.
+//! - Apply: an apply pass (`round`) writes settled records to their slots (`apply`), logs the
+//!   others again (`carry`), and takes a checkpoint.
+//! - Control: `control` persists promises, truncations, creations and deletions.
+//! - Recovery: `recover` rebuilds the in-memory state from the checkpoint and the WAL.
+//!
+//! A *slot* is the 64 KiB unit of allocation. A record is *settled* when the replica knows both
+//! that its LSN is committed and that its own copy is the committed one. A replica is *suspect*
+//! when damage may have cost it records or promises that it had acknowledged.
 
 mod admit;
 mod api;
@@ -95,13 +101,13 @@ use holdfast_wal::Config;
 use holdfast_wire::{Append, Credits, Fence, Record, Truncate};
 use std::sync::Arc;
 
-/// Everything of one shard on one disk.
+/// The disk store: all replicas on one disk, with their shared WAL and slot store.
 pub struct Shelf {
     replicas: Replicas,
     journal: Journal,
     storage: Storage,
     round: Round,
-    /// Where the log is to go.
+    /// The state of a WAL resize or relocation.
     new_log: NewLog,
     controls: Controls,
     readers: Readers,
@@ -112,13 +118,14 @@ pub struct Shelf {
 }
 
 impl Shelf {
-    /// Lays out an empty disk. Durable on return.
+    /// Formats an empty disk, and returns once the format is durable.
     pub fn format(disk: &mut dyn Disk, options: &FormatOptions) -> Result<DiskId, ShelfError> {
         Self::format_over(disk, options, &Leave::default())
     }
 
-    /// Lays out an empty disk, or a device that there is `leave` to overwrite: what it held is
-    /// gone. Durable on return; cut short, the device needs the same leave again.
+    /// Formats an empty disk, or destroys the contents of a device that `leave` permits
+    /// overwriting. Returns once the format is durable. An interrupted format needs the same
+    /// permission again.
     pub fn format_over(
         disk: &mut dyn Disk,
         options: &FormatOptions,
@@ -139,8 +146,8 @@ impl Shelf {
         Ok(Store::format(disk, &options, leave)?)
     }
 
-    /// Opens a disk: reads superblock and WAL, indexes what is not applied, and
-    /// is ready to serve before any of that is applied. Blocks.
+    /// Opens a disk: reads the superblock and the WAL, and indexes the unapplied records. The store
+    /// can serve immediately, before any of them is applied. This call blocks.
     pub fn open(
         disk: &mut dyn Disk,
         pool: BufPool,
@@ -149,27 +156,29 @@ impl Shelf {
         Self::open_disk(disk, pool, options)
     }
 
-    /// Has the log take another shape, or go to another disk, while this one serves; see
-    /// [`Self::new_log_progress`]. Blocks only to make a file. Nothing happens if it is what it
-    /// shall be, nor on a device whose log stays there: it has its place.
+    /// Starts resizing the WAL or moving it to another disk while the store keeps serving (see
+    /// [`Self::new_log_progress`]). It blocks only to create a file.
+    ///
+    /// It does nothing if the WAL already matches `wanted`, or if the WAL is to stay on a raw
+    /// device, where its region is fixed.
     pub fn shape_log(&mut self, disk: &mut dyn Disk, wanted: &WantedLog) -> Result<(), ShelfError> {
         let used = self.journal.wal.ring();
         self.new_log.shape(disk, wanted, used, &mut self.storage.store, &mut self.out)
     }
 
-    /// How much of a new log is laid out, and its size, in bytes.
+    /// Returns the bytes prepared so far and the total size of a new WAL, if one is being prepared.
     #[must_use]
     pub fn new_log_progress(&self) -> Option<(u64, u64)> {
         self.new_log.progress()
     }
 
-    /// Whether the log has a disk of its own.
+    /// Whether the WAL is on a separate disk from the data.
     #[must_use]
     pub fn log_is_apart(&self) -> bool {
         self.storage.store.log_is_apart()
     }
 
-    /// Segment bytes and segments of the log.
+    /// Returns the WAL's segment size in bytes and its number of segments.
     #[must_use]
     pub fn log_shape(&self) -> (u32, u32) {
         let Config { segment_bytes, segments } = self.journal.wal.ring().config;
@@ -207,32 +216,33 @@ impl Shelf {
         self.controller().take_delete(tag, volume);
     }
 
-    /// Tells a suspect replica how high the promises can have been that it may have
-    /// lost: the epoch that the metadata group has granted, read in a way that cannot be old.
-    /// Until then it answers no fence. Durable when [`Event::VolumeChanged`] answers it.
+    /// Gives a suspect replica an upper bound on the promises that it may have lost. `epoch` must
+    /// be the latest epoch granted by the metadata group, from a linearizable read. The replica
+    /// rejects fences until it has this bound. [`Event::VolumeChanged`] reports that the bound is
+    /// durable.
     pub fn set_floor(&mut self, tag: Tag, volume: VolumeId, replica: ReplicaId, epoch: Epoch) {
         self.controller().take_floor(tag, volume, replica, epoch);
     }
 
-    /// Has a suspect replica start over, as one that lags: what is applied stays, the
-    /// log above is dropped, and it may be trusted again. Only for a replica that counts for
-    /// no quorum, by the metadata group's word under `epoch`, whose engine has asked for its
-    /// promise since the disk was opened (see `rejoin` for why). Nothing happens to one
-    /// that is not suspect. Durable when [`Event::VolumeChanged`] answers it.
+    /// Resets a suspect replica to a lagging but trustworthy one. It keeps its applied data and
+    /// drops the log above it. A replica that is not suspect is unaffected.
+    /// [`Event::VolumeChanged`] reports that the reset is durable.
+    ///
+    /// The metadata group must have confirmed under `epoch` that the replica is in no quorum, and
+    /// that epoch's engine must have fenced it since the disk was opened. `rejoin` explains why.
     pub fn reset(&mut self, tag: Tag, volume: VolumeId, replica: ReplicaId, epoch: Epoch) {
         self.controller().take_reset(tag, volume, replica, epoch);
     }
 
-    /// As [`Self::reset`], of a replica of a volume that is deleted, so that it can be deleted too:
-    /// nobody counts on what it says, and no engine will ask it. Answered in the same way.
+    /// Like [`Self::reset`], for a replica of a deleted volume, so that the replica can be deleted
+    /// too. No fence is required, because no engine will contact or rely on it.
     pub fn abandon(&mut self, tag: Tag, volume: VolumeId, replica: ReplicaId) {
         self.controller().take_abandon(tag, volume, replica);
     }
 
-    /// Has the volume go on from this replica under another history: data was declared lost, and the
-    /// metadata group, which has come to `epoch`, counts on this replica alone. What it holds stays.
-    /// Engines of the old history are refused from now on. Durable when [`Event::VolumeChanged`]
-    /// answers it.
+    /// Makes this replica the start of a new history, after data loss was accepted and the metadata
+    /// group, now at `epoch`, relies on it alone. The replica keeps its data and rejects engines of
+    /// the old history. [`Event::VolumeChanged`] reports that the change is durable.
     pub fn begin_history(
         &mut self,
         tag: Tag,
@@ -244,8 +254,8 @@ impl Shelf {
         self.controller().take_history(tag, id, replica, epoch, history);
     }
 
-    /// Keeps a memo of at most [`MEMO_BYTES_MAX`] with a replica, in place of the one before. On stable storage
-    /// within seconds.
+    /// Replaces a replica's label with `memo`, of at most [`MEMO_BYTES_MAX`] bytes. The label
+    /// reaches stable storage within seconds.
     ///
     /// # Errors
     /// The replica is not here, the disk has failed, or the memo is too long.
@@ -268,9 +278,9 @@ impl Shelf {
         self.controller().take_truncate(tag, truncate);
     }
 
-    /// Logs records. Answered by [`Event::Ack`] as they become durable (one for
-    /// many appends), or by [`Event::Refused`]. Gives the emptied list of records
-    /// back, so that the engine can fill it again without allocating.
+    /// Appends records. [`Event::Ack`] reports them once they are durable, and may cover several
+    /// appends. A rejected append yields [`Event::Refused`]. Returns the emptied record list, so
+    /// that the engine can reuse it without allocating.
     pub fn append(&mut self, mut append: Append) -> Vec<Record> {
         if !append.records.is_empty() {
             self.clock.clients.call();
@@ -286,7 +296,7 @@ impl Shelf {
         append.records
     }
 
-    /// Learns that all of `volume` up to `commit` is committed.
+    /// Records that `volume` is committed up to `commit`.
     pub fn advance_commit(&mut self, volume: VolumeId, commit: Lsn) {
         self.appender().commit_to(volume, commit);
     }
@@ -298,57 +308,56 @@ impl Shelf {
         self.reader().take_read(tag, volume, epoch, at, range, Wanted::Blocks);
     }
 
-    /// As [`Self::read`], for the stamps alone: no data is read.
+    /// Like [`Self::read`], but returns only the blocks' authentication metadata and reads no data.
     pub fn stamps(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
         self.reader().take_read(tag, volume, epoch, at, range, Wanted::Stamps);
     }
 
-    /// What of `range` is allocated at `at`. Answered by [`Event::Status`].
+    /// Queries which parts of `range` are allocated at LSN `at`. Answered by [`Event::Status`].
     pub fn status(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
         self.status_reader().take_status(tag, volume, epoch, at, range);
     }
 
-    /// Space that can be promised now.
+    /// Returns the space credits that can be granted to engines now.
     #[must_use]
     pub fn credits(&self) -> Credits {
         self.creditor().credits_now()
     }
 
-    /// Asks for space to write `range` when [`Self::credits`] are short: looks at
-    /// what is mapped and waits for what is about to be freed. Answered by
+    /// Reserves space to write `range` when [`Self::credits`] do not suffice. It takes existing
+    /// mappings into account and waits for space that is about to be freed. Answered by
     /// [`Event::Reserved`].
     pub fn reserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
         self.reserver().take_reserve(tag, volume, range);
     }
 
-    /// Gives back what [`Self::reserve`] set aside, or will, for the call `tag`:
-    /// the write was dropped before it got an LSN, in whole or from `range` on.
-    /// A call that is still open is answered as not granted.
+    /// Cancels the [`Self::reserve`] call `tag`, because the write, or its remainder `range`, was
+    /// dropped before it got an LSN. A call that is still pending is answered as not granted.
     pub fn unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
         self.reserver().take_unreserve(tag, volume, range);
     }
 
-    /// Gives back all that [`Self::reserve`] has granted for `volume` and no write has
-    /// used: the engine that asked is gone. Calls that are open stay so.
+    /// Releases all unused space that [`Self::reserve`] granted for `volume`, because the engine is
+    /// gone. Pending calls are unaffected.
     pub fn unreserve_all(&mut self, volume: VolumeId) {
         if let Ok(at) = self.replicas.serving(volume) {
             self.storage.space.drop_grants(&mut self.replicas, at);
         }
     }
 
-    /// The events since the last call, in order.
+    /// Moves the events since the last call into `into`, in order.
     pub fn drain_events(&mut self, into: &mut Vec<Event>) {
         self.replicas.say_acks(&mut self.out);
         self.out.drain_events(into);
     }
 
-    /// What the root has left where overwriting takes space ([`Disk::room`]); asked for with
-    /// each [`Self::tick`].
+    /// Sets the free space of an underlying file system on which overwrites consume space
+    /// ([`Disk::room`]). Call this with each [`Self::tick`].
     pub fn set_room(&mut self, room_bytes: Option<u64>) {
         self.health.full.set_room(room_bytes);
     }
 
-    /// What a write was told that waits for space, though the disk has not failed.
+    /// Returns the error of a write that is waiting for free space. The disk has not failed.
     #[must_use]
     pub fn lacks_space(&self) -> Option<&DiskError> {
         self.health.full.why()
@@ -359,7 +368,8 @@ impl Shelf {
         self.round.set_draining(true);
     }
 
-    /// Whether nothing is in flight, unapplied (but uncommitted) or unchecked-pointed.
+    /// Whether no I/O is in flight and everything committed is applied and checkpointed. Also true
+    /// once the disk has failed.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.health.has_failed()
@@ -382,8 +392,8 @@ impl Shelf {
         self.health.failure()
     }
 
-    /// Whether a round has more to do at once, though no operation is going to end: the next turn
-    /// is wanted as soon as others have had theirs.
+    /// Whether the apply pass can make progress without waiting for I/O. If so, the shard should
+    /// run another turn as soon as other work has had its own.
     #[must_use]
     pub fn wants_turn(&self) -> bool {
         self.pace().wants_turn()
@@ -395,7 +405,7 @@ impl Shelf {
         self.journal.intake.under_way()
     }
 
-    /// Operations that the disk has for [`Self::read`].
+    /// Number of disk operations in flight for [`Self::read`].
     #[must_use]
     pub fn reads_in_flight(&self) -> usize {
         self.readers.reads.in_flight()

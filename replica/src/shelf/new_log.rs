@@ -1,21 +1,19 @@
-//! Giving the log another shape, or another disk, while this one serves.
+//! Resizes the WAL, or moves it to another disk, while the disk store keeps serving.
 //!
-//! A ring cannot change its length under the frames in it. So another one is laid out beside it,
-//! written with zeroes (a write to space that was never written would cost the file system a note
-//! in its journal each time), and when that is done the log moves:
+//! A ring cannot be resized while it holds frames, so a second ring is prepared alongside it. The
+//! new ring is filled with zeroes, because each write to an unwritten extent would cost a file
+//! system journal update.
 //!
 //! ```text
-//! Waiting ─► Allocating ─► Zeroing ─► Syncing ─► Ready ── little is unapplied, or it has waited for long
-//!                                      ▲  │
-//!      something cannot be applied yet │  ▼
-//!                                     Leaving ── nothing more is logged; a round applies all
-//!                                         │      that is, and its checkpoint says that the log
-//!                                         ▼      starts in the new ring, with nothing in it
-//!                                   the old ring's space is given back
+//! Waiting ─► Allocating ─► Zeroing ─► Syncing ─► Ready ◄─► Leaving ─► old ring discarded
 //! ```
 //!
-//! Until both superblocks say so the log is where it was, whole, and whatever is in the new ring
-//! is nobody's; from then on nothing of the old one is needed.
+//! *Ready* becomes *Leaving* when little is unapplied, or after a timeout. Nothing more is logged
+//! then. An apply pass applies everything, and its checkpoint starts the WAL in the new, empty
+//! ring. If a record cannot be applied yet, the state returns to *Ready*.
+//!
+//! Until both superblocks refer to the new ring, the old WAL is intact and the new ring's contents
+//! are ignored. After that, the old ring is no longer needed.
 
 use super::{
     ShelfError, WantedLog,
@@ -39,23 +37,21 @@ use holdfast_types::{
 };
 use holdfast_wal::{Config, Ring, Start};
 
-/// Zeroes that are written with one operation: durably, so that nobody else's flush has to wait
-/// for more than this. One follows the other while nobody uses the disk; with users, one is begun
-/// at each tick.
+/// Size of each zeroing write. The writes are durable, so no other flush waits for more than this.
+/// They run back to back on an idle disk, and once per tick on a busy one.
 const ZEROES_BYTES: u64 = 256 << 10;
-/// A disk that was just opened has other things to do.
+/// The delay before preparation starts, which leaves a newly opened disk to more urgent work.
 const BEGIN_AFTER_MS: u64 = 3000;
-/// The log moves when no more than this is unapplied: what is written meanwhile waits for as
-/// long as it takes to apply.
+/// The WAL moves once at most this much is unapplied, because new writes stall while it is applied.
 const LEAVE_UNAPPLIED_MAX: u64 = 8 << 20;
-/// After so long it moves with more.
+/// After this long, the WAL moves regardless of how much is unapplied.
 const LEAVE_ANYWAY_MS: u64 = 30_000;
-/// So long after it could not, it is tried again.
+/// The delay before a failed move is retried.
 const RETRY_MS: u64 = 5000;
-/// Something that cannot be applied is not waited for any longer.
+/// The longest that a move waits for a record that cannot be applied.
 const LEAVING_MS_MAX: u64 = 500;
 
-/// The log's way into a new ring, if it has one to go.
+/// The state of a pending move to a new ring, if there is one.
 #[derive(Debug, Default)]
 pub(super) struct NewLog {
     target: Option<Target>,
@@ -67,18 +63,18 @@ pub(super) struct NewLog {
 #[derive(Debug)]
 struct Target {
     ring: Ring,
-    /// [`Disk::flushes`]: it may lie on another device.
+    /// The result of [`Disk::flushes`] for the new ring, which may be on another device.
     flushes: bool,
-    /// Only once the log in use has been written full: whoever hardly writes needs no larger one.
+    /// Whether to wait until the current ring has been filled once.
     once_used: bool,
     stage: Stage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Nothing yet; since when, once the time was told.
+    /// Nothing has started. The value is the time of the first tick.
     Waiting(Option<u64>),
-    /// Space is set aside.
+    /// The ring's space is being allocated.
     Allocating,
     Zeroing {
         /// Bytes whose writes were begun.
@@ -139,7 +135,7 @@ impl NewLog {
         Ok(())
     }
 
-    /// How much of a new log is laid out, and its size, in bytes.
+    /// Returns the bytes prepared so far and the total size of the new ring.
     pub(super) fn progress(&self) -> Option<(u64, u64)> {
         let new = self.target.as_ref()?;
         if new.once_used && matches!(new.stage, Stage::Waiting(_)) {
@@ -153,18 +149,18 @@ impl NewLog {
         Some((done, new.ring.bytes()))
     }
 
-    /// Whether nothing may be logged, since the log is about to go on elsewhere.
+    /// Whether logging is paused because the WAL is about to switch rings.
     pub(super) fn is_leaving(&self) -> bool {
         matches!(self.target, Some(Target { stage: Stage::Leaving { .. }, .. }))
     }
 
-    /// Whether rounds are to leave as little as they can, so that the log can move.
+    /// Whether an apply pass should run to reduce the backlog so that the WAL can move.
     pub(super) fn is_move_due(&self, replicas: &Replicas) -> bool {
         matches!(self.target, Some(Target { stage: Stage::Ready { .. }, .. }))
             && replicas.counts().settled > LEAVE_UNAPPLIED_MAX / 2
     }
 
-    /// Whether a round may begin that leaves nothing in the log: all that is in it is durable and
+    /// Whether the final apply pass can start, which requires every logged record to be durable and
     /// known to be committed.
     pub(super) fn may_leave(&self, replicas: &Replicas, journal: &Journal) -> bool {
         let can_go = |volume: &Replica| {
@@ -177,7 +173,7 @@ impl NewLog {
             && (replicas.iter().all(can_go) || mutant::active(Mutant::LogLeftUnapplied))
     }
 
-    /// Time passed.
+    /// Starts the initial delay, or allows the next zeroing write.
     pub(super) fn tick(&mut self, now_ms: u64) {
         match self.target.as_mut().map(|target| &mut target.stage) {
             Some(Stage::Waiting(since_ms)) => {
@@ -188,7 +184,7 @@ impl NewLog {
         }
     }
 
-    /// Something cannot be applied yet: the log goes on where it is, for now.
+    /// Postpones the move and resumes logging in the current ring.
     pub(super) fn stay(&mut self, now_ms: u64) {
         if let Some(Target { stage, .. }) = &mut self.target
             && let Stage::Leaving { since_ms } = *stage
@@ -197,7 +193,7 @@ impl NewLog {
         }
     }
 
-    /// An operation has ended. An error is a failure of the disk, for the caller to take up.
+    /// Handles a completed operation. Any error is a disk failure that the caller must handle.
     pub(super) fn step_done(
         &mut self,
         step: u32,
@@ -232,8 +228,8 @@ impl NewLog {
         Ok(())
     }
 
-    /// What the last checkpoint of a round says of the log that is about to be left: that it
-    /// starts in the new ring. `None` if the log stays.
+    /// Returns the new ring and its start for the last checkpoint of a pass, or `None` if the WAL
+    /// is not moving now.
     pub(super) fn next_log(
         &mut self,
         old: &Ring,
@@ -260,7 +256,7 @@ impl NewLog {
         Some(LogInfo { ring, start: ring.first() })
     }
 
-    /// Both superblocks say that the log is in the new ring.
+    /// Switches to the new ring after both superblocks refer to it, and discards the old one.
     pub(super) fn enter(
         &mut self,
         journal: &mut Journal,
@@ -286,7 +282,7 @@ impl NewLog {
     }
 }
 
-/// Lays the new ring out, and finds the moment to leave the old one.
+/// Prepares the new ring and decides when to leave the old one.
 pub(super) struct LogMover<'a> {
     pub(super) new_log: &'a mut NewLog,
     pub(super) out: &'a mut Out,
@@ -374,7 +370,7 @@ fn step_token(step: Step) -> Token {
     token(Kind::NewLog, 0, step as u32)
 }
 
-/// Whether an operation is one of those above.
+/// Whether a token belongs to an operation of this module.
 pub(super) fn is_for_new_log(token: Token) -> bool {
     let steps = [Step::Allocate, Step::Zero, Step::Sync, Step::GiveBack];
     steps.into_iter().any(|step| token == step_token(step))

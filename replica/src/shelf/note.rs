@@ -1,17 +1,15 @@
-//! Notes: what is committed, said in the log before a round applies it.
+//! Commit notes, which record the commit LSN in the WAL before an apply pass relies on it.
 //!
-//! An engine says what is committed, and the replica keeps that in memory; each entry
-//! of the log says how far it was when the entry was made. Were a round to go by
-//! memory, power that goes in the middle of it would leave some slots as of its target and
-//! others as of the checkpoint before, and recovery, which knows less to be committed than
-//! the round did, could not bring all of them to the same point: reads are
-//! right, since the log has the newer versions, but none of those slots can be
-//! shown to a replica that catches up until an engine has come and said again what
-//! is committed.
+//! A replica keeps the engine's commit LSN in memory, and each record's WAL entry stores the value
+//! at the time it was logged. If a pass used the in-memory value, a power loss during the pass
+//! would leave some slots at its target and others at the previous checkpoint. Recovery would know
+//! a lower commit LSN and could not bring them to a common point. Reads would still be correct,
+//! because the WAL has the newer versions, but those slots could not be served to a catch-up until
+//! an engine reported the commit LSN again.
 //!
-//! So a round applies no further than the log says. While a volume is written to, its
-//! records say it as they come; for what came last, a note does. It goes into
-//! a frame that would be written anyway, for the round's mark.
+//! A pass therefore applies only what the WAL records as committed. While a volume is being
+//! written, later records carry that information. A note covers the last ones, and shares the frame
+//! that the pass writes for its durable mark anyway.
 
 use super::{
     intake::Pending,
@@ -22,23 +20,24 @@ use super::{
 };
 use holdfast_wal::EntryId;
 
-/// The log has been cut: what lies below will not be read once a checkpoint has the cut.
+/// Tells each log that the WAL was cut. Entries below the cut will not be replayed once a
+/// checkpoint stores it.
 pub(super) fn cut_known(replicas: &mut Replicas) {
     for volume in replicas.iter_mut() {
         volume.log.step(Step::Cut);
     }
 }
 
-/// A checkpoint has the cut.
+/// Tells each log that a checkpoint has stored the cut.
 pub(super) fn start_known(replicas: &mut Replicas) {
     for volume in replicas.iter_mut() {
         volume.log.step(Step::Start);
     }
 }
 
-/// Logs what is committed of each volume that could be applied further than the log says,
-/// and is `worth` it; the last note, if any. A note is no entry that makes the next round
-/// worth while. Where the ring is full, the volume waits for another round.
+/// Logs a note for each volume that `worth` selects and that could be applied beyond the commit LSN
+/// in the WAL. Returns the last note's id. Notes do not count as work for the next pass. If the
+/// ring is full, the volume waits for another pass.
 pub(super) fn note_commits(
     replicas: &Replicas,
     journal: &mut Journal,

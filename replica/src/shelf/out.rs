@@ -1,14 +1,14 @@
-//! What goes out of the shelf: events for its caller, operations for its disk, and their buffers.
+//! The disk store's outputs: events for the caller, and disk operations with their buffers.
 
 use super::{Event, pace::APPLY_IN_FLIGHT_MAX};
 use holdfast_io::{Buf, BufPool, DiskError, IoQueue, OpResult};
 use holdfast_types::SLOT_BLOCKS;
 
-/// Emptied lists of buffers kept for the next writes: as many as are in flight, when every slot
-/// that is being applied has blocks written in half as many places as it has blocks.
+/// Number of empty buffer lists kept for reuse. It matches the worst case of writes in flight, in
+/// which every slot being applied has alternating blocks written.
 const SPARE_BUFS_MAX: usize = APPLY_IN_FLIGHT_MAX * SLOT_BLOCKS / 2;
 
-/// See the module's documentation.
+/// The queues of outgoing events and disk operations.
 pub(super) struct Out {
     pub(super) pool: BufPool,
     /// To be started at the end of the turn.
@@ -49,7 +49,7 @@ impl Out {
         }
     }
 
-    /// Takes the end of a write, and keeps its list.
+    /// Checks the result of a write, and keeps its buffer list for reuse.
     pub(super) fn written(&mut self, result: Result<OpResult, DiskError>) -> Result<(), DiskError> {
         match result? {
             OpResult::Written(bufs) => self.keep_bufs(bufs),

@@ -1,10 +1,10 @@
-//! When a round begins, and how fast it applies: as few slots at a time as keep up with the log, since
-//! every write of the log waits for them in the device (ADR 0037).
+//! Decides when an apply pass starts and how fast it runs. It applies as few slots at a time as
+//! will keep up with the WAL, because WAL writes queue behind them in the device (ADR 0037).
 //!
-//! The pace follows the *debt*: the part of the log that would be taken if each slot left it as soon as it is
-//! applied. What is really taken rises through a round and drops at its end, and so would a pace that followed
-//! that. Debt stays level under a level load. A round begins with all debt below its cut and ends with as much again above, so
-//! debt has to stay below a half.
+//! The rate follows the *debt*: the fraction of the WAL that would be in use if each slot's space
+//! were freed as soon as it is applied. Actual usage rises during a pass and drops at its end, so a
+//! rate based on it would oscillate, whereas debt is steady under a steady load. A pass starts with
+//! all debt below its cut and ends with as much again above it, so debt must stay below one half.
 
 use super::{
     clock::Clock,
@@ -19,37 +19,39 @@ use super::{
 };
 use std::ops::RangeInclusive;
 
-/// A round begins when this part of the unapplied limit is settled, or of the ring used. Until then the log is all
-/// that is written: it is the disk's write-back cache.
+/// A pass starts when settled records reach a third of the unapplied limit, or a third of the ring
+/// is used. Until then, the WAL acts as the disk's write-back cache.
 const ROUND_AT_DIVISOR: u64 = 3;
-/// Or when an eighth of all slots, but 8 to 128 MiB of them, were filled afresh since the last: they
-/// take nearly nothing of that limit, and what they replace comes free with the round. Data that goes
-/// where data was before is spared what the file system does for a first write, and the data file
-/// stays small.
+/// A pass also starts when an eighth of all slots (clamped to 8 to 128 MiB) have been filled as
+/// fresh slots. They barely count against the unapplied limit, but only a pass frees the slots that
+/// they replace. Reusing those avoids the file system's first-write cost and keeps the data file
+/// small.
 const ROUND_AT_FRESH_SLOTS: RangeInclusive<u64> = 128..=2048;
 const ROUND_AT_FRESH_DIVISOR: u64 = 8;
-/// For the ring's sake only if this part of it would be below the cut: what is carried forward
-/// takes space again, and a round that frees little is not worth its syncs.
+/// Ring usage triggers a pass only if over a quarter of the ring is below the cut. Carried records
+/// take space again, and a pass that frees little is not worth its syncs.
 const RING_GAIN_DIVISOR: u64 = 4;
 
-/// Slots that are applied at the same time: deep enough for any device.
+/// Maximum number of slots applied concurrently, which is deep enough for any device.
 pub(super) const APPLY_IN_FLIGHT_MAX: usize = 64;
-/// As many while there is time: each of them lies between a write of the log and the end
-/// of the flush behind it.
+/// Number of slots applied concurrently when there is no urgency. Each one delays the flush that
+/// completes a WAL write.
 const APPLY_IN_FLIGHT_CALM: usize = 4;
-/// From the debt at which a round begins, ever more slots are applied at a time, and at last all.
+/// The range of debt over which concurrency rises from its minimum to its maximum.
 const URGENT_DEBT: RangeInclusive<f64> = 1.0 / ROUND_AT_DIVISOR as f64..=0.47;
-/// So too by what is really taken, whatever the debt,
+/// The same ramp for actual WAL usage, regardless of debt.
 const URGENT_TAKEN: RangeInclusive<f64> = 0.85..=0.95;
-/// and by [`Pace::fresh_rounds_due`]: what fresh slots replace takes space until a round ends.
+/// The same ramp for [`Pace::fresh_rounds_due`], because replaced slots stay allocated until a pass
+/// ends.
 const URGENT_FRESH: RangeInclusive<f64> = 4.0..=12.0;
-/// Below this part a round that began in a quiet hour waits for the next one.
+/// Below this WAL usage, a pass that started while the disk was quiet pauses until it is quiet
+/// again.
 const PAUSED_TAKEN: f64 = 0.25;
-/// Slots that one turn starts: those without data to write are applied at once, each in some
-/// microseconds, and whoever else the thread serves waits for the turn to end.
+/// Maximum number of slots started per turn. A slot without data to write is applied synchronously
+/// in a few microseconds, and all other work on the thread waits for the turn to end.
 pub(super) const APPLY_IN_TURN_MAX: usize = 128;
 
-/// Decides when a round begins and how fast it goes, by what the parts have and wait for.
+/// Decides when an apply pass starts and how many slots it applies at a time.
 pub(super) struct Pace<'a> {
     pub(super) round: &'a Round,
     pub(super) replicas: &'a Replicas,
@@ -90,7 +92,7 @@ impl Pace<'_> {
             || (self.round.is_draining() || self.clock.is_idle()) && self.has_work()
     }
 
-    /// Whether a round would leave less behind than there is.
+    /// Whether an apply pass would have anything to apply, persist or free.
     pub(super) fn has_work(&self) -> bool {
         let logged = self.journal.intake.entries_since_cut() > 0
             || self.replicas.has_appliable()
@@ -103,14 +105,15 @@ impl Pace<'_> {
             || self.storage.store.is_removing()
     }
 
-    /// How many rounds the fresh slots are worth that no finished round has taken.
+    /// Returns how many passes' worth of fresh slots have accumulated since the last completed
+    /// pass.
     fn fresh_rounds_due(&self) -> u64 {
         let (least, most) = (*ROUND_AT_FRESH_SLOTS.start(), *ROUND_AT_FRESH_SLOTS.end());
         let each = (self.storage.store.slots() / ROUND_AT_FRESH_DIVISOR).clamp(least, most);
         (self.round.below().fresh_slots + self.journal.fresh.slots_since_cut()) / each
     }
 
-    /// The parts of the log that are taken and that are debt, each by the limit that is nearer.
+    /// Returns WAL usage and debt, each as a fraction of the tighter of the two limits.
     fn taken_and_debt(&self) -> (f64, f64) {
         let part = |settled: f64, used: f64| {
             let of_ring = used / self.journal.limits().ring_capacity.max(1) as f64;
@@ -145,7 +148,7 @@ impl Pace<'_> {
         APPLY_IN_FLIGHT_CALM + more as usize
     }
 
-    /// Whether a round has more to do at once, though no operation is going to end.
+    /// Whether the pass can make progress without waiting for I/O.
     pub(super) fn wants_turn(&self) -> bool {
         !self.health.has_failed()
             && self.round.holds_volumes()
@@ -155,12 +158,12 @@ impl Pace<'_> {
                 || self.apply_at_a_time() > 0)
     }
 
-    /// Whether someone waits for room, which a round may free.
+    /// Whether any caller is waiting for space that a pass may free.
     fn is_room_awaited(&self) -> bool {
         self.storage.is_room_wanted() || self.peers.fills.is_short()
     }
 
-    /// Whether someone waits for the end of a round, whatever it applies.
+    /// Whether any caller is waiting for a pass to complete.
     fn is_round_awaited(&self) -> bool {
         self.peers.jumps.is_due()
             || !self.controls.resets.is_empty()

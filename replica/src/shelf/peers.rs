@@ -1,8 +1,8 @@
-//! What is under way for other replicas and from them; the calls are in `peer`.
+//! The state of catch-up and comparison work. The public calls are in `peer`.
 
 use super::{awaited::Awaited, copy::Copies, fill::Fills, jump::Jumps};
 
-/// See the module's documentation.
+/// All catch-up and comparison work in progress on one disk.
 #[derive(Debug)]
 pub(super) struct Peers {
     /// What is read for other replicas and for comparisons.
@@ -23,12 +23,12 @@ impl Peers {
         }
     }
 
-    /// Whether a replica here takes what it has fetched.
+    /// Whether a local replica is storing fetched slots.
     pub(super) fn is_fetching(&self) -> bool {
         !self.fills.is_empty() || !self.jumps.is_empty()
     }
 
-    /// Whether a replica here is asked for what it has.
+    /// Whether a local replica is serving a catch-up or a digest.
     pub(super) fn is_showing(&self) -> bool {
         !self.copies.is_empty() || self.awaited.has_sources()
     }

@@ -1,9 +1,9 @@
-//! What a round applies next: a *piece*, a whole prefix of each volume's log.
+//! Chooses what an apply pass applies next: a *piece*, which is a prefix of each volume's log.
 //!
-//! The larger a piece, the fewer blocks are written: of a block that was written again and again
-//! only the newest version is, and neighbours go together. What bounds it is the number of map
-//! pages that it changes, and the time until its checkpoint gives back what it freed. A large
-//! one takes longer to choose than a turn may take, so it is chosen over several.
+//! Larger pieces write fewer blocks, because only the newest version of each block is written and
+//! adjacent blocks are merged. A piece is limited by the map pages that it dirties, and by the
+//! delay until its checkpoint releases the space that it freed. Choosing a large piece is spread
+//! over several turns.
 
 use super::{
     log::{Step, VolumeLog},
@@ -15,15 +15,16 @@ use crate::store::{LeafForm, LeafNo};
 use holdfast_types::{BLOCK_BYTES, IdMap, Lsn, SlotNo};
 use holdfast_wal::EntryId;
 
-/// Slots in one piece, but for a single record that touches more: 4 GiB of data.
+/// Maximum number of slots in a piece (4 GiB of data). The last record may exceed it.
 const SLOTS_MAX: usize = 65_536;
-/// As many where hardly more are free: someone is going to wait for what it frees.
+/// The lower limit used when free slots are scarce, since writers will wait for what the piece
+/// frees.
 const SLOTS_MAX_SHORT: usize = 8192;
-/// Slots that are looked at in one turn, and records that leave the log in one: up to a
-/// millisecond, for which everybody else on the thread waits.
+/// Maximum number of slots examined, or records removed from the log, in one turn. That blocks the
+/// thread for up to a millisecond.
 const IN_TURN_MAX: usize = 8192;
 
-/// Slots of one map leaf.
+/// The chosen slots of one map leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Leaf {
     volume: VolIx,
@@ -33,10 +34,10 @@ struct Leaf {
     slots: u64,
 }
 
-/// See the module's documentation.
+/// The slots and target LSNs that one step of an apply pass covers.
 #[derive(Debug, Default)]
 pub(super) struct Piece {
-    /// The volume that is being looked at, and how far it is chosen.
+    /// The volume being scanned. `chosen` is the last LSN selected from it.
     volume: u32,
     chosen: Lsn,
     /// Chosen slots by map leaf.
@@ -48,9 +49,9 @@ pub(super) struct Piece {
     given_out: usize,
     /// What its records count against the unapplied limit.
     charge: u64,
-    /// How far each volume is applied.
+    /// The LSN up to which each volume is applied.
     targets: Vec<(VolIx, Lsn)>,
-    /// Nothing below the cut will be needed after it.
+    /// Whether this is the last piece of the pass.
     is_last: bool,
 }
 
@@ -64,7 +65,7 @@ impl Piece {
         self.is_last = true;
     }
 
-    /// How far it applies a volume.
+    /// Returns the LSN up to which the piece applies a volume.
     pub(super) fn target(&self, at: VolIx) -> Lsn {
         match self.targets.binary_search_by_key(&at, |(volume, _)| *volume) {
             Ok(found) => self.targets[found].1,
@@ -83,22 +84,22 @@ impl Piece {
         Some(found)
     }
 
-    /// Whether every slot was given out.
+    /// Whether every slot has been started.
     pub(super) fn is_given_out(&self) -> bool {
         self.next == self.order.len()
     }
 
-    /// The share of its records' charge that falls to the slots that were given out.
+    /// Returns the part of the piece's charge that corresponds to the slots started so far.
     pub(super) fn charge_given_out(&self) -> f64 {
         self.charge as f64 * self.given_out as f64 / self.slots.max(1) as f64
     }
 
-    /// Whether nothing below the cut will be needed after it.
+    /// Whether this is the last piece of the pass.
     pub(super) fn is_last(&self) -> bool {
         self.is_last
     }
 
-    /// Chooses more of it, among the entries up to `upto`; whether that was all.
+    /// Adds records from the entries up to `upto`, and returns whether the piece is complete.
     pub(super) fn choose_more(
         &mut self,
         upto: EntryId,
@@ -174,8 +175,8 @@ impl Piece {
         true
     }
 
-    /// Every slot is applied: its records leave the logs. Whether all have. What they were charged
-    /// is added to `charge`.
+    /// Removes the applied records from the logs, adding their charge to `charge`. Returns whether
+    /// all have been removed, which may take several turns.
     pub(super) fn leave_logs(&mut self, replicas: &mut Replicas, charge: &mut u64) -> bool {
         let mut left = IN_TURN_MAX;
         while let Some((at, target)) = self.targets.last().copied() {
@@ -188,7 +189,7 @@ impl Piece {
     }
 }
 
-/// Whether a round over the entries up to `upto` can apply anything of the log.
+/// Whether a pass over the entries up to `upto` can apply at least one record at or below `end`.
 pub(super) fn is_begun(log: &VolumeLog, end: Lsn, upto: EntryId) -> bool {
     let next = log.applied().next();
     next <= end && log.record(next).is_some_and(|record| is_logged_upto(record, upto))

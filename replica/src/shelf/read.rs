@@ -1,16 +1,14 @@
-//! Reads: the newest version of each block at or below what the reader may see.
+//! The replica's read path. A read returns the newest version of each block at or below its LSN.
 //!
-//! A block is looked for in the index first (newest record at or below
-//! max(`at`, floor) that covers it), then in the map; what neither knows is
-//! zeroes. The floor is what the round that runs is applying: it is committed,
-//! and while it is written in place the old version is gone, so nobody is
-//! shown anything below it.
+//! Each block is looked up first in the index, for the newest record at or below max(`at`, floor)
+//! that covers it, and then in the map. A block in neither reads as zeroes. The floor is the LSN
+//! that the current apply pass is applying. It is committed, and in-place writes destroy older
+//! versions, so no read is served below it.
 //!
-//! Looking up and reading are two moments. Between them a round may overwrite a
-//! slot in place or free it, and a checkpoint may recycle the log; whatever the
-//! disk then returns does not match the checksum that was looked up. So a
-//! mismatch means: look up again, read again. Only a block whose place and
-//! checksum have stayed the same over two reads is corrupt.
+//! The lookup and the disk read are not atomic. In between, an apply pass may overwrite or free the
+//! slot, or a checkpoint may recycle the WAL segment. The data then fails the checksum from the
+//! lookup, so a mismatch triggers a new lookup and read. A block is reported as corrupt if it fails
+//! twice with the same location and checksum, or if the retries run out.
 
 use super::{
     Event, ReadError, ReadSegments, Tag,
@@ -35,24 +33,24 @@ use holdfast_wire::{Refusal, Stamps};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// Disk reads in flight at most, for all reads of the shelf; others wait in
-/// order. Deep enough for any NVMe device, and bounds the buffers in use.
+/// Maximum number of disk reads in flight per disk. Further reads queue in order. This is deep
+/// enough for any NVMe device and bounds the buffers in use.
 const READS_IN_FLIGHT_MAX: usize = 256;
-/// Bytes of one disk read at most: the largest buffer that comes from the arena.
+/// Maximum number of blocks in one disk read, which fills the arena's largest buffer.
 const READ_BLOCKS_MAX: u32 = 64;
-/// Times that a read is looked up again because something moved. Each takes a
-/// round or a checkpoint that ends within the read, so a few are already rare.
+/// Maximum number of retries after data has moved. Each retry requires an apply pass or a
+/// checkpoint to finish during the read, so even a few are rare.
 const READ_RETRIES_MAX: u8 = 16;
 
-/// What a read is for.
+/// What a read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// Data, and stamps where it has some.
+    /// The data, with authentication metadata if the volume is encrypted.
     Blocks,
     Stamps,
 }
 
-/// A read.
+/// The state of one read in progress.
 #[derive(Debug)]
 struct ReadTask {
     tag: Tag,
@@ -61,7 +59,7 @@ struct ReadTask {
     at: Lsn,
     range: BlockRange,
     wanted: Wanted,
-    /// Blocks of the range that are looked up.
+    /// Number of blocks looked up so far.
     resolved: u64,
     pieces: Vec<Piece>,
     /// For blocks that come from the disk: the checksum of the payload.
@@ -71,7 +69,7 @@ struct ReadTask {
     waiting: u32,
     retries: u8,
     mismatches: Vec<Mismatch>,
-    /// Those of the time before.
+    /// The mismatches of the previous attempt.
     before: Vec<Mismatch>,
     error: Option<DiskError>,
 }
@@ -79,17 +77,17 @@ struct ReadTask {
 /// A block that did not match its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mismatch {
-    /// Number in the range.
+    /// The block's index within the range.
     block: u32,
     file: FileId,
     offset: u64,
     crc: u32,
 }
 
-/// A run of blocks that come from one place.
+/// A run of consecutive blocks with the same source.
 #[derive(Debug)]
 struct Piece {
-    /// Number in the range.
+    /// The index of the first block within the range.
     first: u32,
     count: u32,
     from: Source,
@@ -111,19 +109,19 @@ enum Source {
     },
 }
 
-/// All reads of a shelf.
+/// All reads in progress on one disk.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     tasks: Slab<Box<ReadTask>>,
-    /// Emptied tasks, kept for their lists.
+    /// Finished tasks, kept to reuse their allocations.
     #[expect(clippy::vec_box, reason = "a task changes its place four times in a read")]
     spare: Vec<Box<ReadTask>>,
-    /// Disk reads that wait: task and piece.
+    /// Queued disk reads, as task number and piece index.
     queue: VecDeque<(u32, u32)>,
     in_flight: usize,
 }
 
-/// Emptied tasks kept: as many as can have a disk read in flight.
+/// Maximum number of finished tasks kept for reuse.
 const SPARE_TASKS_MAX: usize = READS_IN_FLIGHT_MAX;
 
 impl Reads {
@@ -131,14 +129,14 @@ impl Reads {
         self.tasks.is_empty()
     }
 
-    /// Those of their operations that the disk has.
+    /// Returns the number of disk reads in flight.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
 }
 
 impl Replicas {
-    /// Whether this replica can answer a read of `epoch` at `at`.
+    /// Checks that this replica can serve a read at LSN `at` for the engine of `epoch`.
     pub(super) fn may_read(&self, id: VolumeId, epoch: Epoch, at: Lsn) -> Result<VolIx, Refusal> {
         let ix = self.serving(id)?;
         let Some(volume) = self.get(ix) else { return Err(Refusal::Unknown) };
@@ -197,7 +195,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Goes on looking blocks up; waits for a map leaf if need be.
+    /// Looks up the remaining blocks and starts the disk reads. Suspends if a map leaf must be
+    /// loaded.
     pub(super) fn resolve_read(&mut self, number: u32) {
         let Some(mut task) = self.reads.tasks.lend(number) else { return };
         let encrypted = self.replicas.get(task.volume).filter(|volume| volume.encrypted);
@@ -255,7 +254,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Adds the next block of a read, to the piece before where it continues it.
+    /// Adds the next block to a read, extending the previous piece if the block is contiguous with
+    /// it.
     fn add_block(&self, task: &mut ReadTask, found: Found) {
         let first = task.resolved as u32;
         task.resolved += 1;
@@ -342,7 +342,7 @@ impl Reader<'_> {
         self.start_reads();
     }
 
-    /// Everything asked of the disk is there: answers, or looks up again what moved.
+    /// Replies once all disk reads have completed, or retries after a checksum mismatch.
     fn answer_read(&mut self, number: u32) {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
         let (volume, epoch) = (task.volume, task.epoch);
@@ -376,7 +376,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads again after a mismatch; `false` when that would say nothing new.
+    /// Retries a read after a mismatch. Returns `false` if the mismatch has repeated or no retries
+    /// remain.
     fn look_again(&mut self, number: u32) -> bool {
         let Some(task) = self.reads.tasks.get_mut(number) else { return false };
         task.retries += 1;
@@ -392,7 +393,7 @@ impl Reader<'_> {
         true
     }
 
-    /// A leaf that a read needs cannot be had.
+    /// Fails a read whose map leaf could not be loaded. An `error` of `None` means a corrupt leaf.
     pub(super) fn fail_read(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
         match error {
@@ -441,12 +442,12 @@ impl ReadTask {
         self.error = None;
     }
 
-    /// Whether a block did not match twice, at the same place and with the same checksum.
+    /// Whether a block failed verification twice with the same location and checksum.
     fn is_hopeless(&self) -> bool {
         self.mismatches.iter().any(|mismatch| self.before.contains(mismatch))
     }
 
-    /// Takes what was read for a piece and checks every block of it.
+    /// Stores the data read for a piece and verifies each block's checksum.
     fn verify(&mut self, at: usize, read: Buf) {
         let Self { pieces, crcs, mismatches, .. } = self;
         let Some(Piece { first, count, from: Source::Disk { file, offset, data } }) =

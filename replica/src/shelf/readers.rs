@@ -1,8 +1,8 @@
-//! The questions of clients that are being answered: reads (`read`) and allocation (`status`).
+//! Groups the client requests in progress: reads (`read`) and allocation queries (`status`).
 
 use super::{read::Reads, status::Statuses};
 
-/// See the module's documentation.
+/// The reads and allocation queries in progress on one disk.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     pub(super) reads: Reads,

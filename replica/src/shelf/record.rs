@@ -1,4 +1,4 @@
-//! A record that is not applied yet: what it does, where it is logged, and what it counts.
+//! An unapplied record: its operation, its location in the WAL, and its charge against the limits.
 
 use super::{
     index::Does,
@@ -27,14 +27,14 @@ pub(super) struct LogRecord {
     pub(super) logged: Option<Logged>,
 }
 
-/// What it does.
+/// The operation of a record.
 #[derive(Debug)]
 pub(super) enum LogOp {
     /// Stores blocks, payload in the WAL.
     Write {
         range: BlockRange,
         crcs: BlockCrcs,
-        /// In memory too; must be there until the entry is durable.
+        /// The cached payload. It must stay in memory until the entry is durable.
         payload: Option<Buf>,
     },
     /// Stores slots, payload in slots of the data area.
@@ -82,7 +82,7 @@ impl LogOp {
         matches!(self, Self::Write { .. } | Self::Fresh { .. })
     }
 
-    /// What it takes of the WAL's ring at most, in a frame of its own.
+    /// Returns the worst-case ring space of the record, in a frame of its own.
     pub(super) fn ring_bytes(&self) -> u64 {
         let payload = match self {
             Self::Write { range, .. } => range.bytes(),
@@ -91,7 +91,7 @@ impl LogOp {
         Entry::ring_bytes(payload)
     }
 
-    /// What it counts against the limit of unapplied bytes.
+    /// Returns the record's charge against the unapplied limit.
     pub(super) fn charge(&self) -> u64 {
         match self {
             Self::Write { range, .. } => charge_of(range.bytes(), 0),
@@ -101,8 +101,8 @@ impl LogOp {
     }
 }
 
-/// What a record with this payload, or that discards so many blocks, counts against the limit of
-/// unapplied bytes: its part of the ring, and the memory of its index nodes where there are many.
+/// Computes a record's charge against the unapplied limit: its ring space or, for a discard, an
+/// amount that also covers the memory of its index nodes.
 fn charge_of(payload_bytes: u64, discarded: u64) -> u64 {
     match discarded {
         0 => Entry::ring_bytes(payload_bytes),
@@ -110,7 +110,7 @@ fn charge_of(payload_bytes: u64, discarded: u64) -> u64 {
     }
 }
 
-/// What a record that comes in counts, or less: some writes go to slots, and not to the ring.
+/// Returns an upper bound on an incoming record's charge. A write to fresh slots is charged less.
 pub(super) fn charge_on_arrival(op: &RecordOp) -> u64 {
     match op {
         RecordOp::Write { range, .. } => charge_of(range.bytes(), 0),
@@ -119,7 +119,7 @@ pub(super) fn charge_on_arrival(op: &RecordOp) -> u64 {
     }
 }
 
-/// The meta of a record.
+/// Builds the WAL metadata for a record.
 pub(super) fn record_meta(
     replica: ReplicaId,
     lsn: Lsn,

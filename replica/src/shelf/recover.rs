@@ -1,6 +1,6 @@
-//! Opening a disk: what the log says above the store's checkpoint is replayed
-//! (`replay`) into the index, and nothing else: no payload is kept, nothing is applied, so
-//! a restart serves as soon as the log has been read once.
+//! Recovery when a disk is opened. The WAL entries after the store's checkpoint are replayed
+//! (`replay`) into the index only. No payload is cached and nothing is applied, so the disk can
+//! serve as soon as the WAL has been read once.
 
 use super::{
     RecoveryReport, Shelf, ShelfError, ShelfOptions,
@@ -32,7 +32,7 @@ impl Shelf {
         options: ShelfOptions,
     ) -> Result<(Self, RecoveryReport), ShelfError> {
         let (mut store, log) = Store::open(disk, pool.clone(), options.map_cache_bytes)?;
-        // What recovery verifies in fresh slots must not be in a cache only.
+        // Sync first, so that recovery does not verify fresh-slot data that is only in a cache.
         let (data, _) = store.place(PhysSlot(0));
         disk.run(Op::Sync { file: data })?;
         let mut replay = Replay::new(&store, pool.clone());
@@ -49,8 +49,8 @@ impl Shelf {
             records += replicas.adopt(volume, &mut storage);
         }
         for (entry, slot) in replayed.held {
-            // One that a map or a record names since, or twice, is not ours to
-            // free: a piece of a round frees slots that the log still names.
+            // A slot that a map or a record has since claimed, or that is listed twice, must not be
+            // freed here. A piece of an apply pass frees slots that the WAL still refers to.
             if storage.store.mark_used(slot) {
                 storage.space.hold(entry, slot);
             }
@@ -81,7 +81,7 @@ impl Shelf {
     }
 }
 
-/// A replica as replay has left it. The fresh slots of its records are marked as used.
+/// Builds a replica from its replayed state, and marks its records' fresh slots as used.
 fn replica_of(
     found: FoundReplica,
     storage: &mut Storage,
@@ -109,9 +109,9 @@ fn replica_of(
                     state.volume
                 )));
             }
-            // A damaged log may lack that the record was dropped, and its slots were
-            // given to another. What is committed is never dropped, so all that this
-            // takes away is not known to be.
+            // A damaged WAL may have lost the entry that dropped this record, after which its slots
+            // were reused. Committed records are never dropped, so cutting the log here removes
+            // nothing that is known to be committed.
             let Some(logged) = record.logged else { unreachable!("it was found in the log") };
             for slot in &slots[..at] {
                 storage.space.hold(logged.entry, PhysSlot(*slot));
@@ -138,7 +138,7 @@ fn replica_of(
     })
 }
 
-/// Brings the store's list of replicas up to what the log says; the live ones.
+/// Applies the replayed creations and deletions to the store, and returns the surviving replicas.
 fn settle_store(
     store: &mut Store,
     found: Vec<FoundReplica>,

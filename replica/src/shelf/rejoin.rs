@@ -1,32 +1,30 @@
-//! How a replica whose log was damaged comes back.
+//! Returns a replica to service after its WAL was damaged.
 //!
-//! Such a replica is *suspect*: it may have lost records that it acknowledged and
-//! promises that it made. What it still has is true, but may be too little, so:
+//! Such a replica is *suspect*: it may have lost acknowledged records and promises. What it still
+//! holds is correct but possibly incomplete, so it recovers in two steps:
+//! 1. It rejects fences until it learns an upper bound on its lost promises, which is the latest
+//!    epoch that the metadata group has granted ([`Shelf::set_floor`]). It then makes promises
+//!    normally, but its log counts towards no quorum.
+//! 2. Once it is out of the replica set, nothing relies on its acknowledgements, and it can be
+//!    reset to its applied state ([`Shelf::reset`]). It then catches up like any lagging replica.
 //!
-//! 1. It answers no fence until it is told how high its promises can have been: not
-//!    above the epoch that the metadata group has granted by then ([`Shelf::set_floor`]).
-//!    From then on it promises as if it had lost nothing. Its log counts for nobody.
-//! 2. Once it is out of the replica set, nobody counts on what it acknowledged, and it
-//!    may start over from what it has applied ([`Shelf::reset`]): as a replica that
-//!    was away for long, which catch-up brings level.
+//! The replica must be out of the set at the moment of the reset, with no proposal in flight to add
+//! it back. An engine that has not noticed the restart may still consider it up to date, and
+//! propose it as a member based on lost data. A reset therefore has two preconditions. First, the
+//! current epoch's engine must have fenced the replica since the restart, which discards the
+//! engine's old view. Second, the metadata group must afterwards have confirmed the set without it
+//! under a new generation, which voids earlier proposals. This module checks the first, and the
+//! caller ensures the second.
 //!
-//! Out of the set must be true at the moment of starting over, and of all that is still on
-//! its way. An engine that has not noticed the restart may still take this replica for level,
-//! and propose it as a member on the strength of what is lost. So the replica starts over
-//! only when the engine of the epoch in force has asked for its promise since (which
-//! ends what the engine thought of it), and when the metadata group has confirmed the set
-//! without it under a new generation after that (which voids what was proposed
-//! before). The first is checked here, the second is the caller's.
+//! An interrupted apply pass may have left in-place writes of committed records above the applied
+//! LSN. Catch-up fetches every record or changed slot above that LSN, so they are all rewritten
+//! before the replica votes again.
 //!
-//! What in-place writes of a round without its checkpoint have left in the store is of
-//! records above the applied LSN, which were committed. Catch-up fetches every slot that
-//! changed above it, or every record, so all of it is written again before the replica counts.
-//!
-//! One damaged log is that of all the replicas of its disk, and it takes no entries. The
-//! first replica to start over gives it up: what it says of committed records is
-//! applied for all of them, then one checkpoint makes durable, in this order, maps and data, the mark
-//! *suspect* of all others, and a start of the log above everything in its ring. Before
-//! the superblock turns, all is as it was; after, the log is sound and empty.
+//! All replicas on a disk share the damaged WAL, which accepts no entries. The first reset abandons
+//! it. Its committed records are applied for all replicas, and one checkpoint then persists the
+//! maps and data, the *suspect* flag of the other replicas, and a WAL start above everything in the
+//! ring, in that order. Until the superblock is written nothing has changed, and afterwards the WAL
+//! is healthy and empty.
 //!
 //! [`Shelf::set_floor`]: super::Shelf::set_floor
 //! [`Shelf::reset`]: super::Shelf::reset
@@ -45,14 +43,15 @@ use holdfast_io::DiskError;
 use holdfast_types::{Epoch, ReplicaId, VolumeId};
 use holdfast_wal::EntryId;
 
-/// A suspect replica that is to start over.
+/// A pending reset of a suspect replica.
 #[derive(Debug)]
 struct Reset {
     tag: Tag,
     volume: VolIx,
-    /// It was asked before the round began that runs: all that it has in the log lies below the cut.
+    /// Whether the reset was requested before the current pass began, so that all the replica's
+    /// entries are below the cut.
     cut: bool,
-    /// The checkpoint that runs, or waits for its barrier, says so.
+    /// Whether the reset is included in the checkpoint that is running or waiting at its barrier.
     staged: bool,
 }
 
@@ -116,7 +115,7 @@ impl Controller<'_> {
         self.controls.resets.0.push(Reset { tag, volume: at, cut: false, staged: false });
     }
 
-    /// This very copy, if it can be changed.
+    /// Finds this exact replica of the volume, if it exists and the disk has not failed.
     pub(super) fn copy_of(&self, id: VolumeId, replica: ReplicaId) -> Result<VolIx, ShelfError> {
         if let Some(error) = self.health.failure() {
             return Err(error.clone().into());
@@ -129,7 +128,7 @@ impl Controller<'_> {
     }
 }
 
-/// All that are to start over.
+/// The pending resets of a disk.
 #[derive(Debug, Default)]
 pub(super) struct Resets(Vec<Reset>);
 
@@ -138,14 +137,14 @@ impl Resets {
         self.0.is_empty()
     }
 
-    /// A round begins.
+    /// Assigns the pending resets to the pass that is starting.
     pub(super) fn cut(&mut self) {
         for reset in &mut self.0 {
             reset.cut = true;
         }
     }
 
-    /// A checkpoint is about to begin: it says who is trusted again.
+    /// Clears the stored suspect flag of those replicas for the next checkpoint.
     pub(super) fn stage(&mut self, replicas: &Replicas, store: &mut Store) {
         for reset in self.0.iter_mut().filter(|reset| reset.cut) {
             reset.staged = true;
@@ -158,7 +157,7 @@ impl Resets {
         }
     }
 
-    /// The checkpoint is durable.
+    /// Completes the staged resets after their checkpoint has become durable.
     pub(super) fn finish(&mut self, replicas: &mut Replicas, out: &mut Out) {
         for reset in self.0.extract_if(.., |reset| reset.staged) {
             let volume = replicas.get_mut(reset.volume);
@@ -173,7 +172,7 @@ impl Resets {
         }
     }
 
-    /// The disk has failed.
+    /// Fails all pending resets after a disk failure.
     pub(super) fn refuse_all(&mut self, error: &DiskError, out: &mut Out) {
         for reset in self.0.drain(..) {
             out.say(Event::VolumeChanged { tag: reset.tag, result: Err(error.clone().into()) });
@@ -181,7 +180,7 @@ impl Resets {
     }
 }
 
-/// All that a damaged log says of committed records is applied; the rest goes.
+/// Drops the uncommitted records of a damaged WAL, after all its committed records are applied.
 pub(super) fn drop_logs(replicas: &mut Replicas, upto: EntryId, space: &mut Space) {
     for at in replicas.numbers() {
         let Some(log) = replicas.get(at).map(|volume| &volume.log) else { continue };

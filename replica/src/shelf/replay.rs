@@ -1,11 +1,10 @@
-//! Replaying the log's entries over what the store has, when a disk is opened.
+//! Replays WAL entries on top of the store's checkpoint when a disk is opened.
 //!
-//! The store may be *newer* than the point where the log starts (a checkpoint
-//! holds what was true when it began, the start lies at the cut before), so each
-//! entry is absolute and replaying it a second time changes nothing: records at
-//! or below the applied LSN are skipped, promises only grow, a truncation drops
-//! what lies above it at that point of the log, a creation of what is there and
-//! a deletion of what is gone do nothing.
+//! The store may be *newer* than the start of the WAL, because a checkpoint captures the state at
+//! the time it began while the WAL starts at the preceding cut. Replay is therefore idempotent:
+//! records at or below the applied LSN are skipped, promises only increase, a truncation drops what
+//! is above it at that point in the WAL, and creating an existing replica or deleting a missing one
+//! does nothing.
 
 use super::{
     NewVolume, ShelfError,
@@ -20,29 +19,30 @@ use holdfast_wal::{EntryId, RecoveredEntry, Visitor};
 use holdfast_wire::{BlockCrcs, Stamps};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// A replica as far as replay has come.
+/// The state of a replica during replay.
 #[derive(Debug)]
 pub(super) struct FoundReplica {
     pub(super) state: VolumeState,
     pub(super) records: BTreeMap<Lsn, LogRecord>,
     pub(super) committed: Lsn,
-    /// The store does not have it.
+    /// Whether the replica was created in the WAL and is not yet in the store.
     pub(super) is_new: bool,
     pub(super) deleted: bool,
 }
 
-/// Reads the log's entries.
+/// The WAL visitor that rebuilds the replicas' logs.
 pub(super) struct Replay<'a> {
     store: &'a Store,
     pool: BufPool,
     replicas: HashMap<ReplicaId, FoundReplica>,
-    /// Named by entries, but neither in the store nor created: deleted since, or else damage.
+    /// Replicas that entries refer to but that are neither in the store nor created in the WAL.
+    /// Unless a later entry deletes them, this indicates damage.
     strangers: HashSet<ReplicaId>,
     deleted: HashSet<ReplicaId>,
     /// Fresh slots of records that are no longer in any log.
     held: Vec<(EntryId, PhysSlot)>,
     last_entry: EntryId,
-    /// The first entry that makes no sense.
+    /// A description of the first invalid entry.
     fault: Option<String>,
 }
 
@@ -209,7 +209,7 @@ impl<'a> Replay<'a> {
         Ok(Replayed { replicas, held: self.held, last_entry: self.last_entry })
     }
 
-    /// Whether the fresh slots of a record hold what it says.
+    /// Whether a record's fresh slots match its block checksums.
     fn verify_fresh(
         &self,
         disk: &mut dyn Disk,

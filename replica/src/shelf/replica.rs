@@ -1,4 +1,4 @@
-//! One replica on the disk: its identity, its log and the index of the log.
+//! The in-memory state of one replica: its identity, its log and the log's index.
 
 use super::{
     cache::Share,
@@ -14,46 +14,46 @@ use holdfast_wal::EntryId;
 use holdfast_wire::Ack;
 use std::sync::Arc;
 
-/// Names a replica while the shelf is open. Never used again, so that what is
-/// still in flight for a deleted replica finds nothing.
+/// Identifies a replica while the disk is open. Numbers are never reused, so I/O that completes for
+/// a deleted replica finds nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct VolIx(pub(super) u32);
 
-/// A replica.
+/// The in-memory state of a replica.
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) id: VolumeId,
     pub(super) replica: ReplicaId,
     pub(super) history: HistoryId,
-    /// Its blocks have stamps.
+    /// Whether its blocks have authentication metadata.
     pub(super) encrypted: bool,
     pub(super) log: VolumeLog,
     pub(super) index: SlotIndex,
     pub(super) suspect: bool,
-    /// A page of its map was damaged, and it was given up for that (see `lost_map`).
+    /// Whether it was abandoned because of a damaged map page (see `lost_map`).
     pub(super) map_lost: bool,
-    /// No promise that it has forgotten is higher than the one it knows: always so,
-    /// but for a suspect replica until it was told (see `rejoin`).
+    /// Whether its promised epoch is at least as high as any promise that it may have lost. This is
+    /// false only for a suspect replica that has not been given that bound (see `rejoin`).
     pub(super) floored: bool,
     /// The highest epoch that an engine was promised since the disk was opened.
     pub(super) heard: Epoch,
     /// Its creation is on stable storage.
     pub(super) created: bool,
-    /// To be deleted: answers nothing any more.
+    /// Whether it is being deleted and rejects all requests.
     pub(super) closing: bool,
-    /// The deletion is in the WAL.
+    /// The WAL entry of its deletion, once that is logged.
     pub(super) deleted: Option<EntryId>,
-    /// Slots of the map may be as of up to here, fetched from a source.
+    /// Slots fetched from a source may be as new as this LSN.
     pub(super) fetched: Lsn,
-    /// Kept for whoever runs the disk ([`super::Shelf::set_memo`]).
+    /// The replica's label ([`super::Shelf::set_memo`]).
     pub(super) memo: Arc<[u8]>,
-    /// What its unapplied records take.
+    /// The charge of its unapplied records.
     pub(super) share: Share,
     /// When its hold ends.
     pub(super) held_until_ms: Option<u64>,
-    /// The acknowledgement said last.
+    /// The last acknowledgement sent.
     pub(super) acked: Option<Ack>,
-    /// Waits in the shelf's list of volumes to acknowledge.
+    /// Whether it is in the list of replicas to acknowledge.
     pub(super) ack_due: bool,
 }
 
@@ -88,14 +88,13 @@ impl Replica {
         }
     }
 
-    /// Whether what the index and the map say together is right for a reader at
-    /// `at`: a fetched slot may be newer than that, and what came between is then
-    /// not in the index but in the slot.
+    /// Whether the index and the map together give the right data at LSN `at`. They may not if a
+    /// fetched slot is newer than `at`, because the slot then contains later writes.
     pub(super) fn is_exact_at(&self, at: Lsn) -> bool {
         self.fetched <= at || self.fetched <= self.log.applied()
     }
 
-    /// The newest record that a reader at `at` is shown.
+    /// Returns the newest LSN that a read at `at` sees.
     pub(super) fn seen(&self, at: Lsn) -> Lsn {
         match mutant::active(Mutant::UncommittedRead) {
             true => self.log.last(),
@@ -130,7 +129,7 @@ impl Replica {
         }
     }
 
-    /// The acknowledgement that is due, if it says anything new.
+    /// Returns the next acknowledgement, unless it would repeat the last one.
     pub(super) fn next_ack(&mut self) -> Option<Ack> {
         let stream = self.log.stream()?;
         let ack = Ack {
@@ -157,7 +156,7 @@ pub(super) fn is_logged(record: &LogRecord) -> bool {
     record.logged.is_some()
 }
 
-/// Whether the record's entry, or the copy that replaced it, is one of those up to `upto`.
+/// Whether the record's entry, or the copy that replaced it, is at or below `upto`.
 pub(super) fn is_logged_upto(record: &LogRecord, upto: EntryId) -> bool {
     record.logged.is_some_and(|logged| logged.entry <= upto)
 }

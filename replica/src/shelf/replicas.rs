@@ -1,7 +1,8 @@
-//! The replicas of a disk, and what their unapplied records share: the nodes of the indexes, the
-//! sums that limits are held against, and the payload cache.
+//! The replicas of a disk, and the state that their unapplied records share: index nodes,
+//! accounting totals and the payload cache.
 //!
-//! A record comes into a log and leaves it here, so that these never disagree with the logs.
+//! Records enter and leave the logs only through this module, which keeps that state consistent
+//! with them.
 
 use super::{
     Event,
@@ -30,7 +31,7 @@ impl Numbered {
     }
 }
 
-/// See the module's documentation.
+/// The table of a disk's replicas, with their shared index nodes, totals and payload cache.
 #[derive(Debug)]
 pub(super) struct Replicas {
     all: Numbered,
@@ -38,7 +39,7 @@ pub(super) struct Replicas {
     nodes: Nodes,
     counts: Counts,
     cache: PayloadCache,
-    /// Those whose acknowledgement has moved.
+    /// The replicas that may need a new acknowledgement.
     acks_due: Vec<VolIx>,
 }
 
@@ -92,7 +93,7 @@ impl Replicas {
         all.filter_map(|(at, volume)| Some((VolIx(at as u32), volume.as_ref()?)))
     }
 
-    /// Whether a number was given out.
+    /// Whether `at` has ever been assigned to a replica.
     pub(super) fn has_had(&self, at: VolIx) -> bool {
         (at.0 as usize) < self.all.0.len()
     }
@@ -106,7 +107,7 @@ impl Replicas {
         self.get(at).is_some_and(|volume| volume.encrypted)
     }
 
-    /// The replica of `volume`, if it can show anything of itself to others.
+    /// Finds the replica of `volume`, if it may take part in a catch-up or a comparison.
     pub(super) fn may_show(&self, health: &Health, volume: VolumeId) -> Result<VolIx, Refusal> {
         let at = self.serving(volume)?;
         match self.get(at) {
@@ -120,7 +121,7 @@ impl Replicas {
         &self.counts
     }
 
-    /// The records of one of them that touch a slot, up to `seen`, newest first.
+    /// Iterates over a replica's records for a slot at or below `seen`, newest first.
     pub(super) fn chain(&self, volume: &Replica, slot: SlotNo, seen: Lsn) -> Chain<'_> {
         volume.index.chain(&self.nodes, slot, seen)
     }
@@ -136,7 +137,7 @@ impl Replicas {
             && self.iter().any(|volume| volume.log.appliable() > volume.log.applied())
     }
 
-    /// What the volume's share of the limit leaves it; `None`: all.
+    /// Returns the WAL bytes left in the volume's share, or `None` if its share imposes no limit.
     pub(super) fn share_left(&self, at: VolIx, limits: &Limits) -> Option<u64> {
         let volume = self.get(at)?;
         let share = &volume.share;
@@ -147,9 +148,9 @@ impl Replicas {
     }
 }
 
-/// The way of a record through a log.
+/// The life cycle of a record in a log.
 impl Replicas {
-    /// Takes over a replica with the records that recovery has found; their number.
+    /// Adds a recovered replica and indexes its records. Returns the number of records.
     pub(super) fn adopt(&mut self, mut volume: Replica, storage: &mut Storage) -> u64 {
         let Replica { id, log, index, share, .. } = &mut volume;
         let mut count = 0;
@@ -167,7 +168,7 @@ impl Replicas {
         count
     }
 
-    /// Takes the next record of a log, which is to wait in the outbox; what it is charged.
+    /// Appends a record that is about to enter the outbox, and returns its charge.
     pub(super) fn push(
         &mut self,
         at: VolIx,
@@ -188,13 +189,13 @@ impl Replicas {
         self.counts.outgoing -= charge;
     }
 
-    /// A record is in the WAL that is not settled, and would take `carry` of it again.
+    /// Reserves `carry` bytes for carrying forward an unsettled record that was just logged.
     pub(super) fn logged_unsettled(&mut self, carry: u64) {
         self.counts.carry += carry;
     }
 
-    /// What was settled since then needs no space to be carried any more. If anything was: what the
-    /// volume's share left it before.
+    /// Accounts for the records settled since `before`, which no longer need carry-forward space.
+    /// If there were any, returns the previous value of `share_left`.
     #[must_use]
     pub(super) fn settled_since(&mut self, at: VolIx, before: Lsn, limits: &Limits) -> Option<u64> {
         let volume = self.get(at)?;
@@ -218,7 +219,7 @@ impl Replicas {
         left
     }
 
-    /// A durable entry says what is committed.
+    /// Records the commit LSN from a WAL entry that has become durable.
     pub(super) fn commit_durable(&mut self, at: VolIx, committed: Lsn, above_cut: bool) {
         if let Some(volume) = self.get_mut(at) {
             volume.log.step(Step::Known { committed, above_cut });
@@ -255,7 +256,7 @@ impl Replicas {
         }
     }
 
-    /// One acknowledgement a volume for all that became durable since the last.
+    /// Emits one acknowledgement per volume for everything that became durable since the last one.
     pub(super) fn say_acks(&mut self, out: &mut Out) {
         while let Some(at) = self.acks_due.pop() {
             if let Some(volume) = self.all.get_mut(at) {
@@ -269,7 +270,7 @@ impl Replicas {
         }
     }
 
-    /// The disk has failed: tells the engines that wait for an acknowledgement.
+    /// Notifies the engines that are waiting for an acknowledgement that the disk has failed.
     pub(super) fn refuse_streams(&self, out: &mut Out) {
         for volume in self.iter().filter(|volume| !volume.closing) {
             if let Some(stream) = volume.log.stream()
@@ -294,8 +295,8 @@ impl Replicas {
         }
     }
 
-    /// Takes applied records up to `target` out of a log, no more than are `left`; whether that
-    /// was all. What they were charged is added to `charge`.
+    /// Removes applied records up to `target` from a log, within the budget `left`, and adds their
+    /// charge to `charge`. Returns whether it reached `target`.
     pub(super) fn leave_log(
         &mut self,
         at: VolIx,
@@ -319,7 +320,7 @@ impl Replicas {
         true
     }
 
-    /// Drops the records above `last`; `entry` of the WAL says so.
+    /// Drops the records above `last`. `entry` is the WAL entry that records the truncation.
     pub(super) fn truncate_log(&mut self, at: VolIx, last: Lsn, entry: EntryId, space: &mut Space) {
         let Some(volume) = self.all.get_mut(at) else { return };
         while volume.log.last() > last {
@@ -337,7 +338,8 @@ impl Replicas {
         volume.log.step(Step::Truncate(last));
     }
 
-    /// Forgets one whose deletion is durable, with all its records; whose it was.
+    /// Removes a replica whose deletion is durable, with all its records, and returns its volume
+    /// id.
     pub(super) fn remove(&mut self, at: VolIx, space: &mut Space) -> Option<VolumeId> {
         let mut volume = self.all.0.get_mut(at.0 as usize)?.take()?;
         self.by_id.remove(&volume.id);
@@ -353,7 +355,7 @@ impl Replicas {
     }
 }
 
-/// Puts the record into the index and sets space aside for what it may need.
+/// Indexes a record and reserves the slots that applying it may need.
 fn index_record(
     index: &mut SlotIndex,
     nodes: &mut Nodes,

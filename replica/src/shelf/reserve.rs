@@ -1,5 +1,5 @@
-//! Calls for space: an engine whose credits are short asks for a range. The shelf looks at what is
-//! mapped, and waits for what is about to be freed.
+//! Explicit space reservations. An engine that is short of credits requests space for a range. The
+//! disk store checks what is already mapped, and waits for space that is about to be freed.
 
 use super::{
     Event, Tag, health::Health, index::SlotEntry, out::Out, replica::VolIx, replicas::Replicas,
@@ -19,11 +19,11 @@ struct ReserveCall {
     checkpoints: u8,
 }
 
-/// Calls that look for space.
+/// The reservation calls in progress.
 #[derive(Debug, Default)]
 pub(super) struct Reserves {
     calls: Slab<ReserveCall>,
-    /// Those of them that found too little.
+    /// The calls that are waiting for free slots.
     short: Vec<u32>,
 }
 
@@ -34,7 +34,7 @@ impl Reserves {
     }
 }
 
-/// Answers calls for space.
+/// Handles reservation calls.
 pub(super) struct Reserver<'a> {
     pub(super) replicas: &'a mut Replicas,
     pub(super) storage: &'a mut Storage,
@@ -53,7 +53,7 @@ impl Reserver<'_> {
         self.resolve_reserve(call);
     }
 
-    /// Goes on setting space aside; waits for a map leaf, or for slots to be freed.
+    /// Continues reserving slots. Suspends if a map leaf must be loaded or no slot is free.
     pub(super) fn resolve_reserve(&mut self, number: u32) {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
         let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
@@ -142,8 +142,8 @@ impl Reserver<'_> {
         }
     }
 
-    /// Tries the calls again that were short of slots; `checkpointed`: one more
-    /// checkpoint has ended since.
+    /// Retries the calls that were waiting for slots. `checkpointed` means that a checkpoint just
+    /// ended.
     pub(super) fn retry_reserves(&mut self, checkpointed: bool) {
         if checkpointed {
             self.storage.space.forget_refusal();

@@ -1,32 +1,30 @@
-//! Rounds: applying what is settled and moving the point from which recovery starts.
+//! Apply passes (`Round`). A pass writes settled records to the slot store and moves the recovery
+//! start point forward, so that WAL segments can be recycled.
 //!
 //! ```text
-//! Idle ── cut the log here ──► Marking ── the log knows that all below the cut
-//!   ▲                             │        was durable (so that what is now
-//!   │                             │        overwritten in place can only be
-//!   │                             │        damage, never mistaken for a tail), and
-//!   │                             ▼        what of it is committed (`note`)
-//!   │        ┌──────────────► Choosing ─── what is applied next (`piece`)
-//!   │        │                    │
-//!   │        │                Applying ─── map and data of the piece are updated
-//!   │        │                    │
-//!   │        │    last piece: Carrying ─── what lies below the cut and cannot be
-//!   │        │                    │        applied is logged again
-//!   │        │                 Barrier ─── all that was logged by now is durable
-//!   │        │ more pieces        │
-//!   └────────┴──────────────  Checkpoint ─ maps and data, then both superblocks
+//! Idle ─► Marking ─► Choosing ─► Applying ─► Carrying ─► Barrier ─► Checkpoint ─► Idle
+//!            ▲                          (last piece only)               │
+//!            └───────────────────────── more pieces ────────────────────┘
 //! ```
 //!
-//! Order of the durable steps: mark frame and notes of what is committed; data and map pages and their sync
-//! (store); carried entries; superblock A; superblock B; only then are WAL
-//! segments recycled and freed slots handed out again.
+//! A pass begins by *cutting* the WAL: it takes the current head as the next recovery start point.
+//! - *Marking* waits until the WAL records that everything below the cut was durable, and which of
+//!   it is committed (`note`). Recovery then cannot mistake the loss of a record that was applied
+//!   in place for a torn tail.
+//! - *Choosing* selects the records to apply next (`piece`).
+//! - *Applying* updates their data and map records.
+//! - *Carrying* logs again the records below the cut that cannot be applied yet.
+//! - *Barrier* waits until everything logged so far is durable.
+//! - *Checkpoint* persists the maps and data, and then both superblocks.
 //!
-//! A round is applied in *pieces* so that the map pages it dirties stay within
-//! the store's limit. Each piece is a whole prefix of each volume's log and ends
-//! in a checkpoint; all but the last leave recovery's start where it was, with
-//! the mark raised: what is replayed from there again is at or below the applied
-//! LSN and skipped, and fresh slots that it names are below the mark and not
-//! looked at, so their reuse does no harm.
+//! The durable steps are ordered: the mark frame and commit notes; the carried entries; the data
+//! and map pages, with one sync; superblock A; superblock B. Only then are WAL segments recycled
+//! and freed slots reused.
+//!
+//! A pass is applied in *pieces* to keep the dirty map pages within the store's limit. Each piece
+//! is a prefix of each volume's log and ends with a checkpoint. All but the last leave the recovery
+//! start point unchanged and only raise its mark. Replay then skips records at or below the applied
+//! LSN, and does not verify fresh slots below the mark, so reusing those slots is safe.
 
 use super::{
     apply::SlotTask,
@@ -47,7 +45,7 @@ use crate::store::LogInfo;
 use holdfast_types::mutant::{self, Mutant};
 use holdfast_wal::{EntryId, Start, Wal};
 
-/// Where a round is.
+/// The phase of an apply pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Idle,
@@ -60,37 +58,37 @@ pub(super) enum Phase {
     Checkpoint,
 }
 
-/// What lies below the cut of the round that runs.
+/// Accounting for the WAL entries below the current pass's cut.
 #[derive(Debug, Default)]
 pub(super) struct Below {
     pub(super) ring_bytes: u64,
-    /// What its settled records count against the unapplied limit,
+    /// The charge of the settled records against the unapplied limit.
     pub(super) charge: u64,
-    /// and those of them that have left the log.
+    /// The part of `charge` whose records have been applied and removed from the log.
     pub(super) applied: u64,
     pub(super) fresh_slots: u64,
 }
 
-/// The round that runs. Its phase changes in this file only.
+/// The state of the current apply pass. Only this file changes its phase.
 #[derive(Debug)]
 pub(super) struct Round {
     phase: Phase,
     cut: Start,
-    /// The entries that lie below the cut.
+    /// The last entry below the cut.
     upto: EntryId,
-    /// The last note of what is committed; it lies above the cut.
+    /// The last commit note, which is above the cut.
     noted: EntryId,
     pub(super) piece: Piece,
     pub(super) tasks: Slab<SlotTask>,
     pub(super) carry: Carry,
-    /// What the checkpoint that runs stores.
+    /// The recovery start point that the running checkpoint will store.
     stores: Start,
-    /// What the superblock has.
+    /// The recovery start point in the durable superblock.
     start: Start,
-    /// Entries logged since the last cut, at this one.
+    /// Number of entries between the previous cut and this one.
     entries_at_cut: u64,
     below: Below,
-    /// A damaged log is given up at its end.
+    /// Whether this pass ends by abandoning a damaged WAL.
     anew: bool,
     draining: bool,
 }
@@ -115,12 +113,13 @@ impl Round {
         }
     }
 
-    /// Whether volumes have to stay: their slots are being chosen, written and pinned.
+    /// Whether replicas must not be removed, because their slots are being chosen, written or
+    /// pinned.
     pub(super) fn holds_volumes(&self) -> bool {
         matches!(self.phase, Phase::Choosing | Phase::Applying)
     }
 
-    /// Whether volumes whose deletion is durable may be forgotten between two steps.
+    /// Whether replicas whose deletion is durable may be removed now.
     pub(super) fn may_reap(&self) -> bool {
         // Behind the barrier nothing may change that the checkpoint says: a
         // deletion that is logged now may not be durable when it begins.
@@ -135,17 +134,17 @@ impl Round {
         self.phase == Phase::Idle
     }
 
-    /// Whether a round runs, or the next has something settled to apply.
+    /// Whether a pass is running or there are settled records for the next one.
     pub(super) fn is_under_way(&self, replicas: &Replicas) -> bool {
         replicas.counts().settled > 0 || !self.is_idle()
     }
 
-    /// The entries that lie below the cut.
+    /// Returns the last entry below the cut.
     pub(super) fn upto(&self) -> EntryId {
         self.upto
     }
 
-    /// What the superblock has.
+    /// Returns the recovery start point in the durable superblock.
     pub(super) fn start(&self) -> &Start {
         &self.start
     }
@@ -154,7 +153,7 @@ impl Round {
         &self.below
     }
 
-    /// Whether rounds follow each other until nothing is left.
+    /// Whether passes run back to back until nothing is left to apply.
     pub(super) fn is_draining(&self) -> bool {
         self.draining
     }
@@ -163,7 +162,8 @@ impl Round {
         self.draining = draining;
     }
 
-    /// Goes on to choose a piece, if the log knows of the cut and of what is committed.
+    /// Moves on to choosing a piece once a recorded mark covers the cut and the commit notes are
+    /// durable.
     pub(super) fn await_mark(&mut self, wal: &Wal) {
         // All that a damaged log has lies below a mark.
         if self.anew || wal.recorded_mark() >= self.cut.position && wal.durable() >= self.noted {
@@ -176,15 +176,15 @@ impl Round {
         self.phase = Phase::Choosing;
     }
 
-    /// Chooses more of the piece, and goes on to apply it when that was all.
+    /// Continues choosing the piece, and moves on to applying it when the choice is complete.
     pub(super) fn choose_more(&mut self, replicas: &mut Replicas, storage: &mut Storage) {
         if self.piece.choose_more(self.upto, replicas, storage) {
             self.phase = Phase::Applying;
         }
     }
 
-    /// Ends the piece when all its slots are done. Whether the barrier is next: behind the last
-    /// piece, carrying is.
+    /// Ends the piece if all its slots are applied. Returns whether the barrier comes next. The
+    /// last piece is normally followed by carry-forward instead.
     #[must_use]
     pub(super) fn end_piece(&mut self, replicas: &mut Replicas) -> bool {
         let is_applied = self.piece.is_given_out() && self.tasks.is_empty();
@@ -199,15 +199,15 @@ impl Round {
         true
     }
 
-    /// Both superblocks are durable.
+    /// Records that both superblocks are durable.
     pub(super) fn checkpoint_done(&mut self) {
         assert_eq!(self.phase, Phase::Checkpoint, "a checkpoint nobody began");
         self.start = self.stores;
         self.phase = Phase::Idle;
     }
 
-    /// The checkpoint was one of a damaged log. Whether it has the log begin above the damage; if
-    /// that takes more pieces, the next follows.
+    /// After a checkpoint of a damaged WAL, returns whether the WAL now starts above the damage. If
+    /// more pieces are needed first, this starts the next one.
     #[must_use]
     pub(super) fn leaves_damage(&mut self) -> bool {
         if !self.anew {
@@ -222,7 +222,7 @@ impl Round {
     }
 }
 
-/// Cuts the log for a round, and lets go of what lies below the cut at its end.
+/// Cuts the WAL at the start of a pass, and recycles the space below the cut at its end.
 pub(super) struct Cutter<'a> {
     pub(super) round: &'a mut Round,
     pub(super) journal: &'a mut Journal,
@@ -248,7 +248,7 @@ impl Cutter<'_> {
         self.note(|_| true);
     }
 
-    /// Begins the round that gives a damaged log up: the cut lies above everything in its ring.
+    /// Begins the pass that abandons a damaged WAL. The cut is above everything in the ring.
     pub(super) fn cut_damaged(&mut self) {
         self.round.cut = self.journal.wal.beyond();
         self.round.upto = self.journal.intake.placed_upto();
@@ -258,15 +258,15 @@ impl Cutter<'_> {
         self.round.phase = Phase::Marking;
     }
 
-    /// Logs notes for the volumes that are `worth` it; whether for any.
+    /// Logs commit notes for the volumes that `worth` selects, and returns whether it logged any.
     fn note(&mut self, worth: impl Fn(&VolumeLog) -> bool) -> bool {
         let before = self.round.noted;
         self.round.noted = note_commits(self.replicas, self.journal, worth).unwrap_or(before);
         self.round.noted > before
     }
 
-    /// Carrying met a full log: whatever was settled meanwhile is applied, so
-    /// that it need not be carried.
+    /// Handles a full WAL during carry-forward by applying the records that have settled in the
+    /// meantime, so that they need not be carried.
     pub(super) fn apply_instead(&mut self) {
         let upto = self.round.upto;
         let more = self
@@ -287,7 +287,8 @@ impl Cutter<'_> {
         }
     }
 
-    /// The checkpoint of a piece is durable. If that was the last, the log starts at the cut.
+    /// Follows up on a piece's durable checkpoint. After the last piece, the WAL starts at the cut
+    /// and earlier segments are recycled. Otherwise the next piece begins.
     pub(super) fn recycle(&mut self) {
         self.journal.wal.note_recorded(&self.round.start);
         if self.round.piece.is_last() {
@@ -302,7 +303,7 @@ impl Cutter<'_> {
     }
 }
 
-/// Tells the store what a checkpoint is to say, and begins it.
+/// Stages the replicas' state in the store and starts checkpoints.
 pub(super) struct Checkpointer<'a> {
     pub(super) round: &'a mut Round,
     pub(super) storage: &'a mut Storage,
@@ -313,7 +314,7 @@ pub(super) struct Checkpointer<'a> {
 }
 
 impl Checkpointer<'_> {
-    /// Whatever the checkpoint is going to say must be in the log before.
+    /// Enters the barrier. Everything that the checkpoint records must first be durable in the WAL.
     pub(super) fn enter_barrier(&mut self) {
         if self.round.anew && self.round.piece.is_last() {
             drop_logs(self.replicas, self.round.upto, &mut self.storage.space);
@@ -322,7 +323,7 @@ impl Checkpointer<'_> {
         self.round.phase = Phase::Barrier(self.journal.intake.last_under_way());
     }
 
-    /// Tells the store what each volume's log has come to.
+    /// Copies each replica's current state into the store.
     fn sync_states(&mut self) {
         self.controls.memos.saved();
         for volume in self.replicas.iter() {
@@ -358,7 +359,8 @@ impl Checkpointer<'_> {
         }
     }
 
-    /// The barrier is passed. `next`: the log that goes on in place of this one.
+    /// Starts the checkpoint after the barrier. `next` is the WAL that replaces the current one, if
+    /// any.
     pub(super) fn begin_checkpoint(&mut self, next: Option<LogInfo>) {
         let mut log = LogInfo { ring: *self.journal.wal.ring(), start: self.round.start };
         if self.round.piece.is_last() {
@@ -370,7 +372,8 @@ impl Checkpointer<'_> {
         self.begin(next.unwrap_or(log));
     }
 
-    /// A damaged log stays as it is, and the checkpoint only makes controls durable.
+    /// Starts a checkpoint that leaves a damaged WAL unchanged. It only persists control operations
+    /// and continues pending removals.
     pub(super) fn begin_damaged(&mut self) {
         if self.controls.await_checkpoint() || self.storage.store.is_removing() {
             self.sync_states();

@@ -1,7 +1,7 @@
-//! Numbered places for what is in flight: a place is found again by the number
-//! in a completion's token, and used again without touching the heap.
+//! A slab allocator for in-flight tasks. A completion's token carries the task's index, and indexes
+//! are reused without allocating.
 
-/// A growing table of numbered places.
+/// A growable table whose entries are addressed by index.
 #[derive(Debug)]
 pub(super) struct Slab<T> {
     places: Vec<Option<T>>,
@@ -15,7 +15,7 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// Puts `value` into a free place.
+    /// Stores `value` and returns its index.
     pub(super) fn insert(&mut self, value: T) -> u32 {
         match self.free.pop() {
             Some(at) => {
@@ -29,12 +29,12 @@ impl<T> Slab<T> {
         }
     }
 
-    /// What lies in the place.
+    /// Returns the value at an index.
     pub(super) fn get_mut(&mut self, at: u32) -> Option<&mut T> {
         self.places.get_mut(at as usize)?.as_mut()
     }
 
-    /// Takes the value out of a place that stays in use, until [`Self::put_back`].
+    /// Takes a value out while keeping its index reserved until [`Self::put_back`].
     pub(super) fn lend(&mut self, at: u32) -> Option<T> {
         self.places.get_mut(at as usize)?.take()
     }
@@ -43,30 +43,30 @@ impl<T> Slab<T> {
         self.places[at as usize] = Some(value);
     }
 
-    /// Empties the place.
+    /// Removes a value and frees its index, which the next insertion reuses.
     pub(super) fn remove(&mut self, at: u32) -> Option<T> {
         let value = self.places.get_mut(at as usize)?.take()?;
         self.free.push(at);
         Some(value)
     }
 
-    /// The first place whose value passes.
+    /// Returns the index of the first value that matches `pass`.
     pub(super) fn find(&self, pass: impl Fn(&T) -> bool) -> Option<u32> {
         let found = self.places.iter().position(|place| place.as_ref().is_some_and(&pass));
         found.map(|at| at as u32)
     }
 
-    /// One above the highest number given out yet.
+    /// Returns one more than the highest index ever used.
     pub(super) fn places(&self) -> u32 {
         self.places.len() as u32
     }
 
-    /// Places in use.
+    /// Returns the number of indexes in use.
     pub(super) fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }
 
-    /// Whether none is.
+    /// Whether no index is in use.
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -1,9 +1,9 @@
-//! The source of a catch-up: its slots and its records. Where it stands is said in `awaited`.
+//! The source side of a catch-up, which reads slots and records. `awaited` reports its state.
 //!
-//! Slots are shown as of the *floor*: what a round is applying counts as applied,
-//! since it is settled and in place it may be half written; the log has it until the
-//! map says otherwise. So every slot shown is exact as of its LSN, and all are
-//! committed (I7).
+//! Slots are served as of the *floor*, so records that a pass is applying count as applied. They
+//! are settled, and their slots may be partly overwritten, so their data comes from the WAL until
+//! the map is updated. Every slot served is therefore exact as of its LSN and contains only
+//! committed data (invariant I7).
 
 use super::{
     Event, ReadError, Tag,
@@ -20,15 +20,16 @@ use holdfast_types::{
 use holdfast_wire::{BlockCrcs, Record, RecordOp, Refusal, catchup::SlotCopy};
 use std::iter::Peekable;
 
-/// Map records looked at for one answer, and records in one: what a turn can spare.
+/// Maximum number of map records examined, or log records returned, per reply. It keeps a turn
+/// short.
 const LOOKED_MAX: usize = 4096;
 
-/// A question for slots.
+/// A request for slots.
 #[derive(Debug)]
 pub(super) struct SlotsTask {
     above: Lsn,
     from: SlotNo,
-    /// Where to go on; `None`: nothing is left.
+    /// The slot to resume from, or `None` at the end.
     next: Option<SlotNo>,
     looked: usize,
     items: Vec<SlotItem>,
@@ -72,7 +73,7 @@ fn next_of(runs: &mut Peekable<impl Iterator<Item = Run>>, item: u32) -> Option<
     runs.next_if(|run| run.item == item)
 }
 
-/// A question for records.
+/// A request for records.
 #[derive(Debug)]
 pub(super) struct RecordsTask {
     from: Lsn,
@@ -86,7 +87,7 @@ pub(super) struct RecordsTask {
 struct RecordItem {
     lsn: Lsn,
     epoch: Epoch,
-    /// Without data where that is read.
+    /// The operation, with empty data if that must be read from disk.
     op: RecordOp,
 }
 
@@ -95,8 +96,8 @@ impl RecordsTask {
         self.items.clear();
     }
 
-    /// Whether item `number`, which cannot be read, is being applied: then the answer
-    /// ends before it.
+    /// Whether the unreadable item `number` is applied or being applied. If so, the reply ends
+    /// before it.
     pub(super) fn gives_up_applied(&mut self, number: u32, floor: Lsn) -> bool {
         let lsn = self.items[number as usize].lsn;
         if lsn <= floor {
@@ -156,7 +157,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Looks up slots to hand out; a slot whose map leaf is missing, if it meets one.
+    /// Looks up the slots to send. Returns a slot if its map leaf must be loaded first.
     pub(super) fn look_up_slots(
         &mut self,
         at: VolIx,
@@ -266,7 +267,7 @@ impl Copier<'_> {
     }
 }
 
-/// In place of what is to be read.
+/// A placeholder for data that has yet to be read.
 fn no_data() -> Buf {
     Buf::zeroes(0)
 }

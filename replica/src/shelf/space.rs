@@ -1,16 +1,14 @@
-//! Space: what is set aside for records that are not applied yet. What can be promised beyond that
-//! is in `credits`; looking more closely when the answer is "nothing", in `reserve`.
+//! Reserves slots for unapplied records. `credits` computes what can be promised beyond that, and
+//! `reserve` handles explicit requests when the credits run out.
 //!
-//! Of a slot that the index names one of these holds, so that applying never
-//! lacks space:
+//! Applying never runs out of space, because one of these holds for every slot with an unapplied
+//! write:
+//! - The map has a physical slot for it, which is overwritten in place.
+//! - One of its records is in a fresh slot, which becomes its physical slot.
+//! - A free physical slot is *reserved* for it.
 //!
-//! - the map has a place for it, which is written in place;
-//! - one of its records lies in a fresh slot, which becomes its place;
-//! - a free slot of the disk is *reserved* for it.
-//!
-//! Whether the map has a place is often not known when a record is logged (its
-//! leaf is not in memory); then a slot is reserved, and given back when the
-//! round that applies the record has looked.
+//! When a record is logged, its map leaf is often not cached. A slot is then reserved as a
+//! precaution, and released when the apply pass has read the leaf.
 
 use super::{
     Event,
@@ -25,20 +23,20 @@ use holdfast_types::SlotNo;
 use holdfast_wal::EntryId;
 use holdfast_wire::{Credits, Refusal};
 
-/// Below these credits the shelf says so when there is more: 32 requests of the
-/// largest size a client can send, and one of them in the WAL.
+/// Below these credits, the disk store reports every increase. They cover 32 of the largest client
+/// requests in slots, and one in the WAL.
 const SHORT_SLOTS: u64 = 16384;
 const SHORT_WAL_BYTES: u64 = 32 << 20;
 
-/// Space that is spoken for.
+/// Slots that are reserved or cannot be reused yet.
 #[derive(Debug, Default)]
 pub(super) struct Space {
     /// Free slots set aside for slots of the index.
     reserved: u64,
-    /// Fresh slots of records that left the log without being applied: free once
-    /// recovery starts above the entry that removed them.
+    /// Fresh slots of records that were dropped without being applied. They can be freed once
+    /// recovery starts after the entry that dropped them.
     held: Vec<(EntryId, PhysSlot)>,
-    /// Records found too little, were refused, and will come again.
+    /// Whether an append was rejected for lack of slots and will be retried.
     refused: bool,
     /// Credits at the end of the last turn.
     told: Option<Credits>,
@@ -64,19 +62,19 @@ impl Space {
         self.reserved -= 1;
     }
 
-    /// As [`Self::release`], if something was and nothing needs it any more.
+    /// Calls [`Self::release`] if a slot is reserved and no longer needed.
     pub(super) fn release_unwanted(&mut self, entry: &mut SlotEntry) {
         if entry.reserved && !entry.wants_space() {
             self.release(entry);
         }
     }
 
-    /// The index is about to be cleared.
+    /// Releases all reservations of an index that is about to be cleared.
     pub(super) fn release_all(&mut self, index: &SlotIndex) {
         self.reserved -= index.slots().filter(|(_, entry)| entry.reserved).count() as u64;
     }
 
-    /// Sets right what is reserved for a slot after a part of its records was applied.
+    /// Updates a slot's reservation after some of its records were applied.
     pub(super) fn settle(
         &mut self,
         replicas: &mut Replicas,
@@ -105,7 +103,7 @@ impl Space {
         volume.index.forget_if_empty(slot);
     }
 
-    /// Forgets what was granted to an engine that is fenced off.
+    /// Releases the space granted to an engine that has been fenced.
     pub(super) fn drop_grants(&mut self, replicas: &mut Replicas, at: VolIx) {
         let Some(volume) = replicas.get_mut(at) else { return };
         let granted: Vec<(SlotNo, u32)> = volume
@@ -121,7 +119,7 @@ impl Space {
         }
     }
 
-    /// Keeps the fresh slots of a record that left the log with `entry` from being used again.
+    /// Prevents reuse of the fresh slots of a record that the WAL entry `entry` dropped.
     pub(super) fn hold_fresh(&mut self, entry: EntryId, record: &LogRecord) {
         if let LogOp::Fresh { slots, .. } = &record.op {
             self.held.extend(slots.iter().map(|slot| (entry, PhysSlot(*slot))));
@@ -133,7 +131,8 @@ impl Space {
         self.held.push((entry, slot));
     }
 
-    /// A checkpoint is about to begin whose WAL start lies above the entries up to `upto`.
+    /// Hands held slots to the store to be freed by the next checkpoint, whose WAL start is after
+    /// entry `upto`.
     pub(super) fn release_held(&mut self, store: &mut Store, upto: EntryId) {
         self.held.retain(|(entry, slot)| {
             let stays = *entry > upto;
@@ -149,8 +148,8 @@ impl Space {
         !self.held.is_empty()
     }
 
-    /// Records found no slots. What is being freed has to come back by itself: an engine that sends
-    /// them again and again keeps the disk from ever being at rest.
+    /// Records a rejection for lack of slots, so that an apply pass frees space. An engine that
+    /// keeps retrying would otherwise prevent the idle period that triggers one.
     pub(super) fn refuse(&mut self) -> Refusal {
         self.refused = true;
         Refusal::Full
@@ -161,12 +160,12 @@ impl Space {
         self.refused
     }
 
-    /// A checkpoint has ended.
+    /// Clears the recorded rejection after a checkpoint.
     pub(super) fn forget_refusal(&mut self) {
         self.refused = false;
     }
 
-    /// A volume's share has grown; it left the volume `bytes` before.
+    /// Records that a volume's share has grown from `bytes`.
     pub(super) fn share_grew_from(&mut self, bytes: u64) {
         self.share_grew |= bytes < SHORT_WAL_BYTES;
     }
@@ -176,7 +175,7 @@ impl Space {
         self.share_grew = true;
     }
 
-    /// Says when credits that were short have grown.
+    /// Emits `Event::CreditsGrew` if credits were low and have increased.
     pub(super) fn compare_credits(&mut self, now: Credits, out: &mut Out) {
         let mut grew = std::mem::take(&mut self.share_grew);
         if let Some(told) = self.told.replace(now) {

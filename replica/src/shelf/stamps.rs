@@ -1,5 +1,5 @@
-//! The stamps of an encrypted volume's blocks. They are where the checksums are: with the records of
-//! the log, then in the map.
+//! Looks up the authentication metadata (`Stamp`) of encrypted blocks. Like checksums, it is stored
+//! with the log records and later in the map.
 
 use super::{
     find::{Finder, bits},
@@ -10,11 +10,12 @@ use crate::store::Lookup;
 use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS, SlotNo};
 use holdfast_wire::Stamp;
 
-/// By block; [`Stamp::HOLE`] where there is no data.
+/// The authentication metadata of each block in a slot, with [`Stamp::HOLE`] for absent blocks.
 pub(super) type SlotStamps = [Stamp; SLOT_BLOCKS];
 
 impl Finder<'_> {
-    /// The stamps of a whole slot as of `seen`. Its leaf is in memory.
+    /// Returns the authentication metadata of a whole slot as of `seen`. Its map leaf must be
+    /// cached.
     pub(super) fn slot_stamps(&mut self, at: VolIx, seen: Lsn, slot: SlotNo) -> SlotStamps {
         // A fetched slot has what records at or below its LSN did.
         let mapped = match self.replicas.get(at).map(|volume| self.store.lookup(volume.id, slot)) {
@@ -24,8 +25,8 @@ impl Finder<'_> {
         self.find_stamps(at, (mapped, seen), slot, BlockMask::MAX)
     }
 
-    /// The stamps of the blocks `wanted`, from the records behind `above` and up to `seen`,
-    /// else from the map, whose leaf is in memory if it is needed.
+    /// Returns the authentication metadata of the `wanted` blocks, from records after `above` and
+    /// up to `seen`, or else from the map. The leaf must be cached if it is needed.
     pub(super) fn find_stamps(
         &self,
         at: VolIx,

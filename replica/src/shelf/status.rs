@@ -9,11 +9,11 @@ use holdfast_io::DiskError;
 use holdfast_types::{BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::Refusal;
 
-/// Extents of one answer at most. It then ends early, and whoever asked asks again:
-/// bounds the memory of answers about ranges full of holes.
+/// Maximum number of extents in one reply, which bounds its memory for fragmented ranges. A longer
+/// reply is cut short, and the caller asks again for the rest.
 pub(super) const EXTENTS_MAX: usize = 8192;
 
-/// A question for allocation.
+/// An allocation query in progress.
 #[derive(Debug)]
 struct StatusTask {
     tag: Tag,
@@ -25,13 +25,13 @@ struct StatusTask {
     extents: Extents,
 }
 
-/// The questions that wait for a map leaf.
+/// The queries that are waiting for a map leaf.
 #[derive(Debug, Default)]
 pub(super) struct Statuses {
     tasks: Slab<StatusTask>,
 }
 
-/// Answers questions for allocation.
+/// Answers allocation queries.
 pub(super) struct StatusReader<'a> {
     pub(super) statuses: &'a mut Statuses,
     pub(super) storage: &'a mut Storage,

@@ -1,5 +1,5 @@
-//! The store, and what the shelf keeps beside it: which of its free slots are spoken for, and who
-//! waits for a slot or for a page of a map.
+//! Wraps the slot store with the disk store's related state: slot reservations, and the tasks
+//! waiting for free slots or map leaves.
 
 use super::{
     SpareSpace,
@@ -16,21 +16,21 @@ use crate::store::{Lookup, Store, StoreEvent};
 use holdfast_io::Completion;
 use holdfast_types::{SlotNo, VolumeId};
 
-/// A full data area looks for room to grow this often.
+/// The interval at which a full data area retries growing.
 const RETRY_GROWTH_MS: u64 = 5000;
 
-/// Checkpoints that a call for space outlasts before it is refused: one may have
-/// begun before what would help was freed, the next has it.
+/// Number of checkpoints that a reservation waits for before it is rejected. The first may have
+/// started before the space was freed, but the second includes it.
 pub(super) const RESERVE_CHECKPOINTS: u8 = 2;
 
-/// See the module's documentation.
+/// The slot store with its reservations and waiting tasks.
 pub(super) struct Storage {
     pub(super) store: Store,
     pub(super) space: Space,
     pub(super) reserves: Reserves,
     pub(super) waiters: Waiters,
     giving_back: GivingBack,
-    /// An emptied list for what the store says.
+    /// A reusable list for the store's events.
     said: Vec<StoreEvent>,
     growth_tried_ms: u64,
 }
@@ -48,8 +48,8 @@ impl Storage {
         }
     }
 
-    /// Takes an ended operation of the store; what the store says then. The list is to be given
-    /// back to [`Self::keep_said`].
+    /// Passes a completion to the store and returns its events. Return the list with
+    /// [`Self::keep_said`].
     #[must_use]
     pub(super) fn complete(&mut self, completion: Completion) -> Vec<StoreEvent> {
         let mut said = std::mem::take(&mut self.said);
@@ -61,7 +61,7 @@ impl Storage {
         self.said = emptied;
     }
 
-    /// Has the leaf of `slot` fetched, which must be missing, and `waiter` woken then.
+    /// Loads the leaf of `slot`, which must not be cached, and resumes `waiter` afterwards.
     pub(super) fn wait_for_leaf(
         &mut self,
         replicas: &Replicas,
@@ -76,12 +76,12 @@ impl Storage {
         self.waiters.add(volume, slot, waiter);
     }
 
-    /// Whether the slot is known to have a place that can be written in place.
+    /// Whether the slot is known to have a physical slot that can be overwritten in place.
     pub(super) fn is_mapped(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
         self.store.is_known_placed(volume, slot)
     }
 
-    /// Free slots that nothing is spoken for.
+    /// Returns the number of free slots that are not reserved.
     pub(super) fn available(&self) -> u64 {
         self.store.free_slots().saturating_sub(self.space.reserved())
     }
@@ -91,8 +91,9 @@ impl Storage {
         self.reserves.is_short() || self.space.has_refused()
     }
 
-    /// Whether waiting can help someone who has waited for this many checkpoints: something is
-    /// being freed, or the disk can grow. `applying`: a round runs, or has something to apply.
+    /// Whether a caller that has waited for `checkpoints` checkpoints should keep waiting, because
+    /// space is being freed or the disk can grow. `applying` means that a pass is running or has
+    /// work.
     pub(super) fn may_free_space(
         &mut self,
         health: &Health,
@@ -112,9 +113,9 @@ impl Storage {
             || (freeing && checkpoints < RESERVE_CHECKPOINTS)
     }
 
-    /// Gives back what is reserved for slots that turn out to have a place. A round does it too, but
-    /// not for records that are not committed: after a restart those can hold all that is free, and
-    /// keep out what they need to be committed. What is not known is known when it is asked again.
+    /// Releases the reservations of slots that turn out to be mapped. Apply passes do this only for
+    /// committed records. After a restart, uncommitted ones can reserve all free space and block
+    /// the records needed to commit them. Uncached leaves are loaded for the next call.
     pub(super) fn review_reserved(&mut self, replicas: &mut Replicas) {
         if self.space.reserved() == 0 {
             return;
@@ -134,7 +135,8 @@ impl Storage {
         }
     }
 
-    /// Gives a run of free slots back, if it is time to. `is_unused`: nobody reads or writes.
+    /// Returns a run of free slots to the underlying storage if one is due. `is_unused` means that
+    /// the disk is idle.
     pub(super) fn turn_give_back(&mut self, now_ms: u64, is_unused: bool, out: &mut Out) {
         let spoken_for = self.space.reserved();
         let has_surplus = self.store.surplus(spoken_for) > 0;
@@ -143,7 +145,7 @@ impl Storage {
         }
     }
 
-    /// Time passed.
+    /// Advances the timers for returning space and retrying growth.
     pub(super) fn tick(&mut self, now_ms: u64) {
         self.giving_back.tick();
         if now_ms.saturating_sub(self.growth_tried_ms) >= RETRY_GROWTH_MS {

@@ -1,33 +1,33 @@
-//! How much of a disk is taken, and by which replica: for whoever decides where replicas go.
+//! Reports space usage per disk and per replica, for placement decisions.
 
 use super::Shelf;
 use crate::store::Store;
 use holdfast_types::{ReplicaId, SLOT_BYTES};
 
-/// How much of a disk is taken.
+/// The space usage of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Bytes of data and maps, and of what is logged and will need a place.
+    /// Bytes used by data and maps, or reserved for logged records.
     pub used_bytes: u64,
-    /// Bytes that more data can take at once.
+    /// Bytes available for new data without growing.
     pub free_bytes: u64,
-    /// Bytes by which that can grow, if what lies below the disk's files has as much.
+    /// Bytes that growth could add, if the underlying storage has them.
     pub growth_bytes: u64,
-    /// What each replica takes: its part of all data by the size of its map, so about.
+    /// The approximate usage of each replica, estimated from the size of its map.
     pub replicas: Vec<(ReplicaId, u64)>,
 }
 
-/// How much of a disk's log is taken.
+/// The space usage of a disk's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogSpace {
-    /// Bytes that it has.
+    /// The size of the ring in bytes.
     pub size_bytes: u64,
-    /// Bytes that are free: blocks go to their places when a third of it is full.
+    /// Free bytes. An apply pass starts when a third of the ring is used.
     pub free_bytes: u64,
 }
 
 impl Shelf {
-    /// How much of the log is taken.
+    /// Returns the space usage of the WAL.
     #[must_use]
     pub fn log_space(&self) -> LogSpace {
         let (segment_bytes, segments) = self.log_shape();
@@ -35,7 +35,7 @@ impl Shelf {
         LogSpace { size_bytes, free_bytes: self.journal.wal.free_reserved_bytes() }
     }
 
-    /// How much of the disk is taken.
+    /// Returns the space usage of the disk.
     #[must_use]
     pub fn disk_space(&self) -> DiskSpace {
         let bytes = |slots: u64| slots.saturating_mul(SLOT_BYTES as u64);

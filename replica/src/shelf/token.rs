@@ -1,28 +1,28 @@
-//! The tokens of the shelf's own disk operations: what each is for.
+//! Encodes the purpose of the disk store's own I/O operations in their tokens.
 
 use holdfast_io::Token;
 
-/// Top byte of the tokens of the shelf's own operations.
+/// The top byte of the tokens of the disk store's own operations.
 pub(super) const TOKEN_OWNER: u8 = 0x48;
 
-/// What an operation of the shelf is for; the token's second byte.
+/// The purpose of an operation, stored in the token's second-highest byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Read and piece.
+    /// A client read, identified by task and piece.
     Read = 1,
-    /// Fresh write.
+    /// A write to fresh slots.
     Fresh = 2,
-    /// Slot task and run of blocks.
+    /// A WAL read for applying, identified by slot task and run of blocks.
     ApplyRead = 3,
-    /// Slot task.
+    /// A write of applied data, identified by slot task.
     ApplyWrite = 4,
-    /// Carried record.
+    /// A WAL read for carry-forward.
     Carry = 5,
-    /// Copy task and run of blocks.
+    /// A catch-up or digest read, identified by task and run of blocks.
     Copy = 6,
-    /// Fill task.
+    /// A write of a fetched slot, identified by task.
     Fill = 7,
-    /// Step on the log's way into a new ring.
+    /// A step in preparing a new WAL ring or discarding an old one.
     NewLog = 8,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn token(kind: Kind, number: u32, part: u32) -> Token {
     Token(kind | u64::from(number) << NUMBER_BITS | u64::from(part))
 }
 
-/// What [`token`] made a token of: kind, number and part.
+/// Decodes the kind, number and part that [`token`] encoded.
 pub(super) fn parts_of(token: Token) -> (Kind, u32, u32) {
     let kind = match (token.0 >> (2 * NUMBER_BITS)) as u8 {
         1 => Kind::Read,
@@ -51,7 +51,7 @@ pub(super) fn parts_of(token: Token) -> (Kind, u32, u32) {
     (kind, (token.0 >> NUMBER_BITS & mask) as u32, (token.0 & mask) as u32)
 }
 
-/// Whether a token, whoever owns it, is the shelf's and of this kind.
+/// Whether a token of any owner belongs to the disk store and has this kind.
 pub(super) fn is_for(kind: Kind, any: Token) -> bool {
     any.0 >> (2 * NUMBER_BITS) == token(kind, 0, 0).0 >> (2 * NUMBER_BITS)
 }

@@ -1,5 +1,6 @@
-//! What the shelf does when an operation ends, a turn ends or time passes: which handler is called,
-//! and in which order. What one of them returns for another is passed on here.
+//! The disk store's event dispatch. This module decides which handlers run, and in what order, on
+//! an I/O completion, at the end of a turn (one iteration of the shard's loop), and on a timer
+//! tick. It also passes results from one handler to the next.
 
 use super::{
     Event, Shelf,
@@ -16,7 +17,7 @@ use holdfast_types::VolumeId;
 use holdfast_wal::EntryId;
 
 impl Shelf {
-    /// Takes an ended disk operation.
+    /// Handles a completed disk operation.
     pub fn complete(&mut self, mut completion: Completion) {
         if completion.result.is_err() || self.health.full.holds() {
             let (has_failed, now_ms) = (self.health.has_failed(), self.clock.now_ms());
@@ -39,14 +40,14 @@ impl Shelf {
         }
     }
 
-    /// Whether this is the good end of a disk operation for [`Self::read`].
+    /// Whether `completion` is a successful disk read for [`Self::read`].
     #[must_use]
     pub fn ends_read(completion: &Completion) -> bool {
         is_for(Kind::Read, completion.token) && completion.result.is_ok()
     }
 
-    /// The end of a turn: groups what was appended into frames and queues every
-    /// disk operation that can start. May leave events to be drained.
+    /// Ends a turn: batches the appended records into frames and queues every disk operation that
+    /// can start. Call `drain_events` afterwards.
     pub fn flush(&mut self, queue: &mut IoQueue) {
         self.logger().empty_outbox();
         self.reserver().retry_reserves(false);
@@ -66,14 +67,14 @@ impl Shelf {
         self.storage.space.compare_credits(credits, &mut self.out);
     }
 
-    /// All of [`Self::flush`] that is needed when reads have begun or ended, and nothing else has happened.
+    /// A cheaper [`Self::flush`] for turns in which only reads started or completed.
     pub fn flush_reads(&mut self, queue: &mut IoQueue) {
         self.storage.store.flush(queue);
         self.out.flush(queue);
     }
 
-    /// Time passed: called a few times a second. After a quiet while the shelf
-    /// applies and checkpoints what is left, whatever the thresholds say.
+    /// Advances the clock. Call this a few times per second. After an idle period, the store
+    /// applies and checkpoints what remains, regardless of the thresholds.
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
         self.health.full.tick(now_ms);
@@ -146,7 +147,8 @@ impl Shelf {
         self.storage.keep_said(said);
     }
 
-    /// Wakes those who wait for a map leaf: it is there, or cannot be had.
+    /// Resumes the tasks waiting for a map leaf that has loaded or failed to load. `failed` is
+    /// `Some(None)` if the leaf is corrupt, and `Some(Some(_))` after an I/O error.
     fn wake(&mut self, volume: VolumeId, leaf: LeafNo, failed: Option<Option<DiskError>>) {
         let mut woken = self.storage.waiters.wake(volume, leaf);
         for Waiting { slot, waiter, .. } in woken.drain(..) {
@@ -188,7 +190,7 @@ impl Shelf {
         }
     }
 
-    /// Writes what the WAL holds back, and starts the data that goes with it.
+    /// Flushes the WAL and starts the fresh-slot writes of the newly framed entries.
     fn flush_journal(&mut self, queue: &mut IoQueue) {
         // The log itself may be sound; but what waits for a frame has been refused.
         if self.health.has_failed() {
@@ -199,7 +201,7 @@ impl Shelf {
         self.journal.fresh.start(Some(self.journal.intake.placed_upto()), &mut self.out);
     }
 
-    /// Takes up what the WAL has made durable.
+    /// Processes the entries that have become durable.
     fn durable_advanced(&mut self) {
         while let Some(control) = self.journal.take_durable(&mut self.replicas, self.round.upto()) {
             self.control_durable(control);
@@ -213,7 +215,7 @@ impl Shelf {
         }
     }
 
-    /// Submits held writes again, or ends them if the disk has failed.
+    /// Retries the writes that are waiting for free space, or fails them if the disk has failed.
     fn flush_held(&mut self, queue: &mut IoQueue) {
         if !self.health.full.holds() {
             return;
@@ -227,8 +229,8 @@ impl Shelf {
     }
 
     fn turn_give_back(&mut self) {
-        // Whoever stops does not wait for this: the next start goes on with it. Of a damaged log
-        // nobody knows which slots the part names that could not be read.
+        // A shutdown does not wait for this, because the next start resumes it. With a damaged WAL,
+        // the unreadable part may refer to slots that appear to be free.
         if self.health.is_dead() || self.round.is_draining() {
             return;
         }
@@ -236,7 +238,7 @@ impl Shelf {
         self.storage.turn_give_back(self.clock.now_ms(), is_unused, &mut self.out);
     }
 
-    /// Takes every step of the round that can be taken now.
+    /// Advances the apply pass as far as it can go without waiting.
     fn turn_round(&mut self) {
         while !self.health.has_failed() {
             let before = self.round.phase();
@@ -277,7 +279,7 @@ impl Shelf {
         }
     }
 
-    /// Starts slots of the piece, and ends the piece when all are done.
+    /// Starts applying more slots of the current piece, and ends the piece when all are done.
     fn apply_more(&mut self) {
         let at_a_time = self.pace().apply_at_a_time();
         if let Err(error) = self.applier().apply_more(at_a_time) {
@@ -288,7 +290,7 @@ impl Shelf {
         }
     }
 
-    /// Begins the checkpoint, once all up to `entry` is durable.
+    /// Begins the checkpoint once all entries up to `entry` are durable.
     fn pass_barrier(&mut self, entry: EntryId) {
         let wal = &self.journal.wal;
         if wal.durable() < entry || self.new_log.is_leaving() && !wal.is_idle() {
@@ -302,7 +304,7 @@ impl Shelf {
         self.checkpointer().begin_checkpoint(next);
     }
 
-    /// Both superblocks are durable.
+    /// Finishes a checkpoint after both superblocks have become durable.
     fn checkpoint_done(&mut self) {
         self.round.checkpoint_done();
         if self.health.is_damaged() {
@@ -331,8 +333,8 @@ impl Shelf {
         }
     }
 
-    /// What is durable in the log does not match its checksum any more: the disk has failed, and
-    /// its next start has to find that out too.
+    /// Fails the disk because a durable WAL payload no longer matches its checksum. It also
+    /// invalidates the segment's index, so that the next recovery detects the damage.
     fn fail_payload(&mut self, offset: u64) {
         if !self.health.has_failed()
             && let Some((token, op)) = self.journal.wal.distrust(offset)
@@ -342,8 +344,8 @@ impl Shelf {
         self.fail(bad_payload(offset));
     }
 
-    /// The first failed write or sync is the last: nothing more is logged,
-    /// applied or promised. Reads go on as far as the device lets them.
+    /// Latches the first failed write or sync. Nothing more is logged, applied or promised, but
+    /// reads continue as far as the device allows.
     fn fail(&mut self, error: DiskError) {
         if !self.health.latch(&error) {
             return;

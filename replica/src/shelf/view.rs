@@ -1,4 +1,5 @@
-//! A slot as of some LSN, for others: where each of its blocks lies on the device.
+//! Resolves a slot as of a given LSN to the device location of each block, for catch-up and
+//! digests.
 
 use super::{
     copy::{Run, add_block},
@@ -17,7 +18,7 @@ pub(super) struct SlotItem {
     pub(super) slot: SlotNo,
     pub(super) lsn: Lsn,
     pub(super) mask: BlockMask,
-    /// Of the blocks present.
+    /// The authentication metadata of the present blocks.
     pub(super) stamps: Stamps,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct SlotView {
 }
 
 impl SlotView {
-    /// The slot as an item of an answer; its blocks are to be read.
+    /// Converts the view to a reply item, and adds its blocks to the read list.
     pub(super) fn item(&self, slot: SlotNo, number: u32, runs: &mut Vec<Run>) -> SlotItem {
         for i in (0..SLOT_BLOCKS).filter(|i| self.mask & (1 << i) != 0) {
             let (file, offset, crc) = self.at[i];
@@ -55,8 +56,7 @@ pub(super) enum Unseen {
 }
 
 impl Finder<'_> {
-    /// The slot as of `seen`, which is not below the floor: where each block lies on
-    /// the device. All of it is durable.
+    /// Locates each block of the slot as of `seen`, which must be durable and not below the floor.
     pub(super) fn view_slot(
         &mut self,
         at: VolIx,

@@ -1,10 +1,10 @@
-//! Who waits for a map leaf.
+//! Tracks the tasks that are waiting for a map leaf to load.
 
 use super::replica::Replica;
 use crate::store::{LeafForm, LeafNo};
 use holdfast_types::{SlotNo, VolumeId};
 
-/// Something that waits; the number is its place in the table of its kind.
+/// A waiting task, identified by its kind and its index in that kind's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Waiter {
     Read(u32),
@@ -24,11 +24,11 @@ pub(super) struct Waiting {
     pub(super) waiter: Waiter,
 }
 
-/// All who wait.
+/// All tasks that are waiting for a leaf.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     waiting: Vec<Waiting>,
-    /// An emptied list for those who are woken.
+    /// A reusable list for the tasks being resumed.
     woken: Vec<Waiting>,
 }
 
@@ -42,7 +42,7 @@ impl Waiters {
         self.waiting.retain(|waiting| waiting.waiter != waiter);
     }
 
-    /// Takes those out who wait for a leaf. The list is to be given back to [`Self::keep_woken`].
+    /// Removes and returns the tasks waiting for a leaf. Return the list with [`Self::keep_woken`].
     #[must_use]
     pub(super) fn wake(&mut self, volume: VolumeId, leaf: LeafNo) -> Vec<Waiting> {
         let mut woken = std::mem::take(&mut self.woken);

@@ -1,22 +1,23 @@
-//! Map leaves in memory, up to a limit. Clean ones give way to others (clock);
-//! dirty, pinned and just loaded ones stay.
+//! A bounded cache of map leaves. Clean leaves are evicted with the CLOCK algorithm. Dirty, pinned
+//! and newly loaded leaves are never evicted.
 
 use super::page::{Page, blank};
 use holdfast_types::IdMap;
 
-/// Which leaf: index of the volume in the catalogue, leaf in its map.
+/// Identifies a leaf by the volume's catalogue index and the leaf's number in its map.
 pub(super) type Key = (u32, u64);
 
 struct Frame {
     key: Key,
     page: Box<Page>,
-    /// A bit for each record of the page that names a place: every small write asks, and the page is cold.
+    /// One bit per record that has a physical slot. Every small write checks this, and reading the
+    /// page itself would miss the CPU cache.
     placed: u64,
     live: bool,
     dirty: bool,
-    /// Loaded and not yet looked at.
+    /// Whether the leaf was loaded and has not been accessed yet.
     fresh: bool,
-    /// Looked at since the clock's hand passed.
+    /// Whether the leaf was accessed since the clock hand last passed.
     referenced: bool,
     pins: u32,
 }
@@ -31,7 +32,7 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    /// A cache of `limit` leaves; it exceeds that only by what must not go.
+    /// Creates a cache of `limit` leaves. Only leaves that cannot be evicted may exceed the limit.
     pub(super) fn new(limit: usize) -> Self {
         Self { frames: Vec::new(), by_key: IdMap::default(), unused: Vec::new(), hand: 0, limit }
     }
@@ -44,19 +45,20 @@ impl Cache {
         self.by_key.contains_key(&key)
     }
 
-    /// The leaf, for looking at.
+    /// Returns a leaf and marks it as accessed.
     pub(super) fn get(&mut self, key: Key) -> Option<&Page> {
         Some(&self.look_at(key)?.page)
     }
 
-    /// The leaf, for changing: dirty from here on.
+    /// Returns a leaf for modification and marks it dirty.
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Page> {
         let frame = self.look_at(key)?;
         frame.dirty = true;
         Some(&mut frame.page)
     }
 
-    /// Which records of the leaf name a place. Whoever changes one says so here.
+    /// Returns the bitmap of records that have a physical slot. Callers that change a record must
+    /// update it.
     pub(super) fn placed(&mut self, key: Key) -> Option<&mut u64> {
         Some(&mut self.look_at(key)?.placed)
     }
@@ -68,7 +70,7 @@ impl Cache {
         Some(frame)
     }
 
-    /// The leaf, without leaving a trace.
+    /// Returns a leaf without marking it as accessed.
     pub(super) fn peek(&self, key: Key) -> Option<&Page> {
         self.by_key.get(&key).map(|at| &*self.frames[*at as usize].page)
     }
@@ -89,8 +91,8 @@ impl Cache {
         self.by_key.get(&key).is_some_and(|at| self.frames[*at as usize].pins > 0)
     }
 
-    /// Takes in a leaf: what was read, with its [`Self::placed`], or an empty one. `fresh`: it stays until
-    /// it is looked at.
+    /// Inserts a leaf read from disk with its [`Self::placed`] bitmap, or an empty leaf. If `fresh`
+    /// is set, the leaf cannot be evicted before its first access.
     pub(super) fn insert(&mut self, key: Key, from: Option<(&[u8], u64)>, fresh: bool) {
         assert!(!self.contains(key), "leaf {key:?} is in memory already");
         while self.by_key.len() >= self.limit && self.evict() {}
@@ -134,8 +136,8 @@ impl Cache {
         }
     }
 
-    /// A checkpoint ended: every leaf is as on disk, and those that were loaded
-    /// for someone who never came can go.
+    /// Marks all leaves clean after a checkpoint. Loaded leaves that were never accessed become
+    /// evictable too.
     pub(super) fn all_clean(&mut self) {
         for frame in &mut self.frames {
             frame.dirty = false;
@@ -144,7 +146,7 @@ impl Cache {
         while self.by_key.len() > self.limit && self.evict() {}
     }
 
-    /// Two turns of the clock find a victim if there is one.
+    /// Evicts one leaf if possible. Two sweeps of the clock find a victim if there is one.
     fn evict(&mut self) -> bool {
         for _ in 0..2 * self.frames.len() {
             self.hand = (self.hand + 1) % self.frames.len();

@@ -1,25 +1,21 @@
-//! The checkpoint: from one whole durable state to the next.
+//! Checkpoints, which move the store atomically from one durable state to the next.
 //!
-//! The order of its durable steps:
+//! The steps are ordered as follows:
+//! 1. Write every changed page, children before parents, to pages that are free in the durable
+//!    state. A crash before step 3 leaves that state intact.
+//! 2. Sync the data file once, which covers these pages and all applied data.
+//! 3. Write superblock copy A durably. From here on, opening the disk yields the new state.
+//! 4. Write superblock copy B durably.
+//! 5. Release the old pages and the freed slots for reuse. The caller recycles the WAL.
 //!
-//! 1. every changed page, children before parents, to pages that are free in
-//!    the durable state (so a cut up to step 3 leaves that state whole);
-//! 2. one sync of the data file: covers these pages and all data applied;
-//! 3. superblock copy A, durable: from here on an open yields the new state;
-//! 4. superblock copy B, durable;
-//! 5. only now are the old pages and the freed slots given out again, and the
-//!    caller recycles the WAL.
+//! After step 3 the new state survives a power loss, but copy B refers to the old state until step
+//! 4. If the old pages or slots were reused in between and copy A then became unreadable, a valid
+//! superblock would point to a corrupt store. Waiting for B ensures that every valid copy always
+//! refers to an intact state, even while the other copy is being written.
 //!
-//! After step 3 the new state would survive a power cut, but until step 4 copy
-//! B names the old one. Were its pages or slots overwritten in between, then a
-//! copy A that turns out unreadable would leave a valid superblock with a
-//! broken store below. By waiting for B there is at every instant a second
-//! line: before step 3 B and A name the old, whole state; while A is written, B
-//! does; while B is written, A names the new one; after step 4 both do.
-//!
-//! While it runs, the caller changes no map ([`Store::update`]). Slots may be
-//! taken and given back: those are *held*, which is *free* on disk, so the
-//! slot-state pages say the same whenever they are written.
+//! The caller must not change any map ([`Store::update`]) during a checkpoint. It may allocate and
+//! release slots. Those are *held*, which is stored as *free*, so the slot-state pages have the
+//! same content whenever they are written.
 
 use super::{
     LogInfo, PhysSlot, Store, StoreEvent, Work,
@@ -37,32 +33,31 @@ use std::{
     mem::{replace, take},
 };
 
-/// Pages prepared at a time: one buffer of 256 KiB, the largest that the
-/// buffer pool has in one piece.
+/// Pages per batch. They fill one 256 KiB buffer, the largest that the pool holds.
 const BATCH_PAGES: u64 = 64;
-/// Pages being written at most (1 MiB): enough to keep a device busy; as many are made in one
-/// turn, and a write of the log waits behind them.
+/// Maximum number of page writes in flight (1 MiB). That keeps a device busy, while bounding both
+/// the work per turn and the delay to WAL writes queued behind them.
 const PAGES_IN_FLIGHT_MAX: u64 = 256;
-/// Lists of ended writes that are kept: for a checkpoint whose pages lie scattered.
+/// Maximum number of buffer lists kept for reuse, enough for a checkpoint with scattered pages.
 const LISTS_MAX: usize = 64;
 
-/// A checkpoint on its way.
+/// The state of a running checkpoint.
 pub(super) struct Checkpoint {
-    /// The state that it makes durable; its roots are set at step 3.
+    /// The superblock to write. Its roots are set after step 2.
     superblock: Superblock,
     stage: Stage,
-    /// Where the production of pages is.
+    /// The next page to encode.
     cursor: Cursor,
-    /// Changed volumes, lowest index first, with their page as it was when the
-    /// checkpoint began; `None`: the volume is gone.
+    /// The changed volumes in index order, each with a snapshot of its page from the start of the
+    /// checkpoint. `None` means that the volume was removed.
     volumes: VecDeque<(u32, Option<BufMut>)>,
     gone: Vec<u32>,
-    /// Pages still to be written at most; that many are free.
+    /// An upper bound on the pages still to be written. At least that many pages are free.
     pub(super) pages_to_write: u64,
     pages_in_flight: u64,
-    /// Free when it is done.
+    /// Pages to release when the checkpoint completes.
     pub(super) freed_pages: Vec<u64>,
-    /// Free when it is done.
+    /// Slots to release when the checkpoint completes.
     pub(super) deferred: Vec<PhysSlot>,
 }
 
@@ -73,21 +68,21 @@ pub(super) struct Lists {
     gone: Vec<u32>,
     freed_pages: Vec<u64>,
     deferred: Vec<PhysSlot>,
-    /// Where the pages of a batch go.
+    /// The page numbers allocated for the current batch.
     places: Vec<u64>,
-    /// Of writes.
+    /// Buffer lists for writes.
     bufs: Vec<Vec<Buf>>,
 }
 
 impl Lists {
-    /// A list of the one buffer that a write writes.
+    /// Wraps one buffer in a reused list.
     fn one(&mut self, buf: Buf) -> Vec<Buf> {
         let mut bufs = self.bufs.pop().unwrap_or_default();
         bufs.push(buf);
         bufs
     }
 
-    /// Takes the list of a write that has ended.
+    /// Keeps the buffer list of a completed write for reuse.
     pub(super) fn keep(&mut self, result: OpResult) {
         if let OpResult::Written(mut bufs) = result
             && self.bufs.len() < LISTS_MAX
@@ -107,11 +102,11 @@ enum Stage {
     WritingCopy(u64),
 }
 
-/// The page to be made next: children come before their parents, since those
-/// hold their checksums.
+/// The next page to encode. Children come before their parents, which hold their checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cursor {
-    /// This level of the first volume's map; above its root, the volume's page.
+    /// A level of the first pending volume's map. The level above the root is the volume's own
+    /// page.
     Volume(usize),
     Catalogue(usize),
     SlotStates(usize),
@@ -119,16 +114,16 @@ enum Cursor {
 }
 
 impl Store {
-    /// Starts a checkpoint of everything updated so far; `log.start` is where WAL
-    /// recovery shall begin after it, and `log.ring` where the log goes on, which may be
-    /// [`Self::other_ring`]. The caller has no data write in flight
-    /// that the state relies on. Driven by [`Self::flush`] and
-    /// [`Self::complete`]; ends in [`StoreEvent::CheckpointDone`]. If there is no
-    /// space for the pages, which [`Self::headroom`] and [`Self::dirty_limit`] are
-    /// there to prevent, the store fails.
+    /// Starts a checkpoint of all updates so far. `log.start` is the new recovery start point, and
+    /// `log.ring` is the ring in which the WAL continues, which may come from [`Self::other_ring`].
+    /// No data write that the state relies on may be in flight.
+    ///
+    /// [`Self::flush`] and [`Self::complete`] drive the checkpoint until
+    /// [`StoreEvent::CheckpointDone`]. The store fails if there is no space for the pages, which
+    /// [`Self::headroom`] and [`Self::dirty_limit`] exist to prevent.
     ///
     /// # Panics
-    /// If one runs already, after a failure, or if the log is another disk's.
+    /// If a checkpoint is running, the store has failed, or the ring belongs to another disk.
     pub(crate) fn begin_checkpoint(&mut self, log: LogInfo) {
         assert!(self.checkpoint.is_none(), "a checkpoint runs already");
         assert!(self.failure.is_none(), "the store has failed");
@@ -182,7 +177,7 @@ impl Store {
         }
     }
 
-    /// Queues a read whose end lets [`Self::complete`] say the failure.
+    /// Queues a dummy read, so that [`Self::complete`] runs and reports the failure.
     pub(super) fn flush_nudge(&mut self, queue: &mut IoQueue) {
         let file = self.files.superblock;
         let read = Op::Read { file, offset: 0, buf: self.pool.alloc(PAGE_BYTES) };
@@ -221,7 +216,7 @@ impl Store {
         self.checkpoint = Some(running);
     }
 
-    /// Step 1, as much of it as may be in flight.
+    /// Performs step 1, up to the limit on pages in flight.
     fn write_pages(&mut self, running: &mut Checkpoint, queue: &mut IoQueue) {
         while running.cursor != Cursor::End
             && running.pages_in_flight + BATCH_PAGES <= PAGES_IN_FLIGHT_MAX
@@ -241,7 +236,7 @@ impl Store {
         }
     }
 
-    /// One write for each run of neighbouring pages.
+    /// Queues one write for each run of adjacent pages.
     fn push_pages(&mut self, batch: &Buf, places: &[u64], queue: &mut IoQueue) {
         let mut at = 0;
         for run in places.chunk_by(|a, b| a + 1 == *b) {
@@ -259,7 +254,7 @@ impl Store {
         }
     }
 
-    /// Makes the next page; returns its place.
+    /// Encodes the next page and returns the page number allocated for it.
     fn make_page(&mut self, running: &mut Checkpoint, page: &mut [u8]) -> Option<u64> {
         loop {
             let made = match running.cursor {
@@ -406,8 +401,8 @@ impl Store {
 }
 
 impl Checkpoint {
-    /// Gives the page `at` (level, index) of `tree` a new place, or none, and
-    /// tells its parent.
+    /// Allocates a new location for page `at` (level, index) of `tree`, or drops the page if it is
+    /// not `present`, and updates its parent.
     fn put(
         &mut self,
         pool: &mut PagePool,

@@ -1,4 +1,4 @@
-//! Little-endian integers at fixed places.
+//! Reads and writes little-endian integers at fixed offsets.
 
 /// The `N` bytes at `at`.
 pub(super) fn bytes_at<const N: usize>(from: &[u8], at: usize) -> [u8; N] {

@@ -1,4 +1,4 @@
-//! Why a store cannot be laid out or opened.
+//! Errors from formatting, opening and checking a slot store.
 
 use holdfast_io::{DiskError, signature::Fingerprint};
 
@@ -11,33 +11,33 @@ pub enum StoreError {
     /// Formatted already.
     #[error("the disk already holds a Holdfast store; give an empty one")]
     AlreadyFormatted,
-    /// A directory with files of something else, which a format must not destroy.
+    /// The directory contains unrelated files, which a format must not destroy.
     #[error("{0}; give an empty directory")]
     Foreign(String),
-    /// A device that holds something, which a format must not destroy.
+    /// The device contains data, which a format must not destroy.
     #[error(
         "it holds {held}; give an empty disk, or destroy what it holds with --overwrite {fingerprint}"
     )]
     Occupied {
-        /// What.
+        /// A description of the existing contents.
         held: String,
-        /// What stands for it, and gives leave to overwrite it.
+        /// The fingerprint of the contents, which the operator passes to permit overwriting them.
         fingerprint: Fingerprint,
     },
-    /// A later version wrote it.
+    /// A newer release wrote the disk.
     #[error(
         "on-disk format {found} is newer than {supported}, which this version understands; upgrade holdfast"
     )]
     NewerFormat {
-        /// On disk.
+        /// The format version found on disk.
         found: u32,
-        /// Ours.
+        /// The newest format version that this release reads.
         supported: u32,
     },
     /// Both superblocks are damaged, or what they point to is.
     #[error("the store is damaged: {0}; restore it from another replica")]
     Damaged(String),
-    /// The log lies on a disk of its own, which is not there.
+    /// The WAL is on a separate disk, which is missing.
     #[error(
         "its log {0} is on another disk; mount that and give it with --wal-disk, or, if it is gone, give this disk up: \
          without its log it lacks what was acknowledged last"
@@ -52,7 +52,7 @@ pub enum StoreError {
          (--wal-segments, --wal-segment-mib)"
     )]
     TooSmall {
-        /// Bytes there.
+        /// The size of the disk in bytes.
         available: u64,
         /// Bytes needed.
         needed: u64,
@@ -63,9 +63,9 @@ pub enum StoreError {
     /// Opening a file failed.
     #[error("{context}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         context: String,
-        /// What the system said.
+        /// The error from the operating system.
         source: std::io::Error,
     },
 }

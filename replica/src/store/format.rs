@@ -1,18 +1,19 @@
-//! Laying out a disk that is empty, or that may be overwritten.
+//! Formats a disk that is empty or may be overwritten.
 //!
-//! The order of its durable steps, and what an open finds after a cut there:
+//! The durable steps are ordered as follows:
+//! 1. In a directory, create `superblock` and zero both copies. On a device, clear what [`vacancy`]
+//!    requires.
+//! 2. Allocate the WAL ring.
+//! 3. In a directory, allocate the first extent of the data file.
+//! 4. Write superblock copy A.
+//! 5. Write superblock copy B.
 //!
-//! 1. (directory) the name `superblock`, then its zeroed copies; (device) what
-//!    [`vacancy`] clears: blank, not formatted, or marked as being overwritten;
-//! 2. the space of the WAL ring: the same;
-//! 3. (directory) the data file's first extent: the same;
-//! 4. superblock copy A: torn, it stands beside a blank B, which is how an
-//!    interrupted format looks; whole, the disk is formatted;
-//! 5. superblock copy B.
+//! After a crash in steps 1 to 3, the disk opens as unformatted, or is marked as being overwritten.
+//! A torn copy A next to a blank copy B also counts as unformatted. Once copy A is intact, the disk
+//! is formatted. An interrupted format can therefore be repeated.
 //!
-//! So a format that was cut can be repeated, and nothing that is not ours is
-//! overwritten unasked: a directory with `wal` or `data` but no superblock, and a
-//! device that is not empty, are refused.
+//! Foreign data is never overwritten without permission. The format rejects a non-empty device, and
+//! a directory that has `wal` or `data` but no superblock.
 
 use super::{
     StoreError, StoreOptions,
@@ -31,12 +32,12 @@ use holdfast_types::{DiskId, SLOT_BYTES};
 use holdfast_wal::{Config, Ring, StreamId, Wal};
 use std::io;
 
-/// On a device, areas start on multiples of this: no erase block is shared.
+/// Alignment of the areas on a device, so that they share no erase block.
 pub(super) const AREA_ALIGN: u64 = 1 << 20;
-/// Slots at least (8 MiB): room for the pages of a checkpoint and some data.
+/// Minimum number of slots (8 MiB), enough for a checkpoint's pages and some data.
 const SLOTS_MIN: u64 = 128;
 
-/// Where the areas of a new disk are, and how many slots it has now and at most.
+/// The area offsets of a new disk, and its initial and maximum number of slots.
 struct Plan {
     wal_base: u64,
     data_base: u64,
@@ -44,7 +45,7 @@ struct Plan {
     slot_capacity: u64,
 }
 
-/// A device that there is `leave` for need not be empty.
+/// Formats the disk. A device need not be empty if `leave` permits overwriting it.
 pub(super) fn format(
     disk: &mut dyn Disk,
     options: &StoreOptions,
@@ -105,8 +106,8 @@ pub(super) fn format(
     Ok(superblock.disk)
 }
 
-/// The superblock's file: a device's whatever it holds, a directory's if it is new, or
-/// blank since a format was interrupted.
+/// Opens or creates the superblock's file. A device is accepted here regardless of its contents. In
+/// a directory, the file must be new or left over from an interrupted format.
 fn open_superblock(disk: &mut dyn Disk, pool: &BufPool) -> Result<FileId, StoreError> {
     let existing = match disk.open(SUPERBLOCK_FILE, OpenMode::Existing) {
         Ok(file) => Some(file),
@@ -156,8 +157,8 @@ fn plan(
         let wal_base = AREA_ALIGN;
         let data_base = wal_base + log_bytes.next_multiple_of(AREA_ALIGN);
         let available = disk.len(superblock).map_err(StoreError::io("cannot size the device"))?;
-        // No slot is where others look before a device's end: what a volume holds there, a
-        // guest's RAID or pool, would be taken for this machine's own.
+        // Keep slots out of the end of the device, where other tools look for signatures. Otherwise
+        // a guest's RAID or pool metadata could be mistaken for the host's.
         let slots = (Ends::tail_at(available).saturating_sub(data_base) / slot).min(asked);
         if slots < SLOTS_MIN {
             let needed = data_base + SLOTS_MIN * slot + TAIL_BYTES;

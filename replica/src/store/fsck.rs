@@ -1,6 +1,6 @@
-//! The offline check of a whole store: walks every tree, compares what the maps
-//! name with the slot states, and, when asked to, every block with its checksum.
-//! Read-only. Also what inspection tools print.
+//! The read-only, offline consistency check of a store. It walks every tree, compares the maps with
+//! the slot states, and optionally verifies every block's checksum. The inspection tools print its
+//! report.
 
 pub use super::image::Fault;
 
@@ -19,15 +19,14 @@ use holdfast_types::{
 };
 use std::fmt;
 
-/// What to check, and what to let pass.
+/// The scope of a check.
 pub struct FsckOptions<'a> {
-    /// Read every block and check it, beside the metadata.
+    /// Whether to read and verify every data block in addition to the metadata.
     pub deep: bool,
-    /// Blocks that may differ from their checksum: after a crash, those that
-    /// unapplied WAL records cover, since an apply may have begun to overwrite
-    /// them.
+    /// Selects blocks that may fail their checksum. After a crash, these are the blocks covered by
+    /// unapplied WAL records, which an apply pass may have started to overwrite.
     pub skip: &'a dyn Fn(VolumeId, BlockNo) -> bool,
-    /// Slots that live WAL records name: they must not hold metadata.
+    /// Slots that live WAL records refer to. They must not hold metadata.
     pub external: &'a [PhysSlot],
 }
 
@@ -42,7 +41,7 @@ impl Default for FsckOptions<'_> {
 pub struct VolumeSummary {
     /// The volume.
     pub volume: VolumeId,
-    /// This copy.
+    /// The id of this replica.
     pub replica: ReplicaId,
     /// The volume's history.
     pub history: HistoryId,
@@ -50,10 +49,10 @@ pub struct VolumeSummary {
     pub blocks: u64,
     /// Its blocks are encrypted.
     pub encrypted: bool,
-    /// All up to here is in the store.
+    /// The highest LSN applied to the store.
     pub applied: Lsn,
-    /// Slots may be as of up to here: fetched from another replica. Above `applied`
-    /// while a catch-up is unfinished.
+    /// Slots fetched from another replica may be as new as this LSN. It exceeds `applied` while a
+    /// catch-up is unfinished.
     pub fetched: Lsn,
     /// Epoch of the record at `applied`.
     pub applied_epoch: Epoch,
@@ -90,25 +89,25 @@ pub struct FsckReport {
     pub wal_segments: u32,
     /// WAL position from which recovery starts.
     pub wal_start: u64,
-    /// Slots there may be at most.
+    /// Maximum number of slots.
     pub slot_capacity: u64,
-    /// Slots there are.
+    /// Current number of slots.
     pub slots: u64,
-    /// Free ones.
+    /// Number of free slots.
     pub free_slots: u64,
-    /// Those with data.
+    /// Number of slots that hold data.
     pub data_slots: u64,
-    /// Those with metadata pages.
+    /// Number of slots that hold metadata pages.
     pub meta_slots: u64,
     /// Metadata pages in use.
     pub pages_used: u64,
-    /// Metadata pages to spare.
+    /// Number of free metadata pages.
     pub pages_free: u64,
     /// The replicas.
     pub volumes: Vec<VolumeSummary>,
     /// Blocks compared with their checksum.
     pub blocks_checked: u64,
-    /// What is wrong; empty if all is well.
+    /// The faults found. The list is empty if the store is consistent.
     pub faults: Vec<Fault>,
 }
 
@@ -213,7 +212,7 @@ impl Check<'_> {
         Ok(Some(summary))
     }
 
-    /// Notes that a map record names `phys`; whether it can be read.
+    /// Records that a map record refers to `phys`, and returns whether it is a data slot.
     fn name(&mut self, volume: VolumeId, phys: PhysSlot) -> bool {
         if self.image.slots.get(phys) != Some(Use::Data) {
             self.image.faults.push(Fault::SlotNotData { phys, volume });
@@ -264,8 +263,8 @@ impl Check<'_> {
         self.image.faults.extend(leaked.into_iter().map(Fault::SlotLeaked));
     }
 
-    /// A slot beyond the end is one that the data file grew by after the
-    /// checkpoint; the WAL's own recovery checks what it holds.
+    /// Checks that no slot in a WAL record holds metadata. A slot beyond the end was added after
+    /// the checkpoint, and WAL recovery verifies its contents.
     fn external(&mut self) {
         for phys in self.options.external {
             let holds_pages = self.image.slots.get(*phys) == Some(Use::Meta)

@@ -1,41 +1,42 @@
-//! Giving space back to what lies below: punched out of a file, discarded on a device.
+//! Returns free space to the underlying storage, by punching holes in a file or discarding ranges
+//! of a device.
 //!
-//! What goes are *free* slots, and no others. A slot that was freed becomes one only when the
-//! checkpoint that holds the free is durable in both superblocks, and recovery starts above every
-//! record that names it ([`Store::free_deferred`]): from then on anything may be written there
-//! at any moment, and so may nothing be left of it. While the operation runs, and after it, the
-//! slot is *held*, so that nobody is given it: first since what is written there could be what is
-//! punched, then since it is *hollow*. To write there could lack space, so hollow slots are no
-//! space that can be promised; growth ([`Store::flush_growth`]) makes them free again.
+//! Only *free* slots are returned. A released slot becomes free once the checkpoint that frees it
+//! is durable in both superblocks and recovery starts after every record that refers to it
+//! ([`Store::free_deferred`]). Its contents are irrelevant from then on.
 //!
-//! Nothing of this is stored. An open asks the file system where the file has holes.
+//! The slot is *held* during the operation, so that the punch cannot destroy a new write. It stays
+//! held afterwards as a punched (*hollow*) slot. A write to it could fail for lack of space, so it
+//! does not count as free until growth ([`Store::flush_growth`]) allocates it again.
+//!
+//! None of this state is persisted. Opening a disk asks the file system where the holes are.
 
 use super::{PhysRun, PhysSlot, SLOT_BYTES, Store, Work, slots::Slots, slots::Use, token};
 use holdfast_io::{Disk, DiskError, IoQueue, Op, OpResult};
 use holdfast_types::mutant::{self, Mutant};
 
-/// Slots that go with one operation (16 MiB): a file system keeps others out of the file for as
-/// long as it takes.
+/// Maximum number of slots per operation (16 MiB), because the file system locks the file for its
+/// duration.
 const RUN_SLOTS_MAX: u32 = 256;
-/// Fewer in a row stay (256 KiB): the file would be in pieces for little, and single slots are
-/// what small writes are given first.
+/// Minimum run length to return (256 KiB). Shorter runs would fragment the file for little gain,
+/// and small writes use single slots first.
 const RUN_SLOTS_MIN: u32 = 4;
-/// Steps of growth that stay free beside what checkpoints may need. One more than growth wants,
-/// so that neither undoes what the other does.
+/// Growth steps to keep free in addition to the checkpoint headroom. This is one more than growth
+/// maintains, so that growing and shrinking do not oscillate.
 const STEPS_KEPT: u64 = 3;
-/// Slot-state pages that are looked at in a turn for a run to give back: some 0.1 ms.
+/// Slot-state pages scanned per turn for a run to return, which takes about 0.1 ms.
 const PAGES_IN_TURN: u32 = 4;
 
-/// What is on its way, and where to look next.
+/// The operation in flight and the scan position.
 #[derive(Default)]
 pub(super) struct GivingBack {
-    /// An open can tell where the holes are, so there may be some.
+    /// Whether holes can be detected when the disk is opened. Space is returned only if they can.
     possible: bool,
     running: Option<PhysRun>,
-    /// Slot-state pages below this one may have a run to give back. From the end on: data is
-    /// given low slots first.
+    /// Slot-state pages below this one may contain a run to return. The scan goes downwards,
+    /// because data is allocated from the lowest slots.
     below: u64,
-    /// It was said that nothing below takes space back.
+    /// Whether the warning that space cannot be returned has been logged.
     said: bool,
 }
 
@@ -44,15 +45,15 @@ impl GivingBack {
         self.running.is_some()
     }
 
-    /// More slots are free.
+    /// Restarts the scan after more slots have become free.
     pub(super) fn look_again(&mut self, slots: &Slots) {
         self.below = slots.pages();
     }
 }
 
 impl Store {
-    /// Takes in which free slots have no space below. After recovery has marked all that the log
-    /// names, before anything is allocated.
+    /// Finds the free slots that have no backing space. Call this after recovery has marked the
+    /// slots that the WAL refers to, and before any allocation.
     pub(crate) fn find_holes(&mut self, disk: &mut dyn Disk) {
         let Some(holes) = disk.holes(self.files.data) else {
             tracing::info!(
@@ -78,7 +79,8 @@ impl Store {
         }
     }
 
-    /// Free slots beyond those that are kept for what comes next, `spoken_for` by others among them.
+    /// Returns the number of free slots beyond the reserve, which includes the caller's
+    /// `spoken_for`.
     pub(crate) fn surplus(&self, spoken_for: u64) -> u64 {
         if mutant::active(Mutant::GivenBackBeforeCheckpoint) && !self.deferred.is_empty() {
             return u64::from(RUN_SLOTS_MAX);
@@ -90,7 +92,7 @@ impl Store {
         }
     }
 
-    /// Begins to give one run of the surplus back, unless one is on its way.
+    /// Starts returning one run of surplus slots, unless one is already in flight.
     pub(crate) fn give_back(&mut self, queue: &mut IoQueue, spoken_for: u64) {
         let max = self.surplus(spoken_for).min(u64::from(RUN_SLOTS_MAX)) as u32;
         if self.giving_back.is_running() || self.failure.is_some() || max < RUN_SLOTS_MIN {

@@ -1,8 +1,8 @@
-//! A set of slots: a bit for each, as slots may be hollow one by one.
+//! The set of punched slots, kept as a bitmap because slots can be punched individually.
 
 use super::{PhysRun, PhysSlot};
 
-/// Free slots that have no space below.
+/// Unused slots that have no backing space.
 #[derive(Default)]
 pub(super) struct Hollow {
     /// Bit *s* mod 64 of word *s* / 64 is slot *s*; none beyond the last word.
@@ -15,7 +15,7 @@ pub(super) struct Hollow {
 const BITS: u64 = u64::BITS as u64;
 
 impl Hollow {
-    /// How many.
+    /// Returns the number of slots in the set.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
@@ -34,7 +34,7 @@ impl Hollow {
         self.lowest = self.lowest.min((run.start.0 / BITS) as usize);
     }
 
-    /// Takes the lowest slots out that lie next to each other, `max` at most.
+    /// Removes and returns the lowest run of adjacent slots, up to `max` long.
     pub(super) fn take_lowest(&mut self, max: u32) -> Option<PhysRun> {
         let ahead = self.words.get(self.lowest..)?;
         let Some(skip) = ahead.iter().position(|word| *word != 0) else {

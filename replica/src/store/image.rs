@@ -1,6 +1,6 @@
-//! Reading a stored state: the superblock, all slot states, all volumes and the
-//! interior pages of their maps. Every page that is read is checked; every page
-//! that any tree names is found here, the others of the metadata slots are free.
+//! Loads the checkpointed state: the superblock, the slot states, the volumes, and the interior
+//! pages of their maps. Every page that is read is validated. Loading finds every page that a tree
+//! refers to, so all other pages of the metadata slots are free.
 
 use super::{
     PhysSlot, StoreError,
@@ -28,7 +28,7 @@ pub(super) const DATA_FILE: &str = "data";
 /// Pages read at a time.
 const READS: usize = 128;
 
-/// Something wrong with a stored state.
+/// An inconsistency in the stored state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// A metadata page is damaged, or not the one that its parent names.
@@ -42,7 +42,7 @@ pub enum Fault {
     SlotSharedTwice {
         /// The slot.
         phys: PhysSlot,
-        /// The second that names it.
+        /// The volume of the second map record.
         volume: VolumeId,
     },
     /// A map record names a slot that is not marked as data.
@@ -63,7 +63,7 @@ pub enum Fault {
         volume: VolumeId,
         /// The slot of the volume.
         slot: SlotNo,
-        /// What the map says.
+        /// The LSN in the map record.
         lsn: Lsn,
     },
     /// A WAL record names a slot that holds metadata.
@@ -79,11 +79,11 @@ pub enum Fault {
     },
 }
 
-/// The open files of a store. On a device all are the device.
+/// The open files of a store. On a raw device, they all refer to the device.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Files {
     pub(super) superblock: FileId,
-    /// The one that the superblock names, and others while the log is to move there.
+    /// The active WAL file, and any others that are open for a move.
     pub(super) logs: LogFiles,
     pub(super) data: FileId,
 }
@@ -103,7 +103,7 @@ impl Files {
     }
 }
 
-/// A stored state.
+/// The state loaded from the last checkpoint.
 pub(super) struct Image {
     pub(super) files: Files,
     pub(super) superblock: Superblock,
@@ -132,8 +132,8 @@ pub(super) fn read_copies(
 }
 
 impl Image {
-    /// Reads the state that counts. What is wrong with it below the superblock
-    /// goes into `faults`; what lies under a page that cannot be used is left out.
+    /// Loads the state of the newest valid superblock. Problems below the superblock are recorded
+    /// in `faults`, and the subtree of an unusable page is omitted.
     pub(super) fn load(
         disk: &mut dyn Disk,
         pool: &BufPool,
@@ -239,8 +239,8 @@ impl Image {
         Ok(wanted)
     }
 
-    /// Reads and checks pages of `tree`, many at a time, and passes on those
-    /// that are right, with their index; the others become faults.
+    /// Reads and validates pages of `tree` in batches. Valid pages go to `each` with their index,
+    /// and the others are recorded as faults.
     pub(super) fn read_pages(
         &mut self,
         disk: &mut dyn Disk,
@@ -320,8 +320,8 @@ impl Image {
         }
     }
 
-    /// Takes in the part of the data file that it grew by since the last
-    /// checkpoint: WAL records may name slots in it.
+    /// Adds the slots by which the data file grew after the last checkpoint, because WAL records
+    /// may refer to them.
     pub(super) fn adopt_growth(&mut self, disk: &mut dyn Disk) -> Result<(), StoreError> {
         if self.superblock.device {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Where in which leaf of its map a slot's record is. Behind each record of an encrypted volume
-//! stand the stamps of its blocks, so a leaf holds fewer of those.
+//! The layout of map leaves. In an encrypted volume, each record is followed by its blocks'
+//! authentication metadata (`Stamp`), so a leaf holds fewer records.
 
 use super::{
     MapRecord,
@@ -14,14 +14,14 @@ use std::ops::Range;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LeafNo(pub(crate) u64);
 
-/// What a map's leaves hold.
+/// The record layout of a map's leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum LeafForm {
     Plain,
     Stamped,
 }
 
-/// Slots that a map of either form can have: what its leaves are numbered by.
+/// Maximum number of slots in a map of either layout, limited by the range of leaf numbers.
 pub(crate) const MAP_SLOTS_MAX: u64 = STAMPED_RECORDS << super::LEAF_BITS;
 
 const STAMPED_BYTES: usize = RECORD_BYTES + SLOT_BLOCKS * STAMP_BYTES;
@@ -57,7 +57,8 @@ impl LeafForm {
         SlotNo::new(leaf.0 * self.records() + u64::from(nth))
     }
 
-    /// Where in its page the record of `slot` is, with its stamps.
+    /// Returns the byte range in its page of the record for `slot`, including authentication
+    /// metadata.
     pub(super) fn record_at(self, slot: SlotNo) -> Range<usize> {
         let bytes = match self {
             Self::Plain => RECORD_BYTES,
@@ -67,7 +68,7 @@ impl LeafForm {
         at..at + bytes
     }
 
-    /// Where the stamps alone are.
+    /// Returns the byte range of only the authentication metadata.
     pub(super) fn stamps_at(self, slot: SlotNo) -> Range<usize> {
         let record = self.record_at(slot);
         record.start + RECORD_BYTES..record.end
@@ -78,7 +79,7 @@ impl LeafForm {
         1 << self.place_of(slot).1
     }
 
-    /// The bits of those records of a leaf page that name a place.
+    /// Returns the bitmap of a leaf's records that have a physical slot.
     pub(super) fn placed(self, leaf: u64, page: &[u8]) -> u64 {
         let placed = self.decode(leaf, page).filter(|(_, record)| record.phys.is_some());
         placed.fold(0, |bits, (slot, _)| bits | self.bit_of(slot))

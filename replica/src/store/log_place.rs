@@ -1,7 +1,8 @@
-//! Which file a disk's log is in. It moves from one to another when it takes another size.
+//! Tracks which file holds a disk's WAL. Resizing the WAL moves it to another file.
 //!
-//! A directory has two for it, and a device one place. A log that has a disk of its own is in one
-//! of two files there, named after the disk that it belongs to: several may share that disk.
+//! A directory has two files for the WAL, and a raw device has one fixed region. A WAL on a
+//! dedicated disk uses one of two files there, named after its data disk so that several WALs can
+//! share the dedicated disk.
 
 use super::{Store, StoreError, superblock::Superblock};
 use holdfast_io::{Disk, FileId, LOG_DISK_PREFIX, OpenMode};
@@ -9,7 +10,7 @@ use holdfast_types::DiskId;
 use holdfast_wal::{Config, Ring, SEGMENT_BYTES_MIN, SEGMENTS_MIN, StreamId};
 use std::io;
 
-/// The files of a directory that the log takes turns in.
+/// The two files in a directory between which the WAL alternates.
 pub(super) const WAL_FILES: [&str; 2] = ["wal", "wal2"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub(super) struct LogPlace {
     pub(super) apart: bool,
 }
 
-/// The open files, by place.
+/// The open WAL files, indexed by location.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LogFiles([Option<FileId>; 4]);
 
@@ -40,7 +41,8 @@ impl LogPlace {
         }
     }
 
-    /// Where a log goes that is here, and is to be `apart` or not. On a `device` it has one place.
+    /// Returns the WAL's next location, on a dedicated disk if `apart` is set. Returns `None` if it
+    /// would have to move within a raw `device`.
     fn next(self, apart: bool, device: bool) -> Option<Self> {
         let second = self.apart == apart && !self.second;
         (apart || !device || !second).then_some(Self { second, apart })
@@ -62,7 +64,7 @@ impl LogFiles {
         self.0[usize::from(place.second) + 2 * usize::from(place.apart)]
     }
 
-    /// The place that a file is open for.
+    /// Returns the location of an open WAL file.
     pub(super) fn place(&self, file: FileId) -> Option<LogPlace> {
         LogPlace::ALL.into_iter().find(|place| self.get(*place) == Some(file))
     }
@@ -74,8 +76,8 @@ impl Store {
         self.superblock.log.apart
     }
 
-    /// Where a log of this shape can go, empty, beside the one in use; `None` where it has its
-    /// place, on a device. Blocks to make a file.
+    /// Opens the location for a new ring of this geometry, alongside the active one. Returns `None`
+    /// if the WAL is confined to its region of a raw device. May block to create a file.
     pub(crate) fn other_ring(
         &mut self,
         disk: &mut dyn Disk,
@@ -101,7 +103,7 @@ impl Store {
         Ok(Some(Ring { file, base, config, stream, indexed: true }))
     }
 
-    /// Files that the log is not in, and their lengths: what an earlier move left.
+    /// Returns the unused WAL files that an earlier move left behind, with their lengths.
     pub(crate) fn spare_logs(&mut self, disk: &mut dyn Disk) -> Vec<(FileId, u64)> {
         let Superblock { disk: id, log, device, .. } = self.superblock;
         let spare = LogPlace::ALL.into_iter().filter(|place| *place != log);
@@ -116,7 +118,7 @@ impl Store {
     }
 }
 
-/// Where a device has its log, and a shape that fits there, as near to the one wanted as can be.
+/// Returns the offset of a device's WAL region, and the closest geometry to `config` that fits it.
 fn fitting(superblock: &Superblock, mut config: Config) -> (u64, Config) {
     let base = super::format::AREA_ALIGN;
     let room = superblock.data_base - base;

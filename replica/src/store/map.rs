@@ -1,4 +1,4 @@
-//! Looking slots up in the maps, and changing them.
+//! Lookups and updates in the maps, which translate a volume's slots to physical slots.
 
 use super::{
     LeafForm, LeafNo, MapRecord, PhysSlot, Store, StoreEvent, Work,
@@ -16,12 +16,11 @@ use holdfast_wire::Stamp;
 /// What the store knows about a slot of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
-    /// This. (A tombstone is a record too.)
+    /// The slot's map record, which may be a tombstone.
     Record(MapRecord),
     /// Never written.
     Absent,
-    /// Its map leaf is not in memory: [`Store::load`] it and wait for
-    /// [`StoreEvent::LeafLoaded`].
+    /// The map leaf is not in memory. Call [`Store::load`] and wait for [`StoreEvent::LeafLoaded`].
     Miss,
 }
 
@@ -42,7 +41,7 @@ impl Store {
         self.volumes.get(volume).is_some_and(|volume| !volume.map.leaf(leaf).is_none())
     }
 
-    /// What the map says about a slot. No allocation, no I/O.
+    /// Looks up a slot in the volume's map, without allocating or doing I/O.
     ///
     /// # Panics
     /// If the volume is not here.
@@ -55,14 +54,15 @@ impl Store {
         if self.has_leaf(key) { Lookup::Miss } else { Lookup::Absent }
     }
 
-    /// Whether [`Self::lookup`] would find a record that names a place.
+    /// Whether [`Self::lookup`] would find a record with a physical slot.
     pub(crate) fn is_known_placed(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
         let key = self.key(volume, slot);
         let bit = self.form(key.0).bit_of(slot);
         self.cache.placed(key).is_some_and(|placed| *placed & bit != 0)
     }
 
-    /// The stamps of a slot of an encrypted volume, by block; none if its leaf does not exist.
+    /// Returns the authentication metadata of each block in an encrypted slot. The iterator is
+    /// empty if the slot's leaf does not exist.
     ///
     /// # Panics
     /// If [`Self::lookup`] would say [`Lookup::Miss`].
@@ -73,7 +73,7 @@ impl Store {
         Stamp::all_in(page.map_or(&[], |page| &page[self.form(key.0).stamps_at(slot)]))
     }
 
-    /// Replaces them, right behind the [`Self::update`] of the slot.
+    /// Replaces a slot's authentication metadata. Call this directly after [`Self::update`].
     pub(crate) fn set_stamps(
         &mut self,
         volume: VolumeId,
@@ -86,7 +86,7 @@ impl Store {
         page[at].copy_from_slice(stamps.map(|stamp| stamp.0).as_flattened());
     }
 
-    /// The lowest slot at or above `from` whose map leaf exists, be it mapped or not.
+    /// Returns the lowest slot at or above `from` whose map leaf exists. The slot may be unmapped.
     ///
     /// # Panics
     /// If the volume is not here.
@@ -96,8 +96,8 @@ impl Store {
         Some(from.max(self.form(index).slot(LeafNo(next), 0)))
     }
 
-    /// Fetches the leaf of `slot` into memory; queued by the next [`Self::flush`].
-    /// Calls for a leaf that is already on its way are merged into one event.
+    /// Requests the leaf of `slot`, which the next [`Self::flush`] starts reading. Concurrent
+    /// requests for one leaf produce a single event.
     ///
     /// # Panics
     /// If [`Self::lookup`] would not say [`Lookup::Miss`].
@@ -115,8 +115,8 @@ impl Store {
         }
     }
 
-    /// Queues the read of a leaf; of nothing at all if it has gone meanwhile,
-    /// which the check of what is read will find.
+    /// Queues the read of a leaf. If the leaf no longer exists, the read returns an unrelated page,
+    /// which then fails validation.
     pub(super) fn push_leaf_read(&self, queue: &mut IoQueue, work: Work, key: Key) {
         let page = self.volumes.get(key.0).map_or(0, |volume| volume.map.leaf(key.1).page);
         queue.push(
@@ -152,8 +152,8 @@ impl Store {
         Some(StoreEvent::LeafLoaded { volume, leaf })
     }
 
-    /// Whether `page` is the current version of a leaf of `volume`, and names
-    /// no slot that the slot states give to something else.
+    /// Checks that `page` is the current version of a leaf of `volume` and refers only to data
+    /// slots.
     pub(super) fn check_leaf(&self, key: Key, volume: VolumeId, page: &[u8]) -> Result<(), String> {
         match self.volumes.get(key.0) {
             Some(here) if here.state.volume == volume => {
@@ -168,7 +168,7 @@ impl Store {
         }
     }
 
-    /// Keeps the leaf of `slot`, which must be in memory or absent, in memory. Counted.
+    /// Pins the leaf of `slot` in memory. The leaf must be cached or nonexistent. Pins are counted.
     pub(crate) fn pin(&mut self, volume: VolumeId, slot: SlotNo) {
         let key = self.key(volume, slot);
         self.make_resident(key);
@@ -188,11 +188,12 @@ impl Store {
         }
     }
 
-    /// Replaces the record of a slot. The place that the old record named, when
-    /// the new one names another, is freed (deferred); the new place must have
-    /// come from [`Self::alloc_run`] or [`Self::mark_used`]. A discard of what
-    /// [`Lookup::Absent`] says was never written needs no tombstone, and must
-    /// not leave one: map pages are paid for by the slots that they map.
+    /// Replaces the map record of a slot. If the physical slot changes, the old one is freed after
+    /// the next checkpoint, and the new one must come from [`Self::alloc_run`] or
+    /// [`Self::mark_used`].
+    ///
+    /// Discarding a slot that is [`Lookup::Absent`] must not create a tombstone, because the space
+    /// for map pages is budgeted by the slots that they map.
     ///
     /// # Panics
     /// If [`Self::lookup`] would say [`Lookup::Miss`]; while a checkpoint runs.
@@ -216,8 +217,8 @@ impl Store {
         self.replace_place(old, new);
     }
 
-    /// Puts an empty leaf in the place of one that is damaged. What that mapped is lost; its slots stay taken
-    /// until the disk is formatted anew.
+    /// Replaces a damaged leaf with an empty one. The data that it mapped is lost, and its slots
+    /// stay allocated until the disk is reformatted.
     ///
     /// # Panics
     /// If the volume is not here.

@@ -1,16 +1,14 @@
-//! The slot store of one disk: where blocks lie, what their checksums are, which
-//! slots are free; and the checkpoints that move all of it, with the applied
-//! LSNs, from one whole durable state to the next.
+//! The slot store of one disk. It records where blocks are, their checksums, and which slots are
+//! free. Checkpoints persist this state atomically, together with the applied LSNs.
 //!
-//! Everything but the data itself is in 4 KiB pages of copy-on-write trees: the
-//! *catalogue* (one leaf per volume), the *slot states* and, per volume, the
-//! *map*. A changed page goes to a free place; its parent holds its place and
-//! checksum; the superblock holds the two roots. So a durable state is never
-//! overwritten, and a checkpoint is the moment when the superblock turns.
+//! All metadata is kept in 4 KiB pages of copy-on-write trees: the *catalogue* (one leaf per
+//! volume), the *slot states*, and one *map* per volume. A changed page is written to a free
+//! location, its parent holds its location and checksum, and the superblock holds the two roots.
+//! Durable metadata is therefore never overwritten, and a checkpoint takes effect when the
+//! superblock is written.
 //!
-//! [`Store`] is sans-IO but for [`Store::format`], [`Store::open`] and [`fsck`],
-//! which run while nothing else does. The bytes and the crash order of each
-//! write are in docs/format/store.md.
+//! [`Store`] is sans-IO except for [`Store::format`], [`Store::open`] and [`fsck`], which run while
+//! no other I/O is in flight. docs/format/store.md gives the byte layout and the write ordering.
 
 mod cache;
 mod checkpoint;
@@ -73,21 +71,21 @@ use std::collections::HashMap;
 /// Top byte of every token that the store uses.
 pub(crate) const TOKEN_OWNER: u8 = 0x53;
 
-/// Leaves that the cache holds whatever it is told: less would make no progress.
+/// Minimum number of cached leaves, regardless of the settings. A smaller cache could stall.
 const CACHE_LEAVES_MIN: usize = 32;
 
-/// How a disk is laid out; fixed when it is formatted.
+/// The layout that a disk is formatted with.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreOptions {
     /// Bytes of a WAL segment.
     pub(crate) segment_bytes: u32,
     /// Segments in the WAL's ring.
     pub(crate) segments: u32,
-    /// Bytes that slots may take at most; `None`: all that the root has.
+    /// Maximum size of the slot area in bytes, or `None` to use all available space.
     pub(crate) capacity_bytes: Option<u64>,
 }
 
-/// Where the WAL lies and where recovery starts, as the superblock has it.
+/// The WAL's location and recovery start point, as stored in the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogInfo {
     /// The ring.
@@ -96,36 +94,34 @@ pub(crate) struct LogInfo {
     pub(crate) start: Start,
 }
 
-/// What the store has to say.
+/// A notification from the slot store.
 #[derive(Debug)]
 pub(crate) enum StoreEvent {
-    /// A leaf asked for is in memory. It stays there until it is looked at
-    /// once, or for as long as it is pinned.
+    /// A requested leaf is in memory. It stays there until its first lookup, or while it is pinned.
     LeafLoaded {
-        /// Whose.
+        /// The volume whose map contains the leaf.
         volume: VolumeId,
-        /// Which.
+        /// The leaf that was loaded.
         leaf: LeafNo,
     },
-    /// A leaf asked for cannot be had; what lies under it must not be served.
+    /// A requested leaf could not be loaded. The blocks that it maps must not be served.
     LeafFailed {
-        /// Whose.
+        /// The volume whose map contains the leaf.
         volume: VolumeId,
-        /// Which.
+        /// The leaf that failed to load.
         leaf: LeafNo,
-        /// The device's error; `None`: the page is not the one that its parent
-        /// names, or the volume was removed meanwhile.
+        /// The I/O error. `None` means that the page failed validation or the volume was removed.
         error: Option<DiskError>,
     },
-    /// The checkpoint is durable in both superblocks: the WAL below its start is
-    /// no longer needed, and what was freed before it can be allocated.
+    /// The checkpoint is durable in both superblocks. The WAL below its start is no longer needed,
+    /// and slots freed before it can be allocated.
     CheckpointDone,
-    /// A write or sync failed, or space for map pages ran out: no checkpoint
-    /// will ever be durable again. Said once.
+    /// A write or sync failed, or there was no space for map pages. No further checkpoint will
+    /// complete. This event is emitted once.
     Failed(DiskError),
 }
 
-/// What a token of ours stands for: the byte below the owner's.
+/// The purpose of a store operation, encoded in the second-highest byte of its token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Work {
     /// Detail: volume index and leaf.
@@ -138,7 +134,7 @@ enum Work {
     Grow = 5,
     /// Detail: volume index and leaf.
     ReadRemoved = 6,
-    /// Any operation, to say a failure that no operation brought.
+    /// A dummy read whose completion reports a failure that no I/O caused.
     Nudge = 7,
     GiveBack = 8,
 }
@@ -187,30 +183,30 @@ pub(crate) struct Store {
     pages: PagePool,
     volumes: Volumes,
     cache: Cache,
-    /// Leaves on their way to memory, and of which volume.
+    /// Leaves being loaded, with their volumes.
     loads: HashMap<Key, VolumeId>,
     load_queue: Vec<Key>,
-    /// Pages of maps that a checkpoint would write.
+    /// Number of dirty map pages.
     map_dirty: u64,
-    /// Slots to become free with the next checkpoint to begin.
+    /// Slots that become free when the next checkpoint to start has completed.
     deferred: Vec<PhysSlot>,
-    /// Pages to become free with the next checkpoint to begin.
+    /// Pages that become free when the next checkpoint to start has completed.
     freed_pages: Vec<u64>,
     growth: Growth,
-    /// Free slots without space below. Their use is *held*.
+    /// Unused slots whose backing space was punched out. They are marked as held.
     hollow: Hollow,
     giving_back: GivingBack,
     removals: Removals,
     checkpoint: Option<Checkpoint>,
     lists: Lists,
     failure: Option<DiskError>,
-    /// The failure is still to be said.
+    /// Whether the failure has yet to be reported.
     failure_unsaid: bool,
 }
 
 impl Store {
-    /// Lays out an empty disk, its WAL ring included, or a device that there is `leave` to
-    /// overwrite. Durable on return.
+    /// Formats an empty disk, or a device that `leave` permits overwriting, including its WAL ring.
+    /// Returns once the format is durable.
     pub(crate) fn format(
         disk: &mut dyn Disk,
         options: &StoreOptions,
@@ -219,28 +215,28 @@ impl Store {
         format::format(disk, options, leave)
     }
 
-    /// Name of the file with the log of a stopped disk. Changes nothing.
+    /// Returns the name of the WAL file of a stopped disk, without modifying the disk.
     pub(crate) fn log_file(disk: &mut dyn Disk) -> Result<String, StoreError> {
         let image = Image::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         Ok(image.superblock.log.name(image.superblock.disk))
     }
 
-    /// Id of a stopped disk and the replicas on it, as of its last checkpoint; not those being
-    /// removed. Changes nothing.
+    /// Returns a stopped disk's id and its replicas as of the last checkpoint, except those being
+    /// removed. The disk is not modified.
     pub(crate) fn stored(disk: &mut dyn Disk) -> Result<(DiskId, Vec<VolumeState>), StoreError> {
         let image = Image::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         let volumes = image.volumes.iter().filter(|(_, volume)| !volume.removing);
         Ok((image.superblock.disk, volumes.map(|(_, volume)| volume.state.clone()).collect()))
     }
 
-    /// Where the log of a stopped disk lies. Changes nothing.
+    /// Returns the location of a stopped disk's WAL, without modifying the disk.
     pub(crate) fn log_info(disk: &mut dyn Disk) -> Result<LogInfo, StoreError> {
         let image = Image::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         Ok(LogInfo { ring: image.files.ring(&image.superblock), start: image.superblock.start })
     }
 
-    /// Opens a formatted disk. Blocks. `cache_bytes` bounds the map leaves in
-    /// memory; `pool` serves the store's reads and writes.
+    /// Opens a formatted disk with blocking I/O. `cache_bytes` limits the map leaves in memory, and
+    /// `pool` supplies the store's I/O buffers.
     pub(crate) fn open(
         disk: &mut dyn Disk,
         pool: BufPool,
@@ -286,7 +282,7 @@ impl Store {
         self.superblock.disk
     }
 
-    /// Every replica here, in no particular order; not those being removed.
+    /// Iterates over the replicas in no particular order, except those being removed.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = &VolumeState> {
         self.volumes.iter().filter(|(_, volume)| !volume.removing).map(|(_, volume)| &volume.state)
     }
@@ -296,31 +292,30 @@ impl Store {
         Some(&self.volumes.get(self.volumes.index(id)?)?.state)
     }
 
-    /// A replica's state, to be changed; the next checkpoint to *begin* stores it.
-    /// Ids must not be changed; a size may be raised.
+    /// Returns a replica's state for modification. The next checkpoint to *start* persists it. The
+    /// ids must not change, and the size may only grow.
     pub(crate) fn volume_mut(&mut self, id: VolumeId) -> Option<&mut VolumeState> {
         let index = self.volumes.index(id)?;
         self.volumes.dirty.insert(index);
         Some(&mut self.volumes.get_mut(index)?.state)
     }
 
-    /// Adds an empty replica. `false` if it is here already, or the disk has
-    /// [`volume::VOLUMES_MAX`] of them.
+    /// Adds an empty replica. Returns `false` if it already exists or the disk has
+    /// [`volume::VOLUMES_MAX`] replicas.
     pub(crate) fn add_volume(&mut self, state: VolumeState) -> bool {
         self.volumes.add(StoredReplica::new(state)).is_some()
     }
 
-    /// Takes a replica out of [`Self::volumes`] at once; its map and slots are
-    /// freed a few leaves per [`Self::flush`], across crashes and checkpoints.
-    /// `false` if it is not here.
+    /// Removes a replica from [`Self::volumes`] immediately. Its map and slots are freed a few
+    /// leaves per [`Self::flush`], resuming after a crash. Returns `false` if it does not exist.
     pub(crate) fn remove_volume(&mut self, id: VolumeId) -> bool {
         let Some(index) = self.volumes.start_removal(id) else { return false };
         self.removals.add(index);
         true
     }
 
-    /// Queues every operation that can start: leaf loads, the checkpoint's next
-    /// step, growth, removal. Once per turn.
+    /// Queues every operation that can start: leaf loads, the next checkpoint step, growth and
+    /// removal. Call this once per turn.
     pub(crate) fn flush(&mut self, queue: &mut IoQueue) {
         self.flush_loads(queue);
         if self.failure.is_none() {
@@ -332,7 +327,7 @@ impl Store {
         }
     }
 
-    /// Takes an ended operation whose token's top byte is [`TOKEN_OWNER`].
+    /// Handles a completed operation whose token's top byte is [`TOKEN_OWNER`].
     pub(crate) fn complete(&mut self, completion: Completion, events: &mut Vec<StoreEvent>) {
         let (work, detail) = parse(completion.token);
         match (work, completion.result) {
@@ -370,15 +365,14 @@ impl Store {
             && self.removals.is_waiting()
     }
 
-    /// The disk failed elsewhere: nothing is written any more, as after a failure
-    /// of the store's own, and no event says so.
+    /// Stops all writes because the disk failed outside the store. No event is emitted.
     pub(crate) fn stop(&mut self, error: &DiskError) {
         self.fail(error.clone());
         self.failure_unsaid = false;
     }
 
-    /// The first failure latches: nothing is written any more, and what a failed
-    /// sync may have dropped is never synced again.
+    /// Latches the first failure. Nothing more is written, and a failed sync is never retried,
+    /// because it may have dropped data.
     fn fail(&mut self, error: DiskError) {
         if self.failure.is_none() {
             self.failure = Some(error);

@@ -1,5 +1,5 @@
-//! Metadata pages: the 4 KiB unit of every tree, with a header that says what
-//! it is, so that a lost, stale or misdirected page is never taken for another.
+//! Metadata pages, the 4 KiB unit of every tree. Each page's header identifies it, so that lost,
+//! stale and misdirected writes are detected.
 //!
 //! ```text
 //!   0  magic "HFPG"          4
@@ -57,7 +57,7 @@ impl TreeKind {
     }
 }
 
-/// What a page is: everything of its header that its place in a tree dictates.
+/// The header fields that follow from a page's position in its tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     pub(super) tree: TreeKind,
@@ -66,7 +66,7 @@ pub(super) struct Identity {
     pub(super) index: u64,
 }
 
-/// A parent's reference to a page: where it is and what it must look like.
+/// A parent's reference to a page: its location, generation and checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Child {
     /// Page number in the data area.
@@ -114,8 +114,8 @@ pub(super) fn seal(page: &mut [u8], identity: &Identity, generation: u64) -> u32
     crc
 }
 
-/// Checks that `page` is the one that `child` refers to and that stands for
-/// `identity`; else says what is wrong with it.
+/// Checks that `page` matches the reference `child` and has the given `identity`. The error
+/// describes the mismatch.
 pub(super) fn check(page: &[u8], identity: &Identity, child: Child) -> Result<(), String> {
     let what = || {
         format!(

@@ -1,5 +1,5 @@
-//! Where metadata pages lie: the slots that are split into pages, and which of
-//! their pages no tree names.
+//! The allocator for metadata pages. It tracks the slots that are divided into pages, and which of
+//! those pages are free.
 
 use super::page::SLOT_PAGES;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +38,8 @@ impl PagePool {
         self.free += SLOT_PAGES;
     }
 
-    /// Takes the lowest free page: packs metadata into low slots, so that
-    /// others become empty.
+    /// Allocates the lowest free page. This packs metadata into low slots, so that others become
+    /// empty.
     pub(super) fn take(&mut self) -> Option<u64> {
         let slot = *self.open.first()?;
         let Some(mask) = self.slots.get(&slot) else { unreachable!("open slots exist") };
@@ -49,7 +49,7 @@ impl PagePool {
         Some(page)
     }
 
-    /// Takes this page; `false` if it is not there or taken already.
+    /// Allocates a specific page. Returns `false` if it does not exist or is in use.
     pub(super) fn claim(&mut self, page: u64) -> bool {
         let (slot, bit) = (page / SLOT_PAGES, 1u16 << (page % SLOT_PAGES));
         let Some(mask) = self.slots.get_mut(&slot) else { return false };

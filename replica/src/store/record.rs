@@ -1,20 +1,20 @@
-//! The map record: what the store knows about one slot of a volume.
+//! The map record, which describes one slot of a volume.
 
 use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS};
 
-/// Number of a 64 KiB slot in the data area of a disk: its place, where
-/// [`holdfast_types::SlotNo`] is an address within a volume.
+/// The physical number of a 64 KiB slot in a disk's data area. In contrast,
+/// [`holdfast_types::SlotNo`] is a logical address within a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PhysSlot(pub u64);
 
-/// What a map says about one slot of a volume.
+/// The map's entry for one slot of a volume.
 ///
-/// No record: never written. A record without a place is a *tombstone*: written
-/// once, discarded since; it keeps the LSN so that a discard travels in a delta
-/// rebuild.
+/// A slot without a record was never written. A record without a physical slot is a *tombstone* for
+/// a slot that was written and then discarded. It keeps the LSN so that an incremental rebuild
+/// transfers the discard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MapRecord {
-    /// Where the slot lies; `None` in a tombstone.
+    /// The physical slot, or `None` in a tombstone.
     pub(crate) phys: Option<PhysSlot>,
     /// The newest record that changed the slot; never zero.
     pub(crate) lsn: Lsn,

@@ -1,7 +1,6 @@
-//! Removing a replica: its map is walked leaf by leaf, each leaf's slots are
-//! freed and the leaf is dropped, a few at a time between checkpoints. The
-//! volume's page says that it is being removed, so a restart goes on where the
-//! last checkpoint left off; when no leaf is left, the page goes too.
+//! Background removal of replicas. The map is walked a few leaves at a time, freeing each leaf and
+//! its slots. The volume's page is flagged as being removed, so a restart resumes from the last
+//! checkpoint. The page itself is dropped after the last leaf.
 
 use super::{
     PhysSlot, Store, Work, cache::Key, page::PAGE_BYTES, read_result, slots::Use, volume::Volumes,
@@ -9,12 +8,12 @@ use super::{
 use holdfast_io::{BufMut, DiskError, IoQueue, OpResult};
 use std::collections::BTreeMap;
 
-/// Leaves being read, or read and not yet freed, at most: background work that
-/// leaves the device to others.
+/// Maximum number of leaves being read or waiting to be freed. It is low so that removal leaves the
+/// device to foreground I/O.
 const READS_MAX: usize = 8;
 /// Leaves freed per turn at most, so that a turn stays short.
 const LEAVES_PER_TURN: usize = 32;
-/// Slots waiting for a checkpoint at most (8 MiB of memory) before removal pauses.
+/// Removal pauses when this many slots are waiting for a checkpoint (8 MiB of memory).
 const DEFERRED_MAX: usize = 1 << 20;
 
 struct Removal {
@@ -36,7 +35,7 @@ pub(super) struct Removals {
 }
 
 impl Removals {
-    /// Those that a restart found half done.
+    /// Resumes the removals that were unfinished at the last checkpoint.
     pub(super) fn new(volumes: &Volumes) -> Self {
         let mut this = Self { running: BTreeMap::new(), waiting: Vec::new() };
         for (index, volume) in volumes.iter() {
@@ -71,15 +70,15 @@ impl Removals {
 }
 
 impl Store {
-    /// Whether replicas are still being removed: checkpoints are wanted, since
-    /// removal pauses when [`Self::dirty_bytes`] reaches [`Self::dirty_limit`]
-    /// or many slots wait for one, and the last step is one.
+    /// Whether any removal is in progress. Removal needs checkpoints: it pauses when
+    /// [`Self::dirty_bytes`] reaches [`Self::dirty_limit`] or too many slots await one, and its
+    /// last step is a checkpoint.
     pub(crate) fn is_removing(&self) -> bool {
         self.removals.running.values().any(|removal| !removal.stuck)
     }
 
-    /// Frees what can be freed and queues reads. While a checkpoint runs it only
-    /// reads ahead, for maps do not change then.
+    /// Frees leaves and queues reads. During a checkpoint it only reads ahead, because maps must
+    /// not change.
     pub(super) fn flush_removals(&mut self, queue: &mut IoQueue) {
         if self.removals.running.is_empty() {
             return;
@@ -100,8 +99,8 @@ impl Store {
         }
     }
 
-    /// Frees the leaves that were read and finishes what has none left. Part of
-    /// every checkpoint's beginning, so that checkpoints in a row starve no removal.
+    /// Frees the leaves that have been read, and finishes removals that have none left. Every
+    /// checkpoint starts with this, so that back-to-back checkpoints cannot starve a removal.
     pub(super) fn step_removals(&mut self) {
         for (key, page) in std::mem::take(&mut self.removals.waiting) {
             self.free_read_leaf(key, &page);
@@ -120,8 +119,8 @@ impl Store {
         }
     }
 
-    /// Frees the leaves that come next and are in memory: those are not read, and
-    /// when checkpoints follow each other at once, this is the only time for it.
+    /// Frees the next leaves if they are cached. They need no read, and with back-to-back
+    /// checkpoints this is the only opportunity to free them.
     fn free_cached_leaves(&mut self) {
         let mut turn = LEAVES_PER_TURN;
         let indexes: Vec<u32> = self.removals.running.keys().copied().collect();

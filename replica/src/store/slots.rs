@@ -1,6 +1,5 @@
-//! Which physical slots are free, and what the others are used for: two bits
-//! per slot in memory, and the tree of slot-state pages that a checkpoint
-//! writes from them.
+//! The physical slot allocator. It keeps two bits of state per slot in memory, and checkpoints
+//! write them to the tree of slot-state pages.
 
 use super::{
     PhysRun, PhysSlot,
@@ -15,12 +14,13 @@ const SLOTS_PER_WORD: u64 = 32;
 const WORDS_PER_PAGE: usize = BODY_BYTES / 8;
 /// Low bit of each pair.
 const LOW: u64 = 0x5555_5555_5555_5555;
-/// Runs that an allocation looks at before it takes the longest: keeps the
-/// search short on a fragmented disk.
+/// Number of free runs that an allocation examines before it takes the longest. This bounds the
+/// search on a fragmented disk.
 const LOOK_RUNS: usize = 8;
-/// Free slots in a row that take the largest record.
+/// Length of a *row*: enough consecutive free slots for the largest record.
 const ROW_SLOTS: u32 = (RECORD_BLOCKS_MAX / SLOT_BLOCKS) as u32;
-/// Words that a search for the lowest row looks at before it leaves the rest to the next: a few microseconds.
+/// Number of words that one search for a row scans, which takes a few microseconds. The next search
+/// continues from there.
 const LOOK_WORDS: usize = 2048;
 
 /// What a slot is used for.
@@ -32,8 +32,8 @@ pub(super) enum Use {
     Data = 1,
     /// Split into metadata pages.
     Meta = 2,
-    /// Free on disk, but not to be allocated: handed out and not yet in a map,
-    /// or freed and waiting for a checkpoint. Stored as [`Use::Free`].
+    /// Not allocatable, but stored as [`Use::Free`]. The slot is allocated and not yet mapped,
+    /// freed and awaiting a checkpoint, or punched.
     Held = 3,
 }
 
@@ -93,7 +93,7 @@ impl Slots {
         Tree::new(TreeKind::SlotStates, [0; 16])
     }
 
-    /// Slots there are.
+    /// Returns the total number of slots.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
@@ -126,7 +126,7 @@ impl Slots {
         })
     }
 
-    /// Changes a slot's use; its slot-state page is to be written if that shows on disk.
+    /// Changes a slot's state, and dirties its slot-state page if the stored state changes.
     pub(super) fn set(&mut self, slot: PhysSlot, to: Use) {
         let Some(from) = self.get(slot) else { unreachable!("slot {} does not exist", slot.0) };
         if from == to {
@@ -161,8 +161,7 @@ impl Slots {
         self.free_in_page.len() as u64
     }
 
-    /// The highest run of free slots among those that one slot-state page describes: `min` at
-    /// least, `max` at most.
+    /// Returns the highest run of `min` to `max` free slots within one slot-state page.
     pub(super) fn highest_run(&self, page: u64, min: u32, max: u32) -> Option<PhysRun> {
         if self.free_in_page[page as usize] < min {
             return None;
@@ -186,11 +185,12 @@ impl Slots {
         None
     }
 
-    /// Free slots next to each other, `max` if there is such a run near, else the longest of a few.
+    /// Finds a run of `max` free slots nearby, or else the longest of a few candidate runs.
     ///
-    /// They are the lowest, so that holes are filled, the file stays small, and places are used again that were
-    /// written before: a first write can cost a file system or a thin device twice as much. Where no row is in sight, the search goes
-    /// on where the last one ended: past holes that were found too small, to where their neighbours have come free meanwhile.
+    /// Low slots are preferred. That fills gaps, keeps the file small, and reuses space that was
+    /// written before, since a first write can cost twice as much on a file system or thin device.
+    /// If no row is found, the search resumes where the last one ended, skipping gaps that were too
+    /// small.
     pub(super) fn find_run(&mut self, max: u32) -> Option<PhysRun> {
         let lowest = self.next_free(self.lowest_free);
         self.lowest_free = lowest.unwrap_or(self.count);
@@ -218,13 +218,14 @@ impl Slots {
         best
     }
 
-    /// A slot has come free, and may end a row.
+    /// Moves the row search back to include a slot that has become free.
     fn row_may_reach(&mut self, slot: u64) {
         let first = slot.saturating_sub(u64::from(ROW_SLOTS) - 1);
         self.lowest_row = self.lowest_row.min((first / SLOTS_PER_WORD) as usize);
     }
 
-    /// The lowest slot at which [`ROW_SLOTS`] free ones begin, unless that is far.
+    /// Returns the first slot of the lowest run of [`ROW_SLOTS`] free slots, if a bounded search
+    /// finds one.
     fn find_row(&mut self) -> Option<u64> {
         let free = |word: Option<&u64>| word.map_or(0, |word| u128::from(free_in(*word)));
         for _ in 0..LOOK_WORDS {
@@ -280,7 +281,7 @@ impl Slots {
         any != 0
     }
 
-    /// Takes in slot-state page `index`; says what is wrong with it if anything is.
+    /// Loads slot-state page `index`. The error describes any invalid state in it.
     pub(super) fn decode(&mut self, index: u64, page: &Page) -> Result<(), String> {
         for (at, bytes) in page[HEADER_BYTES..].chunks_exact(8).enumerate() {
             let mut word = super::codec::u64_at(bytes, 0);

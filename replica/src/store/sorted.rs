@@ -1,10 +1,10 @@
-//! A set in one sorted list. What fills and empties with every checkpoint would be taken
-//! from the heap each time if it were a tree; this one keeps the room that it has.
+//! A set stored as a sorted list. Dirty sets fill and empty with every checkpoint. A tree would
+//! allocate each time, whereas this keeps its capacity.
 
 use std::collections::VecDeque;
 
-/// A set of numbers, lowest first. An insertion moves the shorter side of the list: a
-/// microsecond for the some thousand pages that a checkpoint writes at most.
+/// An ordered set. An insertion shifts the shorter side of the list, which takes about a
+/// microsecond for the few thousand pages of a checkpoint.
 #[derive(Debug)]
 pub(super) struct SortedSet<T> {
     items: VecDeque<T>,

@@ -1,5 +1,5 @@
-//! Space: giving slots out and taking them back, what has to stay free for
-//! metadata, and the growth of the data file.
+//! Space management: allocating and freeing slots, reserving headroom for metadata, and growing the
+//! data file.
 
 use super::{
     LeafForm, PhysSlot, Store, Work,
@@ -19,35 +19,35 @@ use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
 /// Free pages that a checkpoint may need beyond those counted as dirty: upper
 /// levels, and the slot-state pages that describe the slots it takes.
 const PAGES_SLACK: u64 = 64;
-/// Map leaves that one record changes at most: that of the largest discard, which
-/// is applied whole, however much is dirty already.
+/// Maximum number of map leaves that one record dirties. The largest discard sets the bound, and it
+/// is applied in full however many pages are already dirty.
 const RECORD_PAGES_MAX: u64 = DISCARD_SLOTS_MAX.div_ceil(LeafForm::Plain.records()) + 1;
 const _: () =
     assert!(ENCRYPTED_DISCARD_SLOTS_MAX.div_ceil(LeafForm::Stamped.records()) < RECORD_PAGES_MAX);
-/// Dirty pages at most, as a part of the slots: a small disk must not keep more
-/// room for checkpoints than it has for data.
+/// The dirty page limit is at most the number of slots divided by this value, so that a small disk
+/// does not reserve more space for checkpoints than for data.
 const DIRTY_LIMIT_DIVISOR: u64 = 8;
-/// But at least these, else rounds get too short to coalesce anything.
+/// The lower bound on that limit. Below it, apply passes are too short to coalesce writes.
 const DIRTY_LIMIT_MIN: u64 = 64;
-/// In the worst case, each slot that is mapped alone brings a leaf and an
-/// interior page of its own: ⅛ slot. So of nine free slots, eight are promised.
+/// The fraction of free slots that can be promised. In the worst case, an isolated slot needs its
+/// own leaf and interior page (⅛ of a slot), so eight of nine free slots are promised.
 const PROMISED_OF: (u64, u64) = (8, 9);
 
 /// The data file grows in steps of an eighth of its size, within these bounds:
 /// few steps on a large disk, no waste on a small one (64 MiB … 1 GiB).
 const GROWTH_SLOTS: std::ops::RangeInclusive<u64> = 1024..=16384;
 const GROWTH_DIVISOR: u64 = 8;
-/// It grows while no more of such steps are free, beside what checkpoints may need.
+/// The file grows while at most this many steps are free beyond the checkpoint headroom.
 const STEPS_AHEAD: u64 = 2;
-/// A last step is tried with this when a full one does not fit (4 MiB).
+/// The smaller step to try when a full one does not fit (4 MiB).
 const GROWTH_SLOTS_LAST: u64 = 64;
 
-/// A run of free slots that was just taken.
+/// A run of consecutive physical slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PhysRun {
-    /// The lowest.
+    /// The first slot of the run.
     pub(crate) start: PhysSlot,
-    /// How many; at least one.
+    /// The number of slots, at least one.
     pub(crate) count: u32,
 }
 
@@ -63,25 +63,25 @@ impl PhysRun {
 
 /// How the data area grows.
 pub(super) struct Growth {
-    /// Slots it may have at most.
+    /// Maximum number of slots.
     capacity: u64,
-    /// The least that it grows by.
+    /// Minimum growth step in slots.
     step_min: u64,
     running: Option<Step>,
     /// The last full step did not fit: try small ones.
     tight: bool,
-    /// Not even a small one did.
+    /// Even a small step failed for lack of space.
     no_space: bool,
-    /// Someone waits for space, though there are free slots.
+    /// A caller is waiting for space although some slots are free.
     wanted: bool,
 }
 
-/// Where slots get their space.
+/// The range that a growth step allocates.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// Behind the last slot, up to this many.
+    /// Extends the file to this number of slots.
     End(u64),
-    /// Where it was given back.
+    /// Reallocates a punched run.
     Hollow(PhysRun),
 }
 
@@ -107,9 +107,9 @@ pub(super) fn first_slots() -> u64 {
 }
 
 impl Store {
-    /// Takes up to `max` contiguous free slots, fewer if no such run is near;
-    /// `None` when only the headroom is left. They count as free on disk until
-    /// [`Self::update`] puts them into a map.
+    /// Allocates up to `max` contiguous slots, or fewer if no such run is found nearby. Returns
+    /// `None` if only the headroom is left. The slots remain free on disk until [`Self::update`]
+    /// maps them.
     pub(crate) fn alloc_run(&mut self, max: u32) -> Option<PhysRun> {
         let spare = self.slots.total(Use::Free).saturating_sub(self.headroom());
         let max = u64::from(max).min(spare) as u32;
@@ -121,14 +121,14 @@ impl Store {
         Some(run)
     }
 
-    /// Takes a slot that has no space below: for what was promised when there was some, which went
-    /// with the power before it was durable. Who writes there takes space for it, or waits for some.
+    /// Allocates a punched slot, as a fallback when promised space was lost in a power failure
+    /// before its allocation was durable. Writing to it allocates backing space or waits for some.
     pub(crate) fn alloc_hollow(&mut self) -> Option<PhysSlot> {
         self.hollow.take_lowest(1).map(|run| run.start)
     }
 
-    /// Recovery: a WAL record names `phys`. Call for all before the first
-    /// [`Self::alloc_run`]. `false` if the slot does not exist or is not free.
+    /// Marks a slot that a recovered WAL record refers to. Mark all such slots before the first
+    /// [`Self::alloc_run`]. Returns `false` if the slot does not exist or is not free.
     pub(crate) fn mark_used(&mut self, phys: PhysSlot) -> bool {
         match self.slots.get(phys) {
             Some(Use::Free) => {}
@@ -143,16 +143,15 @@ impl Store {
         true
     }
 
-    /// Gives back a slot from [`Self::alloc_run`] that no logged record names:
-    /// allocatable at once.
+    /// Frees, immediately, a slot from [`Self::alloc_run`] that no logged record refers to.
     pub(crate) fn free_unused(&mut self, phys: PhysSlot) {
         assert_eq!(self.slots.get(phys), Some(Use::Held), "slot {} was not taken", phys.0);
         self.slots.set(phys, Use::Free);
     }
 
-    /// Gives back a slot from [`Self::alloc_run`] or [`Self::mark_used`] that no
-    /// map names: allocatable once the next checkpoint to begin is durable. That
-    /// checkpoint's WAL start must lie above every record that names the slot.
+    /// Frees an unmapped slot from [`Self::alloc_run`] or [`Self::mark_used`] once the next
+    /// checkpoint to start is durable. That checkpoint's WAL start must be after every record that
+    /// refers to the slot.
     pub(crate) fn free_deferred(&mut self, phys: PhysSlot) {
         assert_eq!(self.slots.get(phys), Some(Use::Held), "slot {} was not taken", phys.0);
         if mutant::active(Mutant::SlotReusedBeforeCheckpoint) {
@@ -161,35 +160,36 @@ impl Store {
         self.deferred.push(phys);
     }
 
-    /// Slots that have space below, whatever they are used for.
+    /// Returns the number of slots with backing space, whether used or free.
     pub(crate) fn slots(&self) -> u64 {
         self.slots.count() - self.hollow.count()
     }
 
-    /// Slots that can be promised: [`Self::alloc_run`] will give this many, and
-    /// what maps and checkpoints need for them is there too.
+    /// Returns how many slots can be promised. [`Self::alloc_run`] can supply that many, with
+    /// enough left for their map pages and checkpoints.
     pub(crate) fn free_slots(&self) -> u64 {
         Self::promised(self.slots.total(Use::Free).saturating_sub(self.headroom()))
     }
 
-    /// What can be promised of so many slots.
+    /// Returns how many of `slots` free slots can be promised after metadata overhead.
     pub(crate) fn promised(slots: u64) -> u64 {
         let (promised, of) = PROMISED_OF;
         slots / of * promised + slots % of * promised / of
     }
 
-    /// Slots with data, and all that have space below and are not free.
+    /// Returns the number of data slots, and the number of backed slots that are not free.
     pub(crate) fn taken_slots(&self) -> (u64, u64) {
         let taken = self.slots().saturating_sub(self.slots.total(Use::Free));
         (self.slots.total(Use::Data), taken)
     }
 
-    /// Slots that may still get space: behind the last, or where it was given back.
+    /// Returns how many slots growth could add, at the end of the file or in punched runs.
     pub(crate) fn growth_slots(&self) -> u64 {
         self.growth.capacity.saturating_sub(self.slots.count()) + self.hollow.count()
     }
 
-    /// The replicas that stay, and for how many slots the map of each has leaves on disk.
+    /// Lists the replicas that are not being removed, each with the number of slots that its stored
+    /// map leaves cover.
     pub(crate) fn map_leaves(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
         let stay = self.volumes.iter().filter(|(_, replica)| !replica.removing);
         stay.map(|(_, replica)| {
@@ -200,14 +200,14 @@ impl Store {
         })
     }
 
-    /// Slots freed that the checkpoint that runs and the next will make allocatable.
+    /// Returns how many freed slots the running and the next checkpoint will make allocatable.
     pub(crate) fn deferred_slots(&self) -> u64 {
         let running = self.checkpoint.as_ref().map_or(0, |running| running.deferred.len());
         (self.deferred.len() + running) as u64
     }
 
-    /// Free slots kept back for metadata pages, so that a checkpoint never lacks
-    /// space: what one at the dirty limit needs, less the pages that are there.
+    /// Returns the free slots reserved so that a checkpoint never runs out of space: the pages
+    /// needed at the dirty limit, less the pages already free.
     pub(crate) fn headroom(&self) -> u64 {
         self.pages_wanted().saturating_sub(self.pages_coming()).div_ceil(SLOT_PAGES)
     }
@@ -222,7 +222,7 @@ impl Store {
         most + most / 4 + PAGES_SLACK
     }
 
-    /// Free pages that it will find.
+    /// Returns the free pages that the next checkpoint will have.
     fn pages_coming(&self) -> u64 {
         match &self.checkpoint {
             Some(running) => (self.pages.free() + running.freed_pages.len() as u64)
@@ -241,14 +241,14 @@ impl Store {
         self.map_dirty + volumes + catalogue + self.slots.tree.dirty_pages() as u64
     }
 
-    /// The dirty limit that size and cache ask for.
+    /// Returns the dirty limit implied by the disk size and the cache size.
     fn dirty_limit_wanted(&self) -> u64 {
         let by_slots = (self.slots() / DIRTY_LIMIT_DIVISOR).max(DIRTY_LIMIT_MIN);
         by_slots.min(self.cache.limit() as u64 / 2)
     }
 
-    /// The dirty limit that there is space for: less than is wanted when a full
-    /// disk is opened with a larger cache than it was filled with.
+    /// Returns the dirty limit that free space allows. It is lower than desired when a full disk is
+    /// reopened with a larger cache.
     fn dirty_limit_pages(&self) -> u64 {
         let pages = self.pages_coming() + self.slots.total(Use::Free) * SLOT_PAGES;
         self.dirty_limit_wanted().min(pages.saturating_sub(PAGES_SLACK) * 4 / 5)
@@ -259,36 +259,35 @@ impl Store {
         self.dirty_pages() * PAGE_BYTES as u64
     }
 
-    /// At [`Self::dirty_bytes`] at or above this, apply must stop and checkpoint.
+    /// Applying must pause for a checkpoint when [`Self::dirty_bytes`] reaches this limit.
     pub(crate) fn dirty_limit(&self) -> u64 {
         self.dirty_limit_pages() * PAGE_BYTES as u64
     }
 
-    /// Whether more slots can have space: the data file is not at its capacity, or gave some
-    /// back, and the last attempt did not run out of space.
+    /// Whether the data area can grow: it is below its capacity or has punched slots, and the last
+    /// attempt did not run out of space.
     pub(crate) fn can_grow(&self) -> bool {
         let lacking = self.slots.count() < self.growth.capacity || self.hollow.count() > 0;
         lacking && !self.growth.no_space
     }
 
-    /// Has the data area grow and shrink in smaller steps than are good for a real disk.
+    /// Sets the minimum step by which the data area grows, so that tests can use small steps.
     pub(crate) fn set_growth_min(&mut self, slots: u64) {
         self.growth.step_min = slots;
     }
 
-    /// Slots that it would grow by next.
+    /// Returns the size of the next growth step in slots.
     pub(super) fn growth_step(&self) -> u64 {
         self.growth.step(self.slots())
     }
 
-    /// Has the data file grow by a step, if it can, though there are free slots:
-    /// they are spoken for.
+    /// Requests a growth step even though slots are free, because they are all reserved.
     pub(crate) fn want_growth(&mut self) {
         // A step that is under way comes first.
         self.growth.wanted = !self.growth.is_running();
     }
 
-    /// Lets growth be tried again after it ran out of space; for a slow timer.
+    /// Allows another growth attempt after one ran out of space. Call this from a slow timer.
     pub(crate) fn retry_growth(&mut self) {
         self.growth.no_space = false;
     }
@@ -303,9 +302,8 @@ impl Store {
         (self.files.data, self.superblock.slot_offset(phys))
     }
 
-    /// Starts a step of growth while more than a step's worth is still free, so
-    /// that writers do not have to wait for it. What was given back comes first: so the file
-    /// stays as short as it can.
+    /// Starts a growth step before free space runs out, so that writers need not wait. Punched runs
+    /// are reallocated first, which keeps the file short.
     pub(super) fn flush_growth(&mut self, queue: &mut IoQueue) {
         let step = self.growth_step();
         let plenty = self.slots.total(Use::Free) > STEPS_AHEAD * step + self.headroom();
@@ -355,9 +353,9 @@ impl Store {
         }
     }
 
-    /// Makes at least as many pages free as a checkpoint of what is dirty now
-    /// needs; `false` if there are not enough slots. Each slot taken may dirty a
-    /// slot-state page and those above it, but brings more pages than that.
+    /// Allocates enough metadata pages for a checkpoint of the current dirty set. Returns `false`
+    /// if slots run out. Each slot taken may dirty a slot-state page and its ancestors, but
+    /// provides more pages than that.
     pub(super) fn reserve_pages(&mut self) -> bool {
         while self.pages.free() < self.pages_to_write() {
             let free = self.slots.find_run(1).map(|run| run.start);
@@ -374,8 +372,8 @@ impl Store {
             + (self.volumes.catalogue.dirty_pages() + self.slots.tree.dirty_pages()) as u64
     }
 
-    /// Ends a checkpoint's part of space: what it freed can be used, and
-    /// metadata slots that became empty go back unless they will be wanted. Empties both lists.
+    /// Releases the pages and slots that a completed checkpoint freed, emptying both lists. Empty
+    /// metadata slots are freed too, unless the next checkpoint may need them.
     pub(super) fn release(&mut self, pages: &mut Vec<u64>, slots: &mut Vec<PhysSlot>) {
         if !slots.is_empty() {
             self.giving_back.look_again(&self.slots);

@@ -1,5 +1,5 @@
-//! The superblock: the one place from which everything else is found. Two
-//! copies; the valid one with the highest generation counts.
+//! The superblock, the root of all on-disk state. There are two copies, and the valid one with the
+//! highest generation is used.
 //!
 //! ```text
 //!   0  magic "HOLDFAST"      8   magic, version and crc stay where they are in
@@ -39,13 +39,14 @@ use holdfast_io::signature::Fingerprint;
 use holdfast_types::{DiskId, SLOT_BYTES};
 use holdfast_wal::{Config, Start, StreamId};
 
-/// The format that this version writes and the newest that it reads. Version 1 is the
-/// same without the fetched LSN in a volume's page, which is zero there, as it
-/// should be: disks of version 1 are read, and become version 2 with their first
-/// checkpoint. Version 3 has more flags; a disk becomes one when it has any of them.
+/// The newest format that this release reads and writes.
+///
+/// Version 1 lacks the fetched LSN in the volume page. That field is correctly zero there, so such
+/// a disk is readable and becomes version 2 at its first checkpoint. Version 3 adds flags, and is
+/// written only for a disk that uses one of them.
 pub(super) const FORMAT_VERSION: u32 = 3;
 const FORMAT_VERSION_MIN: u32 = 1;
-/// What a disk without the newer flags is written as, so that older programs open it.
+/// The version written for a disk without the newer flags, so that older releases can open it.
 const FORMAT_VERSION_PLAIN: u32 = 2;
 /// Bytes of both copies.
 pub(super) const SUPERBLOCK_BYTES: u64 = 2 * PAGE_BYTES as u64;
@@ -56,8 +57,8 @@ const FLAG_SECOND_LOG: u32 = 2;
 const FLAG_INDEXED: u32 = 4;
 const FLAG_LOG_APART: u32 = 8;
 const BLOCK_METADATA_BYTES: u32 = 4;
-/// No position, incarnation, LSN or epoch gets as far as this; whoever adds to one that was read
-/// need not fear that it overflows.
+/// An upper bound on stored positions, incarnations, LSNs and epochs, which keeps arithmetic on
+/// them from overflowing.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;
 
 /// A tree's root as stored.
@@ -71,7 +72,7 @@ impl Root {
     pub(super) const EMPTY: Self = Self { child: Child::NONE, height: 1 };
 }
 
-/// One whole durable state of a store.
+/// The decoded superblock, which identifies one consistent durable state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Superblock {
     pub(super) disk: DiskId,
@@ -92,19 +93,19 @@ pub(super) struct Superblock {
     pub(super) start: Start,
 }
 
-/// What one copy turned out to be.
+/// The result of decoding one superblock copy.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stored {
     Valid(Box<Superblock>),
     /// Nothing but zeroes.
     Blank,
-    /// Ours by its magic, of a later format.
+    /// A Holdfast superblock in a newer format.
     Newer(u32),
-    /// Ours by its magic, but not intact.
+    /// A Holdfast superblock that is damaged.
     Damaged(String),
-    /// None yet: the device is being overwritten, by this fingerprint.
+    /// An erase marker: the device is being overwritten with permission for this fingerprint.
     Erased(Fingerprint),
-    /// Something else.
+    /// Data that is not from Holdfast.
     Foreign,
 }
 
@@ -125,7 +126,7 @@ impl Superblock {
         page
     }
 
-    /// Makes a page of it.
+    /// Encodes the superblock into the page `p`.
     pub(super) fn encode_into(&self, p: &mut [u8]) {
         p.fill(0);
         put(p, 0, &MAGIC);
@@ -216,11 +217,10 @@ impl Superblock {
     }
 }
 
-/// The superblock that counts, of the two copies.
+/// Chooses the authoritative superblock from the two copies.
 pub(super) fn choose(a: Stored, b: Stored) -> Result<Superblock, StoreError> {
     match (a, b) {
-        // A later version may already have rewritten one copy: what it says of
-        // the other's worth we cannot know.
+        // A newer release may have rewritten one copy, in which case the other cannot be trusted.
         (Stored::Newer(found), _) | (_, Stored::Newer(found)) => {
             Err(StoreError::NewerFormat { found, supported: FORMAT_VERSION })
         }

@@ -1,10 +1,9 @@
-//! A copy-on-write radix tree of pages. Its interior pages live in memory, its
-//! leaves wherever their owner keeps them; a page that changes is written to
-//! another place by the next checkpoint, and so is every page above it.
+//! A copy-on-write radix tree of pages. Interior pages are kept in memory, and the tree's owner
+//! stores the leaves. The next checkpoint writes each changed page and all its ancestors to new
+//! locations.
 //!
-//! A tree is as high as its highest leaf needs and grows taller when one beyond
-//! is touched, so that a large and mostly empty volume costs nothing, and
-//! growing a volume needs no step of its own.
+//! A tree is only as tall as its highest leaf requires, and grows when a leaf beyond that is
+//! touched. A large sparse volume therefore costs almost nothing, and resizing needs no extra step.
 
 use super::{
     page::{CHILD_BYTES, Child, HEADER_BYTES, Identity, TreeKind},
@@ -12,11 +11,11 @@ use super::{
 };
 use std::collections::BTreeMap;
 
-/// References in an interior page. 202 would fit; a round number is easier to
-/// follow in a dump, and 24 bytes stay for what comes.
+/// Number of references in an interior page. 202 would fit, but a round number is easier to follow
+/// in a dump and leaves spare bytes for future use.
 pub(super) const FANOUT: u64 = 200;
-/// More levels than any disk has leaves for (200⁷ > 10¹⁶): bounds what a
-/// damaged root can make us believe.
+/// Maximum tree height. It exceeds any real disk (200⁷ > 10¹⁶ leaves) and bounds the height that a
+/// damaged root can claim.
 pub(super) const HEIGHT_MAX: usize = 7;
 
 struct Node {
@@ -41,7 +40,7 @@ impl Tree {
         Self::with_root(kind, owner, Child::NONE, 1)
     }
 
-    /// A tree whose interior pages [`Self::insert_node`] will bring.
+    /// Creates a tree from a stored root. [`Self::insert_node`] then loads its interior pages.
     pub(super) fn with_root(kind: TreeKind, owner: [u8; 16], root: Child, height: usize) -> Self {
         assert!((1..=HEIGHT_MAX).contains(&height), "checked where it is decoded");
         let (mut levels, mut dirty) = (Vec::new(), Vec::new());
@@ -102,13 +101,13 @@ impl Tree {
         std::iter::once(root).chain(below).filter(|(_, _, child)| !child.is_none())
     }
 
-    /// Marks a leaf and all above it as to be written.
+    /// Marks a leaf and its ancestors dirty.
     pub(super) fn touch(&mut self, leaf: u64) {
         self.reach(leaf);
         self.touch_from(0, leaf);
     }
 
-    /// Drops a leaf: returns the reference it had. The pages above are to be written.
+    /// Removes a leaf, dirties its ancestors, and returns its old reference.
     pub(super) fn remove_leaf(&mut self, leaf: u64) -> Child {
         self.clean_leaf(leaf);
         if self.leaf(leaf).is_none() {
@@ -148,7 +147,7 @@ impl Tree {
         }
     }
 
-    /// Pages to be written, an upper bound (a page that became empty is not).
+    /// Returns an upper bound on the pages to write. Pages that became empty are not written.
     pub(super) fn dirty_pages(&self) -> usize {
         self.dirty.iter().map(SortedSet::len).sum()
     }
@@ -158,7 +157,7 @@ impl Tree {
         self.dirty[level].pop_first()
     }
 
-    /// Takes a leaf off those to be written.
+    /// Marks a leaf clean.
     pub(super) fn clean_leaf(&mut self, leaf: u64) {
         self.dirty[0].remove(leaf);
     }
@@ -200,7 +199,7 @@ impl Tree {
         true
     }
 
-    /// Takes in a stored interior page; returns its children as (index, reference).
+    /// Loads a stored interior page, and returns its children as (index, reference).
     pub(super) fn insert_node(
         &mut self,
         level: usize,

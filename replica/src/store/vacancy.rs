@@ -1,19 +1,18 @@
-//! Whether a raw device may be laid out, and how what it held goes.
+//! Decides whether a raw device may be formatted, and erases its previous contents.
 //!
-//! A device is empty when its first 8 KiB are zero and nothing on it is known by its
-//! signature. One that is not is overwritten only by its *fingerprint*, which stands for what
-//! it holds and for the device until the machine stops: leave that was given once, and stays in
-//! a unit file, fits no other device that gets the name, nor this one again.
+//! A device is empty if its first 8 KiB are zero and it has no known signature. Any other device is
+//! overwritten only if the operator supplies its *fingerprint*, which identifies the contents and,
+//! until the next reboot, the device. A permission left in a unit file therefore matches neither
+//! another device that takes the same name nor this device a second time.
 //!
-//! The order of the durable steps when it is, each before what follows in the format:
+//! Erasing takes these durable steps, in order, before the rest of the format:
+//! 1. Write an erase marker in place of superblock copy B. Resuming from here on requires the same
+//!    fingerprint.
+//! 2. Zero copy A, which invalidates any previous Holdfast store.
+//! 3. Zero the areas in which other tools look for signatures.
 //!
-//! 1. a *mark* in the place of superblock copy B: from here on the device is being
-//!    overwritten, and whoever finds it so needs the same fingerprint to go on;
-//! 2. copy A's place: another Holdfast disk is none any more;
-//! 3. whatever others look at.
-//!
-//! The mark is one sector, which a cut does not tear: the rest of its page stays as it was. It
-//! goes when copy B is written, last.
+//! The marker is a single sector, so a power loss cannot tear it, and the rest of its page is
+//! unchanged. Writing copy B, the last step of the format, removes it.
 
 use super::{
     StoreError,
@@ -27,7 +26,7 @@ use holdfast_io::{
     signature::{self, COPIES, Ends, Fingerprint, HEAD_BYTES, Leave},
 };
 
-/// What the mark begins with: no superblock of any version does.
+/// The magic number of the erase marker. No superblock of any version starts with it.
 const MARK: [u8; 8] = *b"HFERASED";
 /// Bytes that the mark's checksum covers: its name and the fingerprint.
 const MARKED: usize = 24;
@@ -47,8 +46,8 @@ fn mark(page: &mut [u8], fingerprint: Fingerprint) {
     page[MARKED..MARKED + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Looks at a device. `None`: it is empty. Otherwise it holds something that may be
-/// overwritten, by this one of the fingerprints that were given.
+/// Inspects a device. Returns `None` if it is empty, or its fingerprint if `leave` permits
+/// overwriting its contents. Any other device is an error.
 pub(super) fn look(
     disk: &mut dyn Disk,
     file: FileId,
@@ -102,8 +101,8 @@ pub(super) fn read_ends(
     Ok(ends?)
 }
 
-/// Zeroes the superblocks' places and, if the device was not empty, every place where others
-/// look for what they know. `held` is what [`look`] answered.
+/// Zeroes both superblock copies and, if the device was not empty, every area in which other tools
+/// look for signatures. `held` is the result of [`look`].
 pub(super) fn clear(
     disk: &mut dyn Disk,
     file: FileId,

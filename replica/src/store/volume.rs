@@ -1,6 +1,5 @@
-//! What the store keeps of a replica beside its map: identity, size, how far the
-//! log is applied, promises, and which epoch wrote which part of the log. Each
-//! has one leaf page in the catalogue.
+//! The stored state of a replica apart from its map: identity, size, applied LSN, promised epoch
+//! and epoch history. Each replica has one leaf page in the store's catalogue tree.
 //!
 //! ```text
 //!   0  page header          48   owner: the volume's id
@@ -30,13 +29,12 @@ use super::{
 use holdfast_types::{Epoch, EpochSpan, HistoryId, IdMap, Lsn, ReplicaId, VolumeId};
 use std::sync::Arc;
 
-/// Epoch spans that one volume page holds; older ones are dropped, see
-/// [`VolumeState::epochs`]. Above the 128 that recovery may want to look back
-/// on, and a third of the page stays free for what comes.
+/// Number of epoch spans in a volume page. Older ones are dropped (see [`VolumeState::epochs`]).
+/// This exceeds the 128 that recovery may examine, and leaves a third of the page for other fields.
 pub(crate) const EPOCH_SPANS_MAX: usize = 160;
 
-/// Replicas on one disk at most: bounds the pages that a checkpoint prepares at
-/// once (64 MiB), far above what one disk serves.
+/// Maximum number of replicas on a disk. It bounds the volume pages that a checkpoint prepares at
+/// once (64 MiB), and is far more than one disk can serve.
 pub(crate) const VOLUMES_MAX: usize = 16384;
 
 const SPANS_AT: usize = 144;
@@ -44,7 +42,7 @@ const SPAN_BYTES: usize = 16;
 const FETCHED_AT: usize = SPANS_AT + EPOCH_SPANS_MAX * SPAN_BYTES;
 const MEMO_AT: usize = FETCHED_AT + 8;
 const MEMO_TEXT_AT: usize = MEMO_AT + 2;
-/// Longest memo: the rest of the page.
+/// Maximum size of a replica label, which takes the rest of the volume page.
 pub const MEMO_BYTES_MAX: usize = PAGE_BYTES - MEMO_TEXT_AT;
 const FLAG_SUSPECT: u32 = 1;
 const FLAG_REMOVING: u32 = 2;
@@ -56,19 +54,19 @@ const FLAG_ENCRYPTED: u32 = 8;
 pub(crate) struct VolumeState {
     /// The volume.
     pub(crate) volume: VolumeId,
-    /// This copy.
+    /// The id of this replica.
     pub(crate) replica: ReplicaId,
     /// The volume's history.
     pub(crate) history: HistoryId,
     /// Size in blocks.
     pub(crate) blocks: u64,
-    /// Its blocks have stamps. Never changes.
+    /// Whether blocks have authentication metadata. This never changes.
     pub(crate) encrypted: bool,
-    /// Every record up to here is in map and data, and none above but through
-    /// slots that were fetched whole.
+    /// All records up to this LSN are in the map and the data area. Later records are present only
+    /// in slots that a catch-up fetched whole.
     pub(crate) applied: Lsn,
-    /// The map may hold slots as of up to here, which a catch-up fetched from another
-    /// replica; stored no later than the first of them.
+    /// Slots that a catch-up fetched may be as new as this LSN. It is persisted no later than the
+    /// first such slot.
     pub(crate) fetched: Lsn,
     /// Epoch of the record at `applied`.
     pub(crate) applied_epoch: Epoch,
@@ -76,14 +74,15 @@ pub(crate) struct VolumeState {
     pub(crate) promised: Epoch,
     /// The log may have lost what it acknowledged: it does not vote.
     pub(crate) suspect: bool,
-    /// A page of the map was damaged, and an empty one is in its place: the replica is never trusted again.
+    /// Whether a damaged map page was replaced by an empty one. The replica is then never trusted
+    /// again.
     pub(crate) map_lost: bool,
     /// First LSN of each epoch, oldest first. May reach beyond `applied` in
     /// memory; a checkpoint stores the spans that start at or below `applied`
     /// (those above come back with the WAL records that they describe), and of
     /// these the newest [`EPOCH_SPANS_MAX`].
     pub(crate) epochs: Vec<EpochSpan>,
-    /// What is kept with the replica for whoever runs the disk; at most [`MEMO_BYTES_MAX`].
+    /// The replica label, opaque to the store, of at most [`MEMO_BYTES_MAX`] bytes.
     pub(crate) memo: Arc<[u8]>,
 }
 
@@ -107,7 +106,7 @@ impl StoredReplica {
         Self { state, map, removing: false }
     }
 
-    /// Makes `page` the volume's, but for its header and the map's root.
+    /// Encodes the volume's page, except for the page header and the map root.
     pub(super) fn encode(&self, page: &mut [u8]) {
         page.fill(0);
         let state = &self.state;
@@ -149,7 +148,7 @@ impl StoredReplica {
         self.map.root().encode(&mut page[120..140]);
     }
 
-    /// The volume of a page whose header was checked; its map has no nodes yet.
+    /// Decodes a volume page whose header has been validated. The map's nodes are not loaded yet.
     pub(super) fn decode(page: &[u8]) -> Result<Self, String> {
         let volume = VolumeId::from_bytes(bytes_at(page, 16));
         let flags = u32_at(page, 112);
@@ -201,9 +200,9 @@ impl StoredReplica {
 /// The replicas of a disk, by their index in the catalogue.
 pub(super) struct Volumes {
     entries: Vec<Option<StoredReplica>>,
-    /// Those not being removed.
+    /// The indexes of the volumes that are not being removed.
     by_id: IdMap<VolumeId, u32>,
-    /// Whose page the next checkpoint writes.
+    /// The volumes whose page the next checkpoint must write.
     pub(super) dirty: SortedSet<u32>,
     /// The stored form.
     pub(super) catalogue: Tree,
@@ -235,7 +234,7 @@ impl Volumes {
         self.entries.get_mut(index as usize)?.as_mut()
     }
 
-    /// Those here, with their index; those being removed too.
+    /// Iterates over all replicas with their indexes, including those being removed.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &StoredReplica)> {
         (0..).zip(&self.entries).filter_map(|(index, entry)| Some((index, entry.as_ref()?)))
     }
@@ -253,7 +252,8 @@ impl Volumes {
         Some(index)
     }
 
-    /// Takes in a stored volume; `false` if another has its id or its index is too high.
+    /// Inserts a loaded volume. Returns `false` if its id is a duplicate or its index is out of
+    /// range.
     pub(super) fn insert(&mut self, index: u32, volume: StoredReplica) -> bool {
         let id = volume.state.volume;
         if index as usize >= VOLUMES_MAX || (!volume.removing && self.by_id.contains_key(&id)) {

@@ -45,7 +45,7 @@ pub(crate) fn write(start: u64, count: u64, value: u8) -> RecordOp {
     RecordOp::Write { range: range(start, count), data, crcs }
 }
 
-/// See the module's documentation.
+/// A test node: a `Server` in front of a disk store on an in-memory disk.
 pub(crate) struct Rig {
     pub(crate) disk: MemDisk,
     pub(crate) shelf: Shelf,

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, io, os::fd::BorrowedFd};
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
 
-/// SplitMix64.
+/// A SplitMix64 pseudorandom number generator.
 #[derive(Clone, Debug)]
 pub(super) struct Rng(pub(super) u64);
 
@@ -55,7 +55,7 @@ struct Flight {
     begun: bool,
 }
 
-/// See the module's documentation.
+/// An in-memory disk that reorders operations and loses or tears unflushed writes on power loss.
 pub(super) struct TestDisk {
     pub(super) rng: Rng,
     files: Vec<File>,

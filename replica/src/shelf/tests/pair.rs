@@ -151,7 +151,7 @@ impl Rig {
     }
 }
 
-/// See the module's documentation.
+/// Two disk stores, with a driver that catches the sink up from the source.
 pub(super) struct Pair {
     pub(super) source: Rig,
     pub(super) sink: Rig,

@@ -38,7 +38,7 @@ pub(super) fn options() -> ShelfOptions {
     }
 }
 
-/// See the module's documentation.
+/// A disk store on a test disk, with synchronous wrappers around its calls.
 pub(super) struct Rig {
     pub(super) disk: TestDisk,
     pub(super) shelf: Shelf,

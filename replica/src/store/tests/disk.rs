@@ -76,7 +76,7 @@ pub(super) enum Fail {
     Sync,
 }
 
-/// See the module's documentation.
+/// An in-memory disk that can lose power after any number of operations.
 pub(super) struct TestDisk {
     pub(super) rng: Rng,
     device: bool,
