@@ -41,7 +41,7 @@ pub const VOLUME: &str = "demo";
 /// How to set a cluster up.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: usize,
     /// Further arguments of every node.
     pub args: Vec<OsString>,

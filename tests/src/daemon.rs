@@ -145,7 +145,7 @@ impl Options {
 pub struct Serving {
     /// `nbd://…`, if it serves TCP.
     pub tcp: Option<String>,
-    /// `nbd+unix://…`.
+    /// The `nbd+unix://…` URI of the unix socket.
     pub unix: String,
     /// The same as endpoints, the unix socket first.
     pub target: Target,

@@ -31,7 +31,7 @@ const LIE_ONE_IN: u32 = 50;
 /// The promise to break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
-    /// None.
+    /// The server keeps every guarantee.
     Honest,
     /// A crash takes back the last acknowledged write.
     LosesTheLastAcknowledgedWrite,

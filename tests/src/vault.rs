@@ -19,7 +19,7 @@ pub const TOKEN: &str = "token-of-vault-that-nobody-may-see";
 /// Where one serves, until the process ends.
 #[derive(Debug)]
 pub struct Vault {
-    /// `https://127.0.0.1:PORT`.
+    /// The server's address, `https://127.0.0.1:PORT`.
     pub url: String,
     /// What `VAULT_CACERT` is to name.
     pub authority: PathBuf,

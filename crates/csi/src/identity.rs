@@ -12,7 +12,7 @@ use crate::{
 use holdfast_api::client::Client;
 use tonic::{Request, Response, Status};
 
-/// See the module.
+/// The CSI identity service, which reports the driver's name, capabilities and readiness.
 pub(crate) struct Identities {
     pub(crate) client: Client,
 }

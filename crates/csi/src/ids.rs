@@ -38,7 +38,7 @@ impl VolumeHandle {
     }
 }
 
-/// `[a-z0-9][a-z0-9-]{0,62}`
+/// Whether `text` is a valid volume name: `[a-z0-9][a-z0-9-]{0,62}`.
 fn is_name(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     text.len() <= NAME_MAX

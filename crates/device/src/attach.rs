@@ -29,7 +29,7 @@ const TAKE_UP_AGAIN: Duration = Duration::from_secs(2);
 /// A volume's device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attached {
-    /// It.
+    /// The device that exposes the volume.
     pub device: Listed,
     /// It was not there before.
     pub is_new: bool,

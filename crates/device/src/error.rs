@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-/// See the module.
+/// An error from attaching, changing or detaching a device.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Only root may make devices and mount them.
@@ -14,9 +14,9 @@ pub enum Error {
     /// The system refused something.
     #[error("cannot {what}: {source}")]
     System {
-        /// What.
+        /// The operation that failed.
         what: String,
-        /// Why.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// A program that is needed failed, or is not there.
@@ -51,9 +51,9 @@ pub enum Error {
     /// Something else is mounted there.
     #[error("{dir} is where {other} is mounted")]
     Taken {
-        /// Where.
+        /// The mount point.
         dir: PathBuf,
-        /// What.
+        /// What is already mounted there.
         other: String,
     },
     /// Somebody uses the device.

@@ -21,12 +21,12 @@ use std::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fs {
-    /// ext4.
+    /// The ext4 file system.
     #[default]
     Ext4,
-    /// XFS.
+    /// The XFS file system.
     Xfs,
-    /// btrfs.
+    /// The btrfs file system.
     Btrfs,
 }
 

@@ -28,7 +28,7 @@ const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const NLMSG_ERROR: u16 = 2;
 const NLA_F_NESTED: u16 = 1 << 15;
-/// `<linux/nbd.h>`
+/// The client flag of the same name in `<linux/nbd.h>`.
 const NBD_CFLAG_DISCONNECT_ON_CLOSE: u64 = 1 << 1;
 
 /// The family that knows the others (`<linux/genetlink.h>`).
@@ -73,7 +73,7 @@ pub(crate) struct Shape {
     pub(crate) wait_s: u64,
 }
 
-/// See the module.
+/// A handle for configuring the kernel's NBD client over generic netlink.
 pub(crate) struct Nbd {
     family: u16,
     /// Where the kernel tells of dead links.

@@ -85,7 +85,7 @@ pub enum Link {
     },
     /// I/O fails, for good.
     Over {
-        /// Why.
+        /// The reason for the permanent failure.
         why: String,
     },
 }

@@ -56,7 +56,7 @@ pub enum Op {
     /// Fills the whole buffer from `offset`. A read beyond the end of the file
     /// or of a hole yields zeroes.
     Read {
-        /// From.
+        /// The file to read from.
         file: FileId,
         /// Byte offset.
         offset: u64,
@@ -66,7 +66,7 @@ pub enum Op {
     /// Writes the buffers one after the other from `offset`. Of a block that a device's end
     /// cuts, what there is is written.
     Write {
-        /// To.
+        /// The file to write to.
         file: FileId,
         /// Byte offset.
         offset: u64,
@@ -78,27 +78,27 @@ pub enum Op {
     },
     /// Flushes the file's data, and what metadata is needed to read it back.
     Sync {
-        /// Which.
+        /// The file to flush.
         file: FileId,
     },
     /// Makes sure that the range has space of its own (fallocate); extends the file.
     /// No space if that leaves less than what [`Disk::available`] keeps free.
     Allocate {
-        /// Which.
+        /// The file to allocate space in.
         file: FileId,
         /// Byte offset.
         offset: u64,
-        /// Bytes.
+        /// Length of the range in bytes.
         len: u64,
     },
     /// Gives the range's space back to what lies below; whatever is read from it then means nothing.
     /// A hint: [`OpResult::Ignored`] where nothing below takes it.
     Discard {
-        /// Which.
+        /// The file that contains the range.
         file: FileId,
         /// Byte offset.
         offset: u64,
-        /// Bytes.
+        /// Length of the range in bytes.
         len: u64,
     },
 }
@@ -139,7 +139,7 @@ pub struct DiskError {
     pub file: String,
     /// Byte offset.
     pub offset: u64,
-    /// Bytes.
+    /// Length of the failed operation in bytes.
     pub len: u64,
     /// The kind that callers tell apart.
     pub kind: DiskErrorKind,

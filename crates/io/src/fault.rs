@@ -43,7 +43,7 @@ use std::{
     time::Duration,
 };
 
-/// A [`Disk`] with faults. See the module's documentation.
+/// A [`Disk`] that wraps a real one and injects the faults in its `FaultConfig`.
 pub struct FaultDisk {
     inner: Box<dyn Disk>,
     config: FaultConfig,
@@ -476,7 +476,7 @@ impl Disk for FaultDisk {
     }
 }
 
-/// Splitmix64.
+/// A SplitMix64 pseudorandom number generator.
 struct Rng(u64);
 
 impl Rng {

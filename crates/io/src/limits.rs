@@ -13,7 +13,7 @@ use std::{
 /// Memory that this process may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemoryLimit {
-    /// Bytes.
+    /// The limit in bytes.
     pub bytes: u64,
     /// Who says so.
     pub source: LimitSource,

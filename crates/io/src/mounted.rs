@@ -17,7 +17,7 @@ pub struct Mounted {
     pub numbers: (u32, u32),
     /// Which part of it: `/` is all.
     pub root: PathBuf,
-    /// Where.
+    /// The mount point.
     pub dir: PathBuf,
     /// Its type.
     pub kind: String,

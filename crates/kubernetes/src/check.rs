@@ -9,7 +9,7 @@ use holdfast_api::{
 /// Volumes that a refusal names.
 const NAMED_MAX: usize = 5;
 
-/// See the module.
+/// A condition that must hold before the next step of an upgrade, a drain or an uninstall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// The replicas of the node that is asked hold everything: the next node may restart.

@@ -26,7 +26,7 @@ const FOUNDER: &str = "founder";
 /// Volumes of this machine wait meanwhile.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// The inputs from which a node in a pod determines its zone, devices and seeds at startup.
 #[derive(Clone, Debug)]
 pub struct Prepare {
     /// What Kubernetes calls this machine.

@@ -81,9 +81,9 @@ pub enum Rejected {
     /// The disk is another node's.
     #[error("disk {disk} belongs to node {node}; remove it there first")]
     DiskElsewhere {
-        /// Which.
+        /// The disk named in the command.
         disk: DiskId,
-        /// Whose.
+        /// The node that owns the disk.
         node: NodeId,
     },
     /// What is to be removed holds replicas.

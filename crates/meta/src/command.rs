@@ -31,7 +31,7 @@ pub enum Command {
     /// Takes a node and its disks out of the catalogue. It must hold no member of a replica
     /// set and no attachment.
     RemoveNode {
-        /// Which.
+        /// The node to remove.
         node: NodeId,
         /// Also when it holds learners, or replicas of deleted volumes that it has not confirmed
         /// gone: they are given up, for a node that does not come back.
@@ -42,7 +42,7 @@ pub enum Command {
     /// Takes a disk that holds no member of a replica set out of the catalogue. Learners and
     /// replicas of deleted volumes on it are given up.
     RemoveDisk {
-        /// Which.
+        /// The disk to remove.
         disk: DiskId,
     },
     /// Adds a volume with its first replica set, at generation 1 and epoch 0.
@@ -70,35 +70,35 @@ pub enum Command {
     ///
     /// [`Phase::Deleting`]: crate::Phase::Deleting
     DeleteVolume {
-        /// Which.
+        /// The volume to delete.
         volume: VolumeId,
     },
     /// The replica exists on its disk.
     ReplicaReady {
         /// Of which volume.
         volume: VolumeId,
-        /// Which.
+        /// The replica that was created.
         replica: ReplicaId,
     },
     /// The replica of a deleted volume does not exist on its disk (any more).
     ReplicaGone {
         /// Of which volume.
         volume: VolumeId,
-        /// Which.
+        /// The replica that was deleted.
         replica: ReplicaId,
     },
     /// The volume shall be served by `node`, whoever served it before.
     Attach {
-        /// Which.
+        /// The volume to attach.
         volume: VolumeId,
-        /// Where.
+        /// The node to attach it to.
         node: NodeId,
         /// Whether writes are refused.
         read_only: bool,
     },
     /// The volume shall not be served.
     Detach {
-        /// Which.
+        /// The volume to detach.
         volume: VolumeId,
     },
     /// Gives the right to write to the engine on `node`, where the volume must be attached.
@@ -124,7 +124,7 @@ pub enum Command {
     },
     /// Grows a volume.
     Resize {
-        /// Which.
+        /// The volume to grow.
         volume: VolumeId,
         /// Its new size in bytes; a multiple of 4096, not below the present one.
         size_bytes: u64,
@@ -145,22 +145,22 @@ pub enum Command {
         volume: VolumeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
-        /// Which.
+        /// The replica to drop.
         replica: ReplicaId,
     },
     /// Has a detached volume served for no client, so that its set can be made whole; or not any
     /// more. Ends when it is attached.
     Tend {
-        /// Which.
+        /// The detached volume to repair.
         volume: VolumeId,
         /// The epoch that the proposer believes to be in force.
         epoch: Epoch,
-        /// Where.
+        /// The node that runs the engine during the repair. `None` ends the maintenance attachment.
         node: Option<NodeId>,
     },
     /// Says what a node is used for.
     SetDuty {
-        /// Which.
+        /// The node whose scheduling state changes.
         node: NodeId,
         /// For what.
         duty: Duty,
@@ -195,9 +195,9 @@ pub enum Command {
     /// A node serves an attached volume by passing I/O on to its engine; or not any more. Ends when
     /// the volume is attached anew, or detached.
     Relay {
-        /// Which.
+        /// The relayed volume.
         volume: VolumeId,
-        /// Who.
+        /// The node that starts or stops relaying.
         node: NodeId,
         /// Whether it does.
         relays: bool,
@@ -205,7 +205,7 @@ pub enum Command {
     /// Has a volume go on from one replica, as data that only others had is declared lost. These are
     /// known as [`Dropped`](crate::Dropped) until they are confirmed gone.
     RecoverVolume {
-        /// Which.
+        /// The volume to recover.
         volume: VolumeId,
         /// The epoch that the proposer believes to be in force.
         epoch: Epoch,
@@ -229,7 +229,7 @@ pub enum Command {
         volume: VolumeId,
         /// Who, and at which port.
         by: Claimant,
-        /// What.
+        /// The requested change to the reservations.
         change: Change,
     },
     /// The engine of a volume lets nobody do what reservations took away up to this point.
@@ -261,14 +261,14 @@ pub enum Command {
     },
     /// Says what a node or disk carries by the settings of its node.
     DeclareTags {
-        /// Which.
+        /// The node or disk that has the tags.
         carrier: Carrier,
         /// All that stand there.
         tags: Tags,
     },
     /// Gives a node or disk tags beside those of its node's settings, and takes some away.
     GiveTags {
-        /// Which.
+        /// The node or disk whose tags change.
         carrier: Carrier,
         /// New ones.
         add: Tags,
@@ -296,21 +296,21 @@ pub enum Command {
         volume: VolumeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
-        /// Which.
+        /// The replica to move.
         replica: ReplicaId,
         /// Where to.
         to: DiskId,
     },
     /// Says how full a disk may get; none: as the settings say.
     SetFillLimits {
-        /// Which.
+        /// The disk that the limits apply to.
         disk: DiskId,
         /// Its own limits.
         limits: Option<FillLimits>,
     },
     /// A disk was found to be so full.
     NoteFullness {
-        /// Which.
+        /// The disk that was measured.
         disk: DiskId,
         /// How full.
         fullness: Fullness,
@@ -324,27 +324,27 @@ pub enum Command {
     },
     /// As [`Self::Attach`], and attachments are counted from now on ([`Tenure`](crate::Tenure)).
     Take {
-        /// Which.
+        /// The volume to attach.
         volume: VolumeId,
-        /// Where.
+        /// The node to attach it to.
         node: NodeId,
         /// Whether writes are refused.
         read_only: bool,
     },
     /// Changes a volume if it is as the proposer expects, or if that is done already.
     Change {
-        /// Which.
+        /// The volume to change.
         volume: VolumeId,
         /// What it has to be like.
         expected: Expected,
-        /// How.
+        /// The change to make if the precondition holds.
         change: VolumeChange,
     },
     /// Says whether a volume is to have a replica on the node that uses it.
     KeepLocal {
-        /// Which.
+        /// The volume that the setting applies to.
         volume: VolumeId,
-        /// Whether.
+        /// Whether to keep a replica on the node that uses the volume.
         local: bool,
     },
     /// Changes who is let in, or the key of a volume.

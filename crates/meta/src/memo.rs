@@ -15,7 +15,8 @@ const BYTES_MAX: usize = 8 << 10;
 /// Of a node's name so much is kept: it is for people.
 const NODE_NAME_CHARS: usize = 24;
 
-/// See the module.
+/// A replica label: the volume's catalogue entry, stored with each replica so that a lost or
+/// outdated catalogue can be rebuilt from the disks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memo {
     /// The cluster.
@@ -89,7 +90,7 @@ impl Memo {
 pub struct Reminder {
     /// Of which volume.
     pub volume: VolumeId,
-    /// Which.
+    /// The replica that reports its label.
     pub replica: ReplicaId,
     /// The history that it is of.
     pub history: HistoryId,

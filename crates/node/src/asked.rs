@@ -4,7 +4,7 @@
 use holdfast_meta::{Catalogue, Volume, VolumeName};
 use holdfast_types::AttachmentNo;
 
-/// See the module.
+/// A parsed export name: `NAME`, or `NAME@NUMBER` to require a specific attachment number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) name: VolumeName,

@@ -25,7 +25,7 @@ const FILES_KEPT: (u64, u64) = (64, 4);
 /// Descriptors of a connection: a second one watches for room to send.
 const FILES_EACH: u64 = 2;
 
-/// See the module.
+/// The node's limits on client connections and request memory, derived from the process's limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Capacity {
     /// Connections at a time.

@@ -44,7 +44,8 @@ pub(crate) fn rules(config: &Config) -> Rules {
     }
 }
 
-/// See the module.
+/// The repair controller. It runs on the metadata leader and tracks how long replicas and nodes
+/// have been unreachable.
 pub(crate) struct Caretaker {
     member: Member,
     missing: BTreeMap<ReplicaId, Instant>,

@@ -194,7 +194,7 @@ pub struct VolumeConfig {
     pub name: VolumeName,
     /// Its size if it is created; if it exists, it must have this size.
     pub size_bytes: Option<u64>,
-    /// Its logical block size, likewise.
+    /// Its logical block size if it is created. An existing volume must have this block size.
     pub logical_block_bytes: Option<u32>,
 }
 

@@ -164,7 +164,7 @@ pub enum NodeError {
     Disk {
         /// The directory or device.
         path: PathBuf,
-        /// Why.
+        /// The error from the disk store.
         source: ShelfError,
     },
     /// The volume exists with another geometry than was asked for.
@@ -188,7 +188,7 @@ pub enum NodeError {
     /// The system refused something that every start needs.
     #[error("{what}: {source}")]
     System {
-        /// What.
+        /// The operation that failed.
         what: &'static str,
         /// What the system said.
         source: io::Error,

@@ -82,7 +82,7 @@ impl Events {
         later.skip(skipped).cloned().collect()
     }
 
-    /// Blocks.
+    /// Writes the events to their file. This call blocks on disk I/O.
     pub(crate) fn save(&self) -> io::Result<()> {
         let mut text = Vec::new();
         for event in &*self.held() {

@@ -110,7 +110,7 @@ struct Running {
     identity: Identity,
     /// Bound, and served when the node has come up.
     nbd: Vec<holdfast_io::net::Listener>,
-    /// Likewise.
+    /// The iSCSI listener, which is bound early and served once the node is up.
     iscsi: Option<holdfast_io::net::Listener>,
     addresses: Addresses,
     seeds: watch::Sender<Vec<String>>,

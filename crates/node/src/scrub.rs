@@ -153,7 +153,7 @@ impl Scrubs {
         change(lock(&self.held).entry(volume).or_default());
     }
 
-    /// Blocks.
+    /// Writes the scrub results to their file. This call blocks on disk I/O.
     fn save(&self) -> io::Result<()> {
         let line = |(volume, known): (&VolumeId, &Scrubbed)| {
             let Scrubbed { at_s, blocks, mended, different, .. } = known;

@@ -36,7 +36,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Longest wait for the metadata group to say how far it is.
 const BARRIER_MAX: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The node's access control state and audit log.
 pub(crate) struct Security {
     pub(crate) gate: Gate,
     pub(crate) audit: Audit,

@@ -8,7 +8,7 @@ use holdfast_meta::{Attachment, Catalogue, Volume, placement};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId};
 use std::collections::BTreeSet;
 
-/// See the module.
+/// The desired state of a volume on this node, according to the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) access: Access,
@@ -25,7 +25,7 @@ pub(crate) struct Wanted {
 /// Whom an engine serves: for others there is another engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Clients.
+    /// The engine runs on this node and serves clients.
     Clients { read_only: bool, attachment: AttachmentNo },
     /// Nobody: the volume is tended until its set is whole.
     Nobody,

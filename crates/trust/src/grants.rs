@@ -23,13 +23,13 @@ pub enum Right {
     Admin,
     /// Look after volumes, and where they are.
     Operator,
-    /// Look.
+    /// Read-only access to the management API.
     Viewer,
     /// See, attach and detach one volume.
     User(VolumeId),
     /// Open volumes over NBD. The only right of a certificate, and never that of a token.
     Open {
-        /// Which.
+        /// The volumes that may be opened.
         volumes: BTreeSet<VolumeId>,
         /// Without writing.
         read_only: bool,
@@ -123,10 +123,10 @@ impl Grants {
         self.find(token.fingerprint(), false, now_s)
     }
 
-    /// That of the certificate with this key.
+    /// Returns the grant of the client certificate with this key.
     ///
     /// # Errors
-    /// Likewise.
+    /// There is no such grant, or it has expired.
     pub fn of_client(&self, key: Fingerprint, now_s: u64) -> Result<(&str, &Grant), Refusal> {
         self.find(key, true, now_s)
     }

@@ -36,7 +36,7 @@ struct Renewal {
     nodes: BTreeMap<NodeId, Option<(Fingerprint, Step)>>,
 }
 
-/// See the module.
+/// The cluster's trust store: the key of each node, and the progress of any key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roll {
     version: u64,
@@ -63,7 +63,7 @@ pub enum RollChange {
     Advance {
         /// Names the renewal.
         authority: Fingerprint,
-        /// Which.
+        /// The node that reports its progress.
         node: NodeId,
         /// Its new key.
         key: Fingerprint,

@@ -10,7 +10,8 @@ use zeroize::{Zeroize as _, Zeroizing};
 /// Says what it is, and in which form.
 const PREFIX: &str = "hf1_";
 
-/// See the module. Only [`Token::reveal`] shows it.
+/// A bearer token: a secret, and the fingerprint of the cluster authority that it may be sent to.
+/// Only [`Token::reveal`] prints the secret.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Token {
     authority: Fingerprint,

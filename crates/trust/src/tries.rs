@@ -15,7 +15,8 @@ const ADDRESSES_MAX: usize = 4096;
 /// Good tokens that are remembered of each.
 const GOOD_MAX: usize = 16;
 
-/// See the module. A token that was good from an address stays so: many may be behind one.
+/// Rate-limits token attempts per address. A token that was accepted from an address remains usable
+/// from it, because many clients may share one address.
 #[derive(Debug, Default)]
 pub struct Tries(BTreeMap<IpAddr, Address>);
 

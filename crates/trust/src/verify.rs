@@ -73,7 +73,8 @@ pub fn check_issuer(
     })
 }
 
-/// See the module: **whoever uses this judges the certificate afterwards**. A client may come without one.
+/// A TLS verifier that checks only that the peer holds its certificate's private key. **The caller
+/// must validate the certificate after the handshake.** Client certificates are optional.
 #[derive(Clone, Copy, Debug)]
 pub struct Possession;
 

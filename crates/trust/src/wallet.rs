@@ -15,7 +15,7 @@ const MAGIC: &[u8] = b"HFkeys\0\x01";
 /// Several times what the roll of the largest cluster takes.
 const BYTES_MAX: usize = 1 << 20;
 
-/// See the module.
+/// A node's key store: its private keys and the latest trust store (`Roll`) that it has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wallet {
     roll: Roll,

@@ -13,7 +13,8 @@ pub type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
 /// A set of ids or numbers; made with `default()`.
 pub type IdSet<K> = HashSet<K, BuildHasherDefault<IdHasher>>;
 
-/// See the module. Not for keys that somebody may choose to have collide.
+/// A fast, unkeyed hasher for internal ids and numbers. Do not use it for keys that an attacker
+/// could choose to collide.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdHasher(u64);
 

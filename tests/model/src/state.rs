@@ -132,7 +132,7 @@ pub enum Phase {
 /// A change of the set that an engine has asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Change {
-    /// None.
+    /// No change has been requested.
     #[default]
     None,
     /// Not decided yet.
@@ -179,7 +179,7 @@ impl Engine {
 /// The state as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// Sorted.
+    /// The replicas, in sorted order.
     pub replicas: [Replica; REPLICAS],
     /// In the order that they came.
     pub engines: [Engine; ENGINES_MAX],

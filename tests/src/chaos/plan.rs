@@ -29,7 +29,7 @@ pub struct Campaign {
     pub number: u64,
     /// Nodes: three or five.
     pub nodes: usize,
-    /// Phases.
+    /// The number of phases in the campaign.
     pub phases: u64,
     /// Disks are smaller than the volume and grow from phase to phase.
     pub tight: bool,
@@ -155,7 +155,7 @@ pub struct Blow {
     pub at_ms: u64,
     /// Until it is undone, where it can be.
     pub lasts_ms: u64,
-    /// What.
+    /// The fault to inject.
     pub what: What,
 }
 

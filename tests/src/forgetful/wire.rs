@@ -13,7 +13,7 @@ const WRITE_FIELDS: usize = 40;
 
 /// `FUSE_ASYNC_READ`, `FUSE_BIG_WRITES`, `FUSE_ASYNC_DIO`, `FUSE_MAX_PAGES`: as libfuse asks for.
 const FLAGS: u32 = 1 | 1 << 5 | 1 << 15 | 1 << 22;
-/// `FATTR_SIZE`.
+/// The `FATTR_SIZE` flag: a `setattr` request changes the file size.
 const SETS_SIZE: u32 = 1 << 3;
 
 const DIRECTORY: u32 = 0o040_755;
@@ -137,7 +137,7 @@ impl Reply {
         bytes
     }
 
-    /// `fuse_init_out`.
+    /// Encodes the `fuse_init_out` reply.
     pub(super) fn init() -> Self {
         let mut out = [0; 64];
         put(&mut out, 0, &7u32.to_ne_bytes());
@@ -158,7 +158,7 @@ impl Reply {
         Reply::Bytes(out)
     }
 
-    /// `fuse_entry_out`.
+    /// Encodes the `fuse_entry_out` reply.
     pub(super) fn entry(node: u64, len: Option<u64>) -> Self {
         let mut out = vec![0; 40];
         put(&mut out, 0, &node.to_ne_bytes());
@@ -166,7 +166,7 @@ impl Reply {
         Reply::Bytes(out)
     }
 
-    /// `fuse_open_out`.
+    /// Encodes the `fuse_open_out` reply.
     pub(super) fn opened() -> Self {
         Reply::Bytes(vec![0; 16])
     }
@@ -182,7 +182,7 @@ impl Reply {
         }
     }
 
-    /// `fuse_write_out`.
+    /// Encodes the `fuse_write_out` reply.
     pub(super) fn written(bytes: usize) -> Self {
         let mut out = vec![0; 8];
         put(&mut out, 0, &(bytes as u32).to_ne_bytes());
@@ -216,7 +216,7 @@ impl Reply {
     }
 }
 
-/// `fuse_attr`.
+/// Encodes a `fuse_attr` structure. A `len` of `None` describes a directory.
 fn attributes(node: u64, len: Option<u64>) -> [u8; 88] {
     let mut out = [0; 88];
     let mode = if len.is_some() { REGULAR } else { DIRECTORY };

@@ -18,13 +18,13 @@ const READ_BUFFER_BYTES: usize = 128 << 10;
 /// One request.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// `CMD_*`.
+    /// The NBD command, one of the `CMD_*` constants.
     pub command: u16,
-    /// `CMD_FLAG_*`.
+    /// A combination of the `CMD_FLAG_*` constants.
     pub flags: u16,
     /// First byte.
     pub offset: u64,
-    /// Bytes.
+    /// Length of the range in bytes.
     pub len: u32,
     /// Data of a write, else empty.
     pub data: &'a [u8],

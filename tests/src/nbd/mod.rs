@@ -25,7 +25,7 @@ use tokio::net::{TcpStream, UnixStream};
 /// Where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
-    /// TCP.
+    /// A TCP address.
     Tcp(SocketAddr),
     /// Unix socket.
     Unix(PathBuf),

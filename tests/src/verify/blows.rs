@@ -74,7 +74,7 @@ impl Blow {
 /// What the client saw of a blow.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Which.
+    /// The fault that was injected.
     pub blow: Blow,
     /// The node that was hit, or where the volume went.
     pub node: String,

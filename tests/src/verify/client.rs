@@ -29,7 +29,7 @@ const SWEEP_DEPTH: u64 = 4;
 pub struct Load {
     /// Seed of data and operations.
     pub seed: u64,
-    /// Connections.
+    /// The number of concurrent connections.
     pub connections: usize,
     /// Operations in flight on each.
     pub depth: usize,

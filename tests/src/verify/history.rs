@@ -70,7 +70,7 @@ pub struct Violation {
     pub allowed: Vec<Content>,
 }
 
-/// The sectors of a volume. See the module's text.
+/// Tracks the values that each sector of a volume may legally hold, and checks reads against them.
 #[derive(Debug)]
 pub struct History {
     sectors: Vec<Sector>,

@@ -37,13 +37,13 @@ pub struct Shape {
 /// One operation, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// `wire::CMD_*`.
+    /// The NBD command, one of the `wire::CMD_*` constants.
     pub command: u16,
-    /// `wire::CMD_FLAG_*`.
+    /// A combination of the `wire::CMD_FLAG_*` constants.
     pub flags: u16,
     /// First byte.
     pub offset: u64,
-    /// Bytes.
+    /// Length of the range in bytes.
     pub len: u64,
 }
 

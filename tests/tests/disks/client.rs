@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 const MIB: usize = 1 << 20;
 const BLOCK: usize = 4096;
-/// `ENOSPC`.
+/// The NBD error code for `ENOSPC`.
 const NO_SPACE: u32 = 28;
 /// A write that takes longer waits for space.
 const WAITS: Duration = Duration::from_secs(4);

@@ -41,7 +41,7 @@ const CAPABILITIES: [rpc::Type; 12] = [
     rpc::Type::ListVolumeHealth,
 ];
 
-/// See the module.
+/// The CSI controller service, which creates, attaches, expands, lists and deletes volumes.
 #[derive(Clone)]
 pub(crate) struct Controllers {
     client: Client,

@@ -32,7 +32,7 @@ const CAPABILITIES: [rpc::Type; 5] = [
     rpc::Type::GetVolumeHealth,
 ];
 
-/// See the module.
+/// The CSI node service, which stages and publishes volumes on this machine.
 #[derive(Clone)]
 pub(crate) struct Nodes {
     client: Client,

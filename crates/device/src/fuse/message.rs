@@ -134,7 +134,7 @@ pub(super) fn entry(size: u64) -> Vec<u8> {
     with_attributes(out, FILE, size)
 }
 
-/// `fuse_attr`.
+/// Appends a `fuse_attr` structure to `out`.
 fn with_attributes(mut out: Vec<u8>, node: u64, size: u64) -> Vec<u8> {
     let mode: u32 = if node == FILE { 0o100_600 } else { 0o040_700 };
     for word in [node, size, size / 512, 0, 0, 0] {
@@ -160,7 +160,7 @@ pub(super) fn statfs(size: u64) -> Vec<u8> {
     out
 }
 
-/// `fuse_open_out`.
+/// Encodes the `fuse_open_out` reply to an open request.
 pub(super) fn opened() -> Vec<u8> {
     // No cache, nothing to flush when it is closed, writes in parallel.
     const FLAGS: u32 = 1 | 1 << 5 | 1 << 6;
@@ -170,7 +170,7 @@ pub(super) fn opened() -> Vec<u8> {
     out
 }
 
-/// `fuse_write_out`.
+/// Encodes the `fuse_write_out` reply to a write request.
 pub(super) fn written(bytes: u32) -> [u8; 8] {
     let mut out = [0; 8];
     out[..4].copy_from_slice(&bytes.to_ne_bytes());

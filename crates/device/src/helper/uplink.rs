@@ -25,7 +25,8 @@ const BUFFERS_BYTES: usize = 64 << 20;
 /// When requests wait and none is answered for so long, the node is asked why.
 const STANDSTILL: Duration = Duration::from_secs(2);
 
-/// See the module. Serves from [`Self::run`] on.
+/// The device's connection to its volume. Requests wait while no node serves the volume, and fail
+/// once the attachment has ended. Serving starts with [`Self::run`].
 pub(super) struct Uplink {
     pub(super) pool: BufPool,
     relay: Rc<Relay>,

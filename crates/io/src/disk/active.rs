@@ -62,9 +62,9 @@ pub(super) enum Call {
     Read,
     /// From the memory that [`Active::gather`] lists.
     Write { durable: bool },
-    /// fdatasync.
+    /// Flushes the file with `fdatasync`.
     Sync,
-    /// fallocate.
+    /// Allocates space with `fallocate`.
     Allocate,
     /// Discard the way that block devices have.
     DiscardDevice,

@@ -50,7 +50,7 @@ const HOLD_MS_DEFAULT: u64 = 100;
 pub struct Rule {
     /// To which operations it happens.
     pub kind: OpKind,
-    /// When.
+    /// The condition that triggers the fault.
     pub when: When,
     /// What happens.
     pub fault: Fault,
@@ -93,15 +93,15 @@ pub enum When {
 /// Kinds of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpKind {
-    /// `read`
+    /// A read, written `read` in a rule.
     Read,
     /// `write`, durable or not
     Write,
-    /// `sync`
+    /// A flush, written `sync` in a rule.
     Sync,
-    /// `allocate`
+    /// A space allocation, written `allocate` in a rule.
     Allocate,
-    /// `discard`
+    /// A discard, written `discard` in a rule.
     Discard,
 }
 

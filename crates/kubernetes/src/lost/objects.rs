@@ -22,7 +22,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Its value when it is ours to take away.
 const BY_US: &str = "holdfast";
 
-/// See the module.
+/// A Kubernetes node, with access to its pods and volumes through the Kubernetes API.
 pub(super) struct Machine {
     kube: Client,
     node: Node,

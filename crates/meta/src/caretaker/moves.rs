@@ -54,7 +54,7 @@ pub enum Why {
 pub struct Move {
     /// Of which volume.
     pub volume: VolumeId,
-    /// Which.
+    /// The replica to move.
     pub replica: ReplicaId,
     /// The disk that it is on.
     pub from: DiskId,

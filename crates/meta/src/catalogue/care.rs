@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// What a node is used for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Duty {
-    /// Everything.
+    /// The node is fully schedulable.
     #[default]
     Full,
     /// It keeps what it has, and gets no new replicas.
@@ -35,8 +35,10 @@ pub struct Dropped {
     pub copy: Member,
 }
 
-/// See the module. Stored behind everything else, and only if there is anything in it: what never
-/// needed care can be read by releases that knew of none.
+/// The repair state: dropped replicas, maintenance attachments and the scheduling state of nodes.
+///
+/// It is an optional trailing section of the stored catalogue, omitted when empty, so that releases
+/// without repair can read a catalogue that never needed it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Care {
     dropped: BTreeMap<ReplicaId, Dropped>,

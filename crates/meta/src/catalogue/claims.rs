@@ -18,7 +18,8 @@ const INITIATOR_BYTES_MAX: usize = 223;
 /// What a volume has that nobody ever reserved.
 static NOTHING: LazyLock<Reservations> = LazyLock::new(Reservations::default);
 
-/// See the module. Stored behind everything else, and only if there is anything in it.
+/// The persistent reservations of each volume, and how far its engine has enforced them. This is an
+/// optional trailing section of the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claims {
     volumes: BTreeMap<VolumeId, Claim>,

@@ -29,7 +29,8 @@ pub struct Doubt {
     pub is_open: bool,
 }
 
-/// See the module. Stored behind everything else, and only if there is anything in it.
+/// The volumes of a restored catalogue whose replica sets must be confirmed by their replicas. This
+/// is an optional trailing section of the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Doubts(BTreeMap<VolumeId, Doubt>);
 

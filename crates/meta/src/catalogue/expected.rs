@@ -27,7 +27,7 @@ pub enum VolumeChange {
     /// As [`Command::Take`](crate::Command::Take). One that the volume has already stays as it is, also where its engine is and
     /// who relays.
     Attach {
-        /// Where.
+        /// The node to attach the volume to.
         node: NodeId,
         /// Whether writes are refused.
         read_only: bool,
@@ -43,14 +43,14 @@ pub enum VolumeChange {
     },
     /// A node uses it beside others that do so in the same way.
     Share {
-        /// Which.
+        /// The node that starts sharing the volume.
         node: NodeId,
         /// Whether writes are refused, to all of them.
         read_only: bool,
     },
     /// A node does not use it any more, if it did. After the last it is detached.
     Release {
-        /// Which.
+        /// The node that releases the volume.
         node: NodeId,
     },
 }

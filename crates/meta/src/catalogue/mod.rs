@@ -64,7 +64,7 @@ pub struct Node {
 pub struct Disk {
     /// Lives with the disk's data.
     pub id: DiskId,
-    /// Whose.
+    /// The node that owns the disk.
     pub node: NodeId,
     /// Where on that node.
     pub path: String,

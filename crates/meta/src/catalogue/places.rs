@@ -87,7 +87,8 @@ pub struct Rebalance {
     pub volumes: BTreeSet<VolumeId>,
 }
 
-/// See the module. Stored behind everything else, and only if there is anything in it.
+/// The placement state: tags, placement rules, fill limits and pending replica moves. This is an
+/// optional trailing section of the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Places {
     /// What nodes and disks carry by the settings of their nodes.

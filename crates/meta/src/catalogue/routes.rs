@@ -11,7 +11,8 @@ use holdfast_types::{Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module. Stored behind everything else, and only if there is anything in it.
+/// The nodes that relay each volume, and pending engine moves. This is an optional trailing section
+/// of the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Routes {
     /// Who relays each volume.

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 /// Longest wrapped key.
 const WRAPPED_BYTES_MAX: usize = 256;
 
-/// See the module. Stored behind everything else, and only if there is anything in it.
+/// The trust store, access grants and wrapped volume keys. This is an optional trailing section of
+/// the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Security {
     pub(crate) roll: Roll,

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// An attachment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
-    /// Which.
+    /// The attachment number, which is never reused in the cluster.
     pub number: AttachmentNo,
     /// The node that it was given to. The engine may have moved since.
     pub node: NodeId,
@@ -23,7 +23,8 @@ pub struct Tenure {
     pub since: Epoch,
 }
 
-/// See the module. Stored behind everything else, and only if there is anything in it.
+/// The latest attachment of each volume, and the counter that numbers attachments. This is an
+/// optional trailing section of the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tenures {
     /// The number given last, to whichever volume.

@@ -10,7 +10,8 @@ use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module. Stored behind everything else, and only if there is anything in it.
+/// Records which nodes use each volume. This is an optional trailing section of the stored
+/// catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Uses {
     /// Of attached volumes only, and never without a node.

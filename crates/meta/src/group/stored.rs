@@ -10,7 +10,7 @@ use openraft::StorageHelper;
 use openraft::storage::RaftStateMachine as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module.
+/// The Raft log and state machine as loaded at startup, made consistent before Raft runs on them.
 pub(super) struct Stored {
     store: Store,
     pub(super) log: LogStore,

@@ -97,7 +97,7 @@ pub enum MetaError {
     /// The store failed; nothing is known of what was to be written.
     #[error("the metadata store {path}: {cause}", path = path.display())]
     Store {
-        /// Which.
+        /// The path of the store.
         path: PathBuf,
         /// What the system or the store says.
         cause: String,
@@ -105,9 +105,9 @@ pub enum MetaError {
     /// The store is another node's.
     #[error("the metadata store {path} belongs to node {held}, not to this one", path = path.display())]
     OtherNode {
-        /// Which.
+        /// The path of the store.
         path: PathBuf,
-        /// Whose.
+        /// The node that the store belongs to.
         held: NodeId,
     },
     /// A setting is out of range.

@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 /// For the leader's word that this node's catalogue is the present one.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// Erases the keys of deleted volumes from this node's copies of the catalogue.
 #[derive(Default)]
 pub(super) struct Eraser {
     /// The volumes whose deletion is watched for; `None` before the copies were read.

@@ -35,27 +35,32 @@ pub(crate) enum Ask {
     /// How far are you with reading the replicas of this volume? `begin`: do it next. Earlier versions
     /// answer that they do not understand.
     Scrub { volume: VolumeId, begin: bool },
-    /// What has happened at this time, in milliseconds since 1970, or later? Likewise.
+    /// Lists the events at or after `since_ms` (Unix time). Older releases reject this request.
     Events { since_ms: u64 },
-    /// How far is your replica of this volume, if it is being filled? Likewise.
+    /// Reports the rebuild progress of the node's replica, if it is being rebuilt. Older releases
+    /// reject this request.
     Fill { volume: VolumeId },
-    /// What could a volume go on from, if this replica were all that is left? Likewise.
+    /// Reports what could be recovered if this were the only replica left. Older releases reject
+    /// this request.
     Remains { volume: VolumeId, replica: ReplicaId },
-    /// Why do you take no part in the metadata group at the moment, if so? Likewise.
+    /// Reports why the node is not participating in the metadata group, if it is not. Older
+    /// releases reject this request.
     Ailing,
-    /// Where do you listen for iSCSI initiators? Likewise.
+    /// Reports the node's iSCSI listen address. Older releases reject this request.
     Portal,
-    /// Of which volumes do you have replicas that the catalogue does not know? Likewise.
+    /// Lists the volumes with orphan replicas, which the catalogue does not know. Older releases
+    /// reject this request.
     Strays,
-    /// How much of your disks is taken? Likewise.
+    /// Reports the space usage of the node's disks. Older releases reject this request.
     Space,
-    /// Go by all that was agreed on until now. Likewise.
+    /// Makes the node apply all metadata committed so far. Older releases reject this request.
     CatchUp,
-    /// Where do you let in anybody? Likewise.
+    /// Lists where the node accepts unauthenticated connections. Older releases reject this
+    /// request.
     Exposure,
-    /// Who did what at this time or later? Likewise.
+    /// Lists the audit events at or after `since_ms`. Older releases reject this request.
     Audit { since_ms: u64 },
-    /// Could you unwrap this key? Likewise.
+    /// Asks whether the node can unwrap this volume key. Older releases reject this request.
     Unwraps { volume: VolumeId, wrapped: String },
     /// Does this node enforce [reader tags](crate::readers)? Earlier releases cannot decode the question.
     Readers,

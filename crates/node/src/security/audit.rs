@@ -48,7 +48,7 @@ const WRITE_MAX: Duration = Duration::from_secs(1);
 /// An entry of a kind. The sender is dropped when it is written.
 type Waiting = (&'static str, AuditEntry, oneshot::Sender<()>);
 
-/// See the module.
+/// The node's audit log, stored as JSON lines under `audit/` in the data directory.
 pub(crate) struct Audit {
     dir: PathBuf,
     node: String,

@@ -24,7 +24,8 @@ struct Answer {
     lacks: Option<String>,
 }
 
-/// See the module.
+/// Caches which nodes can unwrap a volume's key, so that a slow key server cannot stall the repair
+/// controller.
 #[derive(Default)]
 pub(crate) struct KeyHolders {
     answers: BTreeMap<Home, Answer>,

@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// A leader that has not heard a quorum for so long may have been replaced.
 const QUORUM_SILENT_MS_MAX: u64 = 3000;
 
-/// See the module.
+/// A snapshot of the cluster: the locally applied catalogue and the status of each reachable node.
 pub(super) struct View {
     me: Node,
     catalogue: Arc<Catalogue>,

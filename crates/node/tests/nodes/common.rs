@@ -208,7 +208,7 @@ impl Nbd {
         self.request(1, offset, data.len() as u32, data).await
     }
 
-    /// Reads.
+    /// Reads `len` bytes at `offset`, and panics if the server replies with an error.
     pub(crate) async fn read(&mut self, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
         let error = self.request(0, offset, len as u32, &[]).await?;
         assert_eq!(error, 0, "read");

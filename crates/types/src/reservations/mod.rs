@@ -95,7 +95,7 @@ pub const REGISTRANTS_MAX: usize = 128;
 /// An initiator that has registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registrant {
-    /// Who.
+    /// The initiator that registered.
     pub claimant: Claimant,
     /// What it has to name to change anything.
     pub key: u64,
@@ -110,7 +110,7 @@ pub struct Held {
     pub holder: Claimant,
 }
 
-/// See the module.
+/// The SCSI persistent reservation state of one volume (SPC-4, 5.13).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservations {
     /// Counts changes of registrations, for initiators (`PRGENERATION`).

@@ -12,7 +12,7 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Everything.
+    /// Both reads and writes are allowed.
     pub const ALL: Self = Self { read: true, write: true };
 
     /// Whether something that these allow is not allowed by `others`.
