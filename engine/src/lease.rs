@@ -1,13 +1,16 @@
-//! Leases, the side that holds them: until when the replicas of each other node
-//! owe it to this node's engines not to have promised anything to anyone else.
+//! The holder's side of read leases. It tracks, for each peer node, the time until which that
+//! node's replicas will not let another engine serve in place of this node's engines.
 //!
-//! One renewal a peer stands for all volumes. A lease counts from the moment its renewal was
-//! *sent*, while the granter counts from the receipt: whatever the network does, the
-//! holder's end comes first. What a grant lists as fenced is to be acted upon before its
-//! lease counts: [`LeaseHolder::granted`] hands the list out, and the next renewal confirms it.
+//! One renewal per peer covers all volumes. The holder counts a lease from when it *sent* the
+//! renewal, and the granter from when it received it, so the lease expires first at the holder
+//! whatever the network delay.
 //!
-//! The nodes' clocks need not agree, but they have to run at about the same
-//! rate. [`LEASE_MARGIN_DIVISOR`](holdfast_wire::peer::LEASE_MARGIN_DIVISOR) says how nearly.
+//! A grant lists the volumes that newer engines have fenced. The caller must stop those volumes'
+//! engines before it relies on the lease. [`LeaseHolder::granted`] returns the list, and the next
+//! renewal confirms it to the granter.
+//!
+//! The nodes' clocks need not agree, but they must run at about the same rate.
+//! [`LEASE_MARGIN_DIVISOR`](holdfast_wire::peer::LEASE_MARGIN_DIVISOR) sets the tolerated drift.
 
 use holdfast_types::{
     Epoch, NodeId, VolumeId,
@@ -16,23 +19,25 @@ use holdfast_types::{
 use holdfast_wire::peer::{Grant, Renew, less_margin_ms};
 use std::collections::{HashMap, VecDeque};
 
-/// What the holder takes off a lease besides the margin, in milliseconds: clocks are read in whole ones, and are
-/// right to one ([`holdfast_io::clock::UNSEEN_NS`]), the holder's as well as the others'.
+/// The milliseconds that the holder deducts from a lease in addition to the drift margin. Both
+/// sides read their clocks in whole milliseconds, and each reading may be off by one more
+/// ([`holdfast_io::clock::UNSEEN_NS`]).
 pub const LEASE_GRANULARITY_MS: u64 = 4;
-/// Renewals are sent so many times within a lease, so that one or two may be lost.
+/// The number of renewals per lease period, chosen so that one or two may be lost.
 pub const RENEWALS_PER_LEASE: u64 = 4;
-/// Renewals of one peer that are remembered until they are answered. More are outstanding only
-/// when the peer is silent, and the oldest say the least.
+/// The maximum number of unanswered renewals tracked per peer. Only a silent peer exceeds it. The
+/// oldest is then dropped, since its grant would expire first.
 pub const RENEWALS_OPEN_MAX: usize = 16;
 
-/// What a grant of `lease_ms` is worth to its holder, in milliseconds from the sending of the renewal.
+/// Returns how long the holder may rely on a grant of `lease_ms`, in milliseconds from when it sent
+/// the renewal.
 #[must_use]
 pub const fn held_ms(lease_ms: u64) -> u64 {
     less_margin_ms(lease_ms).saturating_sub(LEASE_GRANULARITY_MS)
 }
 
-/// The leases that this node holds of others. `now_ms` is the boot clock of the moment
-/// ([`holdfast_io::BootClock`]); it never decreases.
+/// The leases that this node holds from other nodes. In all methods, `now_ms` is the current boot
+/// clock time ([`holdfast_io::BootClock`]) and must never decrease.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseHolder {
     peers: HashMap<NodeId, Peer>,
@@ -43,24 +48,24 @@ pub struct LeaseHolder {
 struct Peer {
     until_ms: u64,
     heard_ms: Option<u64>,
-    /// Sent and not answered: number and moment, the oldest first.
+    /// Unanswered renewals as sequence number and send time, oldest first.
     open: VecDeque<(u64, u64)>,
-    /// To confirm with the next renewal.
+    /// The fenced volumes to confirm in the next renewal.
     acted_upon: Vec<(VolumeId, Epoch)>,
 }
 
 impl LeaseHolder {
-    /// Holds nothing yet.
+    /// Creates a holder without leases.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A renewal that is sent to `to` now. It confirms what earlier grants listed, so
-    /// the engines named there must have stopped.
+    /// Builds a renewal to send to `to` now. It confirms the fenced volumes that earlier grants
+    /// listed, so their engines must already have stopped.
     pub fn renewal(&mut self, now_ms: u64, to: NodeId) -> Renew {
-        // Numbers begin at the clock, so that none is used twice by this node,
-        // also when it restarts while an answer is on its way.
+        // Sequence numbers start from the clock so that none is reused, even if this process
+        // restarts while a grant is in flight.
         self.last_seq = now_ms.max(self.last_seq + 1);
         let peer = self.peers.entry(to).or_default();
         if peer.open.len() == RENEWALS_OPEN_MAX {
@@ -70,12 +75,13 @@ impl LeaseHolder {
         Renew { seq: self.last_seq, confirmed: std::mem::take(&mut peer.acted_upon) }
     }
 
-    /// Takes a grant. What it returns comes first: the engine of each volume named must stop if its epoch is lower
-    /// than the one named, before any lease is looked at or any renewal is made.
+    /// Records a grant and returns the fenced volumes that it lists. Before it checks any lease or
+    /// sends any renewal, the caller must stop each listed volume's engine if its epoch is lower
+    /// than the listed one.
     #[must_use = "engines that were fenced off have to stop first"]
     pub fn granted(&mut self, now_ms: u64, from: NodeId, grant: &Grant) -> Vec<(VolumeId, Epoch)> {
         let Some(peer) = self.peers.get_mut(&from) else { return Vec::new() };
-        // An answer to nothing that was asked extends nothing; what it lists is no less true.
+        // A grant that matches no open renewal extends nothing, but its fenced list is still valid.
         if let Some(at) = peer.open.iter().position(|(seq, _)| *seq == grant.seq) {
             let (_, sent_ms) = peer.open[at];
             peer.open.drain(..=at);
@@ -91,13 +97,13 @@ impl LeaseHolder {
         grant.fenced.clone()
     }
 
-    /// Until when `node` owes its lease: it is held while the clock shows less.
+    /// Returns the boot clock time at which the lease from `node` expires, or 0 if there is none.
     #[must_use]
     pub fn until_ms(&self, node: NodeId) -> u64 {
         self.peers.get(&node).map_or(0, |peer| peer.until_ms)
     }
 
-    /// The nodes that were asked.
+    /// Returns the nodes to which renewals have been sent.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.peers.keys().copied()
     }
@@ -108,15 +114,15 @@ impl LeaseHolder {
         self.peers.get(&node)?.heard_ms
     }
 
-    /// The connection to `to` is gone; what was asked on it is not answered any more.
-    /// Leases granted go on.
+    /// Forgets the unanswered renewals after the connection to `to` is lost. The lease already
+    /// granted stays valid.
     pub fn disconnected(&mut self, to: NodeId) {
         if let Some(peer) = self.peers.get_mut(&to) {
             peer.open.clear();
         }
     }
 
-    /// The node has left the cluster.
+    /// Removes a node that has left the cluster.
     pub fn forget(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }

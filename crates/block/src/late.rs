@@ -20,13 +20,13 @@ use std::{
     time::Duration,
 };
 
-/// The other end of a connection, as far as it can be seen without reading.
+/// The state of a connection's remote end, as far as it is visible without reading.
 pub trait Peer {
-    /// What it has done by now, unread bytes notwithstanding.
+    /// Returns whether the peer has hung up, even if unread bytes remain.
     fn hangup(&self) -> Hangup;
 
-    /// For how long its machine has answered nothing, although it was asked, where that can be
-    /// known; see [`Stream::silence`].
+    /// Returns how long the peer's host has left packets unanswered, if that is known. See
+    /// [`Stream::silence`].
     fn silence(&self) -> Option<Duration> {
         None
     }
@@ -42,12 +42,12 @@ impl Peer for Stream {
     }
 }
 
-/// A connection's place among those of this process, by its beginning: later ones are greater.
+/// The arrival order of a connection within this process. Later connections compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Arrival(u64);
 
 impl Arrival {
-    /// The next, which is later than all before.
+    /// Returns a value greater than all earlier ones.
     #[must_use]
     pub fn next() -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
@@ -56,8 +56,8 @@ impl Arrival {
     }
 }
 
-/// The connections of one device that may write, whichever frontend they came by. Cheap to clone;
-/// clones are the same.
+/// The connections that may write to one device, across all frontends. Clones are cheap and share
+/// state.
 #[derive(Clone, Default)]
 pub struct Writers {
     shared: Rc<Shared>,
@@ -66,9 +66,9 @@ pub struct Writers {
 #[derive(Default)]
 struct Shared {
     members: RefCell<Vec<Rc<Member>>>,
-    /// The newest connection that has written, also if it is gone by now.
+    /// The newest connection that has written, even if it has since closed.
     newest_writer: Cell<Option<Arrival>>,
-    /// Members whose peer hung up without saying so and that have not ended.
+    /// The number of registered connections whose peer hung up without an orderly disconnect.
     hung_up: Cell<usize>,
 }
 
@@ -81,14 +81,15 @@ struct Member {
     hung_up: Cell<bool>,
 }
 
-/// One of them, until it is dropped; that closes its session.
+/// One connection's entry in `Writers`. Dropping it closes the connection's session.
 pub struct Writer {
     shared: Rc<Shared>,
     member: Rc<Member>,
 }
 
 impl Writers {
-    /// A connection comes in; closed at once if it is too late to write.
+    /// Registers a connection. Its session is closed immediately if its peer has already hung up
+    /// and a newer connection has written.
     #[must_use]
     pub fn join(&self, arrival: Arrival, peer: Rc<dyn Peer>, session: Rc<Session>) -> Writer {
         if self.shared.newest_writer.get() > Some(arrival) && peer.hangup() != Hangup::No {
@@ -108,13 +109,14 @@ impl Writers {
 }
 
 impl Writer {
-    /// Its connection's place among the others.
+    /// Returns the connection's arrival order.
     #[must_use]
     pub fn arrival(&self) -> Arrival {
         self.member.arrival
     }
 
-    /// To be called before each request that changes data is handed to the device.
+    /// Closes the sessions of abandoned connections. Call it before submitting each request that
+    /// modifies data.
     pub fn before_write(&self) {
         let first = !self.member.wrote.replace(true);
         if !first && self.shared.hung_up.get() == 0 {
@@ -132,12 +134,12 @@ impl Writer {
         }
     }
 
-    /// The client said that it leaves.
+    /// Records an orderly disconnect, which exempts the connection's requests from fencing.
     pub fn leave_in_order(&self) {
         self.member.left_in_order.set(true);
     }
 
-    /// The peer hung up without that.
+    /// Records that the peer hung up without an orderly disconnect.
     pub fn hang_up(&self) {
         if !self.member.hung_up.replace(true) {
             self.shared.hung_up.set(self.shared.hung_up.get() + 1);

@@ -1,10 +1,9 @@
-//! The seam between what serves a volume to clients (NBD, iSCSI) and what
-//! carries requests out (the engine; later a proxy to the engine on another node).
+//! The interface between the frontends that serve a volume (NBD, iSCSI) and the devices that
+//! execute requests: a local engine, or a relay to an engine on another node.
 //!
-//! A frontend opens a [`Session`] for each client connection, submits
-//! [`Request`]s and finds [`Completion`]s in the session, in any order. Both
-//! sides live on the same shard thread; nothing here locks or allocates per
-//! request in steady state.
+//! A frontend opens a [`Session`] for each client connection, submits [`Request`]s, and collects
+//! [`Completion`]s from the session in any order. Both sides run on the same shard thread. In
+//! steady state, this layer takes no locks and does not allocate per request.
 
 mod generations;
 mod late;
@@ -18,12 +17,12 @@ pub use session::{Completion, Session, SessionId};
 
 use std::rc::Rc;
 
-/// What a frontend tells its clients about a volume.
+/// The size and I/O constraints of a volume, as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Geometry {
     /// Size in bytes; a multiple of `logical_block_bytes`.
     pub size_bytes: u64,
-    /// 512 or 4096: what offsets and lengths must be multiples of.
+    /// The required alignment of offsets and lengths: 512 or 4096.
     pub logical_block_bytes: u32,
     /// Smallest write that needs no read-modify-write.
     pub preferred_block_bytes: u32,
@@ -35,20 +34,20 @@ pub struct Geometry {
 
 /// A virtual block device.
 pub trait BlockDevice {
-    /// Its geometry now.
+    /// Returns the current geometry. The size changes when the volume is resized.
     fn geometry(&self) -> Geometry;
 
-    /// Starts a session. Dropping or closing it drops what was not yet
-    /// sequenced; what was, still takes effect.
+    /// Opens a session. Closing or dropping it discards the requests that are not sequenced yet,
+    /// that is, have no log sequence number (LSN). Sequenced writes still take effect.
     fn open(&self) -> Rc<Session>;
 
-    /// Hands a request over. Its end appears in `session`, exactly once unless
-    /// the session was closed first. Never blocks; the caller bounds how much it
-    /// has under way (`Request::charge_bytes`).
+    /// Submits a request. Its completion is delivered to `session` exactly once, unless the session
+    /// is closed first. The call never blocks, so the caller must limit its requests in flight (see
+    /// `Request::charge_bytes`).
     fn submit(&self, session: &Rc<Session>, request: Request);
 
-    /// A number that has changed when a request of any session has taken the space of blocks away; `None` if
-    /// that can happen unseen.
+    /// Returns a counter that changes whenever a request of any session deallocates blocks, or
+    /// `None` if this device cannot observe every deallocation.
     fn discards(&self) -> Option<u64> {
         None
     }

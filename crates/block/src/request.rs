@@ -6,120 +6,122 @@ use holdfast_types::{BLOCK_BYTES, RECORD_BYTES_MAX};
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
-/// Pieces of data in address order; together exactly the bytes asked for.
+/// Buffers in address order that together hold exactly the requested bytes.
 pub type Segments = SmallVec<[Buf; 2]>;
 
-/// What a request asks for. Offsets and lengths are in bytes and multiples of
-/// the volume's logical block size; the device checks them.
+/// A block operation. Offsets and lengths are in bytes and must be multiples of the volume's
+/// logical block size, which the device checks.
 #[derive(Debug)]
 pub enum Op {
-    /// Reads.
+    /// Reads a byte range.
     Read {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// The length in bytes.
         len: u32,
     },
-    /// Writes. Durable on a commit quorum when it completes, always.
+    /// Writes a byte range. On success, the data is always durable on a commit quorum.
     Write {
         /// First byte.
         offset: u64,
         /// The data.
         data: Payload,
     },
-    /// Writes if every byte that is there equals the one in `compare`, and changes nothing else.
-    /// No other change of these bytes comes between the comparison and the write.
+    /// Writes `data` only if the current contents equal `compare`. No other change to the range can
+    /// come between the comparison and the write.
     CompareAndWrite {
         /// First byte.
         offset: u64,
-        /// What has to be there; as long as the data.
+        /// The expected contents, of the same length as `data`.
         compare: Segments,
         /// The data.
         data: Payload,
     },
-    /// Completes when every write that completed before it is durable, which
-    /// acknowledged writes always are.
+    /// Completes when all previously completed writes are durable. Acknowledged writes already are,
+    /// so a flush causes no disk I/O.
     Flush,
     /// Fences the client's earlier connections ([`Generations`](crate::Generations)). When it
     /// succeeds, each of their writes has taken effect or never will.
     Identify(Identity),
-    /// Frees space; whole blocks read as zeroes afterwards, partial ones keep their bytes.
+    /// Deallocates a range. Whole blocks read as zeroes afterwards, and partially covered blocks
+    /// keep their contents.
     Discard {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// The length in bytes.
         len: u64,
     },
     /// Makes every byte read as zero.
     WriteZeroes {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// The length in bytes.
         len: u64,
         /// Keep space allocated instead of freeing it.
         keep_allocated: bool,
     },
-    /// Reports what is allocated.
+    /// Reports which parts of a range are allocated.
     Status {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// The length in bytes.
         len: u64,
         /// Only the first extent is wanted.
         one: bool,
     },
 }
 
-/// The order in which the engine's admission stage prefers requests.
+/// The priority class of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     /// Rebuilds, scrubs.
     Background,
-    /// Clients.
+    /// Client I/O.
     #[default]
     Normal,
 }
 
-/// What travels with a request beside its operation.
+/// The scheduling metadata of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Context {
-    /// When the frontend had it whole.
+    /// The time at which the frontend had received the complete request.
     pub arrived: Instant,
-    /// Preference at admission.
+    /// The priority class.
     pub priority: Priority,
-    /// Answered with [`BlockError::TimedOut`] when what it waits for has been away for so
-    /// long; `None` waits for ever.
+    /// The I/O timeout. The request fails with [`BlockError::TimedOut`] once the replicas that it
+    /// needs have been unavailable for this long. With `None` it waits indefinitely.
     pub patience: Option<Duration>,
 }
 
 /// A request of a session.
 #[derive(Debug)]
 pub struct Request {
-    /// The frontend's own number for it; comes back in the completion.
+    /// An identifier that the frontend chooses. The completion carries the same tag.
     pub tag: u64,
-    /// Context.
+    /// The arrival time, priority and timeout.
     pub context: Context,
     /// What to do.
     pub op: Op,
 }
 
-/// The data of a write, in buffers cut at multiples of 256 KiB of the volume's
-/// address space. Each buffer is 4096-aligned and starts at the block boundary
-/// at or below its first byte, so that whole blocks go to disk as they came;
-/// `lead` bytes before the data and the rest of the last block are room for the
-/// read-modify-write of partial blocks.
+/// The data of a write, split into buffers at multiples of 256 KiB of the volume offset, which is
+/// where log records are split.
+///
+/// Each buffer is 4096-aligned and starts at the block boundary at or below its first byte, so
+/// whole blocks can go to disk without being realigned. The `lead` bytes before the data and the
+/// rest of the last block are filled by the read-modify-write of partial blocks.
 #[derive(Debug)]
 pub struct Payload {
-    /// The buffers, unique to this request until sequenced.
+    /// The buffers. The request owns them exclusively until it is sequenced.
     pub pieces: SmallVec<[holdfast_io::BufMut; 1]>,
     /// Bytes before the first data byte in the first piece: `offset % 4096`.
     pub lead: usize,
-    /// Data bytes in all.
+    /// The total length of the data in bytes, without padding.
     pub len: usize,
 }
 
 impl Payload {
-    /// Room for `len` bytes that will be written at volume byte `offset`.
+    /// Allocates buffers for `len` bytes that will be written at volume offset `offset`.
     #[must_use]
     pub fn alloc(pool: &BufPool, offset: u64, len: usize) -> Self {
         let lead = (offset % BLOCK_BYTES as u64) as usize;
@@ -136,7 +138,7 @@ impl Payload {
         Self { pieces, lead, len }
     }
 
-    /// The data, to be read only from here on.
+    /// Converts the payload into read-only segments, without the padding.
     #[must_use]
     pub fn into_segments(self) -> Segments {
         let (mut skip, mut left) = (self.lead, self.len);
@@ -165,25 +167,25 @@ impl Payload {
 /// One run of equal allocation state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// Bytes.
+    /// The length in bytes.
     pub len: u64,
     /// Holds data. Otherwise it is a hole, and reads as zeroes.
     pub allocated: bool,
 }
 
-/// A request's success.
+/// The result of a successful request.
 #[derive(Debug)]
 pub enum Reply {
-    /// Write, compare-and-write, flush, discard, write-zeroes.
+    /// Success of a write, compare-and-write, flush, identify, discard or write-zeroes request.
     Done,
-    /// Read.
+    /// The data that a read returned.
     Data(Segments),
-    /// Status: extents from the request's offset, together at least one and at
-    /// most its length.
+    /// The extents that a status request found, starting at its offset. There is at least one, and
+    /// together they cover at most the requested length.
     Status(Vec<Extent>),
 }
 
-/// A request's failure.
+/// The reason why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
     /// Misaligned, or beyond the end.
@@ -192,13 +194,13 @@ pub enum BlockError {
     /// The volume or attachment is read-only.
     #[error("the volume is read-only")]
     ReadOnly,
-    /// No space on a commit quorum.
+    /// No commit quorum of replicas has enough free space.
     #[error("the disks that hold this volume are full")]
     NoSpace,
-    /// A device failed, or data failed its checksum everywhere.
+    /// A disk failed, or the data failed its checksum on every replica.
     #[error("the data could not be read or written")]
     Io,
-    /// What it waited for stayed away.
+    /// The replicas that the request needs were unavailable for longer than its timeout.
     #[error("the request timed out")]
     TimedOut,
     /// The engine is stopping or was fenced off.
@@ -207,14 +209,14 @@ pub enum BlockError {
     /// Not supported in this combination.
     #[error("not supported")]
     Unsupported,
-    /// What is there is not what a compare-and-write names. Nothing was written.
+    /// The current contents differ from what a compare-and-write expected. Nothing was written.
     #[error("the data at byte {at} of the request is not what it was compared with")]
     Miscompare {
-        /// The first byte that differs, counted from the request's first.
+        /// The offset of the first differing byte, relative to the start of the request.
         at: u32,
     },
-    /// A compare-and-write whose answer was lost. Nobody can tell whether it was carried out, and it is
-    /// not the same when it is done twice.
+    /// The reply to a compare-and-write was lost, so its outcome is unknown. It cannot be retried
+    /// automatically, because it is not idempotent.
     #[error("the answer was lost; the request may have been carried out")]
     Uncertain,
     /// The client has a newer connection than the one that sent [`Op::Identify`].
@@ -223,7 +225,7 @@ pub enum BlockError {
 }
 
 impl Request {
-    /// What the request counts for against its connection's bound, in bytes.
+    /// Returns the number of bytes that the request counts against its connection's limit.
     #[must_use]
     pub fn charge_bytes(&self) -> usize {
         match &self.op {

@@ -1,4 +1,4 @@
-//! A client connection as the device sees it.
+//! Sessions, which represent client connections to a device.
 
 use crate::{BlockError, Reply};
 use std::{
@@ -11,16 +11,16 @@ use std::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionId(pub u64);
 
-/// A request that ended.
+/// The outcome of a request.
 #[derive(Debug)]
 pub struct Completion {
     /// The request's tag.
     pub tag: u64,
-    /// Its end.
+    /// The reply, or the reason for the failure.
     pub result: Result<Reply, BlockError>,
 }
 
-/// Where a client connection's completions gather.
+/// The completion queue of one client connection.
 #[derive(Debug)]
 pub struct Session {
     id: SessionId,
@@ -41,13 +41,13 @@ impl Session {
         }
     }
 
-    /// Its name.
+    /// Returns the session's identifier.
     #[must_use]
     pub fn id(&self) -> SessionId {
         self.id
     }
 
-    /// The device's side: delivers a completion. Dropped if the session is closed.
+    /// Delivers a completion from the device. It is discarded if the session is closed.
     pub fn complete(&self, completion: Completion) {
         if self.closed.get() {
             return;
@@ -58,12 +58,12 @@ impl Session {
         }
     }
 
-    /// The frontend's side: the next completion, or `None` for now.
+    /// Returns the next completion to the frontend, or `None` if the queue is empty.
     pub fn try_next(&self) -> Option<Completion> {
         self.completions.borrow_mut().pop_front()
     }
 
-    /// The frontend's side: ready when a completion waits or the session is closed.
+    /// Returns `Ready` when a completion is queued or the session is closed.
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.closed.get() || !self.completions.borrow().is_empty() {
             return Poll::Ready(());
@@ -76,13 +76,15 @@ impl Session {
         Poll::Pending
     }
 
-    /// Whether the connection is gone; what is not yet sequenced is then dropped.
+    /// Returns whether the session is closed. The device drops the unsequenced requests of a closed
+    /// session.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closed.get()
     }
 
-    /// Ends the session from either side and wakes whoever waits on it.
+    /// Closes the session, discards queued completions and wakes the waiting task. Either side may
+    /// call it.
     pub fn close(&self) {
         self.closed.set(true);
         self.completions.borrow_mut().clear();

@@ -1,6 +1,7 @@
-//! The one stage that every request passes: checked, then kept in its session's
-//! queue until there is a place for it. A session that asks for more than its
-//! share waits; the others do not.
+//! Admission control, the first stage of every request.
+//!
+//! A request waits in its session's queue until the limits on requests in flight allow it to start,
+//! and is then validated. A session that exceeds its own limit does not delay other sessions.
 
 use super::ops::{Body, Compare, Fetch, Kind, OPS_MAX, Op, Part, Reserve, Stage, Write};
 use super::{
@@ -12,11 +13,11 @@ use holdfast_block::{BlockError, Op as Ask, Payload, Reply, Request, Segments, S
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Lsn};
 use holdfast_wire::Stamps;
 
-/// Largest read or write, in bytes: what NBD clients may assume when nothing
-/// was said (NBD protocol, "Block size constraints").
+/// The maximum size of a read or write in bytes. NBD clients may assume this limit if none was
+/// negotiated (NBD protocol, "Block size constraints").
 pub const REQUEST_BYTES_MAX: u32 = 32 << 20;
 
-/// Sets requests going: up to their reads, or until they wait for LSNs.
+/// Starts requests: it issues the reads that they need, or queues them for sequencing.
 pub(super) struct Admission<'a> {
     pub(super) volume: &'a Volume,
     pub(super) state: &'a State,
@@ -30,7 +31,8 @@ pub(super) struct Admission<'a> {
 }
 
 impl Admission<'_> {
-    /// Takes a new request; `true` if it did not have to wait, so that it may be ready for LSNs.
+    /// Accepts a new request. Returns `true` if it started immediately, in which case it may be
+    /// ready for sequencing.
     #[must_use]
     pub(super) fn request(&mut self, id: SessionId, request: Request) -> bool {
         if matches!(self.state.name(), StateName::Idle | StateName::Draining) {
@@ -50,7 +52,7 @@ impl Admission<'_> {
         false
     }
 
-    /// Starts waiting requests, one of each session in turn, while there is room.
+    /// Starts queued requests, round-robin across sessions, up to `OPS_MAX` in flight.
     pub(super) fn start_waiting(&mut self) {
         if !self.state.serves() {
             return;
@@ -62,7 +64,7 @@ impl Admission<'_> {
         }
     }
 
-    /// Checks a request and sets it going.
+    /// Validates a request and starts it.
     fn start(&mut self, session: SessionId, request: Request) {
         let tag = request.tag;
         let charge_bytes = request.charge_bytes();
@@ -82,7 +84,8 @@ impl Admission<'_> {
                 let len = len.min(super::STATUS_BYTES_MAX);
                 Kind::Status { fetch: Fetch::new(offset, len), one }
             }
-            // The older connection's session is closed by now. What it had sequenced commits first.
+            // For `Identify`, the older connection's session is already closed, and the records
+            // that it had sequenced must commit before the reply.
             Ask::Flush | Ask::Identify(_) if self.log.commit() >= self.log.last() => {
                 self.requests.tally.flushed(wait.until(self.time.now));
                 self.answers().answer(session, tag, Reply::Done);
@@ -143,7 +146,7 @@ impl Admission<'_> {
     }
 }
 
-/// A write that reads the blocks at its edges that it covers in part.
+/// Builds a write that first reads its first and last block if it covers them only partially.
 fn partial_write(offset: u64, len: u64, body: Body) -> Write {
     const BLOCK: u64 = BLOCK_BYTES as u64;
     let range = if len == 0 {
@@ -174,7 +177,8 @@ fn partial_write(offset: u64, len: u64, body: Body) -> Write {
     }
 }
 
-/// A write that reads everything it covers: what it covers of a block in part comes from there, too.
+/// Builds a compare-and-write. It reads its whole range, and that read also supplies the rest of
+/// any partially covered block.
 fn compare_and_write(offset: u64, with: Segments, data: Payload) -> Write {
     let len = data.len as u64;
     let mut write = partial_write(offset, len, Body::Filling(data.pieces));
@@ -183,7 +187,7 @@ fn compare_and_write(offset: u64, with: Segments, data: Payload) -> Write {
     write
 }
 
-/// A discard of the whole blocks inside.
+/// Builds a discard of the blocks that lie entirely within the range.
 fn discard(offset: u64, len: u64) -> Write {
     let start = offset.div_ceil(BLOCK_BYTES as u64);
     let end = (offset + len) / BLOCK_BYTES as u64;

@@ -1,11 +1,11 @@
-//! How requests end: answered, refused, or given up.
+//! Completes, rejects and aborts requests.
 
 use super::ops::{Kind, OpId, Stage};
 use super::{Command, Log, Output, Requests, Time};
 use holdfast_block::{BlockError, Reply, SessionId};
 use holdfast_types::Lsn;
 
-/// Ends requests, and tells their clients.
+/// Ends requests and emits their replies.
 pub(super) struct Answers<'a> {
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
@@ -14,18 +14,19 @@ pub(super) struct Answers<'a> {
 }
 
 impl Answers<'_> {
-    /// Answers a request that has nothing to wait for.
+    /// Replies to a request that succeeded without having to wait.
     pub(super) fn answer(&mut self, session: SessionId, tag: u64, reply: Reply) {
         self.out.push(Command::Reply { session, tag, result: Ok(reply) });
     }
 
-    /// Answers a request that never got under way.
+    /// Fails a request that was never started.
     pub(super) fn refuse(&mut self, session: SessionId, tag: u64, error: BlockError) {
         self.requests.tally.error();
         self.out.push(Command::Reply { session, tag, result: Err(error) });
     }
 
-    /// Ends a request: answers its client, if it is still there and waits.
+    /// Removes a request and replies to it, unless it was already answered or its session is
+    /// closed.
     pub(super) fn finish(&mut self, id: OpId, result: Result<Reply, BlockError>) {
         let Some(op) = self.requests.ops.remove(id) else { return };
         if let Kind::Write(write) = &op.kind {
@@ -40,7 +41,7 @@ impl Answers<'_> {
         }
     }
 
-    /// Answers a request's client before the request ends.
+    /// Fails a request to its client, but keeps tracking it because its records may still commit.
     fn answer_early(&mut self, id: OpId, error: BlockError) {
         let Some(op) = self.requests.ops.get_mut(id) else { return };
         op.answered = true;
@@ -64,7 +65,8 @@ impl Answers<'_> {
         }
     }
 
-    /// Ends a write of which a part is sequenced: nothing more of it will be.
+    /// Ends a partially sequenced write. The remainder is never sequenced, and `error` is reported
+    /// once the sequenced part has committed.
     pub(super) fn cut_short(&mut self, id: OpId, error: BlockError) {
         self.requests.queues.ready.retain(|ready| *ready != id);
         let Some(write) = self.requests.ops.write_mut(id) else { return };
@@ -80,9 +82,11 @@ impl Answers<'_> {
         }
     }
 
-    /// Gives up on a request as far as it is not sequenced. The part of a write
-    /// that is takes effect; its blocks stay guarded until it is committed. A client
-    /// that waited for long enough is told so, and that it may take effect.
+    /// Aborts the part of a request that is not sequenced.
+    ///
+    /// The sequenced part of a write still takes effect, and its blocks stay locked until it
+    /// commits. After a timeout the client gets the error immediately, although the write may take
+    /// effect later.
     pub(super) fn abandon(&mut self, id: OpId, error: BlockError) {
         if let Some(write) = self.requests.ops.write_mut(id) {
             let stage = write.stage;
@@ -103,7 +107,8 @@ impl Answers<'_> {
         self.finish(id, Err(error));
     }
 
-    /// A client is gone: what has no LSN yet is dropped, what has one takes effect.
+    /// Handles a closed session. Requests without an LSN are dropped, and sequenced records still
+    /// take effect.
     pub(super) fn session_closed(&mut self, id: SessionId) {
         self.requests.sessions.close(id);
         let ids: Vec<OpId> =
@@ -113,7 +118,7 @@ impl Answers<'_> {
         }
     }
 
-    /// Ends every request, under way or waiting.
+    /// Fails every request, whether in flight or queued.
     pub(super) fn fail_all(&mut self, error: BlockError) {
         let ids: Vec<OpId> = self.requests.ops.iter().map(|(id, _)| id).collect();
         for id in ids {

@@ -1,6 +1,7 @@
-//! Which handler hears of an event, and which ones of what follows from it. The order is all that is decided here.
+//! Routes each event to its handler, and each handler's result to the next handler. This module
+//! decides only the order of those calls.
 //!
-//! An `Err` says that the engine has to stop. Nothing else is done for that event.
+//! An `Err` means that the engine must stop. The event is then not processed any further.
 
 use super::{
     Attach, Command, Count, EngineCore, Event, Link, MemberId, MemberSet, StateName, StopReason,
@@ -136,8 +137,8 @@ impl EngineCore {
     }
 
     fn ask_for_space(&mut self, question: Question) {
-        // Order: a member knows what was sequenced on its credits before it sets more
-        // aside. Else it would promise the same slots twice.
+        // Send first: a member must see the records that were sequenced against its credits before
+        // it reserves more space. Otherwise it could promise the same slots twice.
         self.send();
         question.ask(self.log.window().spent(), &mut self.members, &mut self.out);
     }
@@ -164,8 +165,8 @@ impl EngineCore {
 
     fn trim(&mut self) {
         let slow = self.committer().trim();
-        // What is on the way to a slow member comes before the fence; its promise says
-        // what of it arrived.
+        // Appends in flight to a slow member arrive before the new fence, so its promise reports
+        // which of them it received.
         self.refence(slow);
     }
 
@@ -181,7 +182,8 @@ impl EngineCore {
         }
     }
 
-    /// Brings logs in line with the engine's; with them the epoch may start.
+    /// Reconciles these members' logs with the engine's, and starts the epoch if they complete a
+    /// quorum.
     fn level(&mut self, members: MemberSet) -> Result<(), StopReason> {
         for id in members.iter() {
             let count = self.recovery().level(id)?;
@@ -242,7 +244,7 @@ impl EngineCore {
         }
     }
 
-    /// Starts over with members that can be reached.
+    /// Resets these members' streams and fences them again. They must be reachable.
     fn refence(&mut self, members: MemberSet) {
         if members.is_empty() {
             return;
@@ -253,8 +255,10 @@ impl EngineCore {
         }
     }
 
-    /// A member goes, and what it was asked for is done without it. If the best log goes with it, fencing
-    /// begins anew. That happens once: those who leave for it find no best log to lose.
+    /// Moves a member to the link state `to`, and reissues or settles its outstanding requests.
+    ///
+    /// If it was the last holder of the best log during recovery, fencing restarts. This recurses
+    /// only once, because no best log is selected while the other members are fenced again.
     fn leave(&mut self, id: MemberId, to: Link) {
         if !self.members.leave(id, to, self.time.now) {
             return;
@@ -268,7 +272,7 @@ impl EngineCore {
         }
     }
 
-    /// The quorums are others now, or other members are among them.
+    /// Re-evaluates commit, trimming and recovery after the replica set has changed.
     fn quorum_moved(&mut self) -> Result<(), StopReason> {
         self.advance_commit();
         self.trim();
@@ -281,7 +285,8 @@ impl EngineCore {
         self.after_giving_up(count);
     }
 
-    /// The set in force may have a quorum where both sets had none.
+    /// After an abandoned set change, the current set alone may have a quorum that the joint
+    /// configuration lacked.
     fn after_giving_up(&mut self, count: Count) {
         if count == Count::Changed {
             self.advance_commit();
@@ -295,7 +300,7 @@ impl EngineCore {
         self.let_dropped_go();
     }
 
-    /// Forgets members that were dropped, as soon as no set names them.
+    /// Removes dropped members once no replica set includes them.
     fn let_dropped_go(&mut self) {
         if self.set.names_dropped() {
             self.give_up_change();

@@ -1,21 +1,25 @@
-//! Members come and go: one that can be reached is asked for its promise, one that refuses is asked
-//! again later or is lost, and without a quorum of the rest the engine stops.
+//! Fences members and handles their failures.
+//!
+//! The engine sends a fence to each reachable member, which replies with a durable promise to
+//! reject older epochs. A member that refuses is retried later or marked lost, depending on the
+//! reason. The engine stops if a member has promised a newer epoch, or if the remaining members
+//! cannot form a quorum.
 
 use super::{Command, Link, MemberId, MemberSet, Members, Output, ReplicaSet, Secrecy, StopReason};
 use super::{Time, Volume, member::Member};
 use holdfast_wire::{Fence, Refusal, StreamSession};
 use std::time::Instant;
 
-/// What is to become of a member.
+/// The link state change that a member's failure calls for.
 #[must_use]
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Verdict {
     AsItIs,
-    /// It is to leave, for now or for good.
+    /// The member moves to this state: `Down` (temporary) or `Lost`.
     Leaves(Link),
 }
 
-/// Asks members for their promises, and judges those that fail.
+/// Sends fences to members and classifies their refusals.
 pub(super) struct Fencer<'a> {
     pub(super) volume: &'a Volume,
     pub(super) time: &'a Time,
@@ -26,7 +30,7 @@ pub(super) struct Fencer<'a> {
 }
 
 impl Fencer<'_> {
-    /// Asks a member for its promise, on a stream of its own.
+    /// Sends a fence to a member under a new stream session.
     fn fence(&mut self, id: MemberId) {
         let Some(session) = self.members.open_stream(id, self.time.now) else { return };
         let Volume { id: volume, history, epoch, node, .. } = *self.volume;
@@ -36,7 +40,7 @@ impl Fencer<'_> {
 
     pub(super) fn member_up(&mut self, id: MemberId) {
         let Some(member) = self.members.get_mut(id) else { return };
-        // Its node has started anew, perhaps with a disk that works.
+        // The member's node may have restarted with a working disk.
         let heals = member.lost == Some(Refusal::DiskFailed);
         if member.is(Link::Down) || heals {
             member.lost = None;
@@ -46,14 +50,14 @@ impl Fencer<'_> {
 
     pub(super) fn member_down(&mut self, id: MemberId) -> Verdict {
         let Some(member) = self.members.get_mut(id) else { return Verdict::AsItIs };
-        // Whatever it refused, now it cannot be reached: it is asked when it can.
+        // The earlier refusal no longer matters. The member is fenced again when it reconnects.
         member.retry_never();
         member.refused = None;
         member.forget_credits();
         Verdict::Leaves(Link::Down)
     }
 
-    /// The member refuses an append.
+    /// Handles a refused append, unless it belongs to an earlier stream session.
     pub(super) fn refused(
         &mut self,
         id: MemberId,
@@ -69,7 +73,7 @@ impl Fencer<'_> {
         Ok(Verdict::AsItIs)
     }
 
-    /// The member refuses what it was asked for.
+    /// Classifies a refusal as permanent (the member is lost) or transient (it is retried).
     pub(super) fn member_refused(
         &mut self,
         id: MemberId,
@@ -82,7 +86,7 @@ impl Fencer<'_> {
             Refusal::History { .. } | Refusal::DiskFailed | Refusal::Encryption => {
                 self.member_lost(id, refusal)
             }
-            // What it was asked for may become possible: it is asked again.
+            // These conditions may clear, so the member is retried.
             Refusal::Fenced { .. }
             | Refusal::Mismatch { .. }
             | Refusal::Unknown
@@ -92,8 +96,9 @@ impl Fencer<'_> {
                 let now = self.time.now;
                 let Some(member) = self.members.get_mut(id) else { return Ok(Verdict::AsItIs) };
                 member.refused = Some(refusal);
-                // A replica below its promise has forgotten it, a suspect one that refuses does
-                // not know, and one that is not on its disk may be on one that is away.
+                // The member's promise no longer counts in three cases: it reports an older epoch
+                // and so has forgotten it, it is suspect and cannot tell, or the replica was not
+                // found and may be on a disk that is offline.
                 let forgot =
                     matches!(refusal, Refusal::Fenced { .. } | Refusal::Suspect | Refusal::Unknown);
                 member.has_promised &= !forgot;
@@ -125,15 +130,16 @@ impl Fencer<'_> {
 }
 
 impl Members {
-    /// Those to ask again: they refused some time ago, or their log was suspect. Out of
-    /// the set these start over.
+    /// Returns the members that are due for another fence, because they refused earlier or their
+    /// log was suspect. A suspect replica is rebuilt from scratch once it is out of the replica
+    /// set.
     pub(super) fn due_again(&self, now: Option<Instant>) -> MemberSet {
         let waits = |m: &Member| m.is(Link::Down) || m.is(Link::Behind) && m.suspect;
         self.which(|m| waits(m) && m.retry_is_due(now))
     }
 
-    /// The engine has to stop if those that may still count are no commit quorum, and would
-    /// be none of a set without one of the others either.
+    /// Returns a reason to stop if the members that are neither lost nor suspect cannot form a
+    /// commit quorum, even after one of the others is removed from the replica set.
     pub(super) fn check_quorum(
         &self,
         set: &ReplicaSet,

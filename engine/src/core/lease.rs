@@ -1,7 +1,8 @@
-//! Leases: reads are answered only while no other engine can have committed
-//! anything. As long as a commit quorum of members that have promised this epoch owe
-//! us a lease, none of them lets a later engine serve; and every later
-//! engine has to ask one of them.
+//! Read leases. The engine serves reads only while no other engine can have committed a write.
+//!
+//! That holds while it has unexpired leases from a commit quorum of members that promised its
+//! epoch. Any later engine must fence at least one of them, learns of the lease from it, and waits
+//! for the lease to expire before serving.
 
 use super::{Command, MemberId, Members, Output, Quorums, member::Member};
 use holdfast_types::Epoch;
@@ -14,15 +15,15 @@ impl Members {
         }
     }
 
-    /// The engine is done: whoever comes next need not wait for it.
+    /// Releases the leases, so that the next engine need not wait for them to expire.
     pub(super) fn release(&self, epoch: Epoch, out: &mut Output) {
         for member in self.iter().filter(|m| m.has_promised && m.is_reachable()) {
             out.push(Command::Release { member: member.id, epoch });
         }
     }
 
-    /// Whether reads may be answered at `now_ms`. A lease until then is over. That of a suspect
-    /// replica does not count: it may have lost a promise.
+    /// Returns whether reads may be served at `now_ms`. A lease that ends exactly then has expired.
+    /// A suspect replica's lease does not count, because the replica may have lost a promise.
     pub(super) fn is_leased(&self, quorums: Quorums, now_ms: u64) -> bool {
         let owed = |m: &Member| m.has_promised && !m.suspect && now_ms < m.lease_until_ms;
         let owing = self.which(owed);

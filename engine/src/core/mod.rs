@@ -1,26 +1,35 @@
-//! The engine's decisions, without I/O: [`Event`]s in, [`Command`]s out. It has
-//! no clock, no socket, no file and no async in it, so that the simulator drives
-//! the very code that ships.
+//! The engine as a state machine without I/O: it consumes [`Event`]s and emits [`Command`]s. It
+//! uses no clock, socket, file or async code, so the simulator runs the production logic.
 //!
-//! A request passes, in this order:
-//! 1. its session's queue (`admission`): validation, then a place among the
-//!    requests under way, which no single session can take all of;
-//! 2. for a write, `conflict`: it waits behind earlier writes of which one reads
-//!    a block (to fill in a part of it) that the other writes;
-//! 3. `write`: reads of partial blocks (`edge`), then room in the window and space on a
-//!    commit quorum (`space`), then its LSNs;
-//! 4. `replicate`: to every member at once; commit by quorum; the answer (`answers`).
+//! The engine acts like a Raft leader that stores nothing. A *member* is one of the volume's
+//! replicas. To *sequence* a write is to assign log sequence numbers (LSNs) to its records. The
+//! *window* is the tail of the log that the engine keeps in memory for replication.
 //!
-//! Reads (`read`) go to the nearest member that holds all that is committed, while
-//! leases (`lease`) say that no other engine serves; a bad copy of a block that one finds is
-//! written anew (`mend`). `fencing` and `recovery` lead from an epoch granted
-//! to a volume served; `catchup` brings members back that were away; `sets` takes members
-//! out of the replica set and in again, `roster` brings new ones and forgets old ones; `size` lets the volume grow.
-//! `encrypted` has all that is different for a volume with a key.
+//! A write passes through these stages:
 //!
-//! The state is in the parts that are the fields of [`EngineCore`]. An operation on several of them is a
-//! method of a handler, which borrows those that it needs (`handlers`). No handler calls up: it returns
-//! what follows, such as a commit that may move or a reason to stop, and `dispatch` takes that to the next.
+//! 1. `admission` queues it in its session until it may start, and validates it. No single session
+//!    can use up the limit on requests in flight.
+//! 2. `conflict` makes it wait for an earlier write if one of the two must read a block, for a
+//!    read-modify-write, that the other modifies.
+//! 3. `edge` completes partially covered blocks with the data read from a member.
+//! 4. `write` sequences it once the window has capacity and a commit quorum has free space
+//!    (`space`).
+//! 5. `replicate` sends the records to all members in parallel and commits them on a quorum.
+//! 6. `answers` replies to the client.
+//!
+//! A read (`read`) goes to the nearest member that holds every committed record, and only while
+//! leases (`lease`) guarantee that no other engine is serving. If it finds a corrupt copy of a
+//! block, `mend` repairs it.
+//!
+//! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
+//! resynchronizes members that fell behind. `sets` removes members from the replica set and adds
+//! them back, `roster` tracks new and dropped replicas, and `size` grows the volume. `encrypted`
+//! holds the logic specific to encrypted volumes.
+//!
+//! All state is in the fields of [`EngineCore`]. An operation on several fields is a method of a
+//! handler, a struct that borrows only the fields it needs (`handlers`). A handler never calls back
+//! into the engine. It returns the consequence, such as a commit LSN that may advance or a reason
+//! to stop, and `dispatch` passes that to the next handler.
 
 mod admission;
 mod answers;
@@ -104,7 +113,7 @@ use std::{fmt, time::Instant};
 use time::Time;
 use volume::Volume;
 
-/// Names a member of a volume's replica set within its engine; below [`MEMBERS_MAX`].
+/// Identifies a replica within its engine. The value is below [`MEMBERS_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u8);
 
@@ -144,7 +153,7 @@ impl EngineCore {
         }
     }
 
-    /// Takes an event.
+    /// Processes one event. Collect the resulting commands with `take_commands`.
     pub fn handle(&mut self, event: Event) {
         if self.state.name() == StateName::Stopped {
             if let Event::Request { session, request } = event {
@@ -158,8 +167,8 @@ impl EngineCore {
         }
     }
 
-    /// The end of a turn: lets waiting requests go on and sends what was
-    /// sequenced, one batch for each member.
+    /// Finishes a turn: resumes waiting requests and sends the newly sequenced records to each
+    /// member as a batch.
     pub fn flush(&mut self) {
         if matches!(self.state.name(), StateName::Idle | StateName::Stopped) {
             return;
@@ -169,12 +178,12 @@ impl EngineCore {
         }
     }
 
-    /// The commands since the last call, in order, appended to `into`.
+    /// Appends the commands emitted since the last call to `into`, in order.
     pub fn take_commands(&mut self, into: &mut Vec<Command>) {
         self.out.take(into);
     }
 
-    /// Takes an emptied list of records back for the next append.
+    /// Takes back an emptied record list, so that the next append can reuse its allocation.
     pub fn recycle(&mut self, records: Vec<Record>) {
         self.out.recycle(records);
     }

@@ -1,11 +1,11 @@
-//! Who counts: sets of members and the quorums among them.
+//! Member sets and quorum arithmetic, including joint quorums during a replica set change.
 
 use super::MemberId;
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use smallvec::SmallVec;
 
-/// Members a volume can have at a time, old and new ones of a change together.
+/// The maximum number of members of a volume, counting both the old and the new set of a change.
 pub const MEMBERS_MAX: u8 = 16;
 
 /// A set of members.
@@ -44,19 +44,19 @@ impl MemberSet {
         self.0 == 0
     }
 
-    /// Those in either.
+    /// Returns the members that are in either set.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Those in both.
+    /// Returns the members that are in both sets.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    /// Those not in `other`.
+    /// Returns the members that are not in `other`.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
@@ -83,8 +83,8 @@ fn bit(member: MemberId) -> u16 {
     1 << member.0
 }
 
-/// The replica set in force and, while a change is under way, the one to come:
-/// then whatever needs a quorum needs one of each.
+/// The current replica set and, during a change, the next one. While both exist, a quorum requires
+/// a majority of each, as in Raft's joint consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorums {
     current: MemberSet,
@@ -92,15 +92,18 @@ pub struct Quorums {
 }
 
 impl Quorums {
+    /// Creates the quorums of `current`, joint with `next` if it is given.
+    ///
     /// # Panics
-    /// If a set is empty.
+    ///
+    /// Panics if either set is empty.
     #[must_use]
     pub fn new(current: MemberSet, next: Option<MemberSet>) -> Self {
         assert!(!current.is_empty() && next.is_none_or(|set| !set.is_empty()), "empty replica set");
         Self { current, next }
     }
 
-    /// The set in force.
+    /// Returns the current replica set.
     #[must_use]
     pub fn current(self) -> MemberSet {
         self.current
@@ -149,7 +152,7 @@ fn majority(set: MemberSet) -> u32 {
     majority_of(set.len())
 }
 
-/// How many of so many members commit.
+/// Returns the size of a commit quorum in a set of `members` members.
 pub(super) fn majority_of(members: u32) -> u32 {
     members / 2 + 1
 }

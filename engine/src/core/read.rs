@@ -1,5 +1,6 @@
-//! Reads: at the commit LSN of the moment, from the nearest member that holds
-//! all that is committed; from the next one when that fails.
+//! The read path. A read is served at the current commit LSN by the nearest member that holds every
+//! committed record, preferring members that are not slow. If that member fails, the read is
+//! retried on the next. Client reads wait until a quorum's leases are held.
 
 use super::ops::{Fetch, Kind, OpId, Part, Write};
 use super::{Answers, Command, Link, Log, MemberId, Members, OpTag, Output, ReplicaSet, Requests};
@@ -10,12 +11,11 @@ use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 use holdfast_wire::Refusal;
 
-/// What one status request covers at most: bounds the time that a shard spends on
-/// it. The reply says how far it got, which is less where a member has very many
-/// extents to name.
+/// The maximum range of one status request, which bounds the time that a shard spends on it. The
+/// reply covers less if the range has very many extents.
 pub const STATUS_BYTES_MAX: u64 = 128 << 20;
 
-/// Reads for requests, and for writes that depend on what is there.
+/// Issues reads for read and status requests, and for writes that depend on existing data.
 pub(super) struct Reader<'a> {
     pub(super) volume: &'a Volume,
     pub(super) time: &'a Time,
@@ -28,11 +28,12 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Sends a request's read to the next member to try.
+    /// Sends a request's read to the best member not yet tried. Without a lease or a suitable
+    /// member the read is queued, and it fails once no candidate is left.
     pub(super) fn fetch(&mut self, id: OpId, part: Part) {
         let (at, epoch) = (self.log.commit(), self.volume.epoch);
-        // The reads of a sub-block write need no lease: if another engine took over,
-        // the write is not committed.
+        // A read-modify-write needs no lease for its reads: if another engine has taken over, the
+        // write cannot commit.
         let waits =
             part == Part::Whole && !self.members.is_leased(self.set.quorums(), self.time.boot_ms);
         if !waits && !self.expect_versions(id, part) {
@@ -55,7 +56,7 @@ impl Reader<'_> {
             self.members.iter().find(brisk).or_else(|| self.members.iter().find(complete));
         let Some(member) = nearest.map(|member| member.id) else {
             let tried = fetch.tried;
-            // One that is away may return; a client that cannot wait has a deadline.
+            // An unreachable member may return. A client that cannot wait sets a timeout.
             let hope = |member: &Member| {
                 let waits = member.is(Link::Streaming) || voters.contains(member.id);
                 waits && !member.is(Link::Lost) && !tried.contains(member.id)
@@ -78,7 +79,7 @@ impl Reader<'_> {
         });
     }
 
-    /// Tries again what found no complete member.
+    /// Retries the reads that were waiting for a lease or an up-to-date member.
     pub(super) fn retry_stalled(&mut self) {
         for _ in 0..self.requests.queues.stalled.len() {
             let Some((id, part)) = self.requests.queues.stalled.pop_front() else { return };
@@ -112,7 +113,8 @@ impl Reader<'_> {
                     let lead = (offset - range.start.offset()) as usize;
                     let data = trim(segments.data, lead, len as usize);
                     self.answers().finish(id, Ok(Reply::Data(data)));
-                    // Another member has it, as is known now. A write of a part heals it by itself.
+                    // A good copy exists, so repair the corrupt one. A read-modify-write needs no
+                    // repair, because it rewrites the block.
                     bad.into_iter().for_each(|block| self.mend_later(block));
                 }
                 Part::Head | Part::Tail => {
@@ -156,7 +158,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The read that `member` was asked for, if it is still the one asked.
+    /// Matches a reply to its pending read. Returns `None` if the read is no longer waiting for
+    /// `member`.
     fn answered(&mut self, member: MemberId, id: OpId, part: Part) -> Option<&Fetch> {
         let fetch = fetch_of(&mut self.requests.ops.get_mut(id)?.kind, part)?;
         if fetch.on != Some(member) {
@@ -167,7 +170,7 @@ impl Reader<'_> {
         Some(fetch)
     }
 
-    /// A member answers with an error: another is asked, unless the epoch is over.
+    /// Retries a failed read on another member, or stops the engine if a newer epoch has fenced it.
     fn failed(
         &mut self,
         member: MemberId,
@@ -205,7 +208,7 @@ impl Reader<'_> {
         self.fetch(id, part);
     }
 
-    /// A member went away: what it was asked for goes to another.
+    /// Reissues the reads that were pending on a member that has become unavailable.
     pub(super) fn fetches_left_by(&mut self, member: MemberId) {
         let mut left = Vec::new();
         for (id, op) in self.requests.ops.iter() {
@@ -260,7 +263,7 @@ fn bytes(segments: &ReadSegments) -> u64 {
     segments.iter().map(|segment| segment.len() as u64).sum()
 }
 
-/// The `len` bytes from `skip` on of what the segments hold.
+/// Narrows `segments` to the `len` bytes that start at offset `skip`.
 fn trim(mut segments: Segments, mut skip: usize, mut len: usize) -> Segments {
     segments.retain(|segment| {
         let start = skip.min(segment.len());
@@ -275,8 +278,8 @@ fn trim(mut segments: Segments, mut skip: usize, mut len: usize) -> Segments {
     segments
 }
 
-/// Extents of the `len` bytes that begin `skip` bytes into `blocks`, neighbours
-/// of the same state merged; only the first when `one`.
+/// Converts block extents to byte extents for the `len` bytes at offset `skip`, merging neighbours
+/// with the same state. With `one`, it returns only the first extent.
 pub(super) fn clip(blocks: &Extents, mut skip: u64, mut len: u64, one: bool) -> Vec<Extent> {
     let mut out: Vec<Extent> = Vec::new();
     for (count, allocated) in blocks.iter().copied() {

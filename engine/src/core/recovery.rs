@@ -1,6 +1,13 @@
-//! From an epoch granted to a volume served: promises, the best log, the others
-//! brought in line with it, the epoch's first record. `design.md` §3, *Attach
-//! and recovery*.
+//! Recovery: takes the engine from a newly granted epoch to serving the volume.
+//!
+//! 1. It collects promises until the fenced members intersect every commit quorum.
+//! 2. It adopts the best log among them, by last epoch and then last LSN. That log contains every
+//!    committed record.
+//! 3. It truncates each other log where it diverges from the best one. Members that lack records
+//!    older than the window catch up from a peer.
+//! 4. It appends the epoch's first record, whose commit also commits all earlier records.
+//! 5. It starts serving once that record is committed and the leases granted to earlier engines
+//!    have expired.
 
 use super::{Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
 use super::{State, StateName, StopReason, Time, Volume, member::Member};
@@ -8,17 +15,17 @@ use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, Epoch, EpochSpan, Lsn};
 use holdfast_wire::{Promise, Refusal, Truncate};
 
-/// What follows from an answer to a fence.
+/// The outcome of a member's reply to a fence.
 #[must_use]
 pub(super) enum Promised {
-    /// Nobody waits for it.
+    /// The reply is outdated and is ignored.
     Stale,
     Refused(Refusal),
-    /// The logs of these members can be compared with the engine's now.
+    /// These members' logs can now be reconciled with the engine's.
     Level(MemberSet),
 }
 
-/// Finds the best log, and brings the members' logs in line with it.
+/// Selects the best log and reconciles the members' logs with it.
 pub(super) struct Recovery<'a> {
     pub(super) volume: &'a Volume,
     pub(super) time: &'a Time,
@@ -69,9 +76,9 @@ impl Recovery<'_> {
         }))
     }
 
-    /// Once promises fence off every other engine, and the logs among them
-    /// intersect every commit quorum, the best log holds all that is committed.
-    /// Returns the members whose logs are to be compared with it.
+    /// Adopts the best log once the promises intersect every commit quorum, both with and without
+    /// the suspect members. No older engine can then commit, and the best log contains every
+    /// committed record. Returns the members whose logs must be reconciled with it.
     pub(super) fn choose_best_log(&mut self) -> Result<MemberSet, StopReason> {
         if self.state.name() != StateName::Fencing {
             return Ok(MemberSet::EMPTY);
@@ -93,7 +100,7 @@ impl Recovery<'_> {
                 false => (promise.last_epoch, promise.last_lsn),
             });
         let Some((id, best)) = best else { unreachable!("a quorum has a member") };
-        // What is applied is committed (I7).
+        // Every applied record is committed (invariant I7).
         let applied = self.members.iter().filter_map(|member| member.promise.as_ref());
         let applied = applied.map(|promise| promise.applied_lsn).max().unwrap_or(Lsn::ZERO);
         if best.last_lsn < best.fetched_lsn || best.last_lsn < self.log.commit() {
@@ -108,8 +115,8 @@ impl Recovery<'_> {
         Ok(promised)
     }
 
-    /// As long as nothing of this epoch is written, the best log may be another one:
-    /// when all that hold it are gone, those that are left are asked anew. Returns them.
+    /// Restarts fencing if every holder of the best log is gone. This is safe only before the
+    /// epoch's first record is written. Returns the remaining members, which must be fenced again.
     #[must_use]
     pub(super) fn choose_again(&mut self) -> Option<MemberSet> {
         if self.state.name() != StateName::Recovering {
@@ -128,8 +135,7 @@ impl Recovery<'_> {
         Some(self.members.which(|m| matches!(m.link(), Link::Truncating | Link::Behind)))
     }
 
-    /// Compares a promised member's log with the engine's and has it dropped
-    /// from where they part.
+    /// Compares a fenced member's log with the engine's, and truncates it where they diverge.
     pub(super) fn level(&mut self, id: MemberId) -> Result<Count, StopReason> {
         let (volume, epoch, last, now) =
             (self.volume.id, self.volume.epoch, self.log.last(), self.time.now);
@@ -165,8 +171,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// The member's log is a prefix of the engine's, up to before `next`: stream the
-    /// rest if it is here, else it has to be fetched.
+    /// Starts streaming to a member whose log, up to but excluding `next`, is a prefix of the
+    /// engine's. If `next` is older than the window, the member must catch up from a peer first.
     pub(super) fn join(&mut self, id: MemberId) -> Count {
         let (first, now) = (self.log.window().first(), self.time.now);
         let Some(member) = self.members.get_mut(id) else { return Count::Same };
@@ -186,7 +192,7 @@ impl Recovery<'_> {
         Count::Changed
     }
 
-    /// Writes the epoch's first record once it can be committed.
+    /// Appends the epoch's first record once a commit quorum is streaming.
     pub(super) fn start_epoch(&mut self) {
         if self.state.name() != StateName::Recovering
             || !self.set.quorums().commits(self.members.streaming())
@@ -197,8 +203,8 @@ impl Recovery<'_> {
         self.log.start_epoch(self.volume.epoch);
     }
 
-    /// Serves once the epoch's first records are committed and no earlier engine
-    /// can still be serving reads under a lease.
+    /// Starts serving once the epoch's first records are committed and no earlier engine can still
+    /// serve reads under a lease.
     pub(super) fn begin_to_serve(&mut self) {
         let started = self.log.commit() >= self.log.past().start_last()
             || active(Mutant::ServesBeforeEpochStart);
@@ -216,8 +222,8 @@ impl Recovery<'_> {
     }
 }
 
-/// Whether a promise can be true: its parts fit together. One that cannot says
-/// nothing about what the log lacks.
+/// Returns whether a promise is internally consistent. If it is not, the member's log is treated as
+/// suspect.
 fn is_coherent(promise: &Promise) -> bool {
     let Promise { last_lsn, last_epoch, epochs, .. } = promise;
     let ascending = epochs.windows(2).all(|w| w[0].epoch < w[1].epoch && w[0].first < w[1].first);
@@ -229,16 +235,16 @@ fn is_coherent(promise: &Promise) -> bool {
     ascending && inside && ends && begins && sizes && sane && *last_epoch <= promise.epoch
 }
 
-/// Logs forget the oldest epochs of their history: a member that was away for very many of
-/// them shares none that is left.
+/// Returns whether a member missed so many epochs that its history shares none with the engine's.
+/// This can happen because logs forget their oldest epochs.
 fn is_far_behind(spans: &[EpochSpan], promise: &Promise) -> bool {
     let shared = |span: &EpochSpan| promise.epochs.iter().any(|their| their.epoch == span.epoch);
     let oldest = spans.first().is_some_and(|span| span.first > promise.applied_lsn);
     oldest && !spans.iter().any(shared)
 }
 
-/// The last LSN up to which two logs are the same: the end, in the shorter one,
-/// of the highest epoch that both have records of (I2).
+/// Returns the last LSN at which the two logs agree. That is the end of their highest common epoch,
+/// in the log where that epoch ends first (invariant I2).
 fn divergence(spans: &[EpochSpan], last: Lsn, promise: &Promise) -> Lsn {
     if active(Mutant::EpochHistoryIgnored) {
         return last.min(promise.last_lsn);

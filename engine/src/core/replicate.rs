@@ -1,4 +1,5 @@
-//! Records to members, acknowledgements back, and the commit LSN from them.
+//! Replication: sends records to members, processes their acknowledgements, and advances the commit
+//! LSN.
 
 use super::{Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
 use super::{State, StateName, StopReason, Time, Volume, member::Member, window::payload_bytes};
@@ -7,15 +8,15 @@ use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::{Ack, Append, Credits, Record};
 use std::time::Duration;
 
-/// Payload of one append at most, unless it is a single record: bounds the frame
-/// that a remote member has to take in one piece.
+/// The maximum payload of an append with more than one record. It bounds the frame that a remote
+/// member must receive in one piece.
 pub const APPEND_BYTES_MAX: usize = 8 << 20;
 
-/// A member is told what is committed within so long after the last append to it, counted at
-/// the next turn: it only applies later, and a read names the LSN that it is at.
+/// The time after the last append at which a member is sent a separate commit notice, checked at
+/// the next turn. The delay only postpones applying, because each read carries its own commit LSN.
 pub(super) const COMMIT_NOTICE_AFTER: Duration = Duration::from_millis(50);
 
-/// Counts what members hold. It says what follows from that, and sends nothing.
+/// Tracks what each member holds durably and derives the commit LSN. It sends nothing.
 pub(super) struct Committer<'a> {
     pub(super) volume: &'a Volume,
     pub(super) time: &'a Time,
@@ -44,9 +45,11 @@ impl Committer<'_> {
         Ok(Count::Same)
     }
 
-    /// Commits what a quorum holds. Only records of this epoch commit by
-    /// counting; those before are committed by the epoch's first record.
-    /// Returns the first record that is committed now and was not before.
+    /// Advances the commit LSN to the highest LSN that a quorum holds, and returns the first newly
+    /// committed LSN.
+    ///
+    /// As in Raft, only records of the current epoch commit by counting replicas. Earlier records
+    /// commit together with the epoch's first record.
     #[must_use]
     pub(super) fn advance_commit(&mut self) -> Option<Lsn> {
         let members = &self.members;
@@ -70,9 +73,9 @@ impl Committer<'_> {
         Some(self.log.commit_up_to(held))
     }
 
-    /// Lets go of records that are committed and that no member needs: one that streams
-    /// has not confirmed them, or one that fetches will continue with them.
-    /// Returns the members that are too slow to be waited for.
+    /// Drops committed records from the window once no member needs them. A streaming member needs
+    /// the records that it has not acknowledged, and a member that is catching up needs those after
+    /// its target. Returns the streaming members that have fallen out of the window.
     #[must_use]
     pub(super) fn trim(&mut self) -> MemberSet {
         let needs = |member: &Member| match member.link() {
@@ -102,8 +105,8 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends every member what it has not been sent, as far as it has room. `true` if a stream
-    /// has begun: its member may serve reads that wait.
+    /// Sends each streaming member its unsent records, as far as its WAL credits allow. Returns
+    /// `true` if a new stream started, whose member may now serve stalled reads.
     #[must_use]
     pub(super) fn send(&mut self) -> bool {
         for id in self.members.streaming().iter() {
@@ -115,9 +118,9 @@ impl Sender<'_> {
         self.introduce()
     }
 
-    /// Tells a member what is committed, where nobody waits for the next append to say it: it
-    /// is worth a message of its own only to one on this node, where it is a call, to
-    /// one that cannot take the next append before it has applied more, and at the end of a burst.
+    /// Sends a separate commit notice if the next append should not be waited for. That applies to
+    /// a local member (the notice is a function call), to a member that must apply records before
+    /// it can accept more, while draining, and after a burst of writes has ended.
     fn tell_commit(&mut self, id: MemberId) {
         let (now, last) = (self.time.now, self.log.last());
         let draining = self.state.name() == StateName::Draining;
@@ -136,7 +139,8 @@ impl Sender<'_> {
         }
     }
 
-    /// The next records for a member: those that it has room for, as many as go into one append.
+    /// Returns the member's next batch of records, limited by its WAL credits and
+    /// `APPEND_BYTES_MAX`.
     fn next_batch(&mut self, id: MemberId) -> Option<Vec<Record>> {
         let member = self.members.get(id)?;
         if member.next > self.log.last() {
@@ -160,8 +164,8 @@ impl Sender<'_> {
         Some(records)
     }
 
-    /// A stream begins with an append also when there is nothing to send: the member learns
-    /// that its log is the engine's, and can serve reads and be fetched from.
+    /// Starts each new stream with an append, even an empty one. It confirms to the member that its
+    /// log matches the engine's, so that it can serve reads and act as a catch-up source.
     fn introduce(&mut self) -> bool {
         let strangers = self.members.which(|m| m.is(Link::Streaming) && !m.introduced);
         for id in strangers.iter() {
@@ -170,13 +174,13 @@ impl Sender<'_> {
         !strangers.is_empty()
     }
 
-    /// Sends no records, but what is committed, behind the member's last one.
+    /// Sends an empty append, which carries only the commit LSN.
     pub(super) fn append_nothing(&mut self, id: MemberId) {
         let records = self.out.list();
         self.append_records(id, records);
     }
 
-    /// Sends records behind the last one that the member was sent, and what is committed.
+    /// Sends `records`, which must follow the last record sent to the member, with the commit LSN.
     fn append_records(&mut self, id: MemberId, records: Vec<Record>) {
         let Some(member) = self.members.get_mut(id) else { return };
         let Some(prev_lsn) = member.next.prev() else { unreachable!("LSNs start at 1") };

@@ -1,6 +1,8 @@
-//! A write's way to its LSNs once its data is whole: room in the window, space on a
-//! commit quorum. An LSN is given only when nothing but the loss of a quorum can keep
-//! its record from being committed.
+//! Sequencing: splits a write whose data is complete into log records and assigns their LSNs.
+//!
+//! A record needs capacity in the engine's window, and both WAL space and free slots on a commit
+//! quorum. These are checked first, so that once a record has an LSN, only the loss of a quorum can
+//! prevent its commit.
 
 use super::ops::{Body, OpId, Stage, Write};
 use super::{Log, MemberSet, Members, Output, ReplicaSet, Requests, Secrecy, State, Volume};
@@ -9,21 +11,21 @@ use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, block_crc};
 use holdfast_wire::{BlockCrcs, Credits, RecordOp};
 
-/// Blocks of a write that get LSNs before it lets the next write have some: zeroes
-/// over a whole volume must not hold up everyone else's.
+/// A long write yields to the next write whenever it reaches a multiple of this block number, so
+/// that zeroing a whole volume does not block other writes.
 const SHARE_BLOCKS: u64 = (4 << 20) / BLOCK_BYTES as u64;
 
-/// What became of an attempt to sequence.
+/// The outcome of an attempt to sequence a write.
 enum Progress {
-    /// All of it has LSNs.
+    /// Every record of the write has an LSN.
     Done,
-    /// It had its share; others come first.
+    /// The write used up its share and moves to the back of the queue.
     Shared,
-    /// It must wait, and so must what is behind it.
+    /// The write must wait, and blocks the writes behind it.
     Stalled,
-    /// It waits for members to say whether there is space.
+    /// The write needs members to reserve space for it.
     Asks(Question),
-    /// It has ended meanwhile.
+    /// The write has already ended.
     Gone,
 }
 
@@ -68,7 +70,7 @@ impl Cut {
         }
     }
 
-    /// What a replica must be able to take.
+    /// Returns the space credits that the record consumes on a replica.
     fn cost(&self) -> Credits {
         match self.data {
             Source::None => Credits::of_discard(self.range),
@@ -98,7 +100,7 @@ impl Cut {
     }
 }
 
-/// Gives out LSNs.
+/// Assigns LSNs to writes and resizes.
 pub(super) struct Sequencer<'a> {
     pub(super) volume: &'a Volume,
     pub(super) state: &'a State,
@@ -111,8 +113,10 @@ pub(super) struct Sequencer<'a> {
 }
 
 impl Sequencer<'_> {
-    /// Gives LSNs to the writes that are ready, as far as window and space allow. It breaks off when
-    /// members have to be asked for space, and goes on with the next write when it is called again.
+    /// Sequences ready writes as far as the window and free space allow.
+    ///
+    /// It returns early with a `Question` if members must be asked to reserve space. The next call
+    /// continues with the following write.
     #[must_use]
     pub(super) fn sequence(&mut self) -> Option<Question> {
         if !self.state.serves() || self.set.is_short_of_copies() {
@@ -133,7 +137,7 @@ impl Sequencer<'_> {
         None
     }
 
-    /// Gives the size that is wanted an LSN.
+    /// Appends a resize record if the volume is to grow and a quorum is streaming.
     pub(super) fn sequence_size(&mut self) {
         if self.state.serves()
             && self.log.size().is_to_grow()
@@ -172,8 +176,9 @@ impl Sequencer<'_> {
                 if short.without(denied).is_empty()
                     && self.set.quorums().commits(streaming.and(space))
                 {
-                    // A quorum has slots, and some of it no room in the log: that comes by itself,
-                    // while those that said that they have no slots would say so again.
+                    // A quorum has free slots, but some of it lacks WAL space, which frees up
+                    // without intervention. Asking the members that denied slots again would not
+                    // help.
                     return Progress::Stalled;
                 }
                 let Some(write) = self.requests.ops.write_mut(id) else { return Progress::Gone };
@@ -181,8 +186,9 @@ impl Sequencer<'_> {
             }
             self.set_against(cost, granted);
             self.give_lsn(id, &cut);
-            // By the place, not by what this call gave: it may stall at any record. At
-            // the end it goes on, so that it is answered in the order of LSNs.
+            // Yield by block position, not by the amount sequenced in this call, because a call can
+            // stall at any record. Never yield after the last record, so that writes are queued for
+            // their replies in LSN order.
             let next = cut.range.end();
             let ends = self.requests.ops.write(id).is_none_or(|write| write.end() == next);
             if !ends && next.get().is_multiple_of(SHARE_BLOCKS) {
@@ -191,7 +197,8 @@ impl Sequencer<'_> {
         }
     }
 
-    /// The next record costs members that set space aside for it no further slots.
+    /// Raises the slot limit of the members that reserved space for the next record, so that it is
+    /// not charged to them twice.
     fn set_against(&mut self, cost: Credits, granted: MemberSet) {
         for id in granted.iter() {
             if let Some(member) = self.members.get_mut(id) {
@@ -228,7 +235,7 @@ impl Sequencer<'_> {
         self.requests.unreserve(id, self.out);
         let Some(write) = self.requests.ops.write_mut(id) else { return };
         write.stage = Stage::Sequenced;
-        // The records hold the data now; the buffers go with them.
+        // The records now own the data. Drop these references so the buffers are freed with them.
         match &mut write.body {
             Body::Data(pieces) => pieces.clear(),
             Body::Zero { head, tail, .. } => (*head, *tail) = (None, None),

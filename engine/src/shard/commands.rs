@@ -1,5 +1,5 @@
-//! What engines want, carried out: by calls where the replica is here, by messages where it is
-//! on another node.
+//! Executes an engine's commands: as function calls for the local replica, and as messages for
+//! replicas on other nodes.
 
 use super::{
     Now, Outlet,
@@ -9,7 +9,7 @@ use crate::core::{Command, MemberId, OpTag};
 use holdfast_replica::{Server, Shelf, Tag};
 use holdfast_wire::{StreamTag, ToReplica};
 
-/// A shelf's tag: which seat's call, and which call of it.
+/// Packs the volume's seat number and the engine's operation tag into a disk store tag.
 fn tag_of(seat: super::SeatNo, call: OpTag) -> Tag {
     Tag(u64::from(seat.0) << OpTag::BITS | call.0)
 }
@@ -20,7 +20,7 @@ pub(super) fn call_of(tag: Tag) -> (super::SeatNo, OpTag) {
     (super::SeatNo(seat), OpTag(tag.0 & ((1 << OpTag::BITS) - 1)))
 }
 
-/// Whom a command is for.
+/// Returns the member that a command is addressed to, if any.
 pub(super) fn member_of(command: &Command) -> Option<MemberId> {
     match command {
         Command::Fence { member, .. }
@@ -46,7 +46,7 @@ pub(super) fn member_of(command: &Command) -> Option<MemberId> {
 }
 
 impl Seat {
-    /// For the replica on this shard.
+    /// Executes a command on the local replica.
     pub(super) fn tell_here(
         &mut self,
         shelf: &mut Shelf,
@@ -72,7 +72,7 @@ impl Seat {
                 shelf.unreserve(tag_of(no, tag), volume, range)
             }
             Command::Fence { fence, .. } => {
-                // First, since it ends the streams that the promise fences off.
+                // The server goes first, because it closes the streams that this promise fences.
                 server.local_fence(&fence, shelf, now.boot_ms);
                 shelf.fence(tag_of(no, OpTag(0)), &fence);
             }
@@ -92,8 +92,8 @@ impl Seat {
         }
     }
 
-    /// For a member on another node. Without a stream it is void: the engine learns, or has
-    /// learned, that the member is down.
+    /// Sends a command to a remote member. Without an open stream the command is dropped, and the
+    /// engine learns separately that the member is down.
     pub(super) fn tell_elsewhere(
         &mut self,
         member: MemberId,
@@ -148,7 +148,7 @@ impl Seat {
         }
     }
 
-    /// For no member.
+    /// Executes a command that is not addressed to a member, such as a reply or a state change.
     pub(super) fn tell_others(&mut self, command: Command, outlet: &mut impl Outlet) {
         let no = self.desk.seat();
         match command {

@@ -1,5 +1,6 @@
-//! An attached volume as frontends on its shard see it: a block device, and what waits for its
-//! engine's next turn.
+//! The request queue of an attached volume (`Desk`), which sits between the frontends and the
+//! engine. It implements `BlockDevice`, tracks sessions and their generations, and holds requests
+//! and other events until the engine's next turn.
 
 use super::{
     agenda::{Agenda, SeatNo},
@@ -17,16 +18,16 @@ use std::{
     rc::Rc,
 };
 
-/// Whom the desk takes requests of.
+/// The sessions from which the queue accepts requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
     Everybody,
-    /// Those who are here: the engine has stopped, and its last answers are on their way.
+    /// Only existing sessions. The engine has stopped, and its last replies are being delivered.
     NobodyNew,
     Nobody,
 }
 
-/// See the module. Hand it to a frontend as `Rc<dyn BlockDevice>`.
+/// The request queue of an attached volume. Pass it to a frontend as `Rc<dyn BlockDevice>`.
 pub struct Desk {
     volume: VolumeId,
     seat: SeatNo,
@@ -40,13 +41,13 @@ pub struct Desk {
     sessions: RefCell<IdMap<SessionId, Rc<Session>>>,
     last_session: Cell<u64>,
     generations: RefCell<Generations>,
-    /// What the engine has not heard yet, in the order in which it came. Bounded by what the
-    /// sessions have under way, and by what one read of each member's stream brings.
+    /// Events that the engine has not processed, in arrival order. The queue is bounded by the
+    /// sessions' requests in flight plus one read from each member's stream.
     inbox: RefCell<VecDeque<Event>>,
     agenda: Rc<Agenda>,
-    /// For what it is on the agenda.
+    /// The kind of work for which the volume is on the run queue.
     listed: Cell<Moved>,
-    /// Nothing was due when that was looked at last, and the engine had no turn since.
+    /// The volume was idle at the last check, and its engine has not run since.
     rests: Cell<bool>,
 }
 
@@ -76,19 +77,19 @@ impl Desk {
         }
     }
 
-    /// Which volume.
+    /// Returns the volume's identifier.
     #[must_use]
     pub fn volume(&self) -> VolumeId {
         self.volume
     }
 
-    /// What its shard calls it.
+    /// Returns the volume's index within its shard.
     #[must_use]
     pub fn seat(&self) -> SeatNo {
         self.seat
     }
 
-    /// Committed size.
+    /// Returns the committed size in blocks.
     #[must_use]
     pub fn blocks(&self) -> u64 {
         self.blocks.get()
@@ -100,13 +101,13 @@ impl Desk {
         self.sessions.borrow().values().filter(|session| !session.is_closed()).count()
     }
 
-    /// What waits for the engine's next turn.
+    /// Returns the number of events queued for the engine's next turn.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.inbox.borrow().len()
     }
 
-    /// Whether nobody uses it, as far as is known without looking closely.
+    /// Returns whether the volume was idle at the last check and its engine has not run since.
     #[must_use]
     pub fn rests(&self) -> bool {
         self.rests.get()
@@ -116,19 +117,19 @@ impl Desk {
         self.rests.set(true);
     }
 
-    /// So many blocks are committed.
+    /// Records the committed size in blocks.
     pub(super) fn resized(&self, blocks: u64) {
         self.blocks.set(blocks);
     }
 
-    /// So many records of discards are committed.
+    /// Records the number of committed discard records.
     pub(super) fn discarded(&self, records: u64) {
         self.discards.set(records);
     }
 
-    /// Tells the engine something at its next turn.
+    /// Queues an event for the engine and schedules the volume.
     pub(super) fn tell(&self, event: Event) {
-        // Where nothing is being written, a flush changes as little as a read.
+        // With no writes in flight, a flush changes nothing and can take the read fast path.
         self.list_for(match &event {
             Event::Request { request: Request { op: Op::Read { .. } | Op::Flush, .. }, .. }
             | Event::ReadDone { result: Ok(_), .. } => Moved::Reads,
@@ -137,7 +138,7 @@ impl Desk {
         self.inbox.borrow_mut().push_back(event);
     }
 
-    /// Has the shard look at this volume.
+    /// Puts the volume on the shard's run queue.
     pub(super) fn list(&self) {
         self.list_for(Moved::More);
     }
@@ -148,20 +149,20 @@ impl Desk {
         }
     }
 
-    /// It is off the agenda: its engine has its turn, for this.
+    /// Marks the volume as taken off the run queue, and returns the kind of work it was queued for.
     pub(super) fn unlisted(&self) -> Moved {
-        // Not when it was listed: the time may be told between that and the turn.
+        // Cleared here and not when the volume is queued, because a tick may come in between.
         self.rests.set(false);
         self.listed.take()
     }
 
-    /// Whether a session has ended of which the engine does not know.
+    /// Returns whether a session has ended without the engine having been told.
     pub(super) fn misses_a_session(&self) -> bool {
         self.sessions.borrow().values().any(is_gone)
     }
 
-    /// Hands over what waits. Sessions that ended come first, so that nothing of theirs is
-    /// sequenced behind a newer session's requests.
+    /// Passes the queued events to `tell`. Closed sessions are reported first, so that none of
+    /// their requests is sequenced after those of a newer session.
     pub(super) fn hand_over(&self, mut tell: impl FnMut(Event)) {
         self.sessions.borrow_mut().retain(|id, session| {
             let gone = is_gone(session);
@@ -181,9 +182,9 @@ impl Desk {
         }
     }
 
-    /// Answers a request. One that is refused because the engine stops gets no answer: its
-    /// session is closed when what is under way has been answered, and a client that connects
-    /// again finds the volume wherever it is served then.
+    /// Delivers a reply. A request that fails because the engine is stopping gets none. Its session
+    /// is closed once the requests in flight are answered, and the client then reconnects to
+    /// wherever the volume is served.
     pub(super) fn reply(&self, session: SessionId, tag: u64, result: Result<Reply, BlockError>) {
         if matches!(result, Err(BlockError::Stopped)) {
             return;
@@ -193,21 +194,21 @@ impl Desk {
         }
     }
 
-    /// Ends all sessions; what they have under way is not answered any more.
+    /// Closes all sessions without answering their requests in flight.
     pub(super) fn close_sessions(&self) {
         for (_, session) in self.sessions.borrow_mut().drain() {
             session.close();
         }
     }
 
-    /// The engine has stopped.
+    /// Refuses new sessions, because the engine has stopped.
     pub(super) fn stop(&self) {
         if self.access.get() == Access::Everybody {
             self.access.set(Access::NobodyNew);
         }
     }
 
-    /// The engine is being let go of: nothing reaches it any more.
+    /// Closes all sessions and drops queued events, because the engine is being removed.
     pub(super) fn retire(&self) {
         self.access.set(Access::Nobody);
         self.close_sessions();
@@ -215,7 +216,7 @@ impl Desk {
     }
 }
 
-/// Whether nobody will ask anything in this session any more.
+/// Returns whether the session is closed or its frontend has dropped it.
 fn is_gone(session: &Rc<Session>) -> bool {
     session.is_closed() || Rc::strong_count(session) == 1
 }

@@ -1,11 +1,15 @@
-//! A shard without I/O: the replicas on its disks, the server that other nodes' engines talk
-//! to, the engines of the volumes attached here, and the leases that they live by.
+//! The shard as a state machine without I/O. It owns the replicas on the shard's disks, the server
+//! for other nodes' engines, the engines of locally attached volumes, and their leases.
 //!
-//! [`ShardCore`] is told what has come (a disk's completions, messages, requests, the time), and in
-//! its [turn](ShardCore::turn) decides until nothing moves. It has no clock, thread, socket or file:
-//! an [`Outlet`] carries out what it wants. The [runtime](crate::runtime) is one, the simulator is
-//! the other, so that whatever holds in the one holds in the other, the order of things included
-//! (`docs/adr/0018-one-shard-core.md`).
+//! The caller feeds [`ShardCore`] disk completions, messages, requests and the time. A
+//! [turn](ShardCore::turn) then processes them until no work remains. The core uses no clock,
+//! thread, socket or file, and performs all I/O through the [`Outlet`] trait. The
+//! [runtime](crate::runtime) and the simulator each implement that trait, so both run the same
+//! logic in the same order (`docs/adr/0018-one-shard-core.md`).
+//!
+//! In this module, a `Shelf` is the disk store that holds the replicas on one disk, and a `PlaceNo`
+//! is that disk's index. A `Seat` is an attached volume, its `Desk` is its request queue, and the
+//! `Agenda` is the run queue of volumes.
 
 mod agenda;
 mod attach;
@@ -48,29 +52,30 @@ use seat::Means;
 use seats::Seats;
 use std::{rc::Rc, time::Instant};
 
-/// The time of a turn, read after what it handles was received.
+/// The time of a turn. It must be read after the turn's input was received.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// What deadlines are counted on.
+    /// The monotonic time, used for deadlines.
     pub instant: Instant,
-    /// Milliseconds of the boot clock: what leases are counted on.
+    /// The boot clock in milliseconds, used for leases.
     pub boot_ms: u64,
 }
 
-/// What a shard is made for.
+/// The configuration of a shard.
 #[derive(Clone)]
 pub struct ShardConfig {
     /// The node that it belongs to.
     pub node: NodeId,
     /// Length of the leases that this node grants, in milliseconds.
     pub lease_ms: u64,
-    /// A member that has not streamed for so many milliseconds is proposed out of its set.
+    /// The time in milliseconds after which an engine proposes to remove a member that is not
+    /// streaming from the replica set.
     pub shrink_after_ms: u64,
-    /// Its buffers.
+    /// The pool for I/O buffers.
     pub pool: BufPool,
 }
 
-/// See the module.
+/// The state of one shard: its disk stores, replica server, engines and leases.
 pub struct ShardCore {
     node: NodeId,
     lease_ms: u64,
@@ -79,19 +84,19 @@ pub struct ShardCore {
     agenda: Rc<Agenda>,
     places: Places,
     seats: Seats,
-    /// What others ask of the replicas here.
+    /// Serves other nodes' requests to the local replicas.
     server: Server,
-    /// What this node's engines hold of other nodes.
+    /// The leases that this node's engines hold from other nodes.
     leases: LeaseHolder,
     inbound: Inbound,
     last_call: u64,
     ticks: u32,
-    /// Shelves were called, or have completed something, since the last turn.
+    /// The work that calls and completions have left for the disk stores since the last turn.
     touched: turn::Moved,
     buffers: Buffers,
 }
 
-/// Lists that every turn uses again.
+/// Vectors that are reused across turns to avoid allocation.
 #[derive(Default)]
 struct Buffers {
     events: Vec<replica::Event>,
@@ -101,7 +106,8 @@ struct Buffers {
 }
 
 impl ShardCore {
-    /// A shard without disks, of a node whose last process had ended by `started_ms`.
+    /// Creates a shard without disks. The node's previous process must have exited by the boot
+    /// clock time `started_ms`.
     #[must_use]
     pub fn new(config: ShardConfig, started_ms: u64) -> Self {
         let ShardConfig { node, lease_ms, shrink_after_ms, pool } = config;
@@ -123,30 +129,30 @@ impl ShardCore {
         }
     }
 
-    /// Says when a turn is due.
+    /// Returns the run queue, which signals when a turn is due.
     #[must_use]
     pub fn agenda(&self) -> &Rc<Agenda> {
         &self.agenda
     }
 
-    /// The disks here, each with its replicas.
+    /// Returns the disk stores with their disk indexes.
     pub fn shelves(&self) -> impl Iterator<Item = (PlaceNo, &Shelf)> {
         self.places.iter()
     }
 
-    /// Whether clients use any of them.
+    /// Returns whether clients are using any of the disk stores.
     #[must_use]
     pub fn has_clients(&self) -> bool {
         self.shelves().any(|(_, shelf)| shelf.has_clients())
     }
 
-    /// The disk in a place.
+    /// Returns the disk store at a disk index.
     #[must_use]
     pub fn shelf(&self, place: PlaceNo) -> Option<&Shelf> {
         self.places.get(place)
     }
 
-    /// Lets go of everything but the disks.
+    /// Consumes the shard and returns its disk stores.
     #[must_use]
     pub fn into_shelves(mut self) -> Vec<(PlaceNo, Shelf)> {
         let places: Vec<PlaceNo> = self.shelves().map(|(place, _)| place).collect();
@@ -159,8 +165,8 @@ impl ShardCore {
         self.server.pulls()
     }
 
-    /// Volumes of which a replica here may have promised what nobody knows: until
-    /// [`Self::floor_leases`] no lease is extended.
+    /// Returns the volumes whose local replica may have lost a promise. No lease is extended until
+    /// [`Self::floor_leases`] has been called for them.
     #[must_use]
     pub fn unfloored(&self) -> Vec<VolumeId> {
         self.server.unfloored()
@@ -171,7 +177,7 @@ impl ShardCore {
         Means { node, shrink_after_ms, pool: self.pool.clone(), agenda: self.agenda.clone() }
     }
 
-    /// A shelf was called outside of a turn: a turn is to look at what came of it.
+    /// Schedules a turn to process the effects of a call made to a disk store between turns.
     fn touch(&mut self) {
         self.touched = turn::Moved::More;
         self.agenda.wake();

@@ -1,26 +1,29 @@
-//! One turn of a shard, and so the order in which it hears of what has happened.
+//! One turn of the shard's event loop, and the order in which it processes events.
 //!
-//! ```text
-//!   disks' completions ─▶ shelves                      whoever runs the shard, before the turn
-//!   other nodes' messages ─▶ server ─▶ shelves         once
-//!   ┌▶ shelves' events ─▶ server, then engines
-//!   │  what the server says ─▶ connections; engines that are fenced off stop
-//!   │  requests, events ─▶ engines ─▶ shelves, streams, clients
-//!   └─ what shelves gathered ─▶ disks                  until nothing moves
-//! ```
+//! Before the turn, the caller passes disk completions to the disk stores. The turn passes other
+//! nodes' messages through the replica server once, and then repeats these steps until no work
+//! remains:
 //!
-//! - *The time comes first*, read when what the turn handles had been received: a lease covers a
-//!   read only if it lasts beyond the moment at which the read was asked for.
-//! - *Completions come before messages*, and both once: what comes meanwhile waits for the next
-//!   turn, so that connections have theirs, and what they bring goes into one write of the log.
-//! - *The server comes before the engines here.* A replica that has promised itself to an engine
-//!   elsewhere says so first, and the one here answers no read any more.
-//! - *Disks come last*, with all that the round has gathered, in one operation of the log and one
-//!   system call each. Streams send before: a commit waits for another node, whose way is the longer one.
-//! - *Reads take a short way.* While nothing else moves, engines and shelves look after nothing else: what time
-//!   alone brings, a tick starts, as when they are idle.
+//! 1. Disk store events go to the replica server, and then to the local engines.
+//! 2. The server's output goes to its connections, and local engines that were fenced stop.
+//! 3. Engines process their requests and events, and emit commands to disk stores, streams and
+//!    clients.
+//! 4. The streams send, and then the disk stores submit their batched I/O.
 //!
-//! A turn never waits. Clients take what they were given when it is over.
+//! The order has these reasons:
+//!
+//! - **The time is read after the input was received.** A lease covers a read only if it lasts
+//!   beyond the moment at which the read was requested.
+//! - **Completions precede messages, and each is taken once.** Later input waits for the next turn,
+//!   so that connection tasks get to run and their requests share one WAL write.
+//! - **The server precedes the local engines.** If a replica has promised itself to a remote
+//!   engine, the local engine learns of it before it can serve another read.
+//! - **Disk I/O comes last,** so that each iteration needs one WAL operation and one system call
+//!   per disk. Streams send first because a commit waits for a remote node, which takes longer.
+//! - **Reads take a fast path.** While there are only reads, engines and disk stores skip all other
+//!   work. The periodic tick starts time-driven work, as it does on an idle shard.
+//!
+//! A turn never blocks. Client tasks collect their completions after it ends.
 
 use super::{Now, Outlet, PlaceNo, SeatNo, ShardCore, commands::member_of};
 use crate::core::{Command, Event, StateName, StopReason};
@@ -28,22 +31,23 @@ use holdfast_io::Completion;
 use holdfast_replica as replica;
 use holdfast_wire::Credits;
 
-/// Times that shelves and engines answer each other within one turn: far more than any turn has,
-/// and a bound for a defect by which they would never stop.
+/// The maximum iterations in one turn. Normal turns need far fewer, so the limit only guards
+/// against a livelock.
 const ROUNDS_MAX: u32 = 1000;
 
 /// How a turn has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TurnEnd {
-    /// Nothing moves until something comes.
+    /// No work remains until new input arrives.
     Quiet,
-    /// Another one is wanted as soon as others have had theirs.
+    /// Work remains. The caller should run another turn after yielding to other tasks.
     More,
-    /// It was broken off, and the next one goes on: it may never have ended, which is a defect.
+    /// The turn reached the iteration limit, which indicates a bug. The next turn continues the
+    /// work.
     BrokenOff,
 }
 
-/// What has happened that shelves have to act on.
+/// The kind of work that is pending: none, only reads, or anything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Moved {
     #[default]
@@ -69,7 +73,7 @@ impl std::ops::BitOrAssign for Moved {
 }
 
 impl ShardCore {
-    /// Takes what a disk has completed since it was asked last. Before a turn.
+    /// Passes a disk's completions to its disk store, draining `done`. Call it before a turn.
     pub fn complete(&mut self, place: PlaceNo, done: &mut Vec<Completion>) {
         let mut shelf = self.places.get_mut(place);
         for completion in done.drain(..) {
@@ -80,7 +84,7 @@ impl ShardCore {
         }
     }
 
-    /// One turn; see the module.
+    /// Processes all pending input until no work remains, performing I/O through `outlet`.
     pub fn turn(&mut self, now: Now, outlet: &mut impl Outlet) -> TurnEnd {
         let mut moved = std::mem::take(&mut self.touched);
         moved |= Moved::more_if(self.take_arrivals(now, outlet));
@@ -113,7 +117,7 @@ impl ShardCore {
         TurnEnd::BrokenOff
     }
 
-    /// Passes on what the shelves say.
+    /// Routes the disk stores' events to the replica server and the local engines.
     fn hear_shelves(&mut self, now: Now, outlet: &mut impl Outlet) -> Moved {
         let (mut moved, mut changed) = (Moved::Nothing, false);
         let events = &mut self.buffers.events;
@@ -122,7 +126,7 @@ impl ShardCore {
             for event in events.drain(..) {
                 outlet.shelf_says(place, shelf, &event);
                 changed |= matches!(event, replica::Event::VolumeChanged { .. });
-                // Remote engines' first; the rest is for those here.
+                // The server takes the events for remote engines and returns those for local ones.
                 let here = self.server.event(event, shelf, now.boot_ms);
                 moved |=
                     Moved::by(matches!(here, Some(replica::Event::Read { result: Ok(_), .. })));
@@ -138,7 +142,7 @@ impl ShardCore {
         moved
     }
 
-    /// Lets one engine decide, and carries out what it decided.
+    /// Runs one engine on its queued events and executes the resulting commands.
     fn decide(&mut self, seat: SeatNo, now: Now, outlet: &mut impl Outlet) -> Moved {
         let Self { seats, places, server, leases, buffers, .. } = self;
         let Some(seat) = seats.get_mut(seat) else { return Moved::Nothing };
@@ -146,7 +150,8 @@ impl ShardCore {
         let mut shelf = seat.place().and_then(|place| places.get_mut(place));
         seat.engine.handle(Event::Tick { now: now.instant, boot_ms: now.boot_ms });
         if !is_short && let (Some(member), Some(shelf)) = (seat.local(), &shelf) {
-            // Exact: everything that this disk's engines sequenced before is in its shelf.
+            // These credits are exact, because the disk store has already received every record
+            // that local engines have sequenced for it.
             let held = shelf.credits_of(seat.desk.volume());
             let slots = held.slots.saturating_sub(server.slots_lent(shelf.disk_id()));
             let (as_of, credits) = (seat.engine.last_lsn(), Credits { slots, ..held });
@@ -164,8 +169,8 @@ impl ShardCore {
         seat.engine.take_commands(commands);
         outlet.engine_wants(&seat.engine, commands);
         if seat.engine.state() == StateName::Stopped && commands.iter().any(is_failure) {
-            // Clients learn nothing from an error that the next engine may not make;
-            // they come back and ask again.
+            // Close the sessions instead of returning errors. Clients reconnect and retry, and the
+            // next engine may succeed.
             seat.desk.close_sessions();
         }
         let is_of_read = |it: &Command| matches!(it, Command::Read { .. } | Command::Reply { .. });
@@ -185,7 +190,7 @@ impl ShardCore {
     }
 }
 
-/// Whether the engine has stopped without having been asked to.
+/// Returns whether the command reports that the engine stopped for a reason other than a detach.
 fn is_failure(command: &Command) -> bool {
     matches!(command, Command::Stopped { reason } if *reason != StopReason::Detached)
 }

@@ -1,16 +1,13 @@
-//! The connections of one device, as far as they must know of each other.
+//! The registry of one device's connections, and the operations that affect all of them.
 //!
-//! *Late writes* are kept out by [`Writers`].
-//!
-//! *Vanished clients.* A machine that loses power or network says nothing. Others
-//! may need the place of its connections: [`Connections::close_lost`].
-//!
-//! *Stopping.* [`Connections::stop`] makes every connection finish what it has
-//! begun and close.
-//!
-//! *Another device.* [`Connections::pause`] makes every connection finish what it has begun and keep the
-//! rest; [`Connections::go_on`] hands that, and all that comes, to the device that it is given. Clients notice
-//! nothing but a moment's wait.
+//! - **Late writes.** [`Writers`] closes abandoned connections before another connection writes.
+//! - **Dead clients.** A host that loses power or network does not close its connections, and they
+//!   count against the connection limit. [`Connections::close_lost`] closes them.
+//! - **Shutdown.** [`Connections::stop`] makes every connection finish its requests in flight and
+//!   close.
+//! - **Switching devices.** [`Connections::pause`] makes every connection finish its requests in
+//!   flight and hold back the rest. [`Connections::go_on`] resumes them on another device. Clients
+//!   see only a short delay, except that an identified connection is closed and must reconnect.
 
 use super::memory::{Memory, Purse, STALLED_MAX, Share, Watcher};
 use holdfast_block::{Arrival, BlockDevice, Peer, Session, Writer, Writers};
@@ -21,28 +18,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A client whose machine answers nothing for longer has vanished. TCP sends again what was
-/// not acknowledged after 0.2, 0.6, 1.4, 3, 6.2, 12.6 and 25.4 seconds: an interruption that is
-/// over by then costs no connection.
+/// The time after which a client whose host does not respond is considered dead. TCP retransmits
+/// after 0.2, 0.6, 1.4, 3, 6.2, 12.6 and 25.4 seconds, so a connection survives an outage that ends
+/// before the last of these.
 pub const SILENCE_MAX: Duration = Duration::from_secs(27);
 
-/// Why a session is closed that its client did not end.
+/// The reason why the server closed a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Closed {
-    /// The client's machine answers nothing any more; what was not yet sequenced was dropped.
+    /// The client's host stopped responding. Requests that had no LSN yet were dropped.
     #[error("the client's machine has not answered for {} s", SILENCE_MAX.as_secs())]
     Vanished,
-    /// The client kept memory that others waited for, and neither took its replies nor sent
-    /// the rest of a request.
+    /// The client held memory that other connections were waiting for, and neither read its replies
+    /// nor sent the rest of a request.
     #[error("the client moved nothing for {} s while others waited for the memory that it kept", STALLED_MAX.as_secs())]
     Stalled,
-    /// By the volume, or for a newer connection's writes.
+    /// The volume closed the session, or it was fenced before another connection's write.
     #[error("the session was closed by the volume")]
     ByVolume,
 }
 
-/// Registry of one device's connections on its shard. Cheap to clone; clones
-/// are the same registry.
+/// The registry of one device's connections on its shard. Clones are cheap and share state.
 #[derive(Clone, Default)]
 pub struct Connections {
     shared: Rc<Shared>,
@@ -51,26 +47,26 @@ pub struct Connections {
 #[derive(Default)]
 struct Shared {
     memory: Memory,
-    /// What they have borrowed of it together.
+    /// The memory that these connections have borrowed in total.
     share: Rc<Share>,
     members: RefCell<Vec<Rc<Member>>>,
     writers: Writers,
     course: RefCell<Course>,
-    /// Who waits until connections have ended or rest.
+    /// Tasks that wait for connections to close or to quiesce.
     watchers: RefCell<Vec<Waker>>,
 }
 
-/// What connections are to do.
+/// The directive that all connections of a device follow.
 #[derive(Clone, Default)]
 pub(crate) enum Course {
-    /// Go on with the device that they have.
+    /// Keep using the current device.
     #[default]
     Same,
-    /// Finish what they have begun, and keep the rest.
+    /// Finish the requests in flight and hold back new ones.
     Pause,
-    /// Go on with this device.
+    /// Switch to this device.
     With(Rc<dyn BlockDevice>),
-    /// Finish what they have begun, and close.
+    /// Finish the requests in flight and close.
     Stop,
 }
 
@@ -79,16 +75,16 @@ struct Member {
     peer: Rc<dyn Peer>,
     session: Rc<Session>,
     waker: RefCell<Option<Waker>>,
-    /// Why its session was closed, if that was decided here.
+    /// The reason for closing the session, if the registry closed it.
     closed: Cell<Option<Closed>>,
     borrows: Watcher,
-    /// Its machine was silent when it was last looked at.
+    /// The client's host had exceeded `SILENCE_MAX` at the previous check.
     silent: Cell<bool>,
-    /// Its device has nothing of it, and gets nothing.
+    /// The connection is quiesced: it has no requests in flight and submits none.
     rests: Cell<bool>,
 }
 
-/// A connection's membership; ends when dropped.
+/// A connection's registration. Dropping it removes the connection from the registry.
 pub(crate) struct Membership {
     shared: Rc<Shared>,
     member: Rc<Member>,
@@ -96,13 +92,13 @@ pub(crate) struct Membership {
 }
 
 impl Connections {
-    /// An empty registry; requests may take any memory.
+    /// Creates an empty registry without a memory limit.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty registry of a device whose requests share `memory` with others'.
+    /// Creates an empty registry whose requests share `memory` with other devices.
     #[must_use]
     pub fn sharing(memory: &Memory) -> Self {
         Self { shared: Rc::new(Shared { memory: memory.clone(), ..Shared::default() }) }
@@ -120,30 +116,30 @@ impl Connections {
         self.len() == 0
     }
 
-    /// Makes every connection, also future ones, read no further request, answer
-    /// those it has, and close. [`Self::idle`] tells when they have.
+    /// Makes every connection, including future ones, stop reading requests, answer those in
+    /// flight, and close. [`Self::idle`] waits for that.
     pub fn stop(&self) {
         self.steer(Course::Stop);
     }
 
-    /// Makes every connection, also future ones, hand no further request to the device.
-    /// [`Self::rest`] tells when all others are answered; then [`Self::go_on`].
+    /// Makes every connection, including future ones, stop submitting requests. Wait for those in
+    /// flight with [`Self::rest`], then resume with [`Self::go_on`].
     pub fn pause(&self) {
         self.steer(Course::Pause);
     }
 
-    /// Has every connection go on with this device, whether it was paused or not.
+    /// Switches every connection to `device`, and resumes it if it was paused.
     pub fn go_on(&self, device: Rc<dyn BlockDevice>) {
         self.steer(Course::With(device));
     }
 
-    /// Ends every connection at once, without answers to what is under way. A connection that is
-    /// still being admitted ends when it joins.
+    /// Closes every connection immediately, without answering requests in flight. A connection that
+    /// is still being admitted closes when it joins.
     pub fn close(&self) {
         *self.shared.course.borrow_mut() = Course::Stop;
         for member in self.shared.members.borrow().iter() {
             member.session.close();
-            // One that rests looks at its session only when it is woken here.
+            // A quiesced connection checks its session only if it is woken here.
             if let Some(waker) = member.waker.borrow_mut().take() {
                 waker.wake();
             }
@@ -163,13 +159,13 @@ impl Connections {
         }
     }
 
-    /// Ends when there is no connection. A client that does not take its replies
-    /// can hold this up: the caller sets a time limit, then drops the `serve` futures.
+    /// Waits until no connection is left. A client that does not read its replies can block this,
+    /// so the caller should apply a timeout and then drop the `serve` futures.
     pub async fn idle(&self) {
         self.wait_until(Self::is_empty).await;
     }
 
-    /// Ends when the device has nothing of any connection, after [`Self::pause`].
+    /// Waits, after [`Self::pause`], until no connection has a request in flight on the device.
     pub async fn rest(&self) {
         self.wait_until(|all| all.shared.members.borrow().iter().all(|one| one.rests.get())).await;
     }
@@ -188,9 +184,9 @@ impl Connections {
         .await;
     }
 
-    /// Closes the connections of clients whose machines have been silent for longer than
-    /// [`SILENCE_MAX`], and of those that keep memory from others and do nothing
-    /// ([`Memory`]). To be called every second or so: a system call for each connection.
+    /// Closes the connections whose host has been silent for longer than [`SILENCE_MAX`] at two
+    /// consecutive calls, and stalled connections that hold memory which others need ([`Memory`]).
+    /// Call it about once a second. It makes one system call per connection.
     pub fn close_lost(&self, now: Instant) {
         for member in self.shared.members.borrow().iter() {
             let silent = member.peer.silence().is_some_and(|silence| silence > SILENCE_MAX);
@@ -205,7 +201,7 @@ impl Connections {
         }
     }
 
-    /// A new connection's part of the memory.
+    /// Opens a memory budget for a new connection.
     pub(crate) fn purse(&self) -> Purse {
         self.shared.memory.open(self.shared.share.clone())
     }
@@ -233,7 +229,7 @@ impl Connections {
 }
 
 impl Membership {
-    /// What it may write.
+    /// Returns the connection's handle for fencing late writes.
     pub(crate) fn writer(&self) -> &Writer {
         &self.writer
     }
@@ -243,17 +239,17 @@ impl Membership {
         self.member.closed.get().unwrap_or(Closed::ByVolume)
     }
 
-    /// The same connection with another session.
+    /// Registers the same connection again with another session.
     pub(crate) fn renew(&self, session: Rc<Session>, purse: &Purse) -> Self {
         let connections = Connections { shared: self.shared.clone() };
         let peer = self.member.peer.clone();
         let renewed = connections.join(self.writer.arrival(), peer, session, purse);
-        // The task is the same.
+        // The same task serves the connection, so its waker carries over.
         *renewed.member.waker.borrow_mut() = self.member.waker.take();
         renewed
     }
 
-    /// What the device's connections are to do; `cx` is woken when that changes.
+    /// Returns the current directive, and registers `cx` to be woken when it changes.
     pub(crate) fn poll_course(&self, cx: &mut Context<'_>) -> Course {
         let mut waker = self.member.waker.borrow_mut();
         match &mut *waker {
@@ -263,12 +259,13 @@ impl Membership {
         self.shared.course.borrow().clone()
     }
 
-    /// Whether that was said.
+    /// Returns whether `set_rests` has been called since the directive last changed.
     pub(crate) fn rests(&self) -> bool {
         self.member.rests.get()
     }
 
-    /// The device has nothing of this connection, and gets nothing until it is told to go on.
+    /// Marks the connection as quiesced: it has no requests in flight and submits none until it is
+    /// resumed.
     pub(crate) fn set_rests(&self) {
         if !self.member.rests.replace(true) {
             self.shared.tell();

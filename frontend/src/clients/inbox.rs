@@ -1,20 +1,22 @@
-//! Bytes from the client: one large read brings many requests; the payload of a
-//! small write is copied from here once, that of a large one is read straight
-//! into the buffers that go to disk.
+//! The receive buffer of a client connection.
+//!
+//! One large read fetches many requests. The payload of a small write is copied once, from this
+//! buffer into aligned write buffers. The rest of a large payload is read directly into its write
+//! buffers.
 
 use holdfast_block::Payload;
 use smallvec::SmallVec;
 use std::io::IoSliceMut;
 
-/// Size of the receive buffer: sixty 4 KiB writes in one system call. Must hold
-/// what the handshake may have read ahead.
+/// The size of the receive buffer, enough for about sixty 4 KiB writes per system call. It must
+/// also hold any bytes that the handshake read ahead.
 pub(crate) const RECEIVE_BYTES: usize = 256 << 10;
-/// A payload of which so much is missing is read with little room for what
-/// follows it, so that the next payload, too, is read into place.
+/// If at least this much of a payload is missing, the read takes few bytes beyond it, so that the
+/// next payload is also read directly into its write buffers.
 const LARGE_BYTES: usize = 64 << 10;
-/// Room behind a large payload: for headers, not for data.
+/// The bytes to read beyond a large payload: enough for headers, but not for data.
 const BEHIND_LARGE_BYTES: usize = 512;
-/// Buffers of a payload that one read fills: 4 MiB, more than a socket holds.
+/// The maximum number of payload buffers per read. They total 4 MiB, more than a socket holds.
 const PARTS_MAX: usize = 16;
 
 /// A payload being received.
@@ -22,7 +24,7 @@ const PARTS_MAX: usize = 16;
 pub(crate) struct Filling {
     payload: Payload,
     filled: usize,
-    /// What comes now ends there.
+    /// The payload offset at which the current transfer ends.
     until: usize,
 }
 
@@ -32,16 +34,17 @@ impl Filling {
         Self { payload, filled: 0, until }
     }
 
-    /// Only so many of the bytes come now, and something else behind them.
+    /// Limits the current transfer to `bytes` bytes, for a payload that arrives in several parts.
     ///
     /// # Panics
-    /// If the payload has no room for them.
+    ///
+    /// Panics if that exceeds the unfilled part of the payload.
     pub(crate) fn expect(&mut self, bytes: usize) {
         assert!(bytes <= self.payload.len - self.filled, "more comes than there is room for");
         self.until = self.filled + bytes;
     }
 
-    /// Bytes still missing of what comes now.
+    /// Returns the number of bytes still missing from the current transfer.
     pub(crate) fn missing(&self) -> usize {
         self.until - self.filled
     }
@@ -51,12 +54,12 @@ impl Filling {
         self.payload
     }
 
-    /// The last `bytes` that came, in order.
+    /// Returns the most recently received `bytes` bytes, in order.
     pub(crate) fn latest(&mut self, bytes: usize) -> impl Iterator<Item = &mut [u8]> {
         between(&mut self.payload, self.filled - bytes, self.filled)
     }
 
-    /// Copies what comes now from the front of `bytes`; how many that were.
+    /// Copies from the front of `bytes` into the current transfer, and returns the number copied.
     pub(crate) fn put(&mut self, bytes: &[u8]) -> usize {
         let mut taken = 0;
         for part in self.rest() {
@@ -71,13 +74,13 @@ impl Filling {
         taken
     }
 
-    /// The places of the missing bytes, in order.
+    /// Returns the unfilled slices of the current transfer, in order.
     fn rest(&mut self) -> impl Iterator<Item = &mut [u8]> {
         between(&mut self.payload, self.filled, self.until)
     }
 }
 
-/// The places of a part of the data, in order; none is empty.
+/// Returns the non-empty slices that cover the payload range `from..to`, in order.
 fn between(payload: &mut Payload, from: usize, to: usize) -> impl Iterator<Item = &mut [u8]> {
     let (mut skip, mut left) = (from, to - from);
     payload.parts_mut().filter_map(move |part| {
@@ -89,7 +92,7 @@ fn between(payload: &mut Payload, from: usize, to: usize) -> impl Iterator<Item 
     })
 }
 
-/// Where received bytes go, in order.
+/// The destination buffers of one vectored read, in order.
 pub type Room<'a> = SmallVec<[IoSliceMut<'a>; PARTS_MAX + 1]>;
 
 /// The receive buffer.
@@ -98,20 +101,23 @@ pub(crate) struct Inbox {
     buffer: Box<[u8]>,
     start: usize,
     end: usize,
-    /// Bytes of the room last given that belong to a payload.
+    /// How many of the bytes that `room` last returned lie in payload buffers.
     direct: usize,
 }
 
 impl Inbox {
+    /// Creates a buffer that starts with the bytes that the handshake read ahead.
+    ///
     /// # Panics
-    /// If there are more `first` bytes than a handshake leaves.
+    ///
+    /// Panics if `first` is longer than `RECEIVE_BYTES`.
     pub(crate) fn new(first: &[u8]) -> Self {
         let mut buffer = vec![0; RECEIVE_BYTES].into_boxed_slice();
         buffer[..first.len()].copy_from_slice(first);
         Self { buffer, start: 0, end: first.len(), direct: 0 }
     }
 
-    /// What has been received and not been used.
+    /// Returns the bytes that have been received but not consumed.
     pub(crate) fn unread(&self) -> &[u8] {
         &self.buffer[self.start..self.end]
     }
@@ -122,15 +128,16 @@ impl Inbox {
         self.start += bytes;
     }
 
-    /// Copies what is there of a payload.
+    /// Moves buffered bytes into the payload that is being received.
     pub(crate) fn fill(&mut self, filling: &mut Filling) {
         self.start += filling.put(&self.buffer[self.start..self.end]);
     }
 
-    /// Room for one read: first for what is missing of a payload, then in the buffer.
-    /// Never empty.
+    /// Returns the buffers for one read: the missing part of the payload, if any, followed by free
+    /// space in the receive buffer. The list is never empty.
     ///
-    /// With a payload the buffer must be empty: its bytes come first.
+    /// If `filling` is given, the receive buffer must be empty, because buffered bytes belong to
+    /// the payload.
     pub(crate) fn room<'a>(&'a mut self, filling: Option<&'a mut Filling>) -> Room<'a> {
         self.make_room();
         self.direct = 0;
@@ -154,7 +161,8 @@ impl Inbox {
         room
     }
 
-    /// That many bytes were put into the room last given, for the same payload.
+    /// Records that `bytes` bytes were read into the buffers that `room` last returned. `filling`
+    /// must be the same as in that call.
     pub(crate) fn received(&mut self, bytes: usize, filling: Option<&mut Filling>) {
         let placed = bytes.min(self.direct);
         if let Some(filling) = filling {
@@ -165,8 +173,8 @@ impl Inbox {
         assert!(self.end <= self.buffer.len(), "more was received than there was room for");
     }
 
-    /// Moves what is unread to the front when the room behind it has run out.
-    /// That is at most a partial header, unless requests wait for admission.
+    /// Moves unread bytes to the front if they are few or the buffer is used up to its end. They
+    /// are at most a partial header, unless requests are waiting for admission.
     fn make_room(&mut self) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);

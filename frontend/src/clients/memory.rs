@@ -1,19 +1,23 @@
-//! Memory for the data of clients' requests, one bound for all connections of a shard.
+//! The memory budget for request data, shared by all connections of a shard.
 //!
-//! Every connection has [`OWN_BYTES`] for itself, beside its receive buffer: whatever others do,
-//! small requests go on.
-//! What does not fit there is borrowed as a whole before any byte of it is received: who
-//! has begun never waits for memory. When there is too little, requests wait in the order in
-//! which they came, and their clients are read from no further.
+//! Besides its receive buffer, each connection has a private allowance of [`OWN_BYTES`], so small
+//! requests make progress regardless of other clients. A request that does not fit borrows its full
+//! size from the shared pool before its payload is received, so it never waits for memory halfway.
+//! If the pool is short, requests wait in FIFO order and their connections are not read
+//! (backpressure).
 //!
-//! What is borrowed may be kept for long: writes that wait for a majority of replicas, replies
-//! that a client does not take. So a device borrows no more than it leaves to the others, and
-//! none, however stuck, takes all. What comes free is kept for the first in line, so that small
-//! requests do not overtake a large one for ever; but in every other second only, so that they do not
-//! wait for ever behind one for which there is not enough. A client that keeps others waiting while it
-//! neither takes its replies nor sends what it has announced loses its connection at last.
+//! Borrowed memory can be held for a long time, by writes that wait for a quorum or by replies that
+//! a client does not read. Three rules prevent starvation:
 //!
-//! All of it is on one thread: counting costs a few additions.
+//! - A device that has already borrowed gets more only while its earlier loans do not exceed what
+//!   would remain free. One stuck volume therefore cannot drain the pool.
+//! - Freed memory is reserved for the first waiter, so that small requests cannot starve a large
+//!   one. The reservation applies only every other second, so that a large request that does not
+//!   fit cannot starve small ones.
+//! - A client is eventually disconnected if it keeps others waiting while it neither reads its
+//!   replies nor sends the payload that it announced.
+//!
+//! All accounting is single-threaded and costs a few additions per request.
 
 use super::inbox::RECEIVE_BYTES;
 use std::{
@@ -24,15 +28,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What a connection has for itself: thirty-two requests of 4 KiB, or one as large as file
-/// systems usually make them.
+/// The private allowance of a connection: 32 requests of 4 KiB, or one request of the size that
+/// file systems typically issue.
 pub const OWN_BYTES: usize = 128 << 10;
-/// What a connection takes before it borrows anything.
+/// The fixed memory cost of a connection: its receive buffer and its private allowance.
 pub const CONNECTION_BYTES: usize = RECEIVE_BYTES + OWN_BYTES;
-/// A client that moves nothing for so long while others wait for what it keeps is disconnected.
+/// A client is disconnected if it transfers nothing for this long while others wait for memory that
+/// it holds.
 pub const STALLED_MAX: Duration = Duration::from_secs(30);
 
-/// Cheap to clone; clones share the same memory.
+/// The shared memory pool of a shard. Clones are cheap and refer to the same pool.
 #[derive(Clone, Debug)]
 pub struct Memory {
     pot: Rc<Pot>,
@@ -40,13 +45,13 @@ pub struct Memory {
 
 #[derive(Debug)]
 struct Pot {
-    /// Below zero when connections came while much was borrowed.
+    /// Free bytes. Negative if connections were opened while most of the pool was borrowed.
     free: Cell<isize>,
-    /// Connections that wait, in the order in which they came.
+    /// The waiting connections, in arrival order.
     queue: RefCell<VecDeque<Rc<Account>>>,
-    /// Counts rounds of looking through it.
+    /// The number of passes over the queue so far.
     rounds: Cell<u64>,
-    /// What comes free is kept for the first of them.
+    /// Whether freed memory is currently reserved for the first waiter.
     keeps: Cell<bool>,
 }
 
@@ -54,18 +59,19 @@ struct Pot {
 #[derive(Debug, Default)]
 pub(crate) struct Share {
     borrowed: Cell<usize>,
-    /// The last round in which one of them had to go on waiting: the others wait behind it.
+    /// The last queue pass in which one of these connections could not be served. The device's
+    /// other connections wait behind it in that pass.
     waits: Cell<u64>,
 }
 
-/// Where memory for a request was found.
+/// The source of a request's memory: the private allowance or the shared pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Own,
     Pot,
 }
 
-/// A connection's part. What it holds is given back when it is dropped.
+/// The memory budget of one connection. Dropping it returns everything that it holds.
 #[derive(Debug)]
 pub(crate) struct Purse(Rc<Account>);
 
@@ -75,22 +81,24 @@ struct Account {
     share: Rc<Share>,
     own: Cell<usize>,
     borrowed: Cell<usize>,
-    /// What it waits for; zero if for nothing.
+    /// The number of bytes that the connection is waiting for, or zero.
     wanted: Cell<usize>,
-    /// It has what it waited for, and has not noticed yet.
+    /// The wanted bytes were granted, but the connection has not collected them yet.
     granted: Cell<bool>,
     waker: RefCell<Option<Waker>>,
     /// Bytes moved to and from its client, as a counter that wraps around.
     moved: Cell<usize>,
-    /// The client has replies to take, or the rest of a request to send.
+    /// The server is waiting for the client to read replies or to send the rest of a request.
     is_clients_turn: Cell<bool>,
-    /// `moved` when it last changed, as far as was looked.
+    /// The value of `moved` that the stall check last saw, and the start of the stall timer.
     seen: Cell<Option<(usize, Instant)>>,
 }
 
 impl Memory {
-    /// So many bytes for connections and their requests. Whoever lets connections in leaves
-    /// room for the largest request beside [`CONNECTION_BYTES`] for each: it would wait for ever.
+    /// Creates a pool of `bytes` bytes for connections and their requests.
+    ///
+    /// The caller must limit connections so that the largest request still fits after
+    /// [`CONNECTION_BYTES`] is deducted for each. Otherwise that request would wait forever.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         let free = Cell::new(isize::try_from(bytes).unwrap_or(isize::MAX / 2));
@@ -99,8 +107,7 @@ impl Memory {
         Self { pot: Rc::new(Pot { free, queue, rounds, keeps }) }
     }
 
-    /// To be called every second: what was kept for the first in line is for everyone now, or the
-    /// other way round.
+    /// Toggles whether freed memory is reserved for the first waiter. Call it once a second.
     pub fn turn(&self) {
         self.pot.keeps.set(!self.pot.keeps.get());
         self.pot.serve_queue();
@@ -112,7 +119,7 @@ impl Memory {
         self.pot.free.get().max(0) as usize
     }
 
-    /// Connections that wait for some.
+    /// Returns the number of connections that are waiting for memory.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.pot.queue.borrow().len()
@@ -136,7 +143,7 @@ impl Memory {
 }
 
 impl Default for Memory {
-    /// Without a bound.
+    /// Creates a pool without a limit.
     fn default() -> Self {
         Self::new(usize::MAX)
     }
@@ -165,7 +172,7 @@ impl Pot {
         account.share.borrowed.set(account.share.borrowed.get() - bytes);
     }
 
-    /// Gives those who wait what they wait for, as far as there is enough.
+    /// Grants memory to waiting connections, in order, as far as it is available.
     fn serve_queue(&self) {
         let mut queue = self.queue.borrow_mut();
         if queue.is_empty() {
@@ -184,7 +191,8 @@ impl Pot {
             }
             if !self.fits(account, bytes) {
                 account.share.waits.set(round);
-                // A device that has borrowed waits for itself.
+                // Reserve nothing for a device that has loans: it waits for its own requests to
+                // end.
                 is_reserved = self.keeps.get() && account.share.borrowed.get() == 0;
                 return true;
             }
@@ -199,8 +207,8 @@ impl Pot {
 }
 
 impl Purse {
-    /// Memory for a request's data, if there is some now. If there is none the connection waits
-    /// for as much, and [`Self::poll`] tells when to ask again.
+    /// Allocates memory for a request's data. If there is not enough, it queues the connection and
+    /// returns `None`. [`Self::poll`] signals when to retry with the same size.
     pub(crate) fn take(&self, bytes: usize) -> Option<Source> {
         let account = &self.0;
         if account.own.get() + bytes <= OWN_BYTES {
@@ -225,8 +233,8 @@ impl Purse {
         })
     }
 
-    /// Memory for data that cannot wait, whether there is some or not. Whoever calls bounds how much
-    /// that is.
+    /// Allocates memory for data that cannot wait, overcommitting the pool if necessary. The caller
+    /// must bound the total.
     pub(crate) fn take_anyway(&self, bytes: usize) -> Source {
         let account = &self.0;
         if account.own.get() + bytes <= OWN_BYTES {
@@ -237,7 +245,7 @@ impl Purse {
         Source::Pot
     }
 
-    /// What [`Self::take`] gave is needed no longer.
+    /// Releases memory that [`Self::take`] allocated.
     pub(crate) fn give_back(&self, bytes: usize, source: Source) {
         let account = &self.0;
         match source {
@@ -249,7 +257,7 @@ impl Purse {
         }
     }
 
-    /// Ready when there is what the connection waits for.
+    /// Returns `Ready` once the memory that the connection is waiting for has been granted.
     pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let account = &self.0;
         if account.granted.get() {
@@ -265,7 +273,7 @@ impl Purse {
         Poll::Pending
     }
 
-    /// Waits for nothing any more.
+    /// Cancels the pending allocation, and returns the memory if it was already granted.
     pub(crate) fn resign(&self) {
         let account = &self.0;
         let wanted = account.wanted.replace(0);
@@ -280,17 +288,17 @@ impl Purse {
         account.pot.serve_queue();
     }
 
-    /// Bytes went to or came from the client.
+    /// Records bytes sent to or received from the client, for stall detection.
     pub(crate) fn moved(&self, bytes: usize) {
         self.0.moved.set(self.0.moved.get().wrapping_add(bytes));
     }
 
-    /// Whether it is for the client to take or to send something.
+    /// Records whether the server is waiting for the client to read or send.
     pub(crate) fn set_clients_turn(&self, is_so: bool) {
         self.0.is_clients_turn.set(is_so);
     }
 
-    /// Someone who looks at it from time to time.
+    /// Returns a handle for periodic stall checks.
     pub(crate) fn watcher(&self) -> Watcher {
         Watcher(self.0.clone())
     }
@@ -306,13 +314,13 @@ impl Drop for Purse {
     }
 }
 
-/// Looks at what a connection has borrowed.
+/// A handle that checks whether a connection has stalled while holding borrowed memory.
 #[derive(Debug)]
 pub(crate) struct Watcher(Rc<Account>);
 
 impl Watcher {
-    /// Whether the client keeps memory that others wait for, and has moved nothing for
-    /// [`STALLED_MAX`] although it could.
+    /// Returns whether the client holds memory that others are waiting for, and has transferred
+    /// nothing for [`STALLED_MAX`] although the server is waiting for it.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let account = &self.0;
         let idle = account.borrowed.get() == 0

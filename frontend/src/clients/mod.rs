@@ -1,6 +1,6 @@
-//! What every frontend has to do with its clients, whatever they speak: who is connected to a
-//! device ([`Connections`]), what their requests may take ([`Memory`]), and how bytes come from a
-//! socket to the buffers that go to disk.
+//! Client handling that all frontends share, independent of protocol: the registry of a device's
+//! connections ([`Connections`]), the memory budget for requests ([`Memory`]), and the receive path
+//! from a socket into aligned write buffers.
 
 mod connections;
 mod inbox;

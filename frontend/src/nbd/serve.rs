@@ -1,11 +1,12 @@
-//! The transmission over a socket: one future for each connection, on the shard of
-//! its volume.
+//! Runs the NBD transmission phase over a socket. Each connection is one future on the shard that
+//! owns its volume.
 //!
-//! One task handles both directions. Each time it is polled it queues the replies
-//! of what has completed, sends them with one write, reads what the client has
-//! sent with one read, and hands the requests in it to the device in the order in
-//! which they came. The device carries out all that a turn of the shard brought
-//! from all its connections together. What is decided, [`Transmission`] decides.
+//! One task handles both directions. When it is polled, it queues the replies of completed
+//! requests, sends them with one vectored write, reads from the client once, and submits the
+//! requests to the device in arrival order. The device batches the requests that all of its
+//! connections submit during one turn of the shard.
+//!
+//! This module does only socket I/O. The protocol logic is in [`Transmission`].
 
 use super::{End, Negotiated, Transmission};
 use crate::clients::Connections;
@@ -21,13 +22,15 @@ use std::{
     time::Instant,
 };
 
-/// Rounds of completing, sending and reading before other tasks of the shard get
-/// their turn.
+/// Maximum iterations of the complete, send and receive loop before the task yields to the shard's
+/// other tasks.
 const ROUNDS_MAX: usize = 4;
 
-/// Serves one connection until it ends. Runs on a `LocalSet` of the shard that
-/// owns `device`; never returns before the session is closed. Dropping the
-/// future closes the connection and its session at once.
+/// Serves one connection until it ends, and returns the reason.
+///
+/// The future must run on a `LocalSet` of the shard that owns `device`. The session is always
+/// closed by the time it returns. Dropping the future closes the connection and its session
+/// immediately.
 pub async fn serve(
     stream: Stream,
     negotiated: Negotiated,
@@ -44,9 +47,9 @@ pub async fn serve(
 struct Connection {
     stream: Rc<Stream>,
     transmission: Transmission,
-    /// Reading may yield something.
+    /// The socket may have data to read.
     readable: bool,
-    /// The socket may take something.
+    /// The socket may have space in its send buffer.
     writable: bool,
 }
 
@@ -62,8 +65,8 @@ impl Connection {
         }
     }
 
-    /// Whether everything that could be done has been done and a wake-up will
-    /// come; the error is the end.
+    /// Runs the I/O loop. Returns `true` if no work remains and a waker is registered, `false` if
+    /// the iteration limit was reached, and `Err` if the connection has ended.
     fn rounds(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let course = self.transmission.membership().poll_course(cx);
         self.transmission.steer(&course);
@@ -73,7 +76,7 @@ impl Connection {
             }
             let mut moved = self.transmission.complete();
             if moved {
-                // The last answer may have been what a change of the device waited for.
+                // A switch to another device may have been waiting for this last completion.
                 self.transmission.steer(&course);
             }
             moved |= self.send()?;
@@ -81,7 +84,7 @@ impl Connection {
             if let Some(end) = self.transmission.ended() {
                 return Err(end);
             }
-            // A reply that needed no device is sent in the next round.
+            // A reply that did not involve the device is sent in the next iteration.
             moved |= self.writable && self.transmission.has_output();
             if !moved && self.wait(cx)? {
                 return Ok(true);
@@ -90,7 +93,7 @@ impl Connection {
         Ok(false)
     }
 
-    /// Arranges to be woken; false if there is something to do at once.
+    /// Registers the task's waker. Returns `false` if there is work to do immediately.
     fn wait(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let transmission = &self.transmission;
         transmission.rests();
@@ -109,9 +112,9 @@ impl Connection {
             return Ok(idle && !self.readable);
         }
         idle &= transmission.poll_memory(cx).is_pending();
-        // Nothing is read, but whether the client is still there must be known.
-        // The first round may find only unread requests; forgotten, they are no
-        // news any more, and the second waits for some. That they are there, this remembers.
+        // Backpressure stops reads, but a hang-up must still be detected. The first iteration may
+        // see readiness that is due only to unread requests. Clearing it lets the second iteration
+        // wait for a new event. `self.readable` remembers that the unread requests are there.
         self.readable = true;
         for _ in 0..2 {
             if transmission.membership().writer().has_hung_up() {
@@ -130,7 +133,7 @@ impl Connection {
         Ok(idle)
     }
 
-    /// Sends what is queued; whether anything was sent.
+    /// Sends queued replies. Returns whether any bytes were sent.
     fn send(&mut self) -> Result<bool, End> {
         let mut moved = false;
         while self.writable && self.transmission.has_output() {
@@ -142,7 +145,8 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => match self.transmission.leaving() {
-                    // Its requests are carried out; it just does not want to know.
+                    // After `NBD_CMD_DISC` the requests still execute, but the replies may be
+                    // dropped.
                     Some(End::Disconnected) => total,
                     _ => return Err(End::Lost),
                 },
@@ -157,8 +161,8 @@ impl Connection {
         Ok(moved)
     }
 
-    /// Reads once, if there is anything to read and room for it, and hands over
-    /// all requests that are there; whether the device was handed any.
+    /// Reads once from the socket, unless backpressure applies, and submits every complete request.
+    /// Returns whether it submitted a request or reached the end of the stream.
     fn receive(&mut self) -> Result<bool, End> {
         let mut moved = false;
         if self.transmission.is_full() {
@@ -183,7 +187,7 @@ impl Connection {
             Err(_) => return Err(End::Lost),
         };
         if received < wanted {
-            // The socket is empty.
+            // A short read means that the socket is drained.
             self.stream.forget_readable();
             self.readable = false;
         }
@@ -191,7 +195,7 @@ impl Connection {
         Ok(self.transmission.take_requests(Instant::now())? || moved)
     }
 
-    /// The client sends no more.
+    /// Handles end of file. After a half-close, the requests already received are still answered.
     fn end_of_stream(&mut self) -> Result<(), End> {
         if self.stream.hangup() == Hangup::Full {
             return Err(End::Lost);
@@ -202,7 +206,7 @@ impl Connection {
     }
 }
 
-/// Readiness as a truth value; an error means that the socket is of no more use.
+/// Converts a readiness poll to a boolean. An I/O error ends the connection.
 fn ready(poll: Poll<io::Result<()>>) -> Result<bool, End> {
     match poll {
         Poll::Ready(Ok(())) => Ok(true),

@@ -1,17 +1,18 @@
-//! The transmission without I/O: bytes of the client in, requests to the device out;
-//! what the device has completed in, bytes for the client out.
+//! The NBD transmission phase as a state machine without I/O.
 //!
-//! Whoever has the connection drives it, in rounds:
+//! `Transmission` parses the client's bytes into device requests and encodes the device's
+//! completions as replies. It never touches the socket, so the simulator and the fuzzer run the
+//! same code as [`serve`](super::serve()). The owner of the connection drives it in a loop:
 //!
-//! ```text
-//! complete ─ gather, send, sent ─ take_requests ─ room, receive, received ─ take_requests
-//! ```
+//! 1. `complete` queues the replies of completed requests.
+//! 2. `gather` returns the bytes to send, and `sent` reports how many were sent.
+//! 3. `take_requests` submits buffered requests that were waiting for admission.
+//! 4. `room` returns buffers to read into, and `received` reports how many bytes arrived.
+//! 5. `take_requests` submits the new requests.
 //!
-//! [`serve`](super::serve()) does so with a socket on a shard, the simulator with its
-//! network, a fuzzer with whatever comes to its mind. Requests go to the device in
-//! the order in which they came, replies to the client in the order of completion.
-//! What is under way is bounded ([`InFlight`]): at the bound nothing is read
-//! ([`Transmission::is_full`]), and only this client waits.
+//! Requests reach the device in arrival order, and replies reach the client in completion order.
+//! [`InFlight`] limits the requests in flight. At the limit, the connection is no longer read
+//! ([`Transmission::is_full`]), so the backpressure affects only this client.
 
 mod course;
 
@@ -40,35 +41,37 @@ use std::{
     time::Instant,
 };
 
-/// How a transmission ended.
+/// The reason why a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum End {
-    /// The client said `NBD_CMD_DISC`; everything before it was carried out.
+    /// The client sent `NBD_CMD_DISC`. Every earlier request was executed.
     #[error("the client disconnected")]
     Disconnected,
-    /// The client closed its side without it; what it had sent was carried out.
+    /// The client half-closed the connection without `NBD_CMD_DISC`. Every request that it had sent
+    /// in full was executed.
     #[error("the client closed the connection")]
     Closed,
-    /// The client is gone; what was not yet sequenced was dropped.
+    /// The connection broke. Requests that had no LSN yet were dropped.
     #[error("the connection was lost")]
     Lost,
-    /// The client's machine answers nothing any more; what was not yet sequenced was dropped.
+    /// The client's host stopped responding. Requests that had no LSN yet were dropped.
     #[error("{}", Closed::Vanished)]
     Vanished,
-    /// The client kept memory that others waited for, and neither took its replies nor sent
-    /// the rest of a request.
+    /// The client held memory that other connections were waiting for, and neither read its replies
+    /// nor sent the rest of a request.
     #[error("{}", Closed::Stalled)]
     Stalled,
-    /// The session was closed: by the volume, or for a newer connection's writes.
+    /// The session was closed, either by the volume or to fence it before another connection's
+    /// write.
     #[error("{}", Closed::ByVolume)]
     SessionClosed,
-    /// [`Connections::stop`]; what had been read was carried out.
+    /// [`Connections::stop`] was called. The requests that had been accepted were executed.
     #[error("the server is stopping")]
     Stopped,
     /// The device refused the identity of the connection, or is no longer the one that admitted it.
     #[error("the client has to identify itself on a new connection")]
     Unidentified,
-    /// The client broke the protocol in a way that has no error reply.
+    /// The client committed a protocol violation for which NBD has no error reply.
     #[error("the client broke the protocol: {0}")]
     Violation(&'static str),
 }
@@ -87,11 +90,12 @@ impl From<Closed> for End {
 #[derive(Debug)]
 enum Partial {
     None,
-    /// A write, and what has to be there before if that matters.
+    /// A write whose data is being received. A compare-and-write also has its expected data here.
     Fill(Tag, Filling, Option<Segments>),
-    /// What has to be there before a write; its data follows.
+    /// A compare-and-write whose expected data is being received. The data to write follows.
     Compare(Tag, Filling),
-    /// A refused request: as many bytes are still to be dropped, then this is the answer.
+    /// A rejected request, with the number of payload bytes still to discard and the error to send
+    /// afterwards.
     Drop(Tag, usize, Errno),
 }
 
@@ -105,18 +109,18 @@ impl Partial {
     }
 }
 
-/// How far a payload has come.
+/// The progress of receiving a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Carried {
-    /// Bytes of it are still to come.
+    /// More payload bytes are expected.
     Missing,
-    /// There is none, or it is whole; the next header may be looked at.
+    /// The payload is complete, or there is none. The next header can be parsed.
     On { submitted: bool },
 }
 
-/// The transmission of one connection.
+/// The transmission state of one NBD connection.
 ///
-/// Dropping it closes its session: what is not yet sequenced is dropped.
+/// Dropping it closes its session, which drops the requests that have no LSN yet.
 pub struct Transmission {
     session: Rc<Session>,
     device: Rc<dyn BlockDevice>,
@@ -127,19 +131,21 @@ pub struct Transmission {
     inbox: Inbox,
     partial: Partial,
     in_flight: InFlight,
-    /// Replies on their way; behind each the mark of the request that it answers.
+    /// Replies waiting to be sent. Each is followed by its request's tag, which is released once
+    /// the reply has been sent.
     outbox: Outbox<Tag>,
-    /// For block status replies.
+    /// A reusable buffer for encoding block status replies.
     scratch: Vec<u8>,
-    /// Addresses of the zeroes that all reads of holes share.
+    /// The address range of the shared zero buffer. Read data that points into it is a hole.
     zeroes: Range<usize>,
-    /// No more requests are taken; when all are answered this is the end.
+    /// Set once no more requests are accepted. The connection ends with this reason when all
+    /// requests in flight have been answered.
     leaving: Option<End>,
-    /// A request waits in the inbox until others are answered.
+    /// A request is waiting in the receive buffer for admission.
     full: bool,
-    /// The device is about to be another one: it gets no more requests.
+    /// The connection is switching to another device and submits no requests.
     paused: bool,
-    /// Requests that the device has not ended.
+    /// The number of requests that were submitted to the device and have not completed.
     asked: usize,
     /// The client is a node, whose connection carries the identities of all its own clients.
     by_node: bool,
@@ -148,8 +154,8 @@ pub struct Transmission {
 }
 
 impl Transmission {
-    /// What follows the handshake that agreed on `negotiated`, with the client that
-    /// `peer` knows. Opens a session of `device`.
+    /// Starts the transmission phase with the options that the handshake agreed on, and opens a
+    /// session on `device`. `peer` reports whether the client has hung up.
     #[must_use]
     pub fn new(
         negotiated: &Negotiated,
@@ -183,8 +189,8 @@ impl Transmission {
         }
     }
 
-    /// The device's session: wakes who waits for completions; closed by the volume, or
-    /// for a newer connection's writes.
+    /// Returns the device session. It wakes the task when a request completes, and may be closed by
+    /// the volume or to fence it before another connection's write.
     #[must_use]
     pub fn session(&self) -> &Rc<Session> {
         &self.session
@@ -194,30 +200,32 @@ impl Transmission {
         &self.membership
     }
 
-    /// A request waits until others are answered, or for another device: nothing is to be received.
+    /// Returns whether the caller must stop reading from the client, because a request is waiting
+    /// for admission or the connection is switching devices.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full || self.paused
     }
 
-    /// Ready when there is memory for the request that waits for some.
+    /// Returns `Ready` once the waiting request has been granted its memory.
     pub(super) fn poll_memory(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.in_flight.purse().poll(cx)
     }
 
-    /// Nothing can be done until something happens: notes whether that is up to the client.
+    /// Records, before the task sleeps, whether it is waiting for the client. Stall detection uses
+    /// this.
     pub(super) fn rests(&self) {
         let sends = !matches!(self.partial, Partial::None);
         self.in_flight.purse().set_clients_turn(sends || self.has_output());
     }
 
-    /// No more requests are taken, and why.
+    /// Returns the reason why the connection accepts no more requests, if it is shutting down.
     #[must_use]
     pub fn leaving(&self) -> Option<End> {
         self.leaving
     }
 
-    /// The end, once it has come: the connection is to be closed.
+    /// Returns the reason why the connection has ended, if it has. The caller must then close it.
     #[must_use]
     pub fn ended(&self) -> Option<End> {
         match self.leaving {
@@ -226,18 +234,19 @@ impl Transmission {
         }
     }
 
-    /// Where the next bytes go that the client sent, in order: never empty.
+    /// Returns the buffers for the next read from the client, in order. The list is never empty.
     ///
-    /// Call [`Self::take_requests`] first until it has seen all that is there.
+    /// Call [`Self::take_requests`] first, so that the bytes already received are consumed.
     ///
     /// # Panics
-    /// If it is full or leaving.
+    ///
+    /// Panics if `is_full` is true or the connection is shutting down (`leaving`).
     pub fn room(&mut self) -> Room<'_> {
         assert!(!self.is_full() && self.leaving.is_none(), "nothing is received now");
         self.inbox.room(self.partial.filling())
     }
 
-    /// That many bytes were put into the room last given, in order.
+    /// Records that `bytes` bytes were read into the buffers that `room` last returned.
     pub fn received(&mut self, bytes: usize) {
         self.in_flight.purse().moved(bytes);
         self.inbox.received(bytes, self.partial.filling());
@@ -249,27 +258,26 @@ impl Transmission {
         !self.outbox.is_empty()
     }
 
-    /// What the next write should send, in order, and how many bytes that is.
+    /// Returns the slices for the next vectored write, in order, and their total length in bytes.
     #[must_use]
     pub fn gather(&self) -> (Pieces<'_>, usize) {
         self.outbox.gather()
     }
 
-    /// As many bytes of what was gathered have been sent.
+    /// Records that the first `bytes` bytes returned by `gather` were sent.
     pub fn sent(&mut self, bytes: usize) {
         let in_flight = &mut self.in_flight;
         in_flight.purse().moved(bytes);
         self.outbox.advance(bytes, |tag| in_flight.release(tag));
     }
 
-    /// The client has hung up without `NBD_CMD_DISC`: newer connections' writes may
-    /// close this one.
+    /// Records that the client hung up without `NBD_CMD_DISC`. A write on another connection may
+    /// now close this one.
     pub fn hang_up(&self) {
         self.membership.writer().hang_up();
     }
 
-    /// Takes no further request. One of which the payload has not arrived in
-    /// full is forgotten: the client cannot expect an answer.
+    /// Stops accepting requests. A request with an incomplete payload is discarded without a reply.
     pub fn leave(&mut self, end: End) {
         if self.leaving.is_some() {
             return;
@@ -285,7 +293,7 @@ impl Transmission {
         }
     }
 
-    /// Queues the replies of what the device has completed; whether there were any.
+    /// Queues the replies of completed requests. Returns whether there were any.
     pub fn complete(&mut self) -> bool {
         let mut any = false;
         while let Some(completion) = self.session.try_next() {
@@ -295,11 +303,13 @@ impl Transmission {
         any
     }
 
-    /// Handles the requests that have been received, until there is no whole one or
-    /// bounds are met; whether the device was handed any.
+    /// Parses and submits received requests until no complete request is left or a limit is
+    /// reached. Returns whether any request was submitted to the device.
     ///
     /// # Errors
-    /// The client broke the protocol: nothing it sends can be understood any more.
+    ///
+    /// Returns `End::Violation` after a protocol violation. The rest of the stream cannot be
+    /// parsed.
     pub fn take_requests(&mut self, now: Instant) -> Result<bool, End> {
         let mut any = false;
         self.full = false;
@@ -345,7 +355,7 @@ impl Transmission {
         Ok(any)
     }
 
-    /// Carries on with a payload.
+    /// Continues receiving the current payload, and submits its write once it is complete.
     fn take_payload(&mut self, now: Instant) -> Carried {
         match std::mem::replace(&mut self.partial, Partial::None) {
             Partial::None => Carried::On { submitted: false },
@@ -389,7 +399,8 @@ impl Transmission {
         }
     }
 
-    /// Begins what was asked for; whether the device was handed something.
+    /// Starts a command. Returns whether a request was submitted to the device. A write is
+    /// submitted later, when its payload is complete.
     fn begin(&mut self, tag: Tag, echo: Echo, command: Command, now: Instant) -> bool {
         let offset = echo.offset;
         let op = match command {
@@ -443,7 +454,7 @@ impl Transmission {
         self.device.submit(&self.session, Request { tag: u64::from(tag), context, op });
     }
 
-    /// Queues the reply to a request that the device has ended.
+    /// Queues the reply to a completed request.
     fn answer(&mut self, completion: Completion) {
         let Ok(tag) = Tag::try_from(completion.tag) else {
             unreachable!("the device made up the tag {}", completion.tag);
@@ -499,8 +510,8 @@ impl Transmission {
             data.iter().for_each(|piece| self.outbox.push_shared(piece.clone()));
             return self.outbox.push_mark(tag);
         }
-        // A chunk for each run of data and of zeroes. All data is in memory, so
-        // no error can follow and the last chunk ends the reply.
+        // Send one chunk for each run of data or zeroes. All data is already in memory, so no error
+        // can follow and the last chunk ends the reply.
         let mut at = echo.offset;
         let mut rest = &data[..];
         while let Some(first) = rest.first() {

@@ -1,4 +1,4 @@
-//! What a connection does when its device is about to be another one, or stops serving.
+//! Pauses a connection, switches it to another device, or shuts it down.
 
 use super::{End, Transmission};
 use crate::clients::Course;
@@ -6,8 +6,8 @@ use holdfast_block::{BlockDevice, Session, SessionId};
 use std::{rc::Rc, task::Context};
 
 impl Transmission {
-    /// Does what the device's connections are to do; `cx` is woken when that changes. To be repeated
-    /// when answers have come.
+    /// Applies the current directive for the device's connections (`Course`), and wakes `cx` when
+    /// the directive changes. Call it again after requests have completed.
     pub fn follow(&mut self, cx: &mut Context<'_>) {
         let course = self.membership.poll_course(cx);
         self.steer(&course);
@@ -22,11 +22,12 @@ impl Transmission {
         }
     }
 
-    /// Hands the device no further request. To be repeated until its last answer has come.
+    /// Stops submitting requests. The caller repeats the call until the last request has completed.
     fn pause(&mut self) {
         self.paused = true;
         if self.asked == 0 && !self.membership.rests() {
-            // The device may end its sessions now.
+            // Detach from the device's session, so that the device can close it without ending the
+            // connection.
             let session = Rc::new(Session::new(SessionId(0)));
             self.membership = self.membership.renew(session.clone(), self.in_flight.purse());
             self.session = session;
@@ -34,8 +35,8 @@ impl Transmission {
         }
     }
 
-    /// Goes on with this device, unless that is what it does. One that still has an answer to
-    /// come from another does so later.
+    /// Switches to `device`, unless the connection already uses it. The switch is deferred while
+    /// requests are in flight on the previous device.
     fn go_on_with(&mut self, device: &Rc<dyn BlockDevice>) {
         if !self.paused && Rc::ptr_eq(device, &self.device) {
             return;
@@ -52,7 +53,7 @@ impl Transmission {
         self.membership = self.membership.renew(self.session.clone(), self.in_flight.purse());
         self.device = device.clone();
         self.paused = false;
-        // What came meanwhile is looked at before anything is read.
+        // Parse the requests that were buffered during the pause before reading more.
         self.full = true;
     }
 }
