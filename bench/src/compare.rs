@@ -33,7 +33,7 @@ pub enum Syscalls {
 pub struct Choice {
     /// How long, on how much.
     pub plan: Plan,
-    /// Who.
+    /// The systems to compare.
     pub kinds: Vec<Kind>,
     /// With what.
     pub jobs: Vec<Job>,

@@ -333,9 +333,9 @@ pub struct Pace {
 /// Latencies, µs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// Mean.
+    /// The mean latency in microseconds.
     pub mean_us: f64,
-    /// Median.
+    /// The median latency in microseconds.
     pub p50_us: f64,
     /// 99 %.
     pub p99_us: f64,

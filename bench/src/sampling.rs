@@ -49,7 +49,7 @@ impl Process {
     /// Has the peak of its memory start again from what it has now. Where the system does
     /// not allow that, the peak is that of its life so far.
     pub fn forget_peak(&self) {
-        /// proc_pid_clear_refs(5).
+        /// The value that resets the peak resident set size, see proc_pid_clear_refs(5).
         const RESET_PEAK: &str = "5";
         let _ = fs::write(format!("/proc/{}/clear_refs", self.id), RESET_PEAK);
     }
@@ -79,7 +79,7 @@ pub fn cpu_of_ended_children() -> Result<Duration> {
 /// Fields of proc_pid_stat(5) behind the name, which may contain anything but ends in ')':
 /// `utime` is 14.
 const OWN: usize = 14 - 3;
-/// `cutime`.
+/// The index of `cutime`, which is field 16.
 const CHILDREN: usize = 16 - 3;
 
 fn cpu(stat: &str, first: usize) -> Duration {

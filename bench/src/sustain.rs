@@ -15,7 +15,7 @@ pub struct Ask {
     pub seconds: f64,
     /// On how much, if the disk has room for it.
     pub area_bytes: u64,
-    /// Who.
+    /// The systems to measure.
     pub kinds: Vec<Kind>,
     /// Further arguments for every Holdfast node.
     pub holdfast_args: Vec<String>,

@@ -3,7 +3,7 @@
 /// Where there is no figure.
 pub(super) const NONE: &str = "–";
 
-/// `12,345`.
+/// Formats a count with thousands separators, such as `12,345`.
 pub(super) fn count(value: f64) -> String {
     let digits = format!("{:.0}", value.abs());
     let mut text = String::new();
@@ -45,7 +45,7 @@ pub(super) fn figure_or_none(value: Option<f64>) -> String {
     value.map_or_else(|| NONE.to_owned(), figure)
 }
 
-/// `0.57×`.
+/// Formats a ratio, such as `0.57×`.
 pub(super) fn ratio(value: f64) -> String {
     if value < 10.0 { format!("{value:.2}×") } else { format!("{}×", figure(value)) }
 }

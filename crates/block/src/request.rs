@@ -71,7 +71,7 @@ pub enum Op {
     },
 }
 
-/// The priority class of a request.
+/// The priority class of a request. The engine does not schedule by it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     /// Rebuilds, scrubs.

@@ -34,7 +34,8 @@ const SAID_MAX: usize = 256;
 const SAID_OF_ONE_MAX: usize = 8;
 const NOT_PLAIN: &str = "this cluster is secure, and its nodes speak TLS only; a new node needs a token (holdfast token create, --join-token-file)";
 
-/// See the module. Clones are the same one.
+/// Opens and admits all connections between nodes, and closes those whose key is no longer trusted.
+/// Clones share state.
 #[derive(Clone, Debug)]
 pub struct Gate(Arc<Mutex<State>>);
 

@@ -117,7 +117,7 @@ pub struct Opened {
 /// One slot as a source has applied it.
 #[derive(Clone, Debug)]
 pub struct SlotCopy {
-    /// Which.
+    /// The slot's number within the volume.
     pub slot: SlotNo,
     /// LSN of the record that changed it last.
     pub lsn: Lsn,

@@ -12,7 +12,7 @@ const NODE_BYTES: u64 = 64;
 /// mapped already is given back when the record is logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Credits {
-    /// Slots.
+    /// The number of data slots.
     pub slots: u64,
     /// Payload bytes that the WAL takes now.
     pub wal_bytes: u64,

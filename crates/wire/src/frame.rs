@@ -75,67 +75,67 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// [`peer::Hello`].
+    /// A frame that carries [`peer::Hello`].
     Hello = 1, GREETING_BODY_MAX, 0;
-    /// [`peer::Welcome`].
+    /// A frame that carries [`peer::Welcome`].
     Welcome = 2, GREETING_BODY_MAX, 0;
     /// The metadata group's own.
     Meta = 3, META_BODY_MAX, 0;
-    /// [`peer::Renew`].
+    /// A frame that carries [`peer::Renew`].
     Renew = 4, CONTROL_BODY_MAX, 0;
-    /// [`peer::Grant`].
+    /// A frame that carries [`peer::Grant`].
     Grant = 5, CONTROL_BODY_MAX, 0;
-    /// [`ToReplica::Fence`].
+    /// A frame that carries [`ToReplica::Fence`].
     Fence = 16, CONTROL_BODY_MAX, 0;
-    /// [`ToReplica::Truncate`].
+    /// A frame that carries [`ToReplica::Truncate`].
     Truncate = 17, CONTROL_BODY_MAX, 0;
-    /// [`ToReplica::Append`].
+    /// A frame that carries [`ToReplica::Append`].
     Append = 18, RECORDS_BODY_MAX, RECORDS_PAYLOAD_MAX;
-    /// [`ToReplica::Commit`].
+    /// A frame that carries [`ToReplica::Commit`].
     Commit = 19, FIXED_BODY_MAX, 0;
-    /// [`ToReplica::Read`].
+    /// A frame that carries [`ToReplica::Read`].
     Read = 20, FIXED_BODY_MAX, 0;
-    /// [`ToReplica::Status`].
+    /// A frame that carries [`ToReplica::Status`].
     Status = 21, FIXED_BODY_MAX, 0;
-    /// [`ToReplica::Reserve`].
+    /// A frame that carries [`ToReplica::Reserve`].
     Reserve = 22, FIXED_BODY_MAX, 0;
-    /// [`ToReplica::Unreserve`].
+    /// A frame that carries [`ToReplica::Unreserve`].
     Unreserve = 23, FIXED_BODY_MAX, 0;
-    /// [`ToReplica::CatchUp`].
+    /// A frame that carries [`ToReplica::CatchUp`].
     CatchUp = 24, CONTROL_BODY_MAX, 0;
-    /// [`ToReplica::Release`].
+    /// A frame that carries [`ToReplica::Release`].
     Release = 25, FIXED_BODY_MAX, 0;
-    /// [`FromReplica::Promised`].
+    /// A frame that carries [`FromReplica::Promised`].
     Promised = 32, CONTROL_BODY_MAX, 0;
-    /// [`FromReplica::Truncated`].
+    /// A frame that carries [`FromReplica::Truncated`].
     Truncated = 33, CONTROL_BODY_MAX, 0;
-    /// [`FromReplica::Ack`].
+    /// A frame that carries [`FromReplica::Ack`].
     Ack = 34, FIXED_BODY_MAX, 0;
-    /// [`FromReplica::Refused`].
+    /// A frame that carries [`FromReplica::Refused`].
     Refused = 35, CONTROL_BODY_MAX, 0;
-    /// [`FromReplica::ReadDone`].
+    /// A frame that carries [`FromReplica::ReadDone`].
     ReadDone = 36, READ_BODY_MAX, READ_PAYLOAD_MAX;
-    /// [`FromReplica::StatusDone`].
+    /// A frame that carries [`FromReplica::StatusDone`].
     StatusDone = 37, CONTROL_BODY_MAX, 0;
-    /// [`FromReplica::Reserved`].
+    /// A frame that carries [`FromReplica::Reserved`].
     Reserved = 38, FIXED_BODY_MAX, 0;
-    /// [`FromReplica::Credits`].
+    /// A frame that carries [`FromReplica::Credits`].
     Credits = 39, FIXED_BODY_MAX, 0;
-    /// [`FromReplica::CaughtUp`].
+    /// A frame that carries [`FromReplica::CaughtUp`].
     CaughtUp = 40, CONTROL_BODY_MAX, 0;
-    /// [`catchup::Question`].
+    /// A frame that carries [`catchup::Question`].
     Question = 48, CONTROL_BODY_MAX, 0;
-    /// [`catchup::Answer::Opened`].
+    /// A frame that carries [`catchup::Answer::Opened`].
     Opened = 49, CONTROL_BODY_MAX, 0;
-    /// [`catchup::Answer::Slots`].
+    /// A frame that carries [`catchup::Answer::Slots`].
     Slots = 50, RECORDS_BODY_MAX, RECORDS_PAYLOAD_MAX;
-    /// [`catchup::Answer::Records`].
+    /// A frame that carries [`catchup::Answer::Records`].
     Records = 51, RECORDS_BODY_MAX, RECORDS_PAYLOAD_MAX;
-    /// [`catchup::Answer::Failed`].
+    /// A frame that carries [`catchup::Answer::Failed`].
     Failed = 52, CONTROL_BODY_MAX, 0;
     /// [`ToReplica::Fence`] of an encrypted volume.
     EncryptedFence = 26, CONTROL_BODY_MAX, 0;
-    /// [`ToReplica::Stamps`].
+    /// A frame that carries [`ToReplica::Stamps`].
     Stamps = 27, FIXED_BODY_MAX, 0;
 }
 

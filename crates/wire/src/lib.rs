@@ -60,7 +60,7 @@ pub enum RecordOp {
     /// Stores whole blocks. At most [`holdfast_types::RECORD_BLOCKS_MAX`] blocks; `data` holds
     /// `range.bytes()` bytes in address order, each piece a multiple of a block.
     Write {
-        /// Where.
+        /// The blocks to write.
         range: BlockRange,
         /// What: one buffer, 4096-aligned.
         data: Buf,
@@ -70,7 +70,7 @@ pub enum RecordOp {
     /// Makes whole blocks read as zeroes and frees what space it can. At most
     /// [`holdfast_types::DISCARD_SLOTS_MAX`] slots.
     Discard {
-        /// Where.
+        /// The blocks to discard.
         range: BlockRange,
     },
     /// The first record of an epoch; committed before the volume is served.

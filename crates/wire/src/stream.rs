@@ -31,7 +31,7 @@ pub enum ToReplica {
         epoch: Epoch,
         /// Newest version at or below this.
         at: Lsn,
-        /// Which.
+        /// The blocks to read.
         range: BlockRange,
     },
     /// The stamps of an encrypted volume's blocks. Answered by [`FromReplica::ReadDone`], without data.
@@ -42,7 +42,7 @@ pub enum ToReplica {
         epoch: Epoch,
         /// Newest version at or below this.
         at: Lsn,
-        /// Which.
+        /// The blocks to query.
         range: BlockRange,
     },
     /// What is allocated. Answered by [`FromReplica::StatusDone`].
@@ -53,7 +53,7 @@ pub enum ToReplica {
         epoch: Epoch,
         /// As of here.
         at: Lsn,
-        /// Which.
+        /// The blocks to query.
         range: BlockRange,
     },
     /// Set space aside. Answered by [`FromReplica::Reserved`].
@@ -106,7 +106,7 @@ pub enum ReadFailure {
     Refused(Refusal),
     /// A block does not match its checksum.
     Corrupt {
-        /// Which.
+        /// The number of the corrupt block.
         block: u64,
     },
     /// The device failed: what it said.
@@ -149,7 +149,7 @@ pub enum FromReplica {
     Credits {
         /// The last record received.
         as_of: Lsn,
-        /// Slots.
+        /// The number of data slots that it can accept.
         slots: u64,
         /// Payload bytes that its WAL takes.
         wal_bytes: u64,

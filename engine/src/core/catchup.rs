@@ -1,14 +1,13 @@
-//! Members that lack what this engine does not hold: they fetch it from others,
-//! while writes go on.
+//! Catch-up: a member that lacks records older than the window fetches them from other members
+//! while writes continue.
 //!
-//! Such a member is first told what is committed, behind its last record, so that it
-//! settles and applies all it has; then it is told whom to ask. Meanwhile the window
-//! keeps what is above the commit LSN of that moment, as far as its bounds allow. When
-//! the member says up to where it holds everything now, the window takes over from
-//! there, or another, shorter pass does.
+//! The engine first sends the member an empty append with the commit LSN, so that it commits and
+//! applies what it already has. It then names the members to fetch from. Meanwhile the window
+//! retains the records after that commit LSN, within its limits. When the member reports its new
+//! last LSN, the engine either streams the rest from the window or orders another, shorter pass.
 //!
-//! Also before the volume is served: the only complete log may be one member's, and the
-//! epoch's first record needs a quorum of complete ones.
+//! Catch-up can also run during recovery. Only one member may hold the best log, but the epoch's
+//! first record needs a quorum of complete logs.
 
 use super::{CatchUp, Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
 use super::{Sender, State, StateName, Time, Volume, member::Member};
@@ -17,18 +16,18 @@ use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Refusal, StreamSession};
 
-/// What follows from a member's attempt to fetch.
+/// The outcome of a catch-up attempt.
 #[must_use]
 pub(super) enum Fetched {
     Nothing,
-    /// Its log is a prefix of the engine's: it can join.
+    /// The member's log is a prefix of the engine's, so it can join.
     Prefix,
     Refused(Refusal),
-    /// These hold a best log that cannot be fetched, and are to leave for now.
+    /// These members hold a best log that cannot be fetched, and are treated as down for now.
     DoWithout(MemberSet),
 }
 
-/// Leads members that are behind to where the window begins.
+/// Brings members that are behind up to the start of the window.
 pub(super) struct CatchUps<'a> {
     pub(super) volume: &'a Volume,
     pub(super) state: &'a State,
@@ -40,7 +39,7 @@ pub(super) struct CatchUps<'a> {
 }
 
 impl CatchUps<'_> {
-    /// Has members fetch what they lack, if there are others that have it.
+    /// Starts a catch-up for each member that is behind, if another member can be its source.
     pub(super) fn drive_catch_up(&mut self) {
         let now = self.time.now;
         let idle = |member: &Member| {
@@ -83,7 +82,7 @@ impl CatchUps<'_> {
         member.fetches = None;
         match result {
             Ok(last) if last > end || last.next() < member.next => {
-                // That is not the log that it was led along.
+                // The reported LSN is inconsistent with the engine's log.
                 let last_epoch = self.volume.epoch;
                 Fetched::Refused(Refusal::Mismatch { last, last_epoch })
             }
@@ -113,7 +112,8 @@ impl CatchUps<'_> {
         }
     }
 
-    /// A member has joined with what it fetched. It counts for no more than that, but in a mutant.
+    /// Called after a member has joined. It has no effect except under a test mutant, which counts
+    /// the member as holding the whole log.
     pub(super) fn joined(&mut self, id: MemberId) -> Count {
         if active(Mutant::CountedBeforeWhole)
             && let Some(member) = self.members.get_mut(id)
@@ -125,9 +125,12 @@ impl CatchUps<'_> {
         Count::Same
     }
 
-    /// The best log cannot be fetched: a block of its last records may be bad, with no other copy. If those
-    /// that lack it meet every commit quorum, what none of them has was never committed. Recovery then goes on
-    /// as if the connections to its holders were lost; they are asked again in a moment, and truncated.
+    /// Abandons a best log that cannot be fetched, for example because the only copy of one of its
+    /// last records is corrupt.
+    ///
+    /// This is safe if the members that lack those records intersect every commit quorum, because a
+    /// record that none of them has was never committed. Recovery continues as if the holders had
+    /// disconnected. They are fenced again shortly afterwards and truncated.
     fn do_without_best_log(&mut self) -> Fetched {
         let behind = self.members.which(|member| member.is(Link::Behind) && !member.suspect);
         if self.state.name() != StateName::Recovering

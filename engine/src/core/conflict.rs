@@ -1,29 +1,30 @@
-//! Writes that depend on what is there. A block that is covered in part is read, filled in and
-//! written whole; a compare-and-write reads all its blocks. Between that read and the commit of
-//! that write nothing else may write the block, and the read must see all that was written before.
+//! Orders writes that depend on existing data.
 //!
-//! One rule does both. Two writes conflict if one of them reads a block that the
-//! other writes; of two that conflict, the one that came later waits until the
-//! earlier is committed or gone. Whole-block writes never conflict with each
-//! other: the log orders them. Later ones never overtake a waiting write that
-//! they conflict with, so none starves.
+//! A write that covers part of a block is a read-modify-write, and a compare-and-write reads all of
+//! its blocks. That read must see every earlier write, and no other write may touch the block until
+//! this one commits.
+//!
+//! One rule ensures both. Two writes conflict if one reads a block that the other writes, and the
+//! later one is *parked* until the earlier one commits or is aborted. Whole-block writes never
+//! conflict with each other, because the log orders them. A write never overtakes a parked write
+//! that it conflicts with, so none starves.
 
 use super::Admission;
 use super::ops::{Kind, OpId, Ops, Part, Stage, Write};
 use std::collections::VecDeque;
 
-/// Waiting writes looked at in one turn: bounds the work that a client can cause
-/// by sub-block writes that all conflict.
+/// The number of blocked writes examined per turn. It bounds the work that a client can cause with
+/// many conflicting sub-block writes.
 const UNPARK_MAX: usize = 64;
 
-/// The writes that others may have to wait for, and those that do wait.
+/// The writes that can cause conflicts, and the writes that are waiting because of one.
 #[derive(Debug, Default)]
 pub(super) struct Conflicts {
-    /// Writes under way that depend on what is there.
+    /// Writes in flight that read existing data.
     partial: Vec<OpId>,
     /// Writes that wait behind earlier ones.
     parked: VecDeque<OpId>,
-    /// A write ended since the parked ones were last looked at.
+    /// A write has ended since the parked writes were last examined.
     unpark: bool,
 }
 
@@ -32,7 +33,7 @@ impl Conflicts {
         self.parked.is_empty() && self.partial.is_empty()
     }
 
-    /// A write is committed or gone.
+    /// Records that a write has committed or was aborted.
     pub(super) fn ended(&mut self, id: OpId, write: &Write) {
         self.unpark = true;
         if write.reads()
@@ -42,17 +43,17 @@ impl Conflicts {
         }
     }
 
-    /// A write is given up: it waits no more.
+    /// Removes an aborted write from the parked queue.
     pub(super) fn withdraw(&mut self, id: OpId) {
         self.parked.retain(|parked| *parked != id);
     }
 
-    /// No write waits any more.
+    /// Empties the parked queue.
     pub(super) fn clear(&mut self) {
         self.parked.clear();
     }
 
-    /// Whether a new write may go on. If not, it is parked.
+    /// Returns whether a new write may proceed, and parks it otherwise.
     fn admit(&mut self, ops: &mut Ops, id: OpId) -> bool {
         let Some(write) = ops.write(id) else { return false };
         let waits = self.waits(ops, id, write, self.parked.len());
@@ -66,7 +67,7 @@ impl Conflicts {
         !waits
     }
 
-    /// Takes the next parked write that may go on; those before `at` were looked at.
+    /// Removes and returns the next parked write that may proceed, searching from index `at`.
     fn next_free(&mut self, ops: &Ops, at: &mut usize) -> Option<OpId> {
         while *at < self.parked.len().min(UNPARK_MAX) {
             let id = self.parked[*at];
@@ -78,8 +79,8 @@ impl Conflicts {
         None
     }
 
-    /// Whether `write` conflicts with one that was let go on, or with one of
-    /// the first `before` parked.
+    /// Returns whether `write` conflicts with a running write or with one of the first `before`
+    /// parked writes.
     fn waits(&self, ops: &Ops, id: OpId, write: &Write, before: usize) -> bool {
         let conflicts = |other: &Write| other.conflicts(write);
         let running = if write.reads() {
@@ -99,14 +100,14 @@ impl Conflicts {
 }
 
 impl Admission<'_> {
-    /// Lets a new write go on, or parks it behind those that it conflicts with.
+    /// Starts a new write, or parks it behind the writes that it conflicts with.
     pub(super) fn admit_write(&mut self, id: OpId) {
         if self.requests.conflicts.admit(&mut self.requests.ops, id) {
             self.proceed(id);
         }
     }
 
-    /// Looks at the parked writes again, in the order of their arrival.
+    /// Starts the parked writes that no longer conflict, in arrival order.
     pub(super) fn unpark(&mut self) {
         if !std::mem::take(&mut self.requests.conflicts.unpark) {
             return;
@@ -117,7 +118,7 @@ impl Admission<'_> {
         }
     }
 
-    /// Nothing stands in the way: read what it depends on, if anything, then wait for LSNs.
+    /// Issues the reads that a write depends on, or queues it for sequencing if there are none.
     fn proceed(&mut self, id: OpId) {
         let Some(write) = self.requests.ops.write_mut(id) else { return };
         let parts = [

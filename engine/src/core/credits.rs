@@ -1,16 +1,16 @@
-//! What members can take. A member says what it has room for beyond the records
-//! that it had received; the engine takes off what it sequenced since, so that an
-//! answer that was long on its way promises nothing twice.
+//! Credit-based flow control. A member reports its free slots and WAL bytes as of the last record
+//! that it received. The engine subtracts the cost of the records sequenced since, so a delayed
+//! report cannot promise the same space twice.
 //!
-//! Costs are counted from the beginning of the log: a member's `limit` is where that
-//! count may get to, and what is left is one subtraction.
+//! Costs are cumulative over the engine's log. A member's `limit` is the cumulative cost that it
+//! can accept, so its remaining space is one subtraction.
 
 use super::{MemberId, Members, window::Window};
 use holdfast_types::Lsn;
 use holdfast_wire::Credits;
 
 impl Members {
-    /// Notes what a member says; `true` if that makes room in its log.
+    /// Records a member's credits. Returns `true` if its WAL limit increased.
     #[must_use]
     pub(super) fn credits(
         &mut self,
@@ -28,8 +28,8 @@ impl Members {
         let makes_room = member.limit.wal_bytes < limit.wal_bytes;
         member.limit.wal_bytes = limit.wal_bytes;
         member.has_limit = true;
-        // What another process said before it read of a reservation still has the slots
-        // in it that the reservation takes.
+        // Ignore the slots of a remote member with an unanswered reservation. Its report may
+        // predate the reservation and still include the slots that it takes.
         if member.is_local() || member.reserving == 0 {
             member.limit.slots = limit.slots;
         }

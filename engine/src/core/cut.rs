@@ -1,16 +1,15 @@
-//! Cuts a request's blocks into the ranges of its records.
+//! Splits a request's block range into log records.
 //!
-//! A write is cut at multiples of 256 KiB of the volume's address space, and
-//! each part again into blocks before the first whole slot, whole slots, and
-//! blocks behind them: a replica stores records of whole slots without writing
-//! them twice.
+//! A write is split at multiples of 256 KiB of the volume offset. Each part is split again into
+//! leading blocks, whole slots and trailing blocks, because a replica writes a record of whole
+//! slots directly to its final location instead of through the WAL.
 
 use holdfast_types::{BlockNo, BlockRange, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
 
 const SLOT: u64 = SLOT_BLOCKS as u64;
 const PIECE: u64 = RECORD_BLOCKS_MAX as u64;
 
-/// The first record's range of a write to `next .. end`.
+/// Returns the range of the first record of a write to `next .. end`.
 pub(super) fn write(next: BlockNo, end: BlockNo) -> BlockRange {
     let (next, end) = (next.get(), end.get());
     assert!(next < end, "nothing left to cut");
@@ -27,15 +26,15 @@ pub(super) fn write(next: BlockNo, end: BlockNo) -> BlockRange {
     BlockRange::new(BlockNo::new(next), cut - next)
 }
 
-/// The furthest block up to which `next .. end` is cut into whole records of at
-/// most `blocks` in all.
+/// Returns the furthest record boundary in `next .. end` that is at most `blocks` from `next`.
 pub(super) fn within(next: BlockNo, end: BlockNo, blocks: u64) -> BlockNo {
     assert!(blocks >= PIECE, "less than a record");
     let furthest = next.get() + blocks;
     BlockNo::new(if furthest < end.get() { furthest / PIECE * PIECE } else { end.get() })
 }
 
-/// The first record's range of a discard of `next .. end`, within so many slots.
+/// Returns the range of the first record of a discard of `next .. end`, which spans at most `slots`
+/// slots.
 pub(super) fn discard(next: BlockNo, end: BlockNo, slots: u64) -> BlockRange {
     let (next, end) = (next.get(), end.get());
     assert!(next < end, "nothing left to cut");
@@ -43,8 +42,8 @@ pub(super) fn discard(next: BlockNo, end: BlockNo, slots: u64) -> BlockRange {
     BlockRange::new(BlockNo::new(next), cut - next)
 }
 
-/// Where block `block` lies in a write's buffers, which are cut at multiples of
-/// 256 KiB of the address space: the buffer's index and the block's byte offset in it.
+/// Locates `block` in the buffers of a write that begins at `start`. The buffers are split at
+/// multiples of 256 KiB of the volume offset. Returns the buffer index and the byte offset in it.
 pub(super) fn place(start: BlockNo, block: BlockNo) -> (usize, usize) {
     let (start, block) = (start.get(), block.get());
     let piece = block / PIECE - start / PIECE;

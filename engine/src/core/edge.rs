@@ -1,4 +1,4 @@
-//! Blocks that a write covers in part are filled in with what is there.
+//! The read-modify-write of the first and last block (the edges) of an unaligned write.
 
 use super::ops::{Body, OpId, Part};
 use super::{Requests, cut};
@@ -6,7 +6,8 @@ use holdfast_io::{Buf, BufPool};
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 
 impl Requests {
-    /// A partial block was read: put what the client did not write into its place.
+    /// Fills the bytes of an edge block that the client did not write from `old`, its current
+    /// contents.
     pub(super) fn fill_edge(&mut self, id: OpId, part: Part, old: &Buf, pool: &BufPool) {
         let Some(write) = self.ops.write_mut(id) else { return };
         let block = match part {

@@ -9,7 +9,7 @@ pub const BOUNDS_US: [u64; 15] = [
     5_000_000, 30_000_000,
 ];
 
-/// See the module.
+/// A histogram of request latencies. Its counters only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
     /// How many answers took at most as long as the bound in the same place, and longer than the one before; the last ones

@@ -1,20 +1,20 @@
-//! The log as its engine knows it: where it ends, how far it is committed, which epochs it is of and what size
-//! it gives the volume. Of its records, those in the window are here.
+//! The engine's view of the log: its last LSN, commit LSN, epoch history and volume size. Only the
+//! records in the window are held in memory.
 
 use super::window::{Window, payload_bytes};
 use super::{Command, Output, past::Past, size::Size};
 use holdfast_types::{Epoch, Lsn};
 use holdfast_wire::{Promise, Record, RecordOp};
 
-/// Records with an LSN and without a commit, in one volume: what a quorum that
-/// is about to be lost can leave undecided.
+/// The maximum number of uncommitted records per volume. It bounds what is left in doubt if the
+/// quorum is lost.
 pub const UNCOMMITTED_RECORDS_MAX: u64 = 8192;
-/// Their payload: two of the largest requests.
+/// The maximum payload of uncommitted records: twice the largest request.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-/// Committed records are kept for members that have not confirmed them up to
-/// this much payload in all, uncommitted ones included; then the slow member is left behind.
+/// The maximum payload in the window, including uncommitted records. Beyond it, committed records
+/// are dropped even if a slow member has not acknowledged them, and that member must catch up.
 pub const WINDOW_BYTES_MAX: usize = 2 * UNCOMMITTED_BYTES_MAX;
-/// And up to this many.
+/// The maximum number of records in the window.
 pub const WINDOW_RECORDS_MAX: usize = 4 * UNCOMMITTED_RECORDS_MAX as usize;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Before the best log is known; the volume is to have so many blocks.
+    /// Creates the state before the best log is known. `blocks` is the desired volume size.
     pub(super) fn new(blocks: u64) -> Self {
         Self {
             window: Window::new(Lsn::ZERO),
@@ -65,12 +65,12 @@ impl Log {
         self.discards
     }
 
-    /// All that was given an LSN is committed.
+    /// Returns whether every sequenced record is committed.
     pub(super) fn all_is_committed(&self) -> bool {
         self.last() <= self.commit
     }
 
-    /// Goes on from the end of the best log.
+    /// Continues from the end of the best log.
     pub(super) fn adopt(&mut self, best: &Promise) {
         self.past.adopt(best);
         self.size.adopt(best.blocks);
@@ -82,7 +82,7 @@ impl Log {
         self.past.take_history(promise)
     }
 
-    /// Writes the epoch's first records.
+    /// Appends the epoch's first record, and a resize record if the volume is to grow.
     pub(super) fn start_epoch(&mut self, epoch: Epoch) {
         self.window.push(Record { lsn: self.past.epoch_start(), epoch, op: RecordOp::EpochStart });
         if self.size.is_to_grow() {
@@ -91,14 +91,14 @@ impl Log {
         self.past.started(epoch, self.last());
     }
 
-    /// Whether one more record, of so many bytes, may be without a commit.
+    /// Returns whether the limits on uncommitted records allow another with `bytes` of payload.
     pub(super) fn takes(&self, bytes: u64) -> bool {
         let records = self.last().get() - self.commit.get();
         records < UNCOMMITTED_RECORDS_MAX
             && self.uncommitted_bytes + bytes as usize <= UNCOMMITTED_BYTES_MAX
     }
 
-    /// Gives out the next LSN.
+    /// Appends a record and returns its LSN.
     pub(super) fn append(&mut self, epoch: Epoch, op: RecordOp) -> Lsn {
         let lsn = self.last().next();
         let record = Record { lsn, epoch, op };
@@ -107,12 +107,13 @@ impl Log {
         lsn
     }
 
-    /// Takes the records of earlier epochs for committed up to `lsn`.
+    /// Marks the records of earlier epochs as committed up to `lsn`.
     pub(super) fn inherit_commit(&mut self, lsn: Lsn) {
         self.commit = self.commit.max(lsn);
     }
 
-    /// A quorum holds all up to `held`, which is of this epoch. Returns the first record that is committed by that.
+    /// Commits up to `held`, which must belong to this epoch and be on a quorum. Returns the first
+    /// newly committed LSN of this epoch.
     pub(super) fn commit_up_to(&mut self, held: Lsn) -> Lsn {
         let from = self.commit.next().max(self.past.epoch_start());
         for record in self.window.between(from, held) {
@@ -123,7 +124,8 @@ impl Log {
         from
     }
 
-    /// Lets go of committed records: those up to `confirmed`, and more while the window is too large.
+    /// Drops committed records up to `confirmed`, and further committed ones while the window
+    /// exceeds its limits.
     pub(super) fn trim(&mut self, confirmed: Lsn) {
         while self.window.first() <= self.commit
             && (self.window.first() <= confirmed
@@ -134,12 +136,13 @@ impl Log {
         }
     }
 
-    /// Lets go of all records.
+    /// Drops all records from the window.
     pub(super) fn close(&mut self) {
         self.window = Window::new(self.last());
     }
 
-    /// The volume is to have so many blocks. One that is served and has them says so at once.
+    /// Sets the desired size. If the volume is being served and is already that large, it reports
+    /// the size immediately.
     pub(super) fn resize(&mut self, blocks: u64, serves: bool, out: &mut Output) {
         if serves && blocks <= self.size.committed() {
             out.push(Command::Resized { blocks: self.size.committed() });
@@ -147,14 +150,14 @@ impl Log {
         self.size.want(blocks);
     }
 
-    /// Gives the size that is wanted an LSN.
+    /// Appends a resize record for the desired size.
     pub(super) fn append_size(&mut self, epoch: Epoch) {
         let blocks = self.size.wanted();
         let lsn = self.append(epoch, RecordOp::Resize { blocks });
         self.size.logged(lsn, blocks);
     }
 
-    /// Tells of the sizes that are committed by now.
+    /// Emits `Command::Resized` for each newly committed size.
     pub(super) fn announce_sizes(&mut self, out: &mut Output) {
         while let Some(blocks) = self.size.next_committed(self.commit) {
             out.push(Command::Resized { blocks });

@@ -1,41 +1,43 @@
-//! What an engine knows of one member of the replica set.
+//! The engine's state for one member: its link state, replication progress, credits and retry
+//! timer.
 
 use super::{MemberId, pace::Pace};
 use holdfast_types::Lsn;
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
 
-/// A member that refused is asked again after so long at first, and after twice as
-/// long each further time: it may wait for something that is about to happen, such as its
-/// replica to be created or its disk to apply.
+/// The initial delay before retrying a member that refused. It doubles with each failure. It starts
+/// short because the cause may clear soon, for example once the replica is created or its disk has
+/// applied records.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
-/// It is never left alone for longer.
+/// The maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// Failures in a row that take longer than a connection needs to come back.
+/// The number of consecutive failures after which a failure counts as persistent. Their delays add
+/// up to more than a reconnect takes.
 const RETRIES_BY_CHANCE: u32 = 4;
 
-/// Where the engine stands with a member.
+/// The replication state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
-    /// Cannot be reached, or refused and will be asked again.
+    /// Unreachable, or waiting for a retry after a refusal.
     Down,
-    /// Asked for its promise.
+    /// A fence was sent, and the promise is outstanding.
     Fencing,
-    /// Has promised; its log is not yet compared.
+    /// The member has promised, but its log has not been reconciled yet.
     Promised,
-    /// Is dropping a divergent tail.
+    /// The member is dropping the divergent tail of its log.
     Truncating,
-    /// Takes appends and reads, and counts.
+    /// In sync: the member takes appends and reads, and counts towards commits if it is a voter.
     Streaming,
-    /// Has promised, but lacks records that this engine does not hold: it fetches them
-    /// from another member. Does not count.
+    /// The member has promised, but must fetch records older than the window from another member.
+    /// It does not count towards commits.
     Behind,
-    /// Is not coming back as it was.
+    /// The member has failed permanently.
     Lost,
 }
 
-/// Every legal step of a link. `Lost` is the end of it within an epoch, but for a node
-/// that comes back after its disk had failed.
+/// The legal link state transitions. `Lost` is final within an epoch, unless the cause was a disk
+/// failure and the member's node reconnects.
 const STEPS: &[(Link, Link)] = {
     use Link::{Behind, Down, Fencing, Lost, Promised, Streaming, Truncating};
     &[
@@ -67,44 +69,45 @@ const STEPS: &[(Link, Link)] = {
 pub(super) struct Member {
     pub(super) id: MemberId,
     link: Link,
-    /// The stream in use; a new one at every fence.
+    /// The current stream session. Each fence starts a new one.
     pub(super) session: StreamSession,
-    /// Its answer to the fence, until its log is compared.
+    /// The member's reply to the fence, kept until its log is reconciled.
     pub(super) promise: Option<Promise>,
-    /// It has promised this epoch. A promise lasts, so this outlives the stream.
+    /// The member has promised this epoch. Promises are durable, so this outlives the stream.
     pub(super) has_promised: bool,
-    /// Its log may have lost what it acknowledged.
+    /// The member's log may have lost records that it acknowledged.
     pub(super) suspect: bool,
-    /// Holds durably all that the engine's log has up to here.
+    /// The highest LSN up to which the member durably holds the engine's log (Raft's `matchIndex`).
     pub(super) matched: Lsn,
     /// The next record to send.
     pub(super) next: Lsn,
-    /// The commit LSN that it was told.
+    /// The last commit LSN sent to the member.
     pub(super) told: Lsn,
-    /// When.
+    /// The time at which `told` was sent.
     pub(super) told_at: Option<Instant>,
-    /// An append went out on this stream: behind it, the member knows its log for the engine's.
+    /// An append was sent on this stream, which tells the member that its log matches the engine's.
     pub(super) introduced: bool,
-    /// What the records of the log may cost it in all.
+    /// The cumulative record cost up to which the member has space (see `credits`).
     pub(super) limit: Credits,
-    /// It said so on this connection; until then it is sent what others have room for.
+    /// The member has reported credits on this connection. Until then, its credits do not limit
+    /// what it is sent.
     pub(super) has_limit: bool,
     /// Reservations that it has not answered.
     pub(super) reserving: u32,
     /// Polls that it has not answered.
     pub(super) polled: u32,
-    /// Its node's lease is over then, on the boot clock.
+    /// The boot clock time at which the lease from the member's node expires.
     pub(super) lease_until_ms: u64,
     /// How it keeps up with the others.
     pub(super) pace: Pace,
-    /// Was not streaming since.
+    /// The time since which the member has not been streaming.
     pub(super) absent_since: Option<Instant>,
-    /// Fetches from others, as of here: the window keeps what is above.
+    /// The target LSN of a catch-up in progress. The window retains the records after it.
     pub(super) fetches: Option<Lsn>,
-    /// Not to be asked (for its promise, or to fetch) before.
+    /// The earliest time for the next fence or catch-up attempt.
     retry_at: Option<Instant>,
     retries: u32,
-    /// What it refused with last, until it streams or its connection is gone.
+    /// The member's last refusal, kept until it streams or its connection is lost.
     pub(super) refused: Option<Refusal>,
     /// Why it is lost.
     pub(super) lost: Option<Refusal>,
@@ -151,17 +154,18 @@ impl Member {
         !matches!(self.link, Link::Down | Link::Lost)
     }
 
-    /// It lives in this very process: what it says is never old.
+    /// Returns whether the member is in this process, in which case its reports are never stale.
     pub(super) fn is_local(&self) -> bool {
         self.lease_until_ms == u64::MAX
     }
 
-    /// Holds all up to `lsn`, and knows that it does.
+    /// Returns whether the member holds every record up to `lsn` and knows that its log matches.
     pub(super) fn is_complete(&self, lsn: Lsn) -> bool {
         self.is(Link::Streaming) && self.introduced && self.matched >= lsn
     }
 
-    /// The last record that it was sent or has.
+    /// Returns the last LSN that the member was sent or already had, or the maximum LSN if it is
+    /// not streaming.
     pub(super) fn sent(&self) -> Lsn {
         match self.link {
             Link::Streaming => self.next.prev().unwrap_or(Lsn::ZERO),
@@ -169,8 +173,11 @@ impl Member {
         }
     }
 
+    /// Changes the link state and resets the fields that depend on it.
+    ///
     /// # Panics
-    /// If the table has no such step.
+    ///
+    /// Panics if `STEPS` does not allow the transition.
     pub(super) fn step(&mut self, to: Link, now: Option<Instant>) {
         assert!(STEPS.contains(&(self.link, to)), "no step from {:?} to {to:?}", self.link);
         if self.link == Link::Streaming {
@@ -196,40 +203,41 @@ impl Member {
         }
     }
 
-    /// The connection is gone: on the next one it says anew what it has room for.
+    /// Discards the member's credits after a disconnect. It reports them again on the next
+    /// connection.
     pub(super) fn forget_credits(&mut self) {
         self.limit = Credits::NONE;
         self.has_limit = false;
     }
 
-    /// Leaves it alone for a while, longer each time.
+    /// Schedules a retry with exponential backoff.
     pub(super) fn retry_later(&mut self, now: Option<Instant>) {
         let wait = RETRY_FIRST.saturating_mul(1 << self.retries.min(8)).min(RETRY_MAX);
         self.retries = self.retries.saturating_add(1);
         self.retry_at = now.map(|now| now + wait);
     }
 
-    /// What it was asked for has failed so often in a row that chance does not explain it.
+    /// Returns whether the member has failed too often in a row for the cause to be transient.
     pub(super) fn keeps_failing(&self) -> bool {
         self.retries >= RETRIES_BY_CHANCE
     }
 
-    /// It gets ahead.
+    /// Resets the backoff after the member has made progress.
     pub(super) fn retry_now(&mut self) {
         (self.retry_at, self.retries) = (None, 0);
     }
 
-    /// Not before someone else says so.
+    /// Cancels the scheduled retry.
     pub(super) fn retry_never(&mut self) {
         self.retry_at = None;
     }
 
-    /// Whether it was to be left alone until now.
+    /// Returns whether a scheduled retry is due.
     pub(super) fn retry_is_due(&self, now: Option<Instant>) -> bool {
         self.retry_at.is_some() && self.retry_at <= now
     }
 
-    /// Whether it is to be left alone.
+    /// Returns whether the member is in its backoff period.
     pub(super) fn rests(&self, now: Option<Instant>) -> bool {
         self.retry_at.is_some() && self.retry_at > now
     }

@@ -1,6 +1,7 @@
-//! Blocks that do not match their checksum on some member are written anew, with what another member
-//! holds: as a write of nothing into the middle of the block would. It is read where it is good, keeps its
-//! place among the writes of clients, and is committed as they are.
+//! Repairs blocks that fail their checksum on some member.
+//!
+//! A repair is a read-modify-write that modifies nothing. It reads the block from a member with a
+//! good copy, and is ordered and committed like a client write.
 
 use super::ops::{Body, Fetch, Kind, Op, Reserve, Stage, Write};
 use super::{Admission, Command};
@@ -10,14 +11,14 @@ use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Lsn};
 use holdfast_wire::Stamps;
 use std::collections::VecDeque;
 
-/// Blocks that wait to be written anew. Reading finds the others again.
+/// The maximum number of queued repairs. Further corrupt blocks are found again by later reads.
 const WAITING_MAX: usize = 1024;
-/// Those that are written anew in one turn: clients come first.
+/// The maximum number of repairs started per turn, so that client I/O takes precedence.
 const AT_A_TIME: usize = 4;
-/// Nobody's: sessions count from one.
+/// The session of repair writes. Client sessions are numbered from one.
 const NOBODY: SessionId = SessionId(0);
 
-/// See the module.
+/// The queue of blocks that await repair.
 #[derive(Debug, Default)]
 pub(super) struct Mends {
     waiting: VecDeque<BlockNo>,
@@ -28,7 +29,7 @@ impl Mends {
         self.waiting.is_empty()
     }
 
-    /// A member has a bad copy of this block, of a volume that has so many.
+    /// Queues `block` for repair. `blocks` is the size of the volume.
     pub(super) fn add(&mut self, block: BlockNo, blocks: u64) {
         let inside = block.get() < blocks;
         let waiting = &mut self.waiting;
@@ -43,7 +44,7 @@ impl Mends {
 }
 
 impl Admission<'_> {
-    /// Begins to write some of them anew.
+    /// Starts a few queued repairs, unless the engine is busy.
     pub(super) fn mend(&mut self) {
         if !self.state.serves() || self.requests.ops.len() >= super::OPS_MAX / 2 {
             return;
@@ -71,7 +72,7 @@ impl Admission<'_> {
                 error: None,
             };
             self.out.push(Command::Mends { block });
-            // Nobody waits for an answer.
+            // No client waits for the reply.
             let id = self.requests.ops.insert(Op {
                 session: NOBODY,
                 tag: 0,

@@ -1,4 +1,4 @@
-//! What goes into an engine and what comes out of it.
+//! The engine's interface: its configuration, the events it consumes and the commands it emits.
 
 use super::{Aim, MemberId, MemberSet, OpTag, Roster, StopReason};
 use crate::cipher::{Encryption, Salt};
@@ -10,373 +10,380 @@ use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Ack, Append, Credits, Fence, Promise, Refusal, StreamSession, Truncate};
 use std::time::Instant;
 
-/// What an engine is made for.
+/// The configuration of an engine.
 pub struct Config {
     /// The volume.
     pub volume: VolumeId,
-    /// Its history.
+    /// The volume's history identifier. Replicas of another history refuse the engine.
     pub history: HistoryId,
-    /// The node that the engine runs on: to whom members owe the lease.
+    /// The node that the engine runs on, to which members grant their leases.
     pub node: NodeId,
-    /// Size in blocks that the volume is to have. A log that has fewer grows to it as
-    /// soon as it is attached; one that has more keeps what it has.
+    /// The desired size in blocks. A smaller volume grows to it on attach, and a larger one keeps
+    /// its size.
     pub blocks: u64,
-    /// 512 or 4096.
+    /// The logical block size in bytes: 512 or 4096.
     pub logical_block_bytes: u32,
     /// Refuse writes.
     pub read_only: bool,
     /// Whether blocks are encrypted.
     pub encryption: Encryption,
-    /// This engine's alone.
+    /// The encryption salt, which must be unique to this engine.
     pub salt: Salt,
-    /// What the replica set is to become.
+    /// The target for the replica set.
     pub aim: Aim,
-    /// A member that has not streamed for so long is proposed out of the set.
+    /// The time after which the engine proposes to remove a member that is not streaming.
     pub shrink_after_ms: u64,
-    /// Where merged blocks of sub-block writes come from.
+    /// The buffer pool for blocks that a read-modify-write assembles.
     pub pool: BufPool,
 }
 
-/// The right to write and the set to write to.
+/// The epoch and the replica set with which an engine starts.
 #[derive(Clone, Debug)]
 pub struct Attach {
-    /// Granted by the metadata group.
+    /// The epoch that the metadata group granted to this engine.
     pub epoch: Epoch,
-    /// Of the replica set.
+    /// The generation of the replica set.
     pub generation: Generation,
-    /// Every member of either set, and the learners, the nearest first: reads prefer them
-    /// in this order. All are down until [`Event::MemberUp`].
+    /// The members of both sets and the learners, nearest first. Reads prefer them in this order.
+    /// Each member counts as down until its [`Event::MemberUp`].
     pub members: Vec<MemberId>,
-    /// The set in force.
+    /// The current replica set.
     pub current: MemberSet,
-    /// The set to come, while a change is under way.
+    /// The next replica set, if a change is in progress.
     pub next: Option<MemberSet>,
-    /// Now.
+    /// The current monotonic time.
     pub now: Instant,
-    /// Now, in milliseconds of the clock that leases are counted on.
+    /// The current boot clock time in milliseconds, used for leases.
     pub boot_ms: u64,
 }
 
-/// What a member is told to fetch; the runtime knows where the sources are.
+/// An instruction for a member to fetch its missing records from other members. The shard resolves
+/// the sources to nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatchUp {
-    /// The member's stream.
+    /// The member's stream session.
     pub session: StreamSession,
     /// The engine's epoch.
     pub epoch: Epoch,
-    /// All up to here is committed; the engine keeps what is above as long as its window allows.
+    /// The commit LSN when the catch-up was ordered. The engine retains later records for as long
+    /// as its window allows.
     pub settle: Lsn,
-    /// Members that hold all up to there, the nearest first.
+    /// The members that hold every record up to `settle`, nearest first.
     pub sources: Vec<MemberId>,
 }
 
-/// What an engine is told.
+/// An input to the engine.
 #[derive(Debug)]
 pub enum Event {
-    /// Begin. Once.
+    /// Starts the engine. It must be sent exactly once.
     Attach(Attach),
     /// Answer to [`Command::Fence`].
     Promised {
-        /// From.
+        /// The member that replied.
         member: MemberId,
-        /// The promise, or why not.
+        /// The member's promise, or its reason for refusing.
         result: Result<Promise, Refusal>,
     },
     /// Answer to [`Command::Truncate`].
     Truncated {
-        /// From.
+        /// The member that replied.
         member: MemberId,
-        /// Done durably, or why not.
+        /// `Ok` once the truncation is durable, or the reason for refusing.
         result: Result<(), Refusal>,
     },
     /// A member has records on stable storage.
     Ack {
-        /// From.
+        /// The member that acknowledged.
         member: MemberId,
-        /// Which.
+        /// The LSN up to which its log is durable, with the epoch and stream session.
         ack: Ack,
     },
     /// A member refused an append.
     Refused {
-        /// From.
+        /// The member that refused.
         member: MemberId,
-        /// The append's stream.
+        /// The stream session of the refused append.
         session: StreamSession,
-        /// Why.
+        /// The reason for the refusal.
         refusal: Refusal,
     },
-    /// A client asks for something.
+    /// A client submitted a request.
     Request {
-        /// Its session.
+        /// The client's session.
         session: SessionId,
-        /// What.
+        /// The operation, with its tag and timeout.
         request: Request,
     },
     /// Answer to [`Command::Read`] and [`Command::Stamps`].
     ReadDone {
-        /// From.
+        /// The member that replied.
         member: MemberId,
-        /// The call.
+        /// The tag of the command.
         tag: OpTag,
         /// The blocks.
         result: Result<ReadSegments, ReadError>,
     },
     /// Answer to [`Command::Status`].
     StatusDone {
-        /// From.
+        /// The member that replied.
         member: MemberId,
-        /// The call.
+        /// The tag of the command.
         tag: OpTag,
         /// The extents.
         result: Result<Extents, ReadError>,
     },
     /// Answer to [`Command::Reserve`].
     Reserved {
-        /// From.
+        /// The member that replied.
         member: MemberId,
-        /// The call.
+        /// The tag of the command.
         tag: OpTag,
-        /// Whether the space is set aside.
+        /// Whether the space was reserved.
         granted: bool,
     },
-    /// What a member can take beyond the records up to `as_of`.
+    /// A member reports the space that it has left after the records up to `as_of`.
     Credits {
-        /// From.
+        /// The member that reported.
         member: MemberId,
-        /// The last record that it had received. One that was not sent on the member's
-        /// stream yet is taken for the last one sent.
+        /// The last record that the member had received. The engine caps it at the last record sent
+        /// on the member's stream.
         as_of: Lsn,
-        /// How much.
+        /// The free slots and WAL bytes.
         credits: Credits,
     },
-    /// A client is gone: drop what is not sequenced.
+    /// A client's session ended. Its unsequenced requests are dropped.
     SessionClosed {
-        /// Whose.
+        /// The session that ended.
         session: SessionId,
     },
-    /// A member's node grants a lease. It counts from the member's promise on.
+    /// A member's node granted a lease. It is valid only once the member has promised this epoch.
     Lease {
-        /// Which.
+        /// The member that the lease covers.
         member: MemberId,
-        /// Over at this time of the boot clock, in milliseconds; `u64::MAX` for the
-        /// member in this very process.
+        /// The expiry time on the boot clock in milliseconds, or `u64::MAX` for the local member.
         until_ms: u64,
     },
     /// Answer to [`Command::CatchUp`].
     CaughtUp {
-        /// From.
+        /// The member that replied.
         member: MemberId,
-        /// The stream that it was asked on.
+        /// The stream session on which the catch-up was ordered.
         session: StreamSession,
-        /// The last record that it holds on stable storage now.
+        /// The member's last durable LSN, or the reason why the catch-up failed.
         result: Result<Lsn, CatchUpError>,
     },
-    /// Answer to [`Command::ProposeSet`], once it is *known*. A refusal means that the set is,
-    /// and will stay, as it was. That the epoch is over is not said here but by
+    /// The definitive outcome of [`Command::ProposeSet`]. A rejection means that the proposal has
+    /// not taken effect and never will. A superseded epoch is reported separately, by
     /// [`Event::MemberLost`] with [`Refusal::Fenced`].
     SetDecided {
-        /// Generation in force.
+        /// The generation of the current replica set.
         generation: Generation,
-        /// The set in force.
+        /// The current replica set.
         members: MemberSet,
-        /// Whether it is the one proposed.
+        /// Whether the proposal was accepted.
         accepted: bool,
     },
-    /// A member has a bad copy of this block: it is to be written anew from a good one.
+    /// A member has a corrupt copy of a block, which must be rewritten from a good copy.
     Damaged {
-        /// Which.
+        /// The block to repair.
         block: BlockNo,
     },
-    /// The volume's replicas are others now, or others are wanted.
+    /// The volume's list of replicas, or the target for its replica set, has changed.
     Roster(Roster),
-    /// Let the volume have this many blocks; it never shrinks. Answered by [`Command::Resized`].
+    /// Grows the volume to this many blocks. It never shrinks. Answered by [`Command::Resized`].
     Resize {
         /// Blocks wanted.
         blocks: u64,
     },
-    /// A member can be reached: its stream is open. The core itself asks one again that
-    /// refused and stays reachable.
+    /// A member's stream is open. This event is not needed for a member that refused but stayed
+    /// connected, which the engine retries by itself.
     MemberUp {
-        /// Which.
+        /// The member that became reachable.
         member: MemberId,
     },
     /// A member cannot be reached; it may return.
     MemberDown {
-        /// Which.
+        /// The member that became unreachable.
         member: MemberId,
     },
-    /// A member will not return as it was.
+    /// A member has failed permanently.
     MemberLost {
-        /// Which.
+        /// The member that failed.
         member: MemberId,
-        /// Why.
+        /// The cause of the failure.
         refusal: Refusal,
     },
-    /// The time. Before everything else of a turn, and a few times a second. Read after
-    /// the requests of the turn were received: it decides whether leases cover them.
+    /// The current time. It is the first event of each turn, and is also sent a few times a second.
+    /// The clock must be read after the turn's requests were received, because it determines
+    /// whether the leases cover them.
     Tick {
-        /// Now.
+        /// The monotonic time, used for deadlines.
         now: Instant,
-        /// Now, in milliseconds of the clock that leases are counted on.
+        /// The boot clock time in milliseconds, used for leases.
         boot_ms: u64,
     },
-    /// Finish what was submitted, then stop.
+    /// Finishes the submitted requests and then stops the engine.
     Detach {
-        /// Stop then, finished or not.
+        /// The time at which the engine stops even if requests remain.
         deadline: Instant,
     },
 }
 
-/// What an engine wants done.
+/// An action that the engine asks its shard to perform.
 #[derive(Debug)]
 pub enum Command {
-    /// Ask a member for its promise, and begin a stream of records with it. On a connection
-    /// that is open already when the member is to start over.
+    /// Asks a member to promise this epoch, and starts a new stream session with it. The engine
+    /// also sends it on an open connection to reset a member's stream.
     Fence {
-        /// Whom.
+        /// The member to fence.
         member: MemberId,
-        /// What.
+        /// The volume, history and epoch to promise.
         fence: Fence,
-        /// Names the stream; higher than every one before.
+        /// The new stream session, numbered higher than all earlier ones.
         session: StreamSession,
     },
-    /// Have a member drop a divergent tail.
+    /// Makes a member drop the divergent tail of its log.
     Truncate {
-        /// Whom.
+        /// The member whose log diverges.
         member: MemberId,
-        /// What.
+        /// The last LSN to keep, with the volume and epoch.
         truncate: Truncate,
     },
     /// Send records.
     Append {
-        /// To.
+        /// The destination member.
         member: MemberId,
-        /// What. [`super::EngineCore::recycle`] takes the emptied list back.
+        /// The records and the commit LSN. Return the emptied record list with
+        /// [`super::EngineCore::recycle`].
         append: Append,
     },
-    /// Say what is committed, when no records go that way.
+    /// Sends the commit LSN when there is no append to carry it.
     Commit {
-        /// To.
+        /// The destination member.
         member: MemberId,
-        /// All up to here.
+        /// The commit LSN.
         lsn: Lsn,
     },
     /// Read blocks. Answered by [`Event::ReadDone`].
     Read {
-        /// From.
+        /// The member to read from.
         member: MemberId,
-        /// The call.
+        /// The tag that the reply must carry.
         tag: OpTag,
         /// The reader's epoch.
         epoch: Epoch,
-        /// Newest version at or below this.
+        /// The read returns each block's newest version at or below this LSN.
         at: Lsn,
-        /// Which.
+        /// The blocks to read.
         range: BlockRange,
     },
-    /// Ask for the stamps of blocks. Answered by [`Event::ReadDone`], without data.
+    /// Reads only the authentication metadata (`Stamps`) of encrypted blocks. Answered by
+    /// [`Event::ReadDone`], without data.
     Stamps {
-        /// From.
+        /// The member to query.
         member: MemberId,
-        /// The call.
+        /// The tag that the reply must carry.
         tag: OpTag,
         /// The reader's epoch.
         epoch: Epoch,
-        /// Newest version at or below this.
+        /// The reply describes each block's newest version at or below this LSN.
         at: Lsn,
-        /// Which.
+        /// The blocks to query.
         range: BlockRange,
     },
     /// Ask what is allocated. Answered by [`Event::StatusDone`].
     Status {
-        /// From.
+        /// The member to query.
         member: MemberId,
-        /// The call.
+        /// The tag that the reply must carry.
         tag: OpTag,
         /// The reader's epoch.
         epoch: Epoch,
-        /// As of here.
+        /// The LSN as of which allocation is reported.
         at: Lsn,
-        /// Which.
+        /// The blocks to query.
         range: BlockRange,
     },
-    /// Ask for space. Answered by [`Event::Reserved`].
+    /// Reserves space for a write. Answered by [`Event::Reserved`].
     Reserve {
-        /// Whom.
+        /// The member that is to reserve the space.
         member: MemberId,
-        /// The call.
+        /// The tag that the reply must carry.
         tag: OpTag,
-        /// For what.
+        /// The blocks that will be written.
         range: BlockRange,
     },
-    /// Give back what a [`Command::Reserve`] set aside, or will: the write was dropped.
+    /// Releases the space of a granted or pending [`Command::Reserve`] whose write was dropped.
     Unreserve {
-        /// Whom.
+        /// The member that holds the reservation.
         member: MemberId,
-        /// The call that reserved.
+        /// The tag of the reservation.
         tag: OpTag,
-        /// What of it was not written.
+        /// The part of the reserved range that was not written.
         range: BlockRange,
     },
-    /// Have a member fetch what it lacks. Answered by [`Event::CaughtUp`].
+    /// Makes a member fetch its missing records. Answered by [`Event::CaughtUp`].
     CatchUp {
-        /// Whom.
+        /// The member that is behind.
         member: MemberId,
-        /// What.
+        /// The target LSN and the members to fetch from.
         catch_up: CatchUp,
     },
-    /// The engine is done: no lease is owed to it any more.
+    /// Releases the engine's lease, because the engine has finished.
     Release {
-        /// Whom.
+        /// The member that granted the lease.
         member: MemberId,
         /// The engine's epoch.
         epoch: Epoch,
     },
-    /// Ask the metadata group for another set, until the answer is known: compare-and-swap on
-    /// the engine's epoch and this generation. Answered by [`Event::SetDecided`].
+    /// Asks the metadata group to change the replica set, with a compare-and-swap on the engine's
+    /// epoch and `generation`. It is retried until the outcome is known. Answered by
+    /// [`Event::SetDecided`].
     ProposeSet {
-        /// The generation in force, which it replaces.
+        /// The generation of the set to replace.
         generation: Generation,
         /// The members wanted.
         members: MemberSet,
     },
-    /// A member is no part of the volume any more, and the engine has forgotten it: what comes
-    /// from it is nobody's, and its id may be another's.
+    /// The engine has removed a member that no longer belongs to the volume. Further messages from
+    /// it must be discarded, because its identifier may be reused.
     Dropped {
-        /// Which.
+        /// The member that was removed.
         member: MemberId,
     },
-    /// A block of which a member has a bad copy is written anew, for whoever keeps books.
+    /// Reports that a corrupt block is being repaired. This is informational.
     Mends {
-        /// Which.
+        /// The block under repair.
         block: BlockNo,
     },
-    /// A copy of a block matches its checksum and is not what was written, for whoever keeps books.
+    /// Reports a copy of a block that passes its checksum but is not what was written. This is
+    /// informational.
     Forged {
-        /// Whose; `None` if copies differ and nothing says which is right.
+        /// The member with the bad copy, or `None` if the copies differ and the correct one is
+        /// unknown.
         member: Option<MemberId>,
-        /// Which.
+        /// The affected block.
         block: BlockNo,
     },
     /// The volume's size is committed.
     Resized {
-        /// Blocks.
+        /// The new size in blocks.
         blocks: u64,
     },
     /// Answer a client.
     Reply {
-        /// Its session.
+        /// The client's session.
         session: SessionId,
-        /// Its number for the request.
+        /// The frontend's tag for the request.
         tag: u64,
-        /// The end.
+        /// The outcome of the request.
         result: Result<Reply, BlockError>,
     },
     /// The volume is served from now on.
     Serving,
-    /// It no longer is; every request was answered. The last command ever.
+    /// The engine has stopped and has answered every request. This is always its last command.
     Stopped {
-        /// Why.
+        /// The reason for stopping.
         reason: StopReason,
     },
 }

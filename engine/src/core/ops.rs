@@ -153,7 +153,7 @@ pub(super) struct Write {
     pub(super) stamps: Stamps,
     /// First byte.
     pub(super) offset: u64,
-    /// Bytes.
+    /// The length in bytes.
     pub(super) len: u64,
     /// The blocks that it changes.
     pub(super) range: BlockRange,

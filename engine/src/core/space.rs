@@ -1,5 +1,8 @@
-//! Space for a write when credits are short: members are asked to look more closely, and to set it
-//! aside. The write goes on if a commit quorum does, and fails if none can.
+//! Reserves space for a write when the members' credits do not cover it.
+//!
+//! Credits are a conservative estimate, so the engine asks the members that are short to check the
+//! exact need and reserve it. The write proceeds once a commit quorum has space, and fails with
+//! `NoSpace` if no quorum can have it.
 
 use super::ops::{Body, Kind, Op, OpId, Part, Reserve, Stage, Write};
 use super::{
@@ -10,10 +13,10 @@ use holdfast_block::BlockError;
 use holdfast_types::{BLOCK_BYTES, BlockRange, Lsn};
 use holdfast_wire::Credits;
 
-/// Blocks of a write for which space is asked for at a time: the largest client request.
+/// The maximum number of blocks in one reservation, equal to the largest client write.
 pub const RESERVE_BLOCKS_MAX: u64 = (32 << 20) / BLOCK_BYTES as u64;
 
-/// Space that members are to be asked for.
+/// A reservation request to send to members.
 #[must_use]
 pub(super) struct Question {
     tag: OpTag,
@@ -22,7 +25,8 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// Has a write wait for the members that are short of slots for its `next` record.
+    /// Builds the request for the members that lack slots for the `next` record, and marks the
+    /// write as waiting for them.
     pub(super) fn of(
         id: OpId,
         write: &mut Write,
@@ -31,11 +35,11 @@ impl Question {
         granted: MemberSet,
     ) -> Self {
         let before = std::mem::take(&mut write.reserve);
-        // What was asked for then reaches as far as what is asked for now.
+        // If some members have granted the previous request, its range still covers this record.
         let same = !granted.is_empty();
         let until = match &write.body {
             _ if same => before.until,
-            // What lies between its edges takes no space.
+            // The blocks between the edges are discarded and need no space.
             Body::Zero { keep_allocated: false, .. } => next.end(),
             _ => cut::within(write.next, write.end(), RESERVE_BLOCKS_MAX),
         };
@@ -52,8 +56,8 @@ impl Question {
         Self { tag, range, members: short.without(open) }
     }
 
-    /// Asks, behind records that cost `spent` in all. What a member sets aside is out of its credits
-    /// until it says anew.
+    /// Sends the request. `spent` is the total cost of the records sequenced so far. Each member
+    /// asked is treated as having no free slots until it reports credits again.
     pub(super) fn ask(self, spent: Credits, members: &mut Members, out: &mut Output) {
         for id in self.members.iter() {
             if let Some(member) = members.get_mut(id) {
@@ -66,7 +70,7 @@ impl Question {
 }
 
 impl Members {
-    /// A member has answered a [`Question`].
+    /// Records that a member has answered a [`Question`].
     pub(super) fn reserved(&mut self, id: MemberId) {
         if let Some(member) = self.get_mut(id) {
             member.reserving = member.reserving.saturating_sub(1);
@@ -74,7 +78,7 @@ impl Members {
     }
 }
 
-/// Decides by what members answer whether a write goes on.
+/// Decides from the members' replies whether a write proceeds or fails.
 pub(super) struct Space<'a> {
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
@@ -85,7 +89,7 @@ pub(super) struct Space<'a> {
 }
 
 impl Space<'_> {
-    /// Takes a member's answer; returns the question that had to wait for it.
+    /// Handles a member's reply. Returns a further request if one was waiting for this reply.
     #[must_use]
     pub(super) fn reserved(
         &mut self,
@@ -121,7 +125,7 @@ impl Space<'_> {
         None
     }
 
-    /// A member went away: it answers no more reservations, and keeps none that it granted.
+    /// Cancels the pending and granted reservations of a member that has become unavailable.
     pub(super) fn reserves_left_by(&mut self, member: MemberId) {
         let waiting = |op: &Op| match &op.kind {
             Kind::Write(write) => {
@@ -163,7 +167,7 @@ impl Space<'_> {
                 self.answers().cut_short(id, BlockError::NoSpace);
             }
         } else if reserve.asked.is_empty() {
-            // Members went away meanwhile: wait for a quorum as every write does.
+            // Members became unavailable in the meantime. Wait for a quorum like any other write.
             write.stage = Stage::Ready;
             self.requests.queues.ready.push_back(id);
         }

@@ -1,30 +1,30 @@
-//! Where an engine stands, and the one table of legal steps.
+//! The engine's lifecycle states, the table of legal transitions, and the reasons for stopping.
 
 use super::MemberId;
 use holdfast_block::BlockError;
 use holdfast_types::{Epoch, Generation};
 use std::{fmt, time::Instant};
 
-/// Where an engine stands.
+/// The lifecycle state of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum StateName {
-    /// Made, not yet attached.
+    /// Created, but not yet attached.
     Idle,
     /// Collecting promises.
     Fencing,
-    /// The best log is known; the other logs are being brought in line with it.
+    /// The best log is known, and the other logs are being reconciled with it.
     Recovering,
-    /// The epoch's first record is on its way to a commit quorum.
+    /// Waiting for the epoch's first record to commit and for earlier leases to expire.
     Starting,
     /// Requests are carried out.
     Serving,
-    /// Detaching: what was submitted is finished, nothing new is taken.
+    /// Detaching: submitted requests are finished, and new ones are refused.
     Draining,
-    /// The end. A further attach takes a new engine and a new epoch.
+    /// The final state. Attaching again needs a new engine and a new epoch.
     Stopped,
 }
 
-/// Every legal step. Whatever is not here is a programmer's error.
+/// The legal transitions. Any other transition is a bug.
 const STEPS: &[(StateName, StateName)] = {
     use StateName::{Draining, Fencing, Idle, Recovering, Serving, Starting, Stopped};
     &[
@@ -33,7 +33,7 @@ const STEPS: &[(StateName, StateName)] = {
         (Fencing, Recovering),
         (Fencing, Stopped),
         (Recovering, Starting),
-        // All that hold the best log are gone: there may be another.
+        // Every holder of the best log is gone, so the best log is selected again.
         (Recovering, Fencing),
         (Recovering, Stopped),
         (Starting, Serving),
@@ -48,11 +48,11 @@ const STEPS: &[(StateName, StateName)] = {
 #[derive(Debug)]
 pub(super) struct State {
     name: StateName,
-    /// No earlier engine can hold a lease from here on.
+    /// The boot clock time by which every earlier engine's lease has expired.
     serve_after_ms: u64,
-    /// Stop then, if draining.
+    /// The deadline for draining.
     drain_by: Option<Instant>,
-    /// What requests are answered with once stopped.
+    /// The error that requests receive once the engine has stopped.
     stop_error: BlockError,
 }
 
@@ -74,19 +74,22 @@ impl State {
         matches!(self.name, StateName::Serving | StateName::Draining)
     }
 
+    /// Moves to the state `to`.
+    ///
     /// # Panics
-    /// If the table has no such step.
+    ///
+    /// Panics if `STEPS` does not allow the transition.
     pub(super) fn step(&mut self, to: StateName) {
         assert!(STEPS.contains(&(self.name, to)), "no step from {:?} to {to:?}", self.name);
         self.name = to;
     }
 
-    /// An earlier engine may hold a lease until then.
+    /// Records that an earlier engine may hold a lease until `until_ms`.
     pub(super) fn wait_for_lease(&mut self, until_ms: u64) {
         self.serve_after_ms = self.serve_after_ms.max(until_ms);
     }
 
-    /// Whether no earlier engine can hold a lease any more.
+    /// Returns whether every earlier engine's lease has expired.
     pub(super) fn may_lead(&self, boot_ms: u64) -> bool {
         boot_ms >= self.serve_after_ms
     }
@@ -96,7 +99,7 @@ impl State {
         self.drain_by = Some(deadline);
     }
 
-    /// Whether it drains, and is to stop by now.
+    /// Returns whether the engine is draining and its deadline has passed.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         self.name == StateName::Draining && self.drain_by.is_some_and(|at| now >= at)
     }
@@ -135,7 +138,7 @@ impl fmt::Display for StateName {
 /// Why an engine stopped: cause and remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
-    /// As asked.
+    /// The volume was detached on request.
     #[error("it was detached")]
     Detached,
     /// Another engine took over.
@@ -144,7 +147,7 @@ pub enum StopReason {
         /// The higher epoch.
         promised: Epoch,
     },
-    /// So many logs are suspect that the best one cannot be known.
+    /// Too many logs are suspect to determine the best one.
     #[error(
         "the log of its replica is damaged at or below its durable mark and may lack acknowledged \
          writes; restore the disk from a copy, or accept the loss explicitly"
@@ -155,17 +158,17 @@ pub enum StopReason {
         "member {member} is lost ({cause}) and no commit quorum is left; replace the disk or restore the replica"
     )]
     NoQuorum {
-        /// The member whose loss was one too many.
+        /// The member whose loss broke the quorum.
         member: MemberId,
-        /// What became of it.
+        /// The reason why that member was lost.
         cause: String,
     },
-    /// The replica set is another one.
+    /// The replica set was changed without this engine.
     #[error(
         "the replica set was changed to generation {generation} by someone else; attach again to go on with it"
     )]
     SetChanged {
-        /// The generation in force.
+        /// The generation of the current replica set.
         generation: Generation,
     },
     /// A member contradicts an invariant.

@@ -7,7 +7,7 @@ use holdfast_wire::Refusal;
 /// A member at one instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberView {
-    /// Which.
+    /// The member that this view describes.
     pub member: MemberId,
     /// Whether it is in the set in force, or in the one that is proposed.
     pub voter: bool,

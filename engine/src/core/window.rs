@@ -1,5 +1,5 @@
-//! The records of this epoch that some member may still need: the uncommitted
-//! ones, and behind them those that a member has not confirmed.
+//! The window: the in-memory tail of this epoch's log. It holds the uncommitted records, and the
+//! committed ones that some member has not acknowledged.
 
 use holdfast_types::Lsn;
 use holdfast_wire::{Credits, Record, RecordOp};
@@ -8,15 +8,15 @@ use std::collections::VecDeque;
 /// Records in LSN order without gaps.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// LSN of the first record held, or of the next to come when none is.
+    /// The LSN of the first record held, or the next LSN if the window is empty.
     first: Lsn,
     records: VecDeque<Costed>,
     bytes: usize,
-    /// What all records below `first` cost.
+    /// The total cost of the records below `first`.
     spent: Credits,
 }
 
-/// A record, and what all up to it cost, itself included.
+/// A record with the cumulative cost up to and including it.
 #[derive(Debug)]
 struct Costed {
     record: Record,
@@ -24,7 +24,7 @@ struct Costed {
 }
 
 impl Window {
-    /// Empty; the next record is the one after `last`.
+    /// Creates an empty window whose next record follows `last`.
     pub(super) fn new(last: Lsn) -> Self {
         let spent = Credits::NONE;
         Self { first: last.next(), records: VecDeque::new(), bytes: 0, spent }
@@ -48,8 +48,8 @@ impl Window {
         self.records.len()
     }
 
-    /// What all records up to `lsn` cost a member; for one that left the window,
-    /// what all that left it did.
+    /// Returns the cumulative cost up to `lsn`. For an LSN below the window, it returns the cost of
+    /// all dropped records.
     pub(super) fn spent_at(&self, lsn: Lsn) -> Credits {
         match lsn.get().checked_sub(self.first.get()) {
             None => self.spent,
@@ -57,13 +57,16 @@ impl Window {
         }
     }
 
-    /// What all records cost.
+    /// Returns the cumulative cost of all records.
     pub(super) fn spent(&self) -> Credits {
         self.records.back().map_or(self.spent, |costed| costed.spent)
     }
 
+    /// Appends a record.
+    ///
     /// # Panics
-    /// If `record` is not the next.
+    ///
+    /// Panics if `record` does not have the next LSN.
     pub(super) fn push(&mut self, record: Record) {
         assert_eq!(record.lsn, self.last().next(), "LSNs have no gaps");
         self.bytes += payload_bytes(&record);
@@ -71,10 +74,11 @@ impl Window {
         self.records.push_back(Costed { record, spent });
     }
 
-    /// The records from `from` on, each with what all up to it cost.
+    /// Iterates over the records starting at `from`, each with its cumulative cost.
     ///
     /// # Panics
-    /// If `from` is no longer held.
+    ///
+    /// Panics if `from` is below the window.
     pub(super) fn from(&self, from: Lsn) -> impl Iterator<Item = (&Record, Credits)> {
         assert!(from >= self.first, "LSN {from} left the window, which starts at {}", self.first);
         let records = self.records.range((from.get() - self.first.get()) as usize..);

@@ -1,5 +1,4 @@
-//! An attached volume, as the tasks of its shard see it: the streams to its members, and the
-//! news that they wait for.
+//! The runtime's view of an attached volume.
 
 use super::{MemberStatus, VolumeStatus, remote::Remote};
 use crate::{
@@ -12,16 +11,16 @@ use holdfast_wire::Frame;
 use std::{cell::RefCell, rc::Rc};
 use tokio::sync::Notify;
 
-/// See the module.
+/// The streams to a volume's remote members, and the state changes that tasks wait for.
 pub(super) struct Attached {
     pub(super) desk: Rc<Desk>,
     pub(super) epoch: Epoch,
     /// Members on other nodes.
     remotes: RefCell<Vec<Rc<Remote>>>,
-    /// The replicas that the catalogue was last seen to have.
+    /// The latest replica list seen in the catalogue.
     pub(super) replicas: RefCell<Option<Replicas>>,
     stopped: RefCell<Option<StopReason>>,
-    /// It is served, has another size, or has stopped.
+    /// Notified when the volume starts serving, is resized, drops a member or stops.
     pub(super) changed: Notify,
 }
 
@@ -44,12 +43,12 @@ impl Attached {
         self.remotes.borrow().iter().find(|remote| remote.member == member).cloned()
     }
 
-    /// One more member on another node.
+    /// Adds a remote member.
     pub(super) fn add(&self, remote: Rc<Remote>) {
         self.remotes.borrow_mut().push(remote);
     }
 
-    /// A member is no part of the volume any more.
+    /// Removes a member that no longer belongs to the volume.
     pub(super) fn forget(&self, member: MemberId) {
         if let Some(remote) = self.remote(member) {
             remote.part();
@@ -58,7 +57,7 @@ impl Attached {
         }
     }
 
-    /// Sends with what else the turn gathers.
+    /// Queues a frame, which is sent with the turn's other output.
     pub(super) fn send(&self, member: MemberId, frame: &Frame) {
         self.with_link(member, |link| link.push(frame));
     }
@@ -76,7 +75,7 @@ impl Attached {
         }
     }
 
-    /// Cuts streams whose peer takes nothing.
+    /// Closes the streams whose peer has stopped reading.
     pub(super) fn check(&self, now_ms: u64) {
         for remote in &*self.remotes.borrow() {
             if let Some(link) = &*remote.link.borrow() {
@@ -85,7 +84,7 @@ impl Attached {
         }
     }
 
-    /// The engine has stopped: streams are closed when what waits is sent.
+    /// Records that the engine has stopped. Each stream closes once its queue has been sent.
     pub(super) fn stop(&self, reason: StopReason) {
         *self.stopped.borrow_mut() = Some(reason);
         for remote in &*self.remotes.borrow() {

@@ -1,8 +1,8 @@
-//! Drives the shard's core: hands it what disks have completed, has it take its turns, and lets
-//! streams send what gathered.
+//! The task that drives the shard core: it collects disk completions, runs turns and flushes the
+//! streams.
 //!
-//! A turn never waits and is never entered twice: connections, disks and timers
-//! only put the driver on the schedule.
+//! A turn never blocks and is never re-entered. Connections, disks and timers only schedule the
+//! driver.
 
 use super::{
     SEND_QUEUE_BYTES_MAX, SetProposal, ShardParts,
@@ -35,8 +35,7 @@ use tokio::{
     task::spawn_local,
 };
 
-/// Everything on a shard. Fields are borrowed within a turn, or between turns,
-/// never across an await.
+/// The shared state of a shard. Its `RefCell`s are never borrowed across an await.
 pub(super) struct Inner {
     pub(super) name: String,
     pub(super) node: NodeId,
@@ -46,16 +45,17 @@ pub(super) struct Inner {
     pub(super) pool: BufPool,
     pub(super) agenda: Rc<Agenda>,
     pub(super) clock: Box<dyn Clock>,
-    /// Decides. Comes first when others are borrowed with it, and what it calls borrows only those.
+    /// The shard's logic. Borrow it before any other field. The code that it calls may borrow only
+    /// the other fields.
     pub(super) core: RefCell<ShardCore>,
     pub(super) devices: RefCell<Devices>,
     pub(super) attached: RefCell<IdMap<SeatNo, Rc<Attached>>>,
     pub(super) peers: Peers,
     pub(super) inbound: Inbound,
     pub(super) outgoing: Rc<Outgoing>,
-    /// Calls of the control plane that a shelf has yet to answer.
+    /// Control plane calls that a disk store has not answered yet.
     pub(super) calls: RefCell<HashMap<Tag, oneshot::Sender<replica::Event>>>,
-    /// A turn has ended.
+    /// Notified at the end of each turn.
     pub(super) turned: Notify,
     pub(super) stopping: Cell<bool>,
     changed: watch::Sender<u64>,
@@ -70,7 +70,7 @@ impl Inner {
         clock: Box<dyn Clock>,
     ) -> Self {
         let ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals } = parts;
-        // The node's last process was gone before any of its disks could be locked.
+        // The node's previous process had exited before any of its disks could be locked.
         let started_ms = disks.iter().map(|parts| parts.locked_ms).fold(clock.now_ms(), u64::min);
         let config = ShardConfig { node, lease_ms, shrink_after_ms, pool: pool.clone() };
         let mut core = ShardCore::new(config, started_ms);
@@ -103,7 +103,7 @@ impl Inner {
         }
     }
 
-    /// Keeps streams to members on other nodes.
+    /// Spawns a task for each remote member that keeps its stream connected.
     pub(super) fn keep_streams(
         self: &Rc<Self>,
         attached: &Rc<Attached>,
@@ -116,7 +116,7 @@ impl Inner {
         }
     }
 
-    /// Has an engine follow what the catalogue was last seen to have.
+    /// Passes the latest replica list from the catalogue to a volume's engine.
     pub(super) fn follow_replicas(self: &Rc<Self>, attached: &Rc<Attached>) {
         let replicas = attached.replicas.borrow().clone();
         if let Some(replicas) = replicas {
@@ -125,7 +125,7 @@ impl Inner {
         }
     }
 
-    /// Says to managers that something changed.
+    /// Notifies the control plane that the shard's state has changed.
     pub(super) fn announce(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
@@ -134,27 +134,27 @@ impl Inner {
         Now { instant: Instant::now(), boot_ms: self.clock.now_ms() }
     }
 
-    /// An attached volume, or what is left of one that stopped by itself.
+    /// Returns an attached volume, including one whose engine has stopped by itself.
     pub(super) fn attached(&self, volume: VolumeId) -> Option<Rc<Attached>> {
         let seat = self.core.borrow().seat_of(volume)?;
         self.attached.borrow().get(&seat).cloned()
     }
 
-    /// Takes turns as they are due, until the shard stops.
+    /// Runs turns as they become due, until the shard stops.
     pub(super) async fn drive(self: Rc<Self>) {
         let mut vigil = Vigil::new(Duration::from_micros(self.poll_us), Instant::now());
         loop {
             let sleeps = !self.agenda.is_awake();
             poll_fn(|cx| self.agenda.poll_awake(cx)).await;
             if sleeps {
-                // Connections that are ready add to the batch.
+                // Let connections that are ready add their requests to this batch.
                 let_others_run().await;
             }
             self.turn();
             if self.stopping.get() {
                 return;
             }
-            // Clients get their answers.
+            // Let the connection tasks send their replies.
             let_others_run().await;
             if self.devices.borrow().hold_reads() {
                 look_at_sockets().await;
@@ -165,8 +165,8 @@ impl Inner {
         }
     }
 
-    /// Whether clients here may be waiting for reads, or for one other thing. With more writes under
-    /// way, sleep gathers larger batches.
+    /// Returns whether busy polling may help: at most one operation other than reads is in flight.
+    /// With more writes in flight, sleeping produces larger batches.
     fn waits_for_little(&self) -> bool {
         let core = self.core.borrow();
         let reads: usize = core.shelves().map(|(_, shelf)| shelf.reads_in_flight()).sum();
@@ -175,11 +175,11 @@ impl Inner {
             && core.shelves().all(|(_, shelf)| shelf.entries_under_way() <= 1)
     }
 
-    /// Looks at disks and sockets until a turn is due, or it is time to sleep.
+    /// Busy-polls disks and sockets until a turn is due or the polling period ends.
     async fn stay_awake(&self, vigil: &mut Vigil) {
         let mut looks = vigil.begins(Instant::now());
         while looks && !self.agenda.is_awake() {
-            // Whom the shard waits for may need this very processor.
+            // The thread that the shard is waiting for may need this CPU.
             std::thread::yield_now();
             let now = Instant::now();
             looks = vigil.goes_on(now);
@@ -190,7 +190,7 @@ impl Inner {
         }
     }
 
-    /// Hands the core what disks have completed; whether there was anything.
+    /// Passes disk completions to the core. Returns whether there were any.
     fn take_completions(&self, now: Instant) -> bool {
         let (mut done, mut any) = (self.done.borrow_mut(), false);
         for (place, device) in self.devices.borrow_mut().iter_mut() {
@@ -201,7 +201,7 @@ impl Inner {
         any
     }
 
-    /// Time has passed.
+    /// Runs the periodic work of the core, the disks and the connections.
     pub(super) fn tick(self: &Rc<Self>) {
         let now_ms = self.clock.now_ms();
         let mut core = self.core.borrow_mut();
@@ -216,11 +216,10 @@ impl Inner {
         looked_at.for_each(|attached| attached.check(now_ms));
     }
 
-    /// One turn.
+    /// Runs one turn and sends its output.
     fn turn(self: &Rc<Self>) {
         let now = self.now();
-        // Once: what completes from here on wakes the driver again, after the
-        // connections had their turn.
+        // Poll only once. Later completions wake the driver again, after the connections have run.
         self.take_completions(now.instant);
         let mut core = self.core.borrow_mut();
         let mut devices = self.devices.borrow_mut();

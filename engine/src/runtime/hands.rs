@@ -21,7 +21,7 @@ use holdfast_wire::{
 use std::rc::Rc;
 use tokio::task::spawn_local;
 
-/// See the module. The core is borrowed as long as this is there.
+/// The runtime's implementation of `Outlet`. The core is borrowed for as long as this exists.
 pub(super) struct Hands<'a> {
     pub(super) inner: &'a Rc<Inner>,
     pub(super) devices: &'a mut Devices,

@@ -22,7 +22,7 @@ use tokio::task::{AbortHandle, spawn_local};
 /// hold replicas of. Each has a receive buffer.
 pub const INBOUND_MAX: usize = 2 * SEATS_MAX;
 
-/// See the module.
+/// The open inbound connections and the outbound catch-up connections.
 #[derive(Default)]
 pub(super) struct Inbound {
     conns: RefCell<IdMap<ConnId, Conn>>,

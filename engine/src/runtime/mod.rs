@@ -1,11 +1,10 @@
-//! The shard: one thread that owns disks, the replicas on them, the engines of
-//! the volumes attached here, and their client connections. What it does, and in which order,
-//! [`crate::shard`] decides; here are its disks, sockets, clock and tasks.
+//! The shard runtime: one thread that owns disks, the replicas on them, the engines of locally
+//! attached volumes, and their client connections. The logic is in [`crate::shard`]. This module
+//! supplies the disks, sockets, clock and tasks.
 //!
-//! [`Shard::spawn`] starts the thread and gives a [`ShardHandle`], which any
-//! thread may use. What runs on the shard gets a [`Shard`], the same thing seen
-//! from inside, from which a frontend takes a volume as a
-//! [`holdfast_block::BlockDevice`].
+//! [`Shard::spawn`] starts the thread and returns a [`ShardHandle`], which any thread may use. Code
+//! that runs on the shard thread gets a [`Shard`] instead, from which a frontend obtains a volume
+//! as a [`holdfast_block::BlockDevice`].
 
 mod attached;
 mod backoff;
@@ -50,22 +49,21 @@ use holdfast_types::NodeId;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// An attach that has not led to serving by then is given up: recovery of a
-/// local log takes at most 2 s, an owed lease 1 s.
+/// The timeout for an attach to reach the serving state. Recovering a local log takes at most 2 s,
+/// and waiting out an earlier lease 1 s.
 pub const ATTACH_MAX: Duration = Duration::from_secs(30);
-/// A detach stops waiting for requests in flight after this long; what is left
-/// is answered with an error.
+/// The timeout for a detach to drain its requests in flight. The remaining requests fail.
 pub const DETACH_DRAIN_MAX: Duration = Duration::from_secs(10);
-/// A shutdown stops waiting for disks to apply and checkpoint after this long;
-/// the next start replays what is left.
+/// The timeout for disks to apply their logs and checkpoint at shutdown. The next start replays
+/// whatever remains.
 pub const SHUTDOWN_DRAIN_MAX: Duration = Duration::from_secs(20);
 
-/// Bytes that may wait for one peer: all that an engine retains, which a replica that
-/// returns may be sent at once, and what is said beside it.
+/// The maximum bytes queued for one peer. A returning replica may be sent the engine's whole window
+/// at once, and other messages need space beside it.
 const SEND_QUEUE_BYTES_MAX: usize = WINDOW_BYTES_MAX + 2 * APPEND_BYTES_MAX;
 
-/// What a shard is built from; made on the shard's own thread, since buffers and
-/// disks are confined to it.
+/// The components of a shard. They are created on the shard's own thread, because buffers and disks
+/// cannot move between threads.
 pub struct ShardParts {
     /// The shard's buffers.
     pub pool: BufPool,
@@ -75,26 +73,27 @@ pub struct ShardParts {
     pub node: NodeId,
     /// Length of the leases that this node grants, in milliseconds.
     pub lease_ms: u64,
-    /// A member that has not streamed for so many milliseconds is proposed out of its set.
+    /// The time in milliseconds after which an engine proposes to remove a member that is not
+    /// streaming from the replica set.
     pub shrink_after_ms: u64,
-    /// For so many microseconds a busy shard looks for news before it sleeps.
+    /// The time in microseconds for which a busy shard polls before it sleeps.
     pub poll_us: u64,
-    /// Where engines ask for another replica set. Whoever receives asks the metadata
-    /// group; bounded, and an engine whose question finds no room asks later.
+    /// The channel for replica set proposals, which the receiver forwards to the metadata group. If
+    /// it is full, the engine proposes again later.
     pub proposals: mpsc::Sender<SetProposal>,
 }
 
 /// One disk of a shard.
 pub struct DiskParts {
-    /// Where it is, for logs and status: a path.
+    /// The disk's path, for logs and status.
     pub label: String,
     /// The backend.
     pub disk: Box<dyn Disk>,
-    /// The replicas on it, opened with the shard's pool.
+    /// The disk store, opened with the shard's buffer pool.
     pub shelf: Shelf,
-    /// What opening found.
+    /// The result of recovering the disk store.
     pub recovery: RecoveryReport,
-    /// Since when no other process can use the disk, by [`holdfast_io::BootClock`]. What its replicas
-    /// owe of earlier leases is counted from then, and so runs out while their log is read.
+    /// The time at which this process locked the disk, on [`holdfast_io::BootClock`]. Leases that a
+    /// previous process granted are counted from then, so they expire while the log is replayed.
     pub locked_ms: u64,
 }

@@ -35,7 +35,7 @@ const HOLDER_SILENT: Duration = Duration::from_secs(30);
 /// Nodes that this one grants leases to at a time: more than a cluster has.
 const HOLDERS_MAX: usize = 256;
 
-/// See the module's documentation.
+/// The known peer nodes and the lease connections to and from them.
 #[derive(Default)]
 pub(super) struct Peers {
     cluster: Cell<Option<ClusterId>>,

@@ -1,42 +1,44 @@
-//! Whether a shard stays awake after a turn (ADR 0036).
+//! Decides whether a shard busy-polls after a turn instead of sleeping (ADR 0036).
 //!
-//! To sleep and be woken takes about as long as a turn, and a request meets that several times. So
-//! a busy shard looks for news a little longer. That must cost nothing where it is idle, and must not lose it
-//! the processor: beside others that never sleep, one that is woken comes first, and one that yields comes last.
+//! Sleeping and waking takes about as long as a turn, and one request incurs that several times. A
+//! busy shard therefore polls briefly. It does not poll when idle. It also backs off when the CPU
+//! is contended, because the scheduler favours a thread that wakes from sleep over one that yields.
 
 use std::time::{Duration, Instant};
 
-/// A shard is busy when so many turns in a row
+/// The number of consecutive closely spaced turns after which a shard counts as busy.
 const BUSY_TURNS: u32 = 8;
-/// came within this of the one before.
+/// The maximum gap between turns that counts as closely spaced.
 const BUSY_GAP: Duration = Duration::from_micros(500);
-/// Who gets the processor back later than this has lost it for a time slice,
+/// A yield that takes longer than this has lost a time slice to another thread.
 const CROWDED: Duration = Duration::from_micros(600);
-/// and sleeps for so many times as long: that bounds the share of time that is lost,
+/// Each lost time slice adds this multiple of its length to the backoff, which bounds the fraction
+/// of time lost.
 const ABSTAIN_TIMES: u32 = 100;
-/// up to this: the process may have been stopped.
+/// The maximum backoff for one lost time slice, since the whole process may have been stopped.
 const ABSTAIN_MAX: Duration = Duration::from_millis(500);
-/// So much of it is forgiven: now and then something runs on every machine.
+/// The backoff that may accumulate before polling stops. Every machine runs other work
+/// occasionally.
 const FORGIVEN: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The busy-poll policy of one shard.
 #[derive(Debug)]
 pub(super) struct Vigil {
     length: Duration,
     turned: Instant,
     looked: Instant,
     brisk_turns: u32,
-    /// When all time that was lost is made up for.
+    /// The time at which the accumulated backoff ends.
     owes_until: Instant,
 }
 
 impl Vigil {
-    /// Stays awake for `length` at a time; never if that is zero.
+    /// Creates a policy that polls for `length` at a time. Zero disables polling.
     pub(super) fn new(length: Duration, now: Instant) -> Self {
         Self { length, turned: now, looked: now, brisk_turns: 0, owes_until: now }
     }
 
-    /// A turn has ended. Whether to look for news.
+    /// Records the end of a turn. Returns whether to start polling.
     pub(super) fn begins(&mut self, now: Instant) -> bool {
         let is_brisk = now - self.turned < BUSY_GAP;
         self.brisk_turns = if is_brisk { BUSY_TURNS.min(self.brisk_turns + 1) } else { 0 };
@@ -46,7 +48,7 @@ impl Vigil {
             && self.owes_until <= now + FORGIVEN
     }
 
-    /// The processor was offered to others, and is back. Whether to look once more.
+    /// Records the return from a yield. Returns whether to keep polling.
     pub(super) fn goes_on(&mut self, now: Instant) -> bool {
         let away = now - std::mem::replace(&mut self.looked, now);
         if away > CROWDED {

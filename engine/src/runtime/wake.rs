@@ -1,21 +1,21 @@
-//! How the shard's thread is woken to take a turn.
+//! Waking and yielding on the shard's thread.
 
 use crate::shard::Agenda;
 use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 
 thread_local! {
-    /// The agenda of the shard that has this thread.
+    /// The run queue of the shard that owns this thread.
     static OF_THREAD: RefCell<Option<Rc<Agenda>>> = const { RefCell::new(None) };
 }
 
-/// Makes this the agenda that [`wake_of_thread`] wakes.
+/// Registers the run queue that [`wake_of_thread`] wakes.
 pub(super) fn own_thread(agenda: Rc<Agenda>) {
     OF_THREAD.set(Some(agenda));
 }
 
-/// Has the driver of this thread's shard take a turn, if there is one yet. The runtime calls
-/// this whenever the thread has slept: io_uring interrupts the sleep to complete an
-/// operation, and waiting for its descriptor to be ready would be another system call.
+/// Schedules a turn of this thread's shard, if it exists yet. The runtime calls this after every
+/// sleep, because io_uring interrupts the sleep to complete an operation, and waiting for its
+/// descriptor to become ready would cost another system call.
 pub(super) fn wake_of_thread() {
     OF_THREAD.with_borrow(|agenda| {
         if let Some(agenda) = agenda {
@@ -24,7 +24,7 @@ pub(super) fn wake_of_thread() {
     });
 }
 
-/// Lets every task that is ready run once, without asking the kernel for news.
+/// Lets every ready task run once, without polling the kernel for I/O events.
 pub(super) async fn let_others_run() {
     let mut yielded = false;
     poll_fn(|cx| {
@@ -37,7 +37,7 @@ pub(super) async fn let_others_run() {
     .await;
 }
 
-/// The same after the kernel was asked, which does not wait.
+/// Polls the kernel for I/O events without blocking, and lets every ready task run once.
 pub(super) async fn look_at_sockets() {
     tokio::task::yield_now().await;
 }

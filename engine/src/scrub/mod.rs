@@ -50,7 +50,7 @@ pub enum Step {
 /// What a scrub has found, in blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Compared.
+    /// Blocks that were compared.
     pub blocks: u64,
     /// Bad on some replica, and good when they were read again.
     pub mended: u64,
@@ -75,7 +75,7 @@ struct Part {
     misses: u32,
 }
 
-/// See the module.
+/// The state machine that scrubs one volume, one part at a time.
 #[derive(Clone, Debug)]
 pub struct Scrub {
     slots: u64,

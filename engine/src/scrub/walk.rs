@@ -112,7 +112,7 @@ enum Stage {
     Reading { at: Lsn },
 }
 
-/// See the module.
+/// One pass that compares a range of slots across replicas at a fixed LSN.
 #[derive(Debug)]
 pub struct Walk {
     replicas: Vec<Replica>,

@@ -1,4 +1,4 @@
-//! What a shard has to look at next, and who is woken for it.
+//! The shard's run queue (`Agenda`): the volumes that have work, and the waker of the driver task.
 
 use std::{
     cell::{Cell, RefCell},
@@ -6,12 +6,13 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Names an attached volume within its shard.
+/// Identifies an attached volume within its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SeatNo(pub u16);
 
-/// Volumes with something to do, each once, and the waker of whoever has the shard take its turns.
-/// Shared by all that hand something to the shard; that only schedules, and never begins, a turn.
+/// The volumes that have pending work, each listed once, and the waker of the task that runs the
+/// shard's turns. Everything that gives the shard input shares it. Its methods only schedule a turn
+/// and never run one.
 #[derive(Debug, Default)]
 pub struct Agenda {
     seats: RefCell<VecDeque<SeatNo>>,
@@ -20,7 +21,7 @@ pub struct Agenda {
 }
 
 impl Agenda {
-    /// Has the shard take a turn.
+    /// Schedules a turn.
     pub fn wake(&self) {
         if !self.awake.replace(true)
             && let Some(waker) = self.waker.borrow_mut().take()
@@ -34,7 +35,7 @@ impl Agenda {
         self.awake.get()
     }
 
-    /// Ready when a turn is due, once for all that asked for one since it was last.
+    /// Returns `Ready` when a turn is due. Wake-ups since the last `Ready` are coalesced.
     pub fn poll_awake(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.awake.take() {
             return Poll::Ready(());
@@ -43,13 +44,13 @@ impl Agenda {
         Poll::Pending
     }
 
-    /// Adds a volume. The caller sees to it that it is there once.
+    /// Queues a volume. The caller must ensure that it is not queued already.
     pub(super) fn add(&self, seat: SeatNo) {
         self.seats.borrow_mut().push_back(seat);
         self.wake();
     }
 
-    /// The next volume to look at.
+    /// Dequeues the next volume.
     pub(super) fn next(&self) -> Option<SeatNo> {
         self.seats.borrow_mut().pop_front()
     }

@@ -1,5 +1,5 @@
-//! What other nodes want from the replicas here, and what replicas here want from others:
-//! the connections of the [`Server`](holdfast_replica::Server), which decides.
+//! Routes the connections of the replica [`Server`](holdfast_replica::Server): streams from remote
+//! engines, and catch-up connections in both directions. The server holds the protocol logic.
 
 use super::{Now, Outlet, ShardCore};
 use crate::core::Event;
@@ -11,38 +11,40 @@ use holdfast_wire::{
 };
 use std::collections::VecDeque;
 
-/// What came on a connection.
+/// A message or state change on one of the replica server's connections.
 #[derive(Debug)]
 pub enum Arrival {
-    /// From an engine, on its stream.
+    /// A message from a remote engine.
     Message(ConnId, ToReplica),
-    /// From a replica that catches up.
+    /// A request from a replica that is catching up from this node.
     Question(ConnId, Question),
     /// An inbound connection is gone.
     Closed(ConnId),
-    /// A connection to a source is open.
+    /// A connection to a catch-up source has opened.
     SourceUp(PullId),
-    /// From a source.
+    /// An answer from a catch-up source.
     Answer(PullId, Answer),
-    /// A connection to a source is gone, or did not come about.
+    /// A connection to a catch-up source was lost or could not be opened.
     SourceDown(PullId, String),
 }
 
-/// The connections, and the disk that each is about.
+/// The server's connections, each with the disk that it concerns.
 #[derive(Default)]
 pub(super) struct Inbound {
     conns: IdMap<ConnId, DiskId>,
     pulls: IdMap<PullId, DiskId>,
-    /// In the order in which it came. Bounded by what a read of each connection brings.
+    /// Pending input in arrival order, bounded by one read from each connection.
     arrivals: VecDeque<Arrival>,
 }
 
 impl ShardCore {
-    /// An engine's node connected for a replica's stream. `conn` was never used before. Refused,
-    /// the connection is to be closed.
+    /// Accepts a remote engine's stream to a local replica. `conn` must never have been used
+    /// before.
     ///
     /// # Errors
-    /// Why it is refused.
+    ///
+    /// Returns the refusal, for example if the replica is not on this shard. The caller must then
+    /// close the connection.
     pub fn open_stream(
         &mut self,
         conn: ConnId,
@@ -58,10 +60,12 @@ impl ShardCore {
         Ok(())
     }
 
-    /// A replica's node connected to fetch what it lacks. As [`Self::open_stream`].
+    /// Accepts a connection from a remote replica that wants to catch up from a local one. `conn`
+    /// must never have been used before.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// The same as for [`Self::open_stream`].
     pub fn open_source(
         &mut self,
         conn: ConnId,
@@ -75,18 +79,18 @@ impl ShardCore {
         if opened.is_ok() {
             self.inbound.conns.insert(conn, shelf.disk_id());
         }
-        // An older one may have been closed for it, whatever became of it.
+        // An older connection may have been closed, even if this one was refused.
         self.touch();
         opened
     }
 
-    /// Something came; the next turn takes it, in the order of arrival.
+    /// Queues input for the next turn, which processes it in arrival order.
     pub fn arrived(&mut self, arrival: Arrival) {
         self.inbound.arrivals.push_back(arrival);
         self.agenda.wake();
     }
 
-    /// Hands what came to the server. Returns whether anything did.
+    /// Passes the queued input to the server. Returns whether there was any.
     pub(super) fn take_arrivals(&mut self, now: Now, outlet: &mut impl Outlet) -> bool {
         let any = !self.inbound.arrivals.is_empty();
         while let Some(arrival) = self.inbound.arrivals.pop_front() {
@@ -120,7 +124,7 @@ impl ShardCore {
         }
     }
 
-    /// Carries out what the server says. Returns whether it said anything.
+    /// Executes the server's output. Returns whether there was any.
     pub(super) fn hear_server(&mut self, outlet: &mut impl Outlet) -> bool {
         let mut outputs = std::mem::take(&mut self.buffers.outputs);
         self.server.take(&mut outputs);

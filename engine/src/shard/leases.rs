@@ -1,13 +1,12 @@
-//! Leases between this node and each other one: what is granted here, what is held there, and
-//! which node is silent.
+//! The shard's interface for granting and holding leases, which also detects unresponsive nodes.
 
 use super::{ShardCore, Witness};
 use holdfast_types::NodeId;
 use holdfast_wire::peer::{Grant, Renew};
 
-/// A node that answers no renewal for so long counts as gone, and so do the streams to it; or for as
-/// long as a lease lasts, if that is longer. With the default lease that is three renewals in a
-/// row and some time to answer.
+/// A node that answers no renewal for this long, or for one lease period if that is longer, is
+/// considered down and the streams to it are closed. With the default lease, this allows three
+/// renewals plus time to answer.
 pub const PEER_SILENT_MS: u64 = 1000;
 
 impl ShardCore {
@@ -16,14 +15,14 @@ impl ShardCore {
         self.server.renew(now_ms, from, renew)
     }
 
-    /// A renewal that is sent to a node now: its lease counts from here. It confirms that the
-    /// engines which the last grant listed have stopped, which [`Self::granted`] has seen to.
+    /// Builds a renewal to send to a node now. The lease counts from this moment. The renewal
+    /// confirms that the engines listed in the last grant have stopped, which [`Self::granted`]
+    /// ensures.
     pub fn renewal(&mut self, now_ms: u64, to: NodeId) -> Renew {
         self.leases.renewal(now_ms, to)
     }
 
-    /// A node has answered a renewal. Engines that it says were fenced off have stopped when
-    /// this returns.
+    /// Records a node's grant. The engines that it lists as fenced have stopped when this returns.
     pub fn granted(
         &mut self,
         now_ms: u64,
@@ -39,7 +38,7 @@ impl ShardCore {
         }
     }
 
-    /// The connection on which leases of a node are renewed is gone.
+    /// Records that the lease connection to a node was lost.
     pub fn disconnected(&mut self, node: NodeId) {
         self.leases.disconnected(node);
     }
@@ -49,19 +48,20 @@ impl ShardCore {
         self.leases.forget(node);
     }
 
-    /// What is left of the lease of a node, in milliseconds.
+    /// Returns the remaining time of the lease from `node`, in milliseconds.
     #[must_use]
     pub fn lease_ms(&self, node: NodeId, now_ms: u64) -> u64 {
         self.leases.until_ms(node).saturating_sub(now_ms)
     }
 
-    /// How long a node may be silent.
+    /// Returns the time in milliseconds after which a silent node is considered down.
     #[must_use]
     pub fn silent_ms(&self) -> u64 {
         PEER_SILENT_MS.max(self.lease_ms)
     }
 
-    /// Whether nothing was heard of a node since `since_ms`, for longer than it may be silent.
+    /// Returns whether `node` has been silent for too long, counting from its last answer or from
+    /// `since_ms`, whichever is later.
     #[must_use]
     pub fn is_silent(&self, node: NodeId, since_ms: u64, now_ms: u64) -> bool {
         let heard_ms = self.leases.heard_ms(node).unwrap_or(0).max(since_ms);

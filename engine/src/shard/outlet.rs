@@ -1,5 +1,5 @@
-//! What a shard's turn needs others for: disks, connections, the metadata group; and who
-//! may look on.
+//! The shard core's I/O trait (`Outlet`), through which it reaches disks, connections and the
+//! metadata group, and its observation hooks (`Witness`).
 
 use super::{MemberSpec, PlaceNo, SeatNo};
 use crate::core::{Command, EngineCore, Event, MemberId, StopReason};
@@ -11,37 +11,38 @@ use holdfast_wire::{
     catchup::{Answer, Question, Source},
 };
 
-/// Sees what passes between shelves and engines. Whoever only runs a shard leaves all of it empty.
+/// Hooks that observe the traffic between disk stores and engines, for checking invariants. The
+/// production runtime keeps the empty defaults.
 pub trait Witness {
-    /// A shelf says something; nobody else has heard it yet.
+    /// Called for each disk store event before it is routed.
     fn shelf_says(&mut self, _place: PlaceNo, _shelf: &Shelf, _event: &replica::Event) {}
 
-    /// An engine is about to be told something, other than the time, and what it may count on of
-    /// leases and of the disk here, which it is told at each turn.
+    /// Called before an engine receives an event, except for the time, leases and local credits
+    /// that it receives at every turn.
     fn engine_hears(&mut self, _engine: &EngineCore, _event: &Event) {}
 
-    /// What an engine wants; nothing of it is carried out yet.
+    /// Called with an engine's commands before they are executed.
     fn engine_wants(&mut self, _engine: &EngineCore, _commands: &[Command]) {}
 }
 
-/// Sees nothing.
+/// An observer that does nothing.
 pub struct Nobody;
 
 impl Witness for Nobody {}
 
-/// Carries out what a shard wants. Nothing here may call the shard: what comes of it is said when
-/// the turn is over.
+/// Performs I/O for the shard core. An implementation must not call back into the shard. It
+/// delivers results after the turn has ended.
 pub trait Outlet: Witness {
-    /// Starts operations on the disk in that place, all together, and empties the queue.
+    /// Submits the queued operations to the disk at `place` as one batch, and empties the queue.
     fn submit(&mut self, place: PlaceNo, queue: &mut IoQueue);
-    /// Streams that gather what they are given send it now.
+    /// Sends the messages that streams have buffered.
     fn send_gathered(&mut self) {}
 
-    /// What [`holdfast_io::Disk::room`] says of the disk in that place.
+    /// Returns [`holdfast_io::Disk::room`] for the disk at `place`.
     fn room(&mut self, place: PlaceNo) -> Option<u64>;
 
-    /// To a member on another node, on the stream that was said to be open. Records that are
-    /// sent leave an emptied list, if there is one to be used again.
+    /// Sends a message to a remote member on its open stream. For an append, it may return the
+    /// emptied record list for reuse.
     fn send_to_member(
         &mut self,
         seat: SeatNo,
@@ -49,40 +50,41 @@ pub trait Outlet: Witness {
         message: ToReplica,
     ) -> Option<Vec<Record>>;
 
-    /// Ends the stream to a member, for this reason; [`super::ShardCore::member_down`] follows.
+    /// Closes the stream to a member for the reason `why`. [`super::ShardCore::member_down`] must
+    /// follow.
     fn cut(&mut self, seat: SeatNo, member: MemberId, why: String);
 
-    /// To an engine elsewhere, on its stream.
+    /// Sends a message to a remote engine on its stream.
     fn send_to_engine(&mut self, conn: ConnId, message: FromReplica);
 
-    /// To a replica that catches up from here.
+    /// Sends an answer to a replica that is catching up from this node.
     fn answer(&mut self, conn: ConnId, answer: Answer);
 
-    /// Closes an inbound connection when all that was said before is sent.
+    /// Closes an inbound connection after its queued messages are sent.
     fn close(&mut self, conn: ConnId, reason: String);
 
-    /// An emptied list of records, for the next append on an inbound connection.
+    /// Hands back an emptied record list for decoding the next append on an inbound connection.
     fn recycle(&mut self, conn: ConnId, records: Vec<Record>);
 
-    /// Connects to a source, to catch up; [`super::Arrival::SourceUp`] or
-    /// [`super::Arrival::SourceDown`] follows.
+    /// Connects to a catch-up source. [`super::Arrival::SourceUp`] or
+    /// [`super::Arrival::SourceDown`] must follow.
     fn connect(&mut self, pull: PullId, volume: VolumeId, source: Source);
 
-    /// To a source.
+    /// Sends a request to a catch-up source.
     fn ask(&mut self, pull: PullId, question: Question);
 
-    /// Closes the connection to a source, or stops opening it.
+    /// Closes the connection to a catch-up source, or cancels the attempt to open it.
     fn hang_up(&mut self, pull: PullId);
 
-    /// Asks the metadata group for another replica set in place of the one of this generation,
-    /// until the answer is known; [`super::ShardCore::set_answered`] follows.
+    /// Asks the metadata group to replace the replica set of this generation, retrying until the
+    /// outcome is known. [`super::ShardCore::set_answered`] must follow.
     fn propose_set(&mut self, seat: SeatNo, generation: Generation, members: Vec<ReplicaId>);
 
-    /// A member is no part of the volume any more: the stream to it ends, and nothing more of it may
-    /// reach the shard.
+    /// Closes the stream to a member that was removed from the volume. No further message from it
+    /// may reach the shard.
     fn dropped(&mut self, seat: SeatNo, member: MemberId);
 
-    /// A member had a bad copy of this block, which is being written anew.
+    /// Reports that a corrupt block is being repaired.
     fn mends(&mut self, seat: SeatNo, block: BlockNo);
 
     /// See [`Command::Forged`].
@@ -91,18 +93,19 @@ pub trait Outlet: Witness {
     /// The volume is served from now on.
     fn serving(&mut self, seat: SeatNo, engine: &EngineCore);
 
-    /// The volume's committed size is another one.
+    /// Reports that the volume's committed size has changed.
     fn resized(&mut self, seat: SeatNo);
 
-    /// The engine has stopped. Its seat is kept until [`super::ShardCore::retire`].
+    /// Reports that the engine has stopped. The volume stays on the shard until
+    /// [`super::ShardCore::retire`].
     fn stopped(&mut self, seat: SeatNo, engine: &EngineCore, reason: StopReason);
 
-    /// The answer to a call of whoever runs the shard, by the call's tag.
+    /// Delivers the result of a control plane call to a disk store, identified by its tag.
     fn called(&mut self, tag: Tag, answer: replica::Event);
 
     /// A disk has failed; its replicas are lost to their volumes.
     fn disk_failed(&mut self, place: PlaceNo, error: &DiskError);
 
-    /// A read of the engine here has failed on a disk.
+    /// Reports that a local engine's read failed on a disk.
     fn read_failed(&mut self, place: PlaceNo, volume: VolumeId, error: &ReadError);
 }

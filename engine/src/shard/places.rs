@@ -7,7 +7,7 @@ use holdfast_types::{DiskId, ReplicaId, VolumeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PlaceNo(pub usize);
 
-/// See the module.
+/// The shard's disk stores, indexed by `PlaceNo`.
 #[derive(Default)]
 pub(super) struct Places(Vec<Option<Shelf>>);
 

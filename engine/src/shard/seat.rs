@@ -1,4 +1,4 @@
-//! An attached volume: its engine, and what its shard keeps for it.
+//! An attached volume (`Seat`): its engine, its request queue and the routes to its replicas.
 
 use super::{
     AttachVolume, MemberSpec, Now, PlaceNo, Replicas, SeatNo, Witness, agenda::Agenda, desk::Desk,
@@ -20,43 +20,43 @@ use holdfast_wire::{
 };
 use std::rc::Rc;
 
-/// How a copy of the volume is reached.
+/// The route to a replica.
 pub(super) enum Way {
-    /// By calls: it belongs on this node.
+    /// The replica belongs on this node and is reached by function calls.
     Here,
-    /// Not now.
+    /// The replica is remote and has no open stream.
     Closed,
     Open(MemberStream),
-    /// Not at all: the copy is no part of the volume any more.
+    /// The replica was removed from the volume.
     Gone,
 }
 
-/// A copy of the volume.
+/// A replica of the volume and the route to it.
 pub(super) struct SeatMember {
     pub(super) spec: MemberSpec,
     pub(super) way: Way,
 }
 
-/// See the module.
+/// The shard's state for one attached volume.
 pub(super) struct Seat {
     pub(super) desk: Rc<Desk>,
     pub(super) engine: EngineCore,
     epoch: Epoch,
-    /// In the order of their [`MemberId`]s.
+    /// The members, indexed by [`MemberId`].
     pub(super) members: Vec<SeatMember>,
-    /// The one that belongs on this node.
+    /// The member that belongs on this node.
     pub(super) local: Option<MemberId>,
-    /// Where the copy on this shard is, while it is there.
+    /// The disk index of the local replica, while it is present.
     pub(super) place: Option<PlaceNo>,
-    /// The generation of the replicas that are known here.
+    /// The generation of the replica list that the shard knows.
     pub(super) generation: Generation,
-    /// What the engine was told to make of them.
+    /// The target for the replica set that the engine was last given.
     pub(super) aim: Aim,
-    /// What the metadata group was asked for last.
+    /// The replica set last proposed to the metadata group.
     pub(super) proposed: MemberSet,
 }
 
-/// What every engine of a shard is made with.
+/// The settings and resources that all engines of a shard share.
 pub(super) struct Means {
     pub(super) node: NodeId,
     pub(super) shrink_after_ms: u64,
@@ -65,10 +65,12 @@ pub(super) struct Means {
 }
 
 impl Seat {
-    /// An engine that has begun; the copy on its node, if there is one, is the nearest.
+    /// Creates an engine and attaches it. The local replica, if any, is ordered first so that reads
+    /// prefer it.
     ///
     /// # Errors
-    /// What is wrong with the list of members.
+    ///
+    /// Returns a description of the problem if the member list is invalid.
     pub(super) fn new(
         attach: AttachVolume,
         salt: Salt,
@@ -96,7 +98,7 @@ impl Seat {
             pool,
         });
         let ids = || (0..).map(MemberId).zip(&members);
-        // Before anything else that it could be told: that it is fenced off, for one.
+        // `Attach` must precede every other event, including the news that the engine is fenced.
         let begin = Event::Attach(Attach {
             epoch: attach.epoch,
             generation,
@@ -129,22 +131,22 @@ impl Seat {
         self.local
     }
 
-    /// What the member on this node is.
+    /// Returns the description of the local member.
     pub(super) fn local_spec(&self) -> Option<MemberSpec> {
         self.local().and_then(|member| self.spec(member))
     }
 
-    /// Only the copy on this node counts.
+    /// Returns whether no remote member is a voter.
     pub(super) fn is_alone(&self) -> bool {
         self.remotes().all(|(_, spec)| !spec.voter)
     }
 
-    /// What a member is.
+    /// Returns the description of a member.
     pub(super) fn spec(&self, member: MemberId) -> Option<MemberSpec> {
         self.members.get(usize::from(member.0)).map(|member| member.spec)
     }
 
-    /// Which member a copy is.
+    /// Returns the member that represents `replica`.
     pub(super) fn member_of(&self, replica: ReplicaId) -> Option<MemberId> {
         let mut known = self.known();
         known.find(|(_, member)| member.spec.replica == replica).map(|(id, _)| id)
@@ -170,13 +172,13 @@ impl Seat {
         })
     }
 
-    /// Where the copy on this shard is.
+    /// Returns the disk index of the local replica.
     pub(super) fn place(&self) -> Option<PlaceNo> {
         self.place
     }
 
-    /// The copy on this node is there, in that place, and nobody owes anybody anything
-    /// within a process.
+    /// Records that the local replica is on the disk at `place`. Its lease never expires, because
+    /// fencing within one process is synchronous.
     pub(super) fn found_copy(&mut self, place: PlaceNo) {
         if self.place.is_none()
             && let Some(member) = self.local()
@@ -187,7 +189,7 @@ impl Seat {
         }
     }
 
-    /// The stream to a member is open, or gone.
+    /// Records that the stream to a member has opened or closed, and notifies the engine.
     pub(super) fn set_stream(&mut self, member: MemberId, stream: Option<MemberStream>) {
         let Some(SeatMember { way, .. }) = self.members.get_mut(usize::from(member.0)) else {
             return;
@@ -204,7 +206,8 @@ impl Seat {
         self.desk.tell(event);
     }
 
-    /// What came on the stream of a member. An error ends the stream.
+    /// Validates a message from a member and queues it for the engine. On error, the caller must
+    /// close the stream.
     pub(super) fn take(&mut self, member: MemberId, message: FromReplica) -> Result<(), String> {
         let volume = self.desk.volume();
         if let Some(SeatMember { spec, way: Way::Open(stream) }) =
@@ -215,8 +218,8 @@ impl Seat {
         Ok(())
     }
 
-    /// Another engine was promised `promised`: this one, if its epoch is lower, stops before
-    /// it answers another read, and before this returns.
+    /// Handles a promise made to epoch `promised`. If this engine's epoch is lower, it stops before
+    /// this returns, and so before it can serve another read.
     pub(super) fn fence_off(&mut self, promised: Epoch, witness: &mut impl Witness) {
         if self.epoch < promised && !active(Mutant::AnswersAfterHandOver) {
             let refusal = Refusal::Fenced { promised };
@@ -227,15 +230,14 @@ impl Seat {
         }
     }
 
-    /// Whether requests may wait for a lease of that node.
+    /// Returns whether requests may be waiting for a lease from `node`.
     pub(super) fn waits_for(&self, node: NodeId) -> bool {
         !self.desk.rests()
             && self.remotes().any(|(_, spec)| spec.node == node)
             && self.engine.in_flight() > 0
     }
 
-    /// Has the shard look at this volume if something may have to be done that only the time
-    /// brings about. Of a volume that nobody uses there is nothing.
+    /// Schedules the volume if it may have time-driven work, and otherwise marks it idle.
     pub(super) fn list_if_due(&self) {
         match self.desk.misses_a_session() || !self.engine.is_at_rest() {
             true => self.desk.list(),
@@ -243,8 +245,8 @@ impl Seat {
         }
     }
 
-    /// Until when other nodes owe their leases: the engine is told before it decides, and
-    /// before someone looks at it.
+    /// Passes the current lease expiry times to the engine. Call it before running the engine or
+    /// reading its status.
     pub(super) fn tell_leases(&mut self, leases: &LeaseHolder) {
         for (id, member) in (0..).map(MemberId).zip(&self.members) {
             if !matches!(member.way, Way::Here | Way::Gone) {
@@ -254,7 +256,7 @@ impl Seat {
         }
     }
 
-    /// Tells the engine what waits for it.
+    /// Passes the queued events to the engine.
     pub(super) fn tell_waiting(&mut self, witness: &mut impl Witness) {
         let Self { desk, engine, .. } = self;
         desk.hand_over(|event| {
@@ -267,7 +269,7 @@ impl Seat {
         self.engine.state() == StateName::Serving
     }
 
-    /// Says where the members that a catch-up may fetch from are.
+    /// Resolves the source members of a catch-up to nodes and replicas.
     pub(super) fn locate(&self, catch_up: CatchUp) -> catchup::CatchUp {
         let CatchUp { session, epoch, settle, sources } = catch_up;
         let sources = sources.into_iter().filter_map(|member| self.spec(member));
@@ -277,13 +279,13 @@ impl Seat {
 }
 
 impl SeatMember {
-    /// A copy of which is not known whether it is there; this is `node`.
+    /// Creates the entry for a replica that has not been reached yet. `node` is the local node.
     pub(super) fn new(spec: MemberSpec, node: NodeId) -> Self {
         Self { spec, way: if spec.node == node { Way::Here } else { Way::Closed } }
     }
 }
 
-/// Members that are to be replaced, by their place in the list.
+/// Returns the members that are to be replaced. Their identifiers are their list indexes.
 fn leaving(members: &[MemberSpec]) -> MemberSet {
     (0..).map(MemberId).zip(members).filter(|(_, spec)| spec.leaving).map(|(id, _)| id).collect()
 }

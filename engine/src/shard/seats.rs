@@ -8,7 +8,7 @@ pub const SEATS_MAX: usize = 4096;
 /// A shelf's tag has 15 bits for the seat, zero being nobody's: the server's have the 16th.
 const NUMBER_MAX: u16 = (1 << 15) - 1;
 
-/// See the module.
+/// The attached volumes, indexed by seat number and by volume identifier.
 #[derive(Default)]
 pub(super) struct Seats {
     by_no: IdMap<SeatNo, Box<Seat>>,

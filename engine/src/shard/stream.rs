@@ -1,5 +1,4 @@
-//! The stream to a member on another node, while it is open: what is under way on it, and
-//! whether what comes back can be the answer.
+//! Tracks the requests outstanding on a stream to a remote member, and validates its replies.
 
 use super::MemberSpec;
 use crate::core::{Event, MemberId, OpTag};
@@ -8,16 +7,17 @@ use holdfast_replica::ReadError;
 use holdfast_types::{BLOCK_BYTES, BlockRange, IdMap, VolumeId};
 use holdfast_wire::{Credits, FromReplica, ReadFailure, StreamTag};
 
-/// A peer that answers no fence for so long is connected anew, though its node answers for others:
-/// twice what a stream may stall, since a promise is a write to a disk that may be slow.
+/// The timeout for a reply to a fence, after which the stream is reconnected even if the node is
+/// otherwise responsive. It is twice the stall limit of a stream, because a promise needs a write
+/// to a disk that may be slow.
 const FENCE_ANSWER_MAX_MS: u64 = 10_000;
 
-/// See the module.
+/// The state of an open stream to a remote member.
 pub(super) struct MemberStream {
     opened_ms: u64,
-    /// Questions that it has yet to answer, and how many blocks they are about.
+    /// The outstanding reads and queries by tag, each with its block count.
     questions: IdMap<u64, u64>,
-    /// A fence has no answer since then.
+    /// The time at which the oldest unanswered fence was sent.
     fenced_ms: Option<u64>,
 }
 
@@ -30,25 +30,26 @@ impl MemberStream {
         self.opened_ms
     }
 
-    /// A fence goes out.
+    /// Records that a fence is being sent.
     pub(super) fn fences(&mut self, now_ms: u64) {
         self.fenced_ms.get_or_insert(now_ms);
     }
 
-    /// A question about these blocks goes out.
+    /// Records that a read or query for `range` is being sent.
     pub(super) fn asks(&mut self, tag: OpTag, range: BlockRange) -> StreamTag {
         self.questions.insert(tag.0, range.count);
         StreamTag(tag.0)
     }
 
-    /// Why the stream is no use, if it is none although its node is there.
+    /// Returns a reason to close the stream if a fence has timed out.
     pub(super) fn defect(&self, now_ms: u64) -> Option<String> {
         let since_ms = self.fenced_ms?;
         let late = now_ms.saturating_sub(since_ms) > FENCE_ANSWER_MAX_MS;
         late.then(|| format!("it answered no fence for {FENCE_ANSWER_MAX_MS} ms"))
     }
 
-    /// What came, for the engine. An error ends the stream.
+    /// Validates a reply and converts it to an engine event. On error, the caller must close the
+    /// stream.
     pub(super) fn take(
         &mut self,
         volume: VolumeId,

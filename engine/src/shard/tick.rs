@@ -1,14 +1,14 @@
-//! The passing of time: what a shard does a few times a second.
+//! The shard's periodic work, which runs a few times a second.
 
 use super::{Outlet, ShardCore};
 
-/// Every so many ticks, volumes are looked at that nobody uses.
+/// The number of ticks between checks of idle volumes.
 const TICKS_PER_SWEEP: u32 = 10;
 
 impl ShardCore {
-    /// Time has passed: every disk gets to know, and every volume that may have something due; and
-    /// streams are cut whose node is silent, or whose peer does not answer. To be called a few
-    /// times a second. Returns whether volumes were looked at, too, that nobody uses.
+    /// Ticks every disk store, schedules the volumes that may have time-driven work, and closes the
+    /// streams whose node is silent or whose fence has timed out. Call it a few times a second.
+    /// Returns whether idle volumes were checked too.
     pub fn tick(&mut self, now_ms: u64, outlet: &mut impl Outlet) -> bool {
         self.server.tick(now_ms);
         for (place, shelf) in self.places.iter_mut() {
@@ -16,8 +16,8 @@ impl ShardCore {
             shelf.tick(now_ms);
             self.server.review(shelf, now_ms);
         }
-        // Thousands that nobody uses are not worth a look each time, but when a node is silent
-        // their streams to it end with the others.
+        // Checking thousands of idle volumes at every tick costs too much. When a node is silent,
+        // though, their streams to it must close together with the others.
         let swept = self.ticks.is_multiple_of(TICKS_PER_SWEEP) || self.misses_a_node(now_ms);
         self.ticks = self.ticks.wrapping_add(1);
         for seat in self.seats.iter() {
@@ -39,7 +39,7 @@ impl ShardCore {
         swept
     }
 
-    /// Whether any node is silent that this one has asked for leases.
+    /// Returns whether any node from which this one renews leases is silent.
     fn misses_a_node(&self, now_ms: u64) -> bool {
         self.leases.nodes().any(|node| self.is_silent(node, 0, now_ms))
     }

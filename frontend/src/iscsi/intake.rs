@@ -25,7 +25,7 @@ pub(super) struct Asked {
     pub(super) number: u32,
     /// The first byte of the command's data.
     pub(super) offset: u32,
-    /// Bytes.
+    /// The length in bytes.
     pub(super) len: u32,
 }
 

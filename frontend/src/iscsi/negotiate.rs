@@ -44,7 +44,7 @@ pub enum LoginEnd {
     Refused {
         /// Its name, if it said one.
         initiator: String,
-        /// Why.
+        /// The reason for the refusal.
         refusal: Refusal,
     },
     /// The initiator broke the protocol.

@@ -11,9 +11,9 @@ use crate::{
 pub(super) enum Place {
     /// To the buffers of a command; what is more than that is dropped.
     Task(Tag, Filling),
-    /// Here.
+    /// Into this separate buffer.
     Aside(Vec<u8>),
-    /// Nowhere.
+    /// The data is discarded.
     Nowhere,
 }
 
@@ -42,7 +42,7 @@ struct Arriving {
     is_checked: bool,
 }
 
-/// See the module.
+/// The parser state for PDUs that arrive from the initiator.
 #[derive(Debug)]
 pub(super) struct Receiving {
     header_digest: bool,

@@ -70,7 +70,8 @@ pub(super) struct Short {
     pub(super) data: Vec<u8>,
 }
 
-/// See the module. Dropping it ends the device's session: what is not yet sequenced is dropped.
+/// The state machine of one iSCSI session. Dropping it closes the device session, which drops the
+/// requests that have no LSN yet.
 pub struct Session {
     pub(super) nexus: Nexus,
     pub(super) device: Rc<dyn BlockDevice>,

@@ -34,7 +34,7 @@ pub(super) enum Number {
     None,
 }
 
-/// See the module.
+/// Encodes and queues PDUs for the initiator, with their sequence numbers and digests.
 #[derive(Debug)]
 pub(super) struct Speaker {
     outbox: Outbox<Mark>,

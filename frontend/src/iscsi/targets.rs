@@ -6,7 +6,7 @@ use crate::{Export, Exports};
 /// Where a target can be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Portal {
-    /// `HOST:PORT`.
+    /// The portal's address as `HOST:PORT`.
     pub address: String,
     /// The portal group's tag: a number of its own for each node.
     pub group: u16,

@@ -49,7 +49,7 @@ pub(super) enum State {
     Ended,
 }
 
-/// See the module.
+/// The table of a session's commands in flight, with their memory budget.
 #[derive(Debug)]
 pub(super) struct Tasks {
     entries: Vec<Option<Task>>,

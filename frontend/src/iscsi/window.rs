@@ -16,7 +16,7 @@ pub(super) struct Held {
     pub(super) data: Vec<u8>,
 }
 
-/// See the module.
+/// The command window of a session, which delivers commands in `CmdSN` order.
 #[derive(Debug)]
 pub(super) struct Window {
     /// The number of the next request to be taken.

@@ -7,7 +7,7 @@ use super::{
 use crate::Exports;
 use smallvec::SmallVec;
 
-/// "NBD_OPT_LIST".
+/// Encodes the reply to `NBD_OPT_LIST`.
 pub(super) fn list(exports: &dyn Exports, out: &mut Vec<u8>) {
     for export in exports.list() {
         let name = export.name.as_bytes();

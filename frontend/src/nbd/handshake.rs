@@ -25,7 +25,7 @@ pub enum Mode {
 /// Metadata contexts that the client selected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contexts {
-    /// `base:allocation`.
+    /// Whether the client selected `base:allocation`.
     pub allocation: bool,
 }
 

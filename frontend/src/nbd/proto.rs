@@ -99,7 +99,7 @@ pub mod info {
     pub const EXPORT: u16 = 0;
     /// Canonical name.
     pub const NAME: u16 = 1;
-    /// Description.
+    /// A human-readable description of the export.
     pub const DESCRIPTION: u16 = 2;
     /// Size constraints.
     pub const BLOCK_SIZE: u16 = 3;
@@ -131,13 +131,13 @@ pub mod transmission_flag {
 
 /// Commands ("Request types").
 pub mod command {
-    /// Read.
+    /// Reads a byte range.
     pub const READ: u16 = 0;
-    /// Write.
+    /// Writes the payload that follows the header.
     pub const WRITE: u16 = 1;
     /// The client leaves; no reply.
     pub const DISC: u16 = 2;
-    /// Flush.
+    /// Makes completed writes durable.
     pub const FLUSH: u16 = 3;
     /// Free space.
     pub const TRIM: u16 = 4;
@@ -177,9 +177,9 @@ pub mod chunk {
     pub const FLAG_DONE: u16 = 1 << 0;
     /// Nothing but the end.
     pub const NONE: u16 = 0;
-    /// Data.
+    /// A chunk of read data at an offset.
     pub const OFFSET_DATA: u16 = 1;
-    /// Zeroes.
+    /// A range that reads as zeroes, sent without data.
     pub const OFFSET_HOLE: u16 = 2;
     /// Extents with 32-bit lengths.
     pub const BLOCK_STATUS: u16 = 5;

@@ -17,7 +17,7 @@ use holdfast_block::Identity;
 pub struct Header {
     /// Command flags.
     pub flags: u16,
-    /// Command.
+    /// The request type (`NBD_CMD_*`).
     pub command: u16,
     /// The client's name for the request; goes back with each reply.
     pub cookie: u64,
@@ -33,7 +33,7 @@ pub struct Header {
 pub enum Command {
     /// Nothing, successfully: a hint, or a command of length zero.
     Nothing,
-    /// `NBD_CMD_READ`.
+    /// Reads a range (`NBD_CMD_READ`).
     Read {
         /// Bytes, not zero.
         len: u32,
@@ -50,23 +50,23 @@ pub enum Command {
         /// Bytes of either, not zero.
         len: u32,
     },
-    /// `NBD_CMD_FLUSH`.
+    /// Makes completed writes durable (`NBD_CMD_FLUSH`).
     Flush,
-    /// [`command::IDENTIFY`].
+    /// Identifies the connection, which fences the client's older ones ([`command::IDENTIFY`]).
     Identify(Identity),
-    /// `NBD_CMD_TRIM`.
+    /// Deallocates a range (`NBD_CMD_TRIM`).
     Trim {
         /// Bytes, not zero.
         len: u64,
     },
-    /// `NBD_CMD_WRITE_ZEROES`.
+    /// Zeroes a range (`NBD_CMD_WRITE_ZEROES`).
     WriteZeroes {
         /// Bytes, not zero.
         len: u64,
         /// Keep the space allocated.
         no_hole: bool,
     },
-    /// `NBD_CMD_BLOCK_STATUS`.
+    /// Reports which parts of a range are allocated (`NBD_CMD_BLOCK_STATUS`).
     Status {
         /// Bytes, not zero.
         len: u64,

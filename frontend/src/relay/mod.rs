@@ -42,7 +42,8 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 /// Rounds of sending and reading before other tasks of the shard get their turn.
 const ROUNDS_MAX: usize = 4;
 
-/// See the module. Serves from [`Self::run`] on.
+/// A block device that forwards requests to an engine on another node. It serves requests once
+/// [`Self::run`] is running.
 pub struct Relay {
     core: RefCell<Core>,
     geometry: RefCell<Geometry>,

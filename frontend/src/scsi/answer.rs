@@ -6,7 +6,7 @@ use holdfast_block::{BlockError, Segments};
 /// The difference between what the initiator expected to move and what the command moves (RFC 7143, 11.4.5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Residual {
-    /// None.
+    /// The command transferred exactly the expected length.
     #[default]
     None,
     /// So many bytes fewer.
@@ -32,7 +32,7 @@ impl Residual {
 /// The end of a command, for the initiator.
 #[derive(Debug)]
 pub struct Answer {
-    /// Status.
+    /// The SCSI status of the command.
     pub status: Status,
     /// Goes with [`Status::CheckCondition`].
     pub sense: Option<Sense>,
@@ -87,16 +87,16 @@ pub enum Event {
     /// A task has ended; its tag is free. One that was aborted may end before it ran: its data is no
     /// longer wanted then.
     Ended {
-        /// Which.
+        /// The task that ended.
         tag: Tag,
-        /// How.
+        /// The outcome of the task.
         ending: Ending,
     },
     /// A task management function has ended.
     Managed {
-        /// Which.
+        /// The function that ended.
         id: FunctionId,
-        /// How.
+        /// The response to send to the initiator.
         response: Response,
     },
 }

@@ -39,7 +39,7 @@ pub enum Attribute {
 /// The data that the initiator is prepared for, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// None.
+    /// The initiator expects no data transfer.
     Nothing,
     /// It has so much to send.
     Out(u32),

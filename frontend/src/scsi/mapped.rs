@@ -13,7 +13,7 @@ const GROWTH: u64 = 4;
 /// up to this: a few microseconds, and one or two leaves of a map.
 const GROWTH_BYTES_MAX: u64 = 2 << 20;
 
-/// See the module.
+/// A cache of byte ranges known to be mapped, valid until the next discard.
 #[derive(Debug, Default)]
 pub(super) struct Mapped {
     /// The device's count at which all this is true.

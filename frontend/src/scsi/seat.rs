@@ -38,7 +38,7 @@ pub(super) struct Decision {
     pub(super) result: Result<(), Undecided>,
 }
 
-/// See the module.
+/// The state of an I_T nexus that other nexuses can affect, such as its unit attentions.
 #[derive(Debug)]
 pub(super) struct Seat {
     pub(super) initiator: Initiator,

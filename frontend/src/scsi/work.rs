@@ -25,7 +25,7 @@ const OR_ATTEMPTS_MAX: u32 = 100;
 pub(super) enum Step {
     /// The device is asked for this.
     Ask(Op),
-    /// Well.
+    /// The command succeeded.
     Done,
     /// With parameter data.
     Status(Look, Vec<Extent>),

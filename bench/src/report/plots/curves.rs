@@ -12,7 +12,7 @@ use plotters::element::{Circle, PathElement};
 use plotters::series::LineSeries;
 use plotters::style::{BLACK, Color, WHITE};
 
-/// Pixels.
+/// The width and height of the plot in pixels.
 const SIZE: (u32, u32) = (720, 400);
 const MARGIN: u32 = 14;
 const HEADING_HEIGHT: f64 = 18.0;

@@ -19,7 +19,7 @@ use std::ops::Add;
 
 /// Panels side by side; so many are as wide as a page.
 const ACROSS: usize = 3;
-/// Pixels.
+/// The width in pixels.
 const WIDTH: u32 = 460;
 const ROW_HEIGHT: u32 = 22;
 /// Above the rows, for the job.

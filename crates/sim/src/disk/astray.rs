@@ -18,7 +18,7 @@ const ATTEMPTS_MAX: u32 = 16;
 /// What becomes of a write that goes astray.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Nothing.
+    /// The write is reported as complete but never reaches the disk.
     Lost,
     /// It is carried out somewhere else in the same file.
     Misdirected,

@@ -66,7 +66,7 @@ const STRAGGLER_NS: std::ops::Range<u64> = 200_000..5_000_000;
 /// Stragglers among a hundred.
 const STRAGGLER_PERCENT: u32 = 8;
 
-/// A seeded disk; see the module's documentation.
+/// A deterministic simulated disk with a live and a durable image, and seeded faults.
 pub struct SimDisk {
     rng: SimRng,
     /// What it says to [`holdfast_io::Disk::flushes`]: a hint on which nothing may depend but speed.

@@ -128,7 +128,7 @@ pub struct History {
 /// Why no order of one block's history exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disorder {
-    /// Where.
+    /// The location whose history is not linearizable.
     pub place: Place,
     /// Who saw what.
     pub what: String,

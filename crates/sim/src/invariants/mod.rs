@@ -71,7 +71,7 @@ impl fmt::Display for Invariant {
 /// An invariant that did not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The invariant that was violated.
     pub invariant: Invariant,
     /// What was seen.
     pub what: String,

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub enum Made {
     /// Stores blocks with these checksums.
     Write(BlockNo, Vec<u32>),
-    /// Discards.
+    /// Discards these blocks.
     Discard(BlockRange),
     /// Begins its epoch.
     EpochStart,
@@ -69,7 +69,8 @@ impl Reign {
     }
 }
 
-/// The history of one volume's records; see the module's documentation.
+/// The reference history of a volume: every record that any engine created, and which are
+/// committed.
 #[derive(Clone, Debug)]
 pub struct Lineage {
     reigns: BTreeMap<Epoch, Reign>,

@@ -9,7 +9,7 @@ use holdfast_types::{BLOCK_BYTES, BlockNo, VolumeId};
 use holdfast_wire::{Record, RecordOp, Stamp};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The key of an encrypted volume, and a record of every block encrypted with it.
 pub struct Secrets {
     key: VolumeKey,
     cipher: Cipher,

@@ -21,7 +21,7 @@ pub enum Existence {
 pub enum Sent {
     /// Stores this write's content.
     Write(BlockRange, WriteId),
-    /// Discards.
+    /// Discards these blocks.
     Discard(BlockRange),
     /// Begins an epoch.
     EpochStart,
@@ -41,7 +41,7 @@ pub struct LogEntry {
 /// Versions of a block above which old ones are dropped when a new one comes.
 const VERSIONS_KEPT: usize = 8;
 
-/// One volume; see the module's documentation.
+/// The reference model of one volume, from the point of view of its engine.
 #[derive(Clone, Debug)]
 pub struct VolumeModel {
     /// Its id.

@@ -24,13 +24,13 @@ use holdfast_frontend::nbd::{
 pub struct Header {
     /// Command flags.
     pub flags: u16,
-    /// Command.
+    /// The request type (`NBD_CMD_*`).
     pub command: u16,
     /// The client's name for it.
     pub cookie: u64,
     /// First byte of the export.
     pub offset: u64,
-    /// Bytes.
+    /// The length in bytes.
     pub len: u64,
 }
 

@@ -18,13 +18,13 @@ const OTHER_BYTES_MAX: u64 = 1 << 20;
 /// What a request's reply may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// Nothing.
+    /// A reply without payload.
     Done,
     /// So many bytes from that offset; in one piece if `unfragmented`.
     Data {
         /// First byte.
         offset: u64,
-        /// Bytes.
+        /// The length in bytes.
         len: u32,
         /// At most one chunk of content.
         unfragmented: bool,

@@ -56,7 +56,7 @@ pub enum Arrival<M> {
     Closed,
 }
 
-/// The network; see the module's documentation.
+/// A simulated network of ordered connections that carry messages of type `M`.
 pub struct Network<M> {
     rng: SimRng,
     weather: Weather,

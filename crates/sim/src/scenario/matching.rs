@@ -27,7 +27,7 @@ use holdfast_types::{
 };
 use holdfast_wire::{Append, Fence, Record, RecordOp, StreamSession, Truncate};
 
-/// Replicas.
+/// The number of replicas in the scenario.
 const REPLICAS: usize = 3;
 /// Epochs of a run.
 const EPOCHS: std::ops::Range<u64> = 8..30;

@@ -39,7 +39,7 @@ impl Line {
     }
 }
 
-/// See the module.
+/// A cache of the current version of recently used blocks, for detecting stale copies.
 pub(super) struct Ledger {
     factors: Factors,
     groups: Vec<Vec<Line>>,

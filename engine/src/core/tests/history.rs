@@ -8,7 +8,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-/// Never.
+/// The end time of an operation that never completed.
 pub(super) const OPEN: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug)]

@@ -27,7 +27,7 @@ use std::{
 const NODE: NodeId = NodeId::from_u128(1);
 const DISK: DiskId = DiskId::from_u128(2);
 
-/// See the module's documentation.
+/// A fake daemon that applies API calls to an in-memory catalogue and stores no volume data.
 pub(super) struct Daemon {
     catalogue: Mutex<Catalogue>,
     asked: Mutex<Vec<&'static str>>,

@@ -21,7 +21,7 @@ pub(super) const COMMITTED: u64 = 12;
 pub(super) const VOLUMES: [(VolumeId, u64); 2] =
     [(VolumeId::from_u128(0xa1), 128), (VolumeId::from_u128(0xa2), 1600)];
 
-/// See the module's documentation.
+/// The intact disk image that each fuzz input corrupts, with the locations of its structures.
 pub(super) struct Base {
     pub(super) image: Image,
     pub(super) files: store::Files,

@@ -114,7 +114,7 @@ const NETWORK: &[(Blow, u64)] = &[
     (Blow::Slow, 20),
 ];
 
-/// Disks.
+/// Disk faults with their relative weights.
 const DISKS: &[(Blow, u64)] = &[
     (Blow::SlowDisk, 20),
     (Blow::FullDisk, 15),

@@ -48,7 +48,7 @@ enum Wish {
     Called(Tag, Event),
 }
 
-/// See the module.
+/// The simulator's implementation of the shard's I/O trait, which also checks invariants.
 pub(super) struct Hands<'a> {
     world: &'a mut World,
     node: usize,

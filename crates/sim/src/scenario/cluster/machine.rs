@@ -73,9 +73,9 @@ pub(super) enum Input {
 pub(super) enum Use {
     /// The stream of a member of the engine in this seat.
     Stream(SeatNo, MemberId),
-    /// Leases.
+    /// Lease renewals with this node.
     Pair(usize),
-    /// Catch-up.
+    /// A catch-up from a source replica.
     Pull(PullId),
     /// What clients here ask of a volume whose engine is there.
     Relay(VolumeId),

@@ -31,7 +31,7 @@ pub(super) struct Line {
     pub(super) link: Link,
 }
 
-/// See the module.
+/// A simulated node's state for one engine outside the shard core, such as its member streams.
 pub(super) struct Post {
     pub(super) volume: VolumeId,
     pub(super) epoch: Epoch,

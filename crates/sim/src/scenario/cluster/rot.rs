@@ -25,7 +25,7 @@ const STRETCH_BLOCKS: Range<u64> = 1..40;
 const DEAF_NS: Range<u64> = 0..6 * SECOND;
 
 impl World {
-    /// See the module.
+    /// Corrupts blocks after the clients have left, and gives each volume one scrub to repair them.
     pub(super) fn rot_and_scrub(&mut self) -> Result<(), Violation> {
         self.scrub_once(Vec::new())?;
         // Other damage has used up what a quorum can do without. A device has its log among the data.

@@ -74,7 +74,7 @@ fn payload(pool: &BufPool, sectors: Range<u64>, id: impl Fn(u64) -> WriteId) -> 
 }
 
 impl Content {
-    /// See the module.
+    /// Applies random changes one at a time, each with a concurrent read.
     pub(super) fn churn(&mut self, rig: &mut Rig) -> Result<(), Violation> {
         let mut reads = Vec::new();
         for _ in 0..CHANGES {

@@ -44,7 +44,7 @@ struct Case {
     next: Option<Key>,
 }
 
-/// See the module.
+/// Forges one block on the nearest replica or on all replicas, and then reads it.
 pub(super) fn forge(rig: &mut Rig, content: &mut Content) -> Result<(), Violation> {
     let forgery = FORGERIES[rig.rng.within(0..FORGERIES.len() as u64) as usize];
     let on = if rig.rng.percent(25) { rig.members() } else { MemberSet::from_iter([MemberId(0)]) };
