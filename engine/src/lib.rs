@@ -1,10 +1,11 @@
-//! The engine of a volume: ordering, quorum commit, versioned reads.
+//! The volume engine: write ordering, quorum commit and versioned reads.
 //!
-//! [`core`] decides for one volume, [`shard`] for all that one thread owns: disks, replicas,
-//! engines, leases. Both do nothing else: calls in, commands out, no clock, no socket, no file.
-//! [`runtime`] carries out what they want, on a thread with disks and connections.
-//! [`scrub`] decides, in the same way, how replicas are compared and which blocks an engine writes anew.
-//! [`cipher`] encrypts the blocks of a volume that has a key.
+//! - [`core`] is the state machine for one volume.
+//! - [`shard`] is the state machine for everything that one thread owns: disks, replicas, engines
+//!   and leases. Like `core`, it takes calls and emits commands, and uses no clock, socket or file.
+//! - [`runtime`] executes those commands on a thread with real disks and connections.
+//! - [`scrub`] is the state machine that compares replicas and selects blocks for repair.
+//! - [`cipher`] encrypts the blocks of a volume that has a key.
 
 pub mod cipher;
 pub mod core;

@@ -1,5 +1,5 @@
-//! The first half of a compare-and-write: all its blocks have been read, as they are until it is
-//! committed or gone ([`conflict`](super::conflict)).
+//! The comparison step of a compare-and-write. Its blocks have been read, and no other write can
+//! change them until it commits or is aborted ([`conflict`](super::conflict)).
 
 use super::{
     Requests, cut,
@@ -10,7 +10,8 @@ use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 
 impl Requests {
-    /// The write goes on if `there`, which are all the blocks that it touches, is what was named.
+    /// Compares `there`, the current contents of all blocks that the write touches, with the
+    /// expected data. On a match, it queues the write for sequencing.
     pub(super) fn compare(&mut self, id: OpId, there: &[Buf]) -> Result<(), BlockError> {
         let Some(write) = self.ops.write_mut(id) else { return Ok(()) };
         let Some(compare) = write.compare.as_deref() else { return Ok(()) };
@@ -18,7 +19,7 @@ impl Requests {
         if let Some(at) = difference(compare, there, lead) {
             return Err(BlockError::Miscompare { at });
         }
-        // What it does not write of its first and last block stays as it is.
+        // Preserve the bytes of the first and last block that the write does not cover.
         let Body::Filling(pieces) = &mut write.body else {
             unreachable!("a compare-and-write has data")
         };
@@ -46,7 +47,8 @@ impl Requests {
     }
 }
 
-/// The first byte that differs, counted from the write's first, which is `skip` bytes into `there`.
+/// Returns the offset of the first differing byte within the write, which starts `skip` bytes into
+/// `there`.
 fn difference(compare: &Compare, there: &[Buf], mut skip: usize) -> Option<u32> {
     let mut with = compare.with.iter().map(|piece| &piece[..]).filter(|piece| !piece.is_empty());
     let mut wanted: &[u8] = with.next()?;

@@ -1,7 +1,9 @@
-//! Lends the engine's parts to its handlers. A handler's fields say what it reads and what it changes.
+//! Builds the engine's handlers. Each handler borrows only the parts of the engine that it needs,
+//! so its fields show what it reads and what it modifies.
 //!
-//! Calls go one way: `Admission` calls `Reader`; both, and `Space` and `Patience`, call `Answers`;
-//! `CatchUps` calls `Sender`. All else that a step leads to, it returns to `dispatch`.
+//! Calls between handlers go one way. `Admission` calls `Reader`. `Admission`, `Reader`, `Space`
+//! and `Patience` call `Answers`. `CatchUps` calls `Sender`. A handler returns every other
+//! consequence to `dispatch`.
 
 use super::{Admission, Answers, EngineCore, Reader, Sender};
 use super::{

@@ -1,9 +1,10 @@
-//! How long clients waited for their answers, as counters that only grow. The engine reads no clock for it: requests say when they
-//! came, and every turn begins with the time.
+//! Request latency histograms. The engine reads no clock for them: each request carries its arrival
+//! time, and each turn starts with a tick.
 
 use std::time::Duration;
 
-/// Upper bounds of the classes in microseconds: from what a device in memory takes to what clients give up on.
+/// The upper bounds of the buckets in microseconds, from the latency of a RAM disk to a typical
+/// client timeout.
 pub const BOUNDS_US: [u64; 15] = [
     50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000,
     5_000_000, 30_000_000,
@@ -12,14 +13,14 @@ pub const BOUNDS_US: [u64; 15] = [
 /// A histogram of request latencies. Its counters only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// How many answers took at most as long as the bound in the same place, and longer than the one before; the last ones
-    /// took longer than all bounds.
+    /// The number of requests per bucket, not cumulative. Bucket `i` ends at `BOUNDS_US[i]`
+    /// inclusive, and the last bucket has no upper bound.
     pub counts: [u64; BOUNDS_US.len() + 1],
-    /// What all of them took together, in microseconds.
+    /// The sum of all latencies in microseconds.
     pub sum_us: u64,
 }
 
-/// Those of a volume, by what was asked for.
+/// A volume's latency histograms by request type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latencies {
     /// Reads answered with data.
@@ -37,7 +38,7 @@ impl Histogram {
         self.sum_us = self.sum_us.saturating_add(us);
     }
 
-    /// How many there were.
+    /// Returns the total number of requests.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()

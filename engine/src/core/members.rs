@@ -1,10 +1,10 @@
-//! All members that an engine knows, in the set or not.
+//! The list of an engine's members, both voters and learners.
 
 use super::{Link, MemberId, MemberSet, member::Member};
 use holdfast_wire::StreamSession;
 use std::time::Instant;
 
-/// Whether a step has changed who counts for a commit, or what they hold. If so, the commit LSN may move.
+/// Whether a step changed the voters or what they hold, in which case the commit LSN may advance.
 #[must_use]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Count {
@@ -33,7 +33,7 @@ impl Members {
         self.all.iter_mut().find(|member| member.id == id)
     }
 
-    /// One more; `near`: reads prefer it.
+    /// Adds a member. With `near` it is placed first, so that reads prefer it.
     pub(super) fn add(&mut self, member: Member, near: bool) {
         let at = if near { 0 } else { self.all.len() };
         self.all.insert(at, member);
@@ -51,18 +51,18 @@ impl Members {
         self.all.iter_mut()
     }
 
-    /// Those for which `test` holds.
+    /// Returns the members that satisfy `test`.
     pub(super) fn which(&self, test: impl Fn(&Member) -> bool) -> MemberSet {
         self.all.iter().filter(|member| test(member)).map(|member| member.id).collect()
     }
 
-    /// Those that take appends and count.
+    /// Returns the members that are streaming, including learners.
     pub(super) fn streaming(&self) -> MemberSet {
         self.which(|member| member.is(Link::Streaming))
     }
 
-    /// Members whose log may have lost what it acknowledged. Their promise
-    /// counts, their log does not.
+    /// Returns the members whose log may have lost acknowledged records. Their promises count for
+    /// fencing, but their logs do not count in recovery.
     pub(super) fn suspects(&self) -> MemberSet {
         self.which(|member| member.suspect)
     }
@@ -71,7 +71,7 @@ impl Members {
         self.get(id).is_some_and(|member| member.is(link))
     }
 
-    /// Begins a stream with a member, which is to be asked for its promise on it.
+    /// Starts a new stream session with a member, and moves it to `Fencing`.
     pub(super) fn open_stream(
         &mut self,
         id: MemberId,
@@ -85,7 +85,7 @@ impl Members {
         Some(session)
     }
 
-    /// The member does not take part any more, for now or for good; `false` if that is no news.
+    /// Moves a member to the state `to` (`Down` or `Lost`). Returns `false` if nothing changed.
     #[must_use]
     pub(super) fn leave(&mut self, id: MemberId, to: Link, now: Option<Instant>) -> bool {
         let Some(member) = self.get_mut(id) else { return false };

@@ -1,5 +1,5 @@
-//! The requests under way: a slab whose places carry a generation, so that a
-//! late answer to a request that is gone finds nothing.
+//! The requests in flight. They live in a slab whose entries carry a generation, so that a late
+//! reply to a finished request matches nothing.
 
 use super::{MemberId, MemberSet, encrypted::Expected, patience::Wait};
 use holdfast_block::{BlockError, Segments, SessionId};
@@ -8,26 +8,26 @@ use holdfast_types::{BlockNo, BlockRange, Lsn};
 use holdfast_wire::Stamps;
 use smallvec::SmallVec;
 
-/// Requests under way at a time in one volume; further ones wait in their
-/// sessions. Enough for 16 connections at full depth.
+/// The maximum number of requests in flight per volume, enough for 16 connections at full queue
+/// depth. Further requests wait in their sessions.
 pub const OPS_MAX: usize = 4096;
 
 const INDEX_BITS: u32 = 16;
 const PART_BITS: u32 = 2;
-/// In place of a part: the call is of a poll, and of no request.
+/// The value of a tag's part field that marks a version poll instead of a request.
 const POLL: u64 = 3 << INDEX_BITS;
 const GENERATION_BITS: u32 = OpTag::BITS - INDEX_BITS - PART_BITS;
 
-/// Names a call that belongs to a request. Below 2^[`OpTag::BITS`], so that a
-/// runtime has room to say which volume it is of.
+/// Identifies a command sent to a member on behalf of a request. It is below 2^[`OpTag::BITS`], so
+/// the shard can use the upper bits to identify the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OpTag(pub u64);
 
 impl OpTag {
-    /// Bits in use.
+    /// The number of low bits that a tag uses.
     pub const BITS: u32 = 48;
 
-    /// That of an engine's `nth` poll.
+    /// Returns the tag of an engine's `nth` version poll.
     pub(super) fn of_poll(nth: u64) -> Self {
         Self(POLL | (nth % (1 << GENERATION_BITS)) << (INDEX_BITS + PART_BITS))
     }
@@ -53,10 +53,10 @@ impl OpTag {
     }
 }
 
-/// Which of a request's calls a tag names.
+/// Distinguishes the commands of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
-    /// The only one.
+    /// The command covers the whole request.
     Whole,
     /// The read of a sub-block write's first block.
     Head,
@@ -64,7 +64,7 @@ pub(super) enum Part {
     Tail,
 }
 
-/// A place in the slab.
+/// The index and generation of a slab entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct OpId {
     index: u32,
@@ -86,17 +86,17 @@ impl OpId {
     }
 }
 
-/// A request under way.
+/// A request in flight.
 #[derive(Debug)]
 pub(super) struct Op {
     pub(super) session: SessionId,
-    /// The client's number.
+    /// The frontend's tag for the request.
     pub(super) tag: u64,
-    /// What it counts for against its session's bound.
+    /// The bytes charged against the session's limit.
     pub(super) charge_bytes: usize,
-    /// Since when, and for how long.
+    /// The arrival time and timeout.
     pub(super) wait: Wait,
-    /// The client has its answer; what is left is to guard the blocks until the commit.
+    /// No reply is due any more. The entry only keeps its blocks locked until the commit.
     pub(super) answered: bool,
     pub(super) kind: Kind,
 }
@@ -114,16 +114,16 @@ pub(super) enum Kind {
     Flush(Lsn),
 }
 
-/// A read of some member, tried on others when it fails.
+/// A read from one member, which is retried on other members if it fails.
 #[derive(Debug)]
 pub(super) struct Fetch {
     pub(super) offset: u64,
     pub(super) len: u64,
-    /// The member that is being asked; `None` while no complete one is there.
+    /// The member being asked, or `None` while the read is waiting for one.
     pub(super) on: Option<MemberId>,
-    /// Members that failed to answer.
+    /// The members that have failed this read.
     pub(super) tried: MemberSet,
-    /// A block of which one of them has a bad copy.
+    /// A block that one of those members reported as corrupt.
     pub(super) bad: Option<BlockNo>,
     pub(super) expected: Expected,
 }
@@ -149,7 +149,8 @@ impl Fetch {
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) body: Body,
-    /// Of the buffer that was encrypted last, or of the copy that a mend without the key has read.
+    /// The authentication metadata of the buffer encrypted last, or of the copy that a repair
+    /// without the key has read.
     pub(super) stamps: Stamps,
     /// First byte.
     pub(super) offset: u64,
@@ -159,39 +160,39 @@ pub(super) struct Write {
     pub(super) range: BlockRange,
     /// The next block to give an LSN.
     pub(super) next: BlockNo,
-    /// Its last record so far.
+    /// The LSN of the last record sequenced so far.
     pub(super) last: Lsn,
     /// Reads of the partial blocks at its edges.
     pub(super) head: Option<Fetch>,
     pub(super) tail: Option<Fetch>,
-    /// What has to be there before it is written, and the read of it.
+    /// For a compare-and-write, the expected data and the read to compare it with.
     pub(super) compare: Option<Box<Compare>>,
     /// How many of these reads have not ended.
     pub(super) reading: u8,
     pub(super) stage: Stage,
     pub(super) reserve: Reserve,
-    /// What it is answered with when what is sequenced of it is committed.
+    /// The error to report once the sequenced part of the write has committed.
     pub(super) error: Option<BlockError>,
 }
 
-/// The first half of a compare-and-write.
+/// The comparison step of a compare-and-write.
 #[derive(Debug)]
 pub(super) struct Compare {
-    /// Of all the bytes that are written.
+    /// The read of the whole range to be written.
     pub(super) fetch: Fetch,
     pub(super) with: Segments,
 }
 
-/// Where a write stands.
+/// The progress of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Behind an earlier write with which it conflicts.
+    /// Waiting for an earlier write that it conflicts with.
     Parked,
-    /// Reading the blocks that it covers in part.
+    /// Reading its partially covered blocks, or the data to compare.
     Reading,
-    /// Waiting for members to say whether there is space.
+    /// Waiting for members to answer a space reservation.
     Reserving,
-    /// Waiting for its turn, for room in the window and in the members' logs.
+    /// Queued for sequencing, which needs capacity in the window and in the members' WALs.
     Ready,
     /// All its records have LSNs.
     Sequenced,
@@ -199,30 +200,30 @@ pub(super) enum Stage {
 
 #[derive(Debug)]
 pub(super) enum Body {
-    /// As it came; its edges may have to be filled in.
+    /// The client's buffers, whose edge blocks may still need to be completed.
     Filling(SmallVec<[BufMut; 1]>),
     /// Whole blocks, cut at multiples of 256 KiB of the address space.
     Data(SmallVec<[Buf; 1]>),
     Discard,
     Zero {
-        /// The first and last block, where only a part of them becomes zero.
+        /// The first and last block, if only part of them is zeroed.
         head: Option<Buf>,
         tail: Option<Buf>,
         keep_allocated: bool,
     },
 }
 
-/// Space asked for because credits were short.
+/// The state of a write's space reservation.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
     /// Members that have not answered.
     pub(super) asked: MemberSet,
-    /// Members that have yet to answer a question about blocks before these. They have
-    /// one question at a time: one that is asked, too, is asked when it has answered.
+    /// Members that have not answered a reservation for earlier blocks. A member gets one request
+    /// at a time, so one that is also in `asked` gets the new request after it has answered.
     pub(super) owing: MemberSet,
     pub(super) granted: MemberSet,
     pub(super) denied: MemberSet,
-    /// What was granted ends here.
+    /// The end of the reserved range.
     pub(super) until: BlockNo,
 }
 
@@ -231,12 +232,13 @@ impl Write {
         self.range.end()
     }
 
-    /// Whether it writes a block anew: a client's write of nothing never gets under way.
+    /// Returns whether this is a repair. A client's zero-length write is answered before it gets
+    /// here.
     pub(super) fn is_mend(&self) -> bool {
         self.len == 0
     }
 
-    /// Whether it depends on what is there.
+    /// Returns whether the write reads existing data.
     pub(super) fn reads(&self) -> bool {
         self.head.is_some() || self.tail.is_some() || self.compare.is_some()
     }
@@ -256,7 +258,7 @@ impl Write {
     }
 }
 
-/// The requests under way.
+/// The slab of requests in flight.
 #[derive(Debug, Default)]
 pub(super) struct Ops {
     places: Vec<(u32, Option<Op>)>,

@@ -1,9 +1,9 @@
-//! The commands that wait to be taken, and the lists that appends are made of.
+//! The engine's buffer of emitted commands, and its pool of record lists for appends.
 
 use super::{Command, MEMBERS_MAX};
 use holdfast_wire::Record;
 
-/// Lists kept: one a member and turn suffices.
+/// The maximum number of pooled lists. A turn typically needs one per member.
 const SPARE_MAX: usize = MEMBERS_MAX as usize;
 
 #[derive(Default)]

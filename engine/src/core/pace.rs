@@ -1,25 +1,27 @@
-//! Members that keep up badly for long. A quorum does not wait for them, so nobody notices, until the next
-//! loss makes all wait for the slow one. It leaves the set like one that is away, still gets everything, and
-//! comes back once it has kept up for as long.
+//! Detects members that are persistently slow.
 //!
-//! Judged against the quorum and not by the clock alone: on a machine where everything is slow, nobody is.
+//! Commits do not wait for a slow member, so it goes unnoticed until another member fails and every
+//! write depends on it. It is therefore demoted to a learner, like an absent member. It still
+//! receives every record, and is promoted again once it has kept up for the same length of time.
+//!
+//! Lateness is measured relative to the quorum, so no member counts as slow when all of them are.
 
 use super::{Link, MemberSet, Members};
 use holdfast_types::Lsn;
 use std::time::{Duration, Instant};
 
-/// A member that confirms a record this part of `shrink_after` later than a quorum did is late.
+/// An acknowledgement is late if it trails the commit by `shrink_after` divided by this.
 const LATE_PART: u32 = 10;
-/// It is slow when it was awaited for so many times `shrink_after` without being in time once, and no longer
-/// when it was not late for as long.
+/// A member becomes slow after being late without interruption for this multiple of `shrink_after`.
+/// It recovers after the same time without being late.
 const LONG_TIMES: u32 = 6;
 
-/// How a member keeps up.
+/// Tracks how far a member's acknowledgements trail the quorum.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
-    /// The last record that was committed without it, and when that was found.
+    /// A commit LSN that the member has not acknowledged yet, and the time of that commit.
     awaited: Option<(Lsn, Instant)>,
-    /// How long it was awaited in all since it was in time.
+    /// The total lateness since the member was last on time.
     late_for: Duration,
     last_late: Option<Instant>,
     is_slow: bool,
@@ -30,19 +32,19 @@ impl Pace {
         self.is_slow
     }
 
-    /// What was on its way is not any more.
+    /// Abandons the current measurement, because the stream has ended.
     pub(super) fn interrupted(&mut self) {
         self.awaited = None;
     }
 
-    /// All up to `commit` is committed, and the member has confirmed what is up to `matched`.
+    /// Starts a measurement if the member's `matched` LSN is behind the new `commit` LSN.
     fn committed(&mut self, matched: Lsn, commit: Lsn, now: Instant) {
         if self.awaited.is_none() && matched < commit {
             self.awaited = Some((commit, now));
         }
     }
 
-    /// Looks at how far the member is.
+    /// Updates the measurement and the slow flag.
     fn look(&mut self, matched: Lsn, now: Instant, shrink_after: Duration) {
         let long = shrink_after * LONG_TIMES;
         if let Some((lsn, since)) = self.awaited {
@@ -62,7 +64,7 @@ impl Pace {
 }
 
 impl Members {
-    /// Notes who has yet to confirm what was committed just now.
+    /// Starts measurements for the members that have not acknowledged the new commit LSN.
     pub(super) fn await_the_others(&mut self, commit: Lsn, now: Option<Instant>) {
         let Some(now) = now else { return };
         for member in self.iter_mut().filter(|member| member.is(Link::Streaming)) {
@@ -70,14 +72,14 @@ impl Members {
         }
     }
 
-    /// Looks at how every member keeps up.
+    /// Updates the slow flag of every streaming member.
     pub(super) fn watch_pace(&mut self, now: Instant, shrink_after: Duration) {
         for member in self.iter_mut().filter(|member| member.is(Link::Streaming)) {
             member.pace.look(member.matched, now, shrink_after);
         }
     }
 
-    /// Members that stream and keep up.
+    /// Returns the members that are streaming and not slow.
     pub(super) fn brisk(&self) -> MemberSet {
         self.which(|member| member.is(Link::Streaming) && !member.pace.is_slow())
     }

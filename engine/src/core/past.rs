@@ -1,4 +1,4 @@
-//! Which epochs the log is of, and where this engine's own begins.
+//! The log's epoch history: the first LSN of each epoch, including this engine's own.
 
 use holdfast_types::{Epoch, EpochSpan, Lsn};
 use holdfast_wire::Promise;
@@ -7,28 +7,29 @@ use holdfast_wire::Promise;
 pub(super) struct Past {
     /// First LSN of each epoch of the log, this one's included once it has started.
     spans: Vec<EpochSpan>,
-    /// Those that begin below were taken over from members that lag behind all history.
+    /// Spans that start below this LSN were copied from members that lag behind the best log's
+    /// whole history.
     spans_from: Lsn,
     epoch_start: Lsn,
-    /// The volume is served once all up to here is committed.
+    /// The last of the epoch's initial records. The volume is served once it has committed.
     start_last: Lsn,
 }
 
 impl Past {
-    /// The history is that of the best log; this epoch begins behind it.
+    /// Adopts the best log's history. This epoch starts at the following LSN.
     pub(super) fn adopt(&mut self, best: &Promise) {
         self.spans.clone_from(&best.epochs);
         self.spans_from = best.epochs.first().map_or(best.last_lsn.next(), |span| span.first);
         self.epoch_start = best.last_lsn.next();
     }
 
-    /// The epoch's first records are written, up to `last`.
+    /// Records that the epoch's initial records, up to `last`, have been appended.
     pub(super) fn started(&mut self, epoch: Epoch, last: Lsn) {
         self.spans.push(EpochSpan { epoch, first: self.epoch_start });
         self.start_last = last;
     }
 
-    /// Zero until the best log is known.
+    /// Returns the first LSN of this epoch, or zero until the best log is known.
     pub(super) fn epoch_start(&self) -> Lsn {
         self.epoch_start
     }
@@ -37,7 +38,8 @@ impl Past {
         self.start_last
     }
 
-    /// The spans to compare logs by. What was taken over from others does not say where it ends.
+    /// Returns the spans that can be used to compare logs. Spans copied from lagging members are
+    /// excluded, because their ends are unknown.
     pub(super) fn known(&self) -> &[EpochSpan] {
         &self.spans[self.spans.partition_point(|span| span.first < self.spans_from)..]
     }
@@ -48,9 +50,12 @@ impl Past {
         span.map_or(Epoch::ZERO, |span| span.epoch)
     }
 
-    /// What a member has applied is committed, so its history up to there is ours as well:
-    /// it is all that the logs are known to share. It says the epoch of the member's last
-    /// record, and no more: between it and the history that is left, others are missing.
+    /// Merges in the history of a member that shares no epoch with the engine, and returns its
+    /// applied LSN as the last LSN that the two logs are known to share.
+    ///
+    /// Applied records are committed, so the member's history up to that LSN is also the engine's.
+    /// The copied spans only supply the epoch of the member's last record. Epochs may be missing
+    /// between them and the engine's own history.
     pub(super) fn take_history(&mut self, promise: &Promise) -> Lsn {
         let spans = &mut self.spans;
         for span in promise.epochs.iter().filter(|span| span.first <= promise.applied_lsn) {

@@ -1,7 +1,9 @@
-//! How long requests wait at most, for clients that do not want to wait for ever. For
-//! replicas that are away, as long as the client said. While a majority is there, a
-//! request waits for its disks only, however long the work before it takes; it is given up when
-//! nothing has moved for a time in which disks that work finish something.
+//! I/O timeouts, for requests that set one.
+//!
+//! While the replicas that a request needs are unavailable, it fails after its own timeout. While a
+//! quorum is available, a request waits only for disks, however long the backlog. It then fails
+//! only if the volume makes no progress at all for `STANDSTILL_MAX` or its own timeout, whichever
+//! is longer.
 
 use super::{
     Answers, Link, Log, Members, Output, ReplicaSet, Requests, Time,
@@ -10,23 +12,23 @@ use super::{
 use holdfast_block::{BlockError, Context, Op as Ask};
 use std::time::{Duration, Instant};
 
-/// A disk that finishes nothing for so long hangs: twice the time after which Linux resets a
-/// SCSI disk that does not answer.
+/// A disk that completes nothing for this long is considered hung. It is twice the time after which
+/// Linux resets an unresponsive SCSI disk.
 pub const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 
-/// For longer than any request has waited.
+/// A duration longer than any request can have waited.
 const ALWAYS: Duration = Duration::MAX;
 
-/// What a request that has not been answered needs.
+/// The resource that an unanswered request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     /// A member that holds all that is committed, and leases.
     Read,
-    /// A majority that takes records.
+    /// A quorum of streaming members.
     Write,
 }
 
-/// Since when a request waits, and how patiently.
+/// The arrival time and timeout of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wait {
     arrived: Instant,
@@ -40,35 +42,35 @@ impl From<Context> for Wait {
 }
 
 impl Wait {
-    /// For how long it was at that moment.
+    /// Returns how long the request has waited at `now`.
     pub(super) fn until(&self, now: Option<Instant>) -> Duration {
         now.map_or(Duration::ZERO, |now| now.saturating_duration_since(self.arrived))
     }
 
-    /// For ever, from now on.
+    /// Disables the timeout.
     pub(super) fn resign(&mut self) {
         self.patience = None;
     }
 }
 
-/// What requests wait for, at one moment.
+/// A snapshot of the conditions that can block requests.
 struct Obstacles {
     now: Instant,
-    /// For how long there has been no majority that takes records.
+    /// The time since a quorum was last streaming, or `None` if one is.
     without_quorum: Option<Duration>,
-    /// For how long there have been no leases.
+    /// The time since the leases expired, or `None` if they are held.
     without_lease: Option<Duration>,
-    /// When something of the volume was last done.
+    /// The time of the volume's last progress.
     moved: Option<Instant>,
 }
 
 impl Obstacles {
-    /// Whether the wait is over; if not, when to look again.
+    /// Returns when to check the request again, or `TimedOut` if its timeout has expired.
     fn judge(&self, wait: Wait, need: Need) -> Result<Option<Instant>, BlockError> {
         let Some(patience) = wait.patience else { return Ok(None) };
         let waited = self.now.saturating_duration_since(wait.arrived);
         let away = match (need, self.without_quorum, self.without_lease) {
-            // Reads were answered until the second was lost.
+            // Reads were served until the later of the two losses.
             (Need::Read, Some(quorum), Some(lease)) => Some(quorum.min(lease)),
             (Need::Read, quorum, lease) => quorum.or(lease),
             (Need::Write, quorum, _) => quorum,
@@ -84,22 +86,22 @@ impl Obstacles {
         if left.is_zero() {
             return Err(BlockError::TimedOut);
         }
-        // A majority may go meanwhile, and is not waited for longer because of that.
+        // Check again early, so that a quorum lost in the meantime does not prolong the wait.
         Ok(Some(self.now + left.min(patience / 4)))
     }
 }
 
-/// When to look at those that wait.
+/// The timer for checking timeouts.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// No request times out before this.
     next_expiry: Option<Instant>,
-    /// When a read was last answered, a record committed, or room made for more.
+    /// The last time that a read was answered, a record committed, or a member freed WAL space.
     moved: Option<Instant>,
 }
 
 impl Watch {
-    /// A request came that is not to wait for ever.
+    /// Schedules a check for a new request, if it has a timeout.
     pub(super) fn note_wait(&mut self, context: &Context) {
         self.look_at(context.patience.map(|patience| context.arrived + patience));
     }
@@ -110,7 +112,7 @@ impl Watch {
         }
     }
 
-    /// Something of the volume was done.
+    /// Records that the volume made progress.
     pub(super) fn moved(&mut self, now: Option<Instant>) {
         self.moved = now;
     }
@@ -120,7 +122,7 @@ impl Watch {
     }
 }
 
-/// Gives up the requests that have waited for too long.
+/// Enforces I/O timeouts.
 pub(super) struct Patience<'a> {
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
@@ -131,7 +133,7 @@ pub(super) struct Patience<'a> {
 }
 
 impl Patience<'_> {
-    /// Answers what has waited for too long.
+    /// Fails the requests whose timeout has expired, and schedules the next check.
     pub(super) fn expire(&mut self, now: Instant) {
         self.requests.watch.next_expiry = None;
         let obstacles = Obstacles {
@@ -172,13 +174,13 @@ impl Patience<'_> {
         }
     }
 
-    /// For how long no majority has taken records; `None` while one does.
+    /// Returns how long no quorum has been streaming, or `None` if one is.
     fn without_quorum(&self, now: Instant) -> Option<Duration> {
         let mut there = self.members.streaming();
         if self.set.quorums().commits(there) {
             return None;
         }
-        // The last to leave is the one without whom there was none any more.
+        // Add members back, most recently lost first, to find the one whose loss broke the quorum.
         let gone = self.members.iter().filter(|member| !member.is(Link::Streaming));
         let mut gone: Vec<_> = gone.collect();
         gone.sort_by_key(|member| std::cmp::Reverse(member.absent_since));

@@ -1,4 +1,4 @@
-//! Requests that wait, by what they wait for.
+//! The queues of started requests that wait for sequencing, a commit or a readable member.
 
 use super::ops::{OpId, Part};
 use holdfast_types::Lsn;
@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 pub(super) struct Queues {
     /// Writes that wait for their LSNs.
     pub(super) ready: VecDeque<OpId>,
-    /// Writes and flushes to answer, by the LSN that must be committed for it.
+    /// Writes and flushes that wait for a commit, ordered by the LSN that they wait for.
     pub(super) committing: VecDeque<(Lsn, OpId)>,
-    /// Reads that wait for a complete member.
+    /// Reads that wait for a lease, an up-to-date member or a version poll.
     pub(super) stalled: VecDeque<(OpId, Part)>,
 }
 

@@ -1,4 +1,4 @@
-//! All that was asked of the volume and has not ended.
+//! The state of all unfinished requests of a volume.
 
 use super::ops::{Body, OpId, Ops, Part, Stage};
 use super::{Command, Output, conflict::Conflicts, mend::Mends, patience::Watch};
@@ -17,7 +17,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// Submitted and not yet answered.
+    /// Returns the number of requests that are started or queued.
     pub(super) fn in_flight(&self) -> usize {
         self.ops.len() + self.sessions.waiting()
     }
@@ -26,7 +26,8 @@ impl Requests {
         self.ops.is_empty() && self.sessions.backlog_is_empty()
     }
 
-    /// Whether nothing waits in here: what is under way is with the members.
+    /// Returns whether no request is queued inside the engine, so that all in flight wait for
+    /// members.
     pub(super) fn none_waits(&self) -> bool {
         self.queues.are_empty()
             && self.conflicts.is_empty()
@@ -34,7 +35,7 @@ impl Requests {
             && self.mends.is_empty()
     }
 
-    /// The data is whole; it waits for its LSNs.
+    /// Freezes a write whose data is complete, and queues it for sequencing.
     pub(super) fn make_ready(&mut self, id: OpId) {
         let Some(write) = self.ops.write_mut(id) else { return };
         if let Body::Filling(pieces) = &mut write.body {
@@ -44,7 +45,7 @@ impl Requests {
         self.queues.ready.push_back(id);
     }
 
-    /// Gives back what was set aside for blocks that got no LSN.
+    /// Releases the space reserved for the write's unsequenced blocks.
     pub(super) fn unreserve(&mut self, id: OpId, out: &mut Output) {
         let Some(write) = self.ops.write_mut(id) else { return };
         let reserve = std::mem::take(&mut write.reserve);

@@ -1,38 +1,42 @@
-//! The volume's replicas change while it is served: some are added, some are dropped, and another
-//! number may be wanted. Whoever is new only receives, until `sets` takes it in; whoever is dropped
-//! counts for nothing, so that nothing depends on when the engine hears of it.
+//! Changes to the volume's list of replicas while it is served: replicas are added or dropped, or
+//! the wanted number changes.
+//!
+//! A new replica is only a learner until `sets` promotes it, and a dropped one is not a voter.
+//! Safety therefore does not depend on when the engine learns of a change.
 
 use super::{MemberId, MemberSet, Members, ReplicaSet, member::Member};
 use holdfast_types::Generation;
 use std::time::Instant;
 
-/// What the replica set is to become.
+/// The target for the replica set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Aim {
-    /// So many members, not counting those that are to leave.
+    /// The wanted number of members, excluding those that are leaving.
     pub replicas: u8,
-    /// The set gets no smaller, but for members with a damaged log; and takes no writes if it
-    /// would commit them on fewer copies than a set of so many does.
+    /// The size below which the set shrinks only to remove members with a damaged log. Writes wait
+    /// if they would commit on fewer copies than in a set of this size.
     pub min_replicas: u8,
-    /// Members that go as soon as there are enough others.
+    /// Members to remove as soon as there are enough others.
     pub leaving: MemberSet,
 }
 
-/// The volume's replicas as the catalogue has them now.
+/// An update to the volume's replicas, derived from the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roster {
-    /// The generation of the set that this is of.
+    /// The generation of the replica set that the update belongs to.
     pub generation: Generation,
-    /// New ones, which are down until [`Event::MemberUp`](super::Event::MemberUp); and whether reads should prefer them.
+    /// The new members, each with whether reads should prefer it. They are down until
+    /// [`Event::MemberUp`](super::Event::MemberUp).
     pub joined: Vec<(MemberId, bool)>,
-    /// Those that are no part of the volume any more. [`Command::Dropped`](super::Command::Dropped) follows for each.
+    /// The members that no longer belong to the volume.
+    /// [`Command::Dropped`](super::Command::Dropped) follows for each.
     pub dropped: MemberSet,
-    /// What is wanted.
+    /// The new target for the replica set.
     pub aim: Aim,
 }
 
 impl Roster {
-    /// Adds the new members, and tells the set what is wanted.
+    /// Adds the new members and passes the target to the replica set.
     pub(super) fn apply(self, members: &mut Members, set: &mut ReplicaSet, now: Instant) {
         for (id, near) in self.joined {
             members.add(Member::new(id, now), near);

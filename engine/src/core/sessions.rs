@@ -1,23 +1,23 @@
-//! Each client's share of the requests under way, and its queue for the rest.
+//! Per-session limits on requests in flight, and the queues of requests that exceed them.
 
 use super::{OPS_MAX, REQUEST_BYTES_MAX};
 use holdfast_block::{Request, SessionId};
 use holdfast_types::IdMap;
 use std::collections::VecDeque;
 
-/// Requests of one session under way at a time; a quarter of all at most.
+/// The maximum number of requests in flight per session: a quarter of the volume's limit.
 pub const SESSION_OPS_MAX: usize = OPS_MAX / 4;
-/// Bytes of one session's requests under way at a time: two of the largest.
+/// The maximum bytes in flight per session: twice the largest request.
 pub const SESSION_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX as usize;
-/// Requests that may wait in one session. Frontends bound what a connection has
-/// under way far below; one that does not gets `Io` for the rest.
+/// The maximum number of queued requests per session. Frontends keep far below it. Requests beyond
+/// it fail with `Io`.
 pub const SESSION_QUEUE_MAX: usize = 16 * 1024;
 
-/// The sessions that have asked for something and are open.
+/// The open sessions that have submitted a request.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     sessions: IdMap<SessionId, Session>,
-    /// Sessions whose queues are not empty; each once; served in turn.
+    /// The sessions with queued requests, each listed once and served round-robin.
     backlog: VecDeque<SessionId>,
     waiting: usize,
 }
@@ -36,7 +36,7 @@ impl Session {
     }
 }
 
-/// What becomes of a new request.
+/// The admission decision for a new request.
 #[must_use]
 pub(super) enum Offer {
     Starts(Request),
@@ -55,7 +55,8 @@ impl Sessions {
         self.waiting
     }
 
-    /// Queues a request, unless the volume has room for it `at_once` and its session has, too.
+    /// Lets a request start if the volume has capacity (`at_once`) and its session does too.
+    /// Otherwise it queues the request, or refuses it if the queue is full.
     #[inline]
     pub(super) fn offer(&mut self, id: SessionId, request: Request, at_once: bool) -> Offer {
         let session = self.sessions.entry(id).or_default();
@@ -73,7 +74,7 @@ impl Sessions {
         Offer::Waits
     }
 
-    /// Takes the first waiting request of the next session in turn that has room for it.
+    /// Dequeues a request from the next session, in round-robin order, that has capacity for it.
     pub(super) fn next_waiting(&mut self) -> Option<(SessionId, Request)> {
         let mut without_progress = 0;
         while without_progress < self.backlog.len() {
@@ -93,7 +94,7 @@ impl Sessions {
         None
     }
 
-    /// Forgets a session, and what waits in it.
+    /// Removes a session and drops its queued requests.
     pub(super) fn close(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             self.waiting -= session.queue.len();
@@ -107,7 +108,7 @@ impl Sessions {
         session.bytes += charge_bytes;
     }
 
-    /// Whether the session is still there to be answered.
+    /// Releases a request's share of the limits. Returns whether the session is still open.
     pub(super) fn ended(&mut self, id: SessionId, charge_bytes: usize) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else { return false };
         session.ops -= 1;

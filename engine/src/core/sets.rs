@@ -1,21 +1,20 @@
-//! Changes of the replica set, one member at a time: only the engine that holds the
-//! epoch proposes, only the metadata group decides.
+//! Replica set changes, one member at a time. Only the engine that holds the epoch proposes a
+//! change, and only the metadata group decides it.
 //!
-//! From the moment that a change is considered until its outcome is known, commits and
-//! leases need a quorum of both sets. It is proposed once a quorum of the new set
-//! holds all that is committed; joint as the sets are by then, that
-//! stays so. Before it is proposed it can be given up, afterwards not.
+//! From the start of a change until its outcome is known, commits and leases need a quorum of both
+//! the old and the new set. The engine proposes the change once a quorum of the new set holds every
+//! committed record, and the joint quorum keeps that true. A change can be abandoned before it is
+//! proposed, but not afterwards.
 //!
-//! A member that has not streamed for a while goes, so that the set can lose its next
-//! one too, and so does a slow one (`pace`); a learner that streams comes in. A member whose disk is full stays: space
-//! is the user's to make, and a smaller set would be no fuller.
+//! - A member that has not streamed for `shrink_after`, or is persistently slow (`pace`), is
+//!   removed, so that the set can survive another failure.
+//! - A member whose disk is full stays. Freeing space is up to the operator.
+//! - A learner that has caught up is added while the set is smaller than wanted.
+//! - A healthy member that is marked as leaving is removed once enough others are in the set.
 //!
-//! A set has as many members as are wanted. One that is to leave stays until there are so many
-//! others, and then goes though nothing is wrong with it.
-//!
-//! `min_replicas` keeps members that are away, not those with a damaged log: these count for no
-//! log as it is, and start over only out of the set. While fewer copies commit than a set of
-//! `min_replicas` wants, writes wait.
+//! `min_replicas` prevents the removal of absent members, but not of members with a damaged log.
+//! Such a log is of no use in recovery, and the replica can be rebuilt only outside the set. Writes
+//! wait while the set's quorum is smaller than that of a set of `min_replicas`.
 
 use super::member::Member;
 use super::quorum::majority_of;
@@ -29,31 +28,31 @@ use holdfast_wire::Refusal;
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
-/// A learner comes in once it lacks no more records than these: writes wait for it from
-/// then on, for as long as it takes to confirm so many.
+/// The maximum lag, in records, at which a learner is added. Writes may wait for it from then on,
+/// for as long as it takes to acknowledge that many.
 const GROW_LAG_RECORDS: u64 = 1024;
 
-/// And writes wait for it no longer than this before it is proposed: one that is too slow
-/// to be level by then is not what they should depend on.
+/// The timeout for the new set to catch up before the change is proposed. If it expires, the change
+/// is abandoned, so that writes do not depend on a member that is too slow.
 const LEVEL_MAX: Duration = Duration::from_millis(500);
 
-/// Who holds the volume, and how that changes.
+/// The current replica set, its target and any change in progress.
 #[derive(Debug)]
 pub(super) struct ReplicaSet {
     generation: Generation,
     aim: Aim,
-    /// Not part of the volume any more, and named by a set that is in force or asked for.
+    /// Members that were dropped from the volume but are still in the current or the proposed set.
     dropped: MemberSet,
     shrink_after: Duration,
     quorums: Quorums,
     /// A change that is under way.
     change: Option<Change>,
-    /// No further change before.
+    /// The earliest time for the next change.
     change_after: Option<Instant>,
 }
 
 impl ReplicaSet {
-    /// Before an engine is attached.
+    /// Creates a placeholder that `attach` fills in.
     pub(super) fn new(aim: Aim, shrink_after_ms: u64) -> Self {
         Self {
             generation: Generation::ZERO,
@@ -91,7 +90,8 @@ impl ReplicaSet {
         self.change.is_some()
     }
 
-    /// Whether the set is what it should be, with all members of the volume in it; `able` can be.
+    /// Returns whether the set needs no change: it contains all of the volume's members, all of
+    /// them are `able`, none is leaving, and there are no more than wanted.
     pub(super) fn is_as_wanted(&self, members: &Members, able: MemberSet) -> bool {
         let current = self.quorums.current();
         current == able
@@ -104,7 +104,8 @@ impl ReplicaSet {
         u32::from(self.aim.min_replicas).max(1)
     }
 
-    /// Members of which the set may lose one: at the minimum those with a damaged log only.
+    /// Returns the members of which one may be removed. At `min_replicas`, these are only the
+    /// suspects.
     fn dispensable(&self, suspects: MemberSet) -> MemberSet {
         let current = self.quorums.current();
         match current.len() {
@@ -114,13 +115,13 @@ impl ReplicaSet {
         }
     }
 
-    /// Whether what is written would be committed on fewer copies than the smallest set that
-    /// the user wants does.
+    /// Returns whether writes would commit on fewer copies than in a set of `min_replicas`.
     pub(super) fn is_short_of_copies(&self) -> bool {
         majority_of(self.quorums.current().len()) < majority_of(self.members_min())
     }
 
-    /// Whether a commit quorum of `alive` is there, or can be once the set is a smaller one.
+    /// Returns whether `alive` contains a commit quorum, now or after the set shrinks by one
+    /// member.
     pub(super) fn may_commit_with(&self, alive: MemberSet, suspects: MemberSet) -> bool {
         let current = self.quorums.current();
         if self.quorums.commits(alive) {
@@ -135,7 +136,7 @@ impl ReplicaSet {
         })
     }
 
-    /// Takes the metadata group's answer; `false` if none was awaited.
+    /// Applies the metadata group's decision. Returns `false` if no proposal was pending.
     pub(super) fn set_decided(
         &mut self,
         generation: Generation,
@@ -156,12 +157,12 @@ impl ReplicaSet {
         Ok(true)
     }
 
-    /// Leaves the set alone for a while.
+    /// Postpones further changes by `shrink_after`.
     fn change_later(&mut self, now: Option<Instant>) {
         self.change_after = now.map(|now| now + self.shrink_after);
     }
 
-    /// The set stays as it is, if no one was asked to change it.
+    /// Abandons the change in progress, unless it has been proposed.
     pub(super) fn give_up_change(&mut self) -> Count {
         if self.change.is_some_and(|change| !change.proposed) {
             self.settle_set(self.quorums.current());
@@ -175,22 +176,22 @@ impl ReplicaSet {
         self.quorums = Quorums::new(members, None);
     }
 
-    /// Takes over what the catalogue has at `generation`.
+    /// Adopts the catalogue's target and dropped members as of `generation`.
     pub(super) fn follow(&mut self, generation: Generation, aim: Aim, dropped: MemberSet) {
         self.aim = aim;
         self.dropped = self.dropped.union(dropped);
-        // One that was asked for is void now, and the answer says so.
+        // A pending proposal is now outdated, and the answer to it will report that.
         if self.change.is_none() {
             self.generation = self.generation.max(generation);
         }
     }
 
-    /// Whether a set that is in force or to come names a member that was dropped.
+    /// Returns whether the current or the next set includes a dropped member.
     pub(super) fn names_dropped(&self) -> bool {
         !self.quorums.voters().and(self.dropped).is_empty()
     }
 
-    /// Takes the members that were dropped and that no set names.
+    /// Removes and returns the dropped members that are in neither set.
     #[must_use]
     pub(super) fn take_dropped(&mut self) -> MemberSet {
         let going = self.dropped.without(self.quorums.voters());
@@ -203,20 +204,20 @@ impl ReplicaSet {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Change {
     members: MemberSet,
-    /// The metadata group was asked.
+    /// The change has been proposed to the metadata group.
     proposed: bool,
-    /// Given up then, unless it was proposed.
+    /// The deadline for proposing the change.
     until: Option<Instant>,
 }
 
 impl Change {
-    /// One that the metadata group was asked for.
+    /// Creates a change that has already been proposed.
     fn proposed(members: MemberSet) -> Self {
         Self { members, proposed: true, until: None }
     }
 }
 
-/// Decides which set to ask for, and when.
+/// Decides which set change to propose, and when.
 pub(super) struct SetChanger<'a> {
     pub(super) state: &'a State,
     pub(super) time: &'a Time,
@@ -227,7 +228,7 @@ pub(super) struct SetChanger<'a> {
 }
 
 impl SetChanger<'_> {
-    /// Begins, proposes or gives up a change of the set. [`Count::Changed`] if it gave one up.
+    /// Starts, proposes or abandons a set change. Returns [`Count::Changed`] if it abandoned one.
     pub(super) fn change_set(&mut self) -> Count {
         let name = self.state.name();
         if matches!(name, StateName::Idle | StateName::Fencing | StateName::Stopped) {
@@ -237,7 +238,7 @@ impl SetChanger<'_> {
         match self.set.change {
             Some(change) if change.proposed => {}
             Some(change) => {
-                // Before the epoch has started, all of the best log may be committed.
+                // Before the epoch has started, any record of the best log may have been committed.
                 let inherited = self.log.past().epoch_start().prev().unwrap_or(Lsn::ZERO);
                 let held = self.log.commit().max(inherited);
                 let complete = self.members.which(|m| {
@@ -264,7 +265,7 @@ impl SetChanger<'_> {
     }
 
     fn begin_change(&mut self, streaming: MemberSet) -> Count {
-        // An earlier engine that still serves reads counts with the set as it was.
+        // An earlier engine may still serve reads under leases from a quorum of the current set.
         let may_lead = self.state.may_lead(self.time.boot_ms);
         if !may_lead || self.set.change_after > self.time.now {
             return Count::Same;
@@ -279,8 +280,9 @@ impl SetChanger<'_> {
         Count::Same
     }
 
-    /// The set without a member that is absent for long enough: one with a damaged log first,
-    /// whatever the minimum is, then the one that is absent for longest, then a slow one.
+    /// Returns the set without one removable member. In order of preference, that is an absent
+    /// member with a damaged log (regardless of `min_replicas`), a lost member, the member absent
+    /// for longest, a surplus member, or a slow one.
     fn smaller_set(&self, streaming: MemberSet) -> Option<MemberSet> {
         let current = self.set.quorums.current();
         let dispensable = self.set.dispensable(self.members.suspects());
@@ -298,7 +300,7 @@ impl SetChanger<'_> {
         let without = |id| current.without([id].into_iter().collect());
         let ids = gone.into_iter().map(|member| member.id).chain(spare);
         let smaller = ids.map(without).find(|set| Quorums::new(*set, None).commits(streaming));
-        // The rest has to do without any slow one: else it would be worse off.
+        // Remove a slow member only if the rest has a quorum without any slow member.
         let brisk = self.members.brisk();
         let slow = streaming.without(brisk).and(dispensable);
         smaller.or_else(|| {
@@ -306,8 +308,8 @@ impl SetChanger<'_> {
         })
     }
 
-    /// A member that is not needed, because the others are as many as are wanted, and all there:
-    /// one that is to leave, else the farthest.
+    /// Returns a surplus member, if the other streaming members are as many as wanted. It prefers
+    /// one that is leaving, and then the farthest.
     fn spare_member(&self, streaming: MemberSet) -> Option<MemberId> {
         let (current, aim) = (self.set.quorums.current(), self.set.aim);
         let farthest = self.members.iter().rev().map(|member| member.id);
@@ -320,7 +322,7 @@ impl SetChanger<'_> {
         })
     }
 
-    /// The set and the nearest learner that is level, if more members are wanted.
+    /// Returns the set plus the nearest learner that has caught up, if more members are wanted.
     fn larger_set(&self) -> Option<MemberSet> {
         let (current, aim) = (self.set.quorums.current(), self.set.aim);
         if current.without(aim.leaving).len() >= u32::from(aim.replicas) {

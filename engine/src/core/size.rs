@@ -1,5 +1,5 @@
-//! The volume's size: a record of the log says it, and it only grows. Requests are
-//! checked against the size that is committed.
+//! The volume's size. It changes through resize records in the log, and only grows. Requests are
+//! validated against the committed size.
 
 use holdfast_types::Lsn;
 use std::collections::VecDeque;
@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub(super) struct Size {
     committed: u64,
-    /// As of the last record.
+    /// The size as of the last record, committed or not.
     logged: u64,
-    /// To grow to.
+    /// The size to grow to.
     wanted: u64,
-    /// Records that change it and are not committed.
+    /// The uncommitted resize records.
     pending: VecDeque<(Lsn, u64)>,
 }
 
@@ -29,12 +29,12 @@ impl Size {
         self.wanted
     }
 
-    /// More is wanted than any record says.
+    /// Returns whether the wanted size still needs a resize record.
     pub(super) fn is_to_grow(&self) -> bool {
         self.wanted > self.logged
     }
 
-    /// The best log has so many.
+    /// Adopts the size that the best log reports.
     pub(super) fn adopt(&mut self, blocks: u64) {
         (self.committed, self.logged) = (blocks, blocks);
     }
@@ -43,13 +43,13 @@ impl Size {
         self.wanted = self.wanted.max(blocks);
     }
 
-    /// The record `lsn` says so many.
+    /// Records that the record `lsn` resizes the volume to `blocks`.
     pub(super) fn logged(&mut self, lsn: Lsn, blocks: u64) {
         self.logged = blocks;
         self.pending.push_back((lsn, blocks));
     }
 
-    /// Takes on the next size whose record is at or below `commit`.
+    /// Applies and returns the next pending size whose record is at or below `commit`.
     pub(super) fn next_committed(&mut self, commit: Lsn) -> Option<u64> {
         let (_, blocks) = self.pending.front().copied().filter(|(lsn, _)| *lsn <= commit)?;
         self.pending.pop_front();

@@ -1,27 +1,28 @@
-//! Where an engine stands and what it thinks of its members, for those who look at it.
+//! Read-only views of an engine's state and of its members.
 
 use super::{EngineCore, Latencies, Link, MemberId, StateName, VolumeCounters};
 use holdfast_types::{Epoch, Generation, Lsn, VolumeId};
 use holdfast_wire::Refusal;
 
-/// A member at one instant.
+/// A snapshot of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberView {
     /// The member that this view describes.
     pub member: MemberId,
-    /// Whether it is in the set in force, or in the one that is proposed.
+    /// Whether it is in the current replica set, or in the next one during a change.
     pub voter: bool,
-    /// Where the engine stands with it.
+    /// Its replication state.
     pub link: Link,
-    /// It holds durably all up to here; zero while it does not stream.
+    /// The highest LSN that it holds durably, or zero while it is not streaming.
     pub matched: Lsn,
     /// Records that it has not confirmed; `None` while it does not stream.
     pub lag: Option<u64>,
-    /// Its node's lease is over then, in milliseconds of the boot clock; `u64::MAX`: never.
+    /// The boot clock time in milliseconds at which its node's lease expires, or `u64::MAX` for
+    /// never.
     pub lease_until_ms: u64,
-    /// It keeps up badly for long, and so does not count.
+    /// It is persistently slow, and so is demoted to a learner where possible.
     pub slow: bool,
-    /// What it refused last, while that keeps it from streaming, or why it is lost.
+    /// The refusal that keeps it from streaming, or the reason why it is lost.
     pub refused: Option<Refusal>,
 }
 
@@ -45,7 +46,7 @@ impl EngineCore {
         })
     }
 
-    /// Which volume.
+    /// Returns the volume's identifier.
     #[must_use]
     pub fn volume(&self) -> VolumeId {
         self.volume.id
@@ -57,32 +58,32 @@ impl EngineCore {
         self.set.generation()
     }
 
-    /// Whether a commit quorum of members takes records now.
+    /// Returns whether a commit quorum of members is streaming.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         self.set.quorums().commits(self.members.streaming())
     }
 
-    /// Whether reads are covered by leases of a commit quorum at `boot_ms`, by the leases that
-    /// were told last.
+    /// Returns whether a commit quorum's leases, as last reported to the engine, are valid at
+    /// `boot_ms`.
     #[must_use]
     pub fn has_lease(&self, boot_ms: u64) -> bool {
         self.members.is_leased(self.set.quorums(), boot_ms)
     }
 
-    /// Where the engine stands.
+    /// Returns the engine's lifecycle state.
     #[must_use]
     pub fn state(&self) -> StateName {
         self.state.name()
     }
 
-    /// Its epoch.
+    /// Returns the engine's epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.volume.epoch
     }
 
-    /// All up to here is committed.
+    /// Returns the highest committed LSN.
     #[must_use]
     pub fn commit_lsn(&self) -> Lsn {
         self.log.commit()
@@ -94,7 +95,8 @@ impl EngineCore {
         self.log.last()
     }
 
-    /// Committed size in blocks: before it is served, that of its log.
+    /// Returns the committed size in blocks. Before the volume is served, this is the size in its
+    /// log.
     #[must_use]
     pub fn blocks(&self) -> u64 {
         self.log.size().committed()
@@ -112,21 +114,21 @@ impl EngineCore {
         self.requests.in_flight()
     }
 
-    /// What was done so far.
+    /// Returns the I/O counters since the attach.
     #[must_use]
     pub fn counters(&self) -> VolumeCounters {
         self.requests.tally.counters()
     }
 
-    /// How long that took.
+    /// Returns the latency histograms since the attach.
     #[must_use]
     pub fn latencies(&self) -> &Latencies {
         self.requests.tally.latencies()
     }
 
-    /// Whether there is nothing to do until something other than the time is told: requests,
-    /// members, set and size are all settled, so that [`Event::Tick`](super::Event::Tick) and [`Self::flush`] say
-    /// nothing however late they come. The next event has to come behind a tick, as every one does.
+    /// Returns whether the engine is idle: its requests, members, replica set and size are all
+    /// settled. [`Event::Tick`](super::Event::Tick) and [`Self::flush`] then emit nothing and may
+    /// be skipped. The next event must still be preceded by a tick.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         let last = self.log.last();
@@ -143,8 +145,8 @@ impl EngineCore {
             && self.set.is_as_wanted(&self.members, all)
     }
 
-    /// Whether nothing but plain reads is under way, and none of them waits in here. As long as that is so,
-    /// reads and their answers need neither credits nor [`Self::flush`].
+    /// Returns whether only unencrypted reads are in flight and none is queued inside the engine.
+    /// While that holds, reads and their replies need neither credits nor [`Self::flush`].
     #[must_use]
     pub fn only_reads(&self) -> bool {
         self.state.name() == StateName::Serving

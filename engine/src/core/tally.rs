@@ -1,20 +1,20 @@
-//! What a volume has done, and how long that took.
+//! A volume's I/O counters and latency histograms.
 
 use super::Latencies;
 use super::ops::{Body, Kind};
 use holdfast_block::{BlockError, Reply};
 use std::time::Duration;
 
-/// What a volume has done since it was attached. All grow only.
+/// A volume's I/O counters since it was attached. They only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VolumeCounters {
     /// Reads answered with data.
     pub reads: u64,
-    /// Bytes of them.
+    /// Bytes returned by those reads.
     pub read_bytes: u64,
     /// Writes acknowledged.
     pub writes: u64,
-    /// Bytes of them.
+    /// Bytes written by those writes.
     pub write_bytes: u64,
     /// Flushes answered.
     pub flushes: u64,
@@ -25,8 +25,8 @@ pub struct VolumeCounters {
     /// Reads that a replica failed because of a bad block or its disk; another replica
     /// answers them, if there is one.
     pub failed_reads: u64,
-    /// Copies of an encrypted volume's blocks that matched their checksums, and were of another version
-    /// than the present one, or did not decrypt.
+    /// Copies of encrypted blocks that passed their checksum but had a stale version or did not
+    /// decrypt.
     pub forged_blocks: u64,
 }
 
@@ -45,7 +45,7 @@ impl Tally {
         &self.latencies
     }
 
-    /// A request that was under way is answered.
+    /// Counts a completed request.
     pub(super) fn answered(
         &mut self,
         kind: &Kind,
@@ -54,7 +54,7 @@ impl Tally {
     ) {
         let (counters, latencies) = (&mut self.counters, &mut self.latencies);
         match (kind, result) {
-            // An answer like any other.
+            // A miscompare is a normal outcome, not an error.
             (_, Err(BlockError::Miscompare { .. })) => {}
             (_, Err(_)) => counters.errors += 1,
             (Kind::Read(fetch), Ok(_)) => {
@@ -88,7 +88,7 @@ impl Tally {
         self.counters.failed_reads += 1;
     }
 
-    /// One more forged copy; returns how many there were.
+    /// Counts a forged copy and returns the new total.
     pub(super) fn forged(&mut self) -> u64 {
         self.counters.forged_blocks += 1;
         self.counters.forged_blocks

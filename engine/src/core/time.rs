@@ -1,11 +1,11 @@
-//! What time it is for an engine.
+//! The engine's notion of the current time.
 
 use std::time::Instant;
 
-/// As it was told last.
+/// The time of the latest tick.
 #[derive(Debug, Default)]
 pub(super) struct Time {
     pub(super) now: Option<Instant>,
-    /// Now, on the clock of the leases.
+    /// The boot clock in milliseconds, used for leases.
     pub(super) boot_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! What the volume is, and in which epoch this engine writes it. Nothing here changes once it is attached.
+//! The volume's identity and settings, and the engine's epoch. They are constant after the attach.
 
 use super::{Config, REQUEST_BYTES_MAX};
 use holdfast_block::{BlockError, Op as Ask};
@@ -30,7 +30,8 @@ impl Volume {
         }
     }
 
-    /// Whether the request is one that this volume takes while it has so many blocks.
+    /// Validates a request's alignment, size and range for a volume of `blocks` blocks, and refuses
+    /// writes if it is read-only.
     pub(super) fn check(&self, op: &Ask, blocks: u64) -> Result<(), BlockError> {
         let (offset, len, largest, writes) = match op {
             Ask::Flush | Ask::Identify(_) => return Ok(()),

@@ -1,14 +1,14 @@
-//! How long to leave a peer alone that could not be reached.
+//! Exponential backoff for retrying an unreachable peer.
 
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// After the first failure: a node that restarts is back in a second or two.
+/// The first delay. It is short because a restarting node returns within a second or two.
 const FIRST: Duration = Duration::from_millis(100);
-/// Never longer, so that a node that returns is found soon.
+/// The maximum delay, so that a returning node is noticed soon.
 const LONGEST: Duration = Duration::from_secs(2);
 
-/// Waits that double up to a bound.
+/// A delay that doubles up to `LONGEST`.
 pub(super) struct Backoff(Duration);
 
 impl Default for Backoff {

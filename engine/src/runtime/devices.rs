@@ -1,4 +1,4 @@
-//! The disks of a shard, as far as they are I/O.
+//! The I/O backends of a shard's disks.
 
 use super::{DiskParts, DiskStatus, DiskWork};
 use crate::shard::PlaceNo;
@@ -8,29 +8,30 @@ use holdfast_types::DiskId;
 use std::time::Instant;
 use tokio::task::AbortHandle;
 
-/// What a turn takes of a disk's ended reads. It is checked and sent while it is in the processor's cache, and
-/// clients read their sockets empty while the next is checked.
+/// The completed read data that one turn takes from a disk. The limit keeps the data in the CPU
+/// cache while it is verified and sent, and lets clients drain their sockets while the next batch
+/// is verified.
 const TURN_READ_BYTES: usize = 512 << 10;
 
-/// What carries out the operations of a disk's replicas.
+/// A disk's I/O backend and its statistics.
 pub(super) struct Device {
     pub(super) id: DiskId,
     pub(super) label: String,
     pub(super) disk: Box<dyn Disk>,
     recovery: RecoveryReport,
     work: DiskWork,
-    /// Reads that have ended and wait for a turn, oldest first.
+    /// Completed reads that are deferred to a later turn, oldest first.
     ended: Vec<Completion>,
     /// When [`Self::poll`] was called last.
     polled: Option<Instant>,
-    /// It was said that writes wait for space.
+    /// The warning that the disk is full has been logged.
     fullness_told: bool,
     /// Wakes the driver when the disk has completed something.
     pub(super) waker: Option<AbortHandle>,
 }
 
 impl Device {
-    /// With the replicas on it, which are the core's.
+    /// Splits `parts` into the backend and the disk store, which the core owns.
     pub(super) fn new(parts: DiskParts) -> (Self, Shelf) {
         let DiskParts { label, disk, shelf, recovery, locked_ms: _ } = parts;
         let id = shelf.disk_id();
@@ -52,11 +53,12 @@ impl Device {
         )
     }
 
-    /// Appends a turn's share of what has completed, and counts it. What was under way all the time was so since the last call.
+    /// Appends one turn's share of the completions to `done` and updates the statistics. Operations
+    /// in flight are assumed to have been in flight since the previous call.
     pub(super) fn poll(&mut self, now: Instant, done: &mut Vec<Completion>) {
         if let Some(before) = self.polled.replace(now) {
             let each = now.saturating_duration_since(before);
-            // More than that many are never under way.
+            // The count always fits in a `u32`.
             self.work.took += each * u32::try_from(self.disk.in_flight()).unwrap_or(u32::MAX);
         }
         let before = done.len();
@@ -83,7 +85,7 @@ impl Device {
         }
     }
 
-    /// What carries its operations out, and what there is to say of it.
+    /// Describes the backend and any notable condition of the disk, for status output.
     fn describe(&self, shelf: &Shelf) -> String {
         let mut words = self.disk.describe();
         if let Some(error) = shelf.lacks_space() {
@@ -99,7 +101,7 @@ impl Device {
         words
     }
 
-    /// Says that writes wait for space, and when they do no more.
+    /// Logs when the disk becomes full and when it has free space again.
     pub(super) fn tell_if_full(&mut self, error: Option<&DiskError>) {
         if error.is_some() == self.fullness_told {
             return;
@@ -116,7 +118,8 @@ impl Device {
     }
 }
 
-/// All but the reads beyond [`TURN_READ_BYTES`]: no commit waits behind those.
+/// Moves all completions to `done` except the reads beyond [`TURN_READ_BYTES`], so that no commit
+/// waits behind those.
 fn take_share(ended: &mut Vec<Completion>, done: &mut Vec<Completion>) {
     let mut bytes = 0;
     done.extend(ended.extract_if(.., |ended| {
@@ -135,12 +138,12 @@ impl Drop for Device {
     }
 }
 
-/// The disks, each where the shard's core has the replicas on it.
+/// The disk backends, at the same indexes as the core's disk stores.
 #[derive(Default)]
 pub(super) struct Devices(Vec<Option<Device>>);
 
 impl Devices {
-    /// Whether reads have ended that no turn has taken.
+    /// Returns whether completed reads are waiting for a turn.
     pub(super) fn hold_reads(&self) -> bool {
         self.iter().any(|(_, device)| !device.ended.is_empty())
     }

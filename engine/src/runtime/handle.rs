@@ -1,4 +1,4 @@
-//! The shard as other threads see it.
+//! The shard's interface for other threads.
 
 use super::{
     AttachError, AttachVolume, DetachError, DiskChangeError, DiskParts, ReplicaError, Replicas,
@@ -13,11 +13,10 @@ use holdfast_wire::peer::Hello;
 use std::{future::Future, sync::Arc};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Calls from other threads that may wait for the shard at a time; the caller of
-/// one more waits.
+/// The maximum number of queued calls from other threads. Further callers wait.
 pub(super) const CALLS_MAX: usize = 256;
 
-/// Work handed to a shard: run there, with the shard.
+/// A closure to run on the shard's thread.
 pub(super) type Call = Box<dyn FnOnce(Shard) + Send>;
 
 /// A handle to a shard's thread. Cheap to clone. The thread ends at
@@ -25,7 +24,7 @@ pub(super) type Call = Box<dyn FnOnce(Shard) + Send>;
 #[derive(Clone, Debug)]
 pub struct ShardHandle {
     calls: mpsc::Sender<Call>,
-    /// Closed when the thread has let go of its disks.
+    /// Closed when the thread has released its disks.
     end: watch::Receiver<()>,
     changes: watch::Receiver<u64>,
 }
@@ -39,7 +38,7 @@ impl ShardHandle {
         Self { calls, end, changes }
     }
 
-    /// Starts a task on the shard and returns when it is handed over.
+    /// Spawns a task on the shard. Returns once the task is queued.
     pub async fn spawn<F, Fut>(&self, task: F) -> Result<(), ShardGone>
     where
         F: FnOnce(Shard) -> Fut + Send + 'static,
@@ -62,13 +61,13 @@ impl ShardHandle {
         self.spawn(move |shard| {
             let task = task(shard);
             async move {
-                // The caller may have stopped waiting; its answer is then nobody's.
+                // The caller may have stopped waiting.
                 let _ = reply.send(task.await);
             }
         })
         .await?;
-        // A call that is sent while the thread drops its queue can stay in there, and with it `reply`, for as long
-        // as there is a handle: tokio takes a place in the queue and fills it in two steps.
+        // A call sent while the thread drops its queue can stay there, and keep `reply` alive, for
+        // as long as a handle exists: tokio reserves a queue slot and fills it in two steps.
         tokio::select! {
             biased;
             answer = &mut answer => return answer.map_err(|_| ShardGone),
@@ -77,9 +76,9 @@ impl ShardHandle {
         answer.try_recv().map_err(|_| ShardGone)
     }
 
-    /// Resolves when the thread has let go of its disks.
+    /// Resolves when the thread has released its disks.
     async fn ended(&self) {
-        // Nothing is ever sent; it ends with the thread.
+        // Nothing is ever sent. The channel closes when the thread ends.
         let _ = self.end.clone().changed().await;
     }
 
@@ -88,14 +87,14 @@ impl ShardHandle {
         self.run(move |shard| async move { shard.create_replica(disk, new).await }).await?
     }
 
-    /// Deletes a replica that no engine here has. Durable on return.
+    /// Deletes a replica that no local engine is using. Durable on return.
     pub async fn delete_replica(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
         self.run(move |shard| async move { shard.delete_replica(disk, volume).await }).await?
     }
 
-    /// Tells a suspect replica how high the promises can have been that it may have lost
-    /// ([`holdfast_replica::Shelf::set_floor`]); `epoch` is read from the metadata group, as of
-    /// now. Durable on return.
+    /// Gives a suspect replica an upper bound on the epochs of the promises that it may have lost
+    /// ([`holdfast_replica::Shelf::set_floor`]). `epoch` must be freshly read from the metadata
+    /// group. Durable on return.
     pub async fn set_floor(
         &self,
         disk: DiskId,
@@ -107,25 +106,27 @@ impl ShardHandle {
             .await?
     }
 
-    /// What a replica here can have promised is not above `epoch`: grants wait for it no longer.
-    /// Part of [`Self::set_floor`]; alone, for one whose disk is not open.
+    /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
+    /// that it no longer blocks lease grants. [`Self::set_floor`] includes this. Call it directly
+    /// for a replica whose disk is not open.
     pub async fn floor_leases(&self, volume: VolumeId, epoch: Epoch) -> Result<(), ShardGone> {
         self.run(move |shard| async move { shard.floor_leases(volume, epoch) }).await
     }
 
-    /// Grants nothing until it is known what was promised for these volumes, of which this node
-    /// has a replica that is on no disk here now. Before the shard is told of its cluster.
+    /// Suspends all lease grants until the promises are known of these volumes, whose local
+    /// replicas are on no open disk. Call it before `set_cluster`.
     pub async fn suspend_leases(&self, volumes: Vec<VolumeId>) -> Result<(), ShardGone> {
         self.run(move |shard| async move { shard.suspend_leases(&volumes) }).await
     }
 
-    /// The volume is deleted, by the word of the metadata group: grants wait for it no longer.
+    /// Declares that the metadata group has deleted a volume, so that it no longer blocks lease
+    /// grants.
     pub async fn forget_leases(&self, volume: VolumeId) -> Result<(), ShardGone> {
         self.run(move |shard| async move { shard.forget_leases(volume) }).await
     }
 
-    /// As [`Self::delete_replica`], also of a suspect replica on a log that is damaged; only for a
-    /// volume that the catalogue has deleted.
+    /// Like [`Self::delete_replica`], but also deletes a suspect replica with a damaged log. Use it
+    /// only for a volume that has been deleted from the catalogue.
     pub async fn discard_replica(
         &self,
         disk: DiskId,
@@ -136,8 +137,8 @@ impl ShardHandle {
             .await?
     }
 
-    /// Has a suspect replica that counts for no quorum start over
-    /// ([`holdfast_replica::Shelf::reset`], which says when that may be). Durable on return.
+    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt.
+    /// [`holdfast_replica::Shelf::reset`] gives the preconditions. Durable on return.
     pub async fn reset_replica(
         &self,
         disk: DiskId,
@@ -151,9 +152,9 @@ impl ShardHandle {
         .await?
     }
 
-    /// Has a volume go on from a replica under another history, by the metadata group's word as of
-    /// `epoch` ([`holdfast_replica::Shelf::begin_history`]). One whose log is damaged gives that up
-    /// first. Durable on return.
+    /// Continues a volume from this replica under a new history, as the metadata group decided at
+    /// `epoch` ([`holdfast_replica::Shelf::begin_history`]). A damaged log is abandoned first.
+    /// Durable on return.
     pub async fn begin_history(
         &self,
         disk: DiskId,
@@ -165,7 +166,7 @@ impl ShardHandle {
             .await?
     }
 
-    /// Keeps a memo with a replica, which is on its disk within seconds
+    /// Stores a label with a replica. It reaches the disk within seconds
     /// ([`holdfast_replica::Shelf::set_memo`]).
     pub async fn set_memo(
         &self,
@@ -182,27 +183,26 @@ impl ShardHandle {
         self.run(move |shard| async move { shard.attach(attach).await }).await?
     }
 
-    /// Detaches a volume: finishes what is in flight, gives the leases back, closes
-    /// its sessions. Also takes away what is left of an engine that stopped by itself.
+    /// Detaches a volume: finishes its requests in flight, releases its leases and closes its
+    /// sessions. It also removes an engine that has stopped by itself.
     pub async fn detach(&self, volume: VolumeId) -> Result<(), DetachError> {
         self.run(move |shard| async move { shard.detach(volume).await }).await?
     }
 
-    /// Stops a volume's engine at once: its sessions are closed without answers,
-    /// as when another engine has fenced it. For a volume that is to be served elsewhere, or
-    /// anew.
+    /// Stops a volume's engine immediately and closes its sessions without replies, as if it had
+    /// been fenced. Use it for a volume that is to be served elsewhere or by a new engine.
     pub async fn stop_engine(&self, volume: VolumeId) -> Result<(), DetachError> {
         self.run(move |shard| async move { shard.stop_engine(volume).await }).await?
     }
 
-    /// Has an attached volume grow; returns when its new size is committed. Clients
-    /// see it when they reconnect.
+    /// Grows an attached volume, and returns once the new size is committed. NBD clients see the
+    /// size when they reconnect.
     pub async fn resize(&self, volume: VolumeId, blocks: u64) -> Result<(), ResizeError> {
         self.run(move |shard| async move { shard.resize(volume, blocks).await }).await?
     }
 
-    /// Tells the engine of a volume, if there is one here, which replicas the catalogue has now.
-    /// The same list again, or an older one, does no harm.
+    /// Passes the catalogue's replica list to the volume's engine, if there is one on this shard.
+    /// The call is idempotent, and an older list is ignored.
     pub async fn set_replicas(
         &self,
         volume: VolumeId,
@@ -211,33 +211,33 @@ impl ShardHandle {
         self.run(move |shard| async move { shard.set_replicas(volume, replicas) }).await
     }
 
-    /// Has blocks of an attached volume written anew from good replicas, because some replica has a bad
-    /// copy. Whether there is an engine that will.
+    /// Queues corrupt blocks of an attached volume for repair from good replicas. Returns whether
+    /// the volume has an engine on this shard.
     pub async fn mend(&self, volume: VolumeId, blocks: Vec<BlockNo>) -> Result<bool, ShardGone> {
         self.run(move |shard| async move { shard.mend(volume, &blocks) }).await
     }
 
-    /// Says which cluster this node is in. No connection to another node is made before.
+    /// Sets the node's cluster. The shard opens no connection to another node before this call.
     pub async fn set_cluster(&self, cluster: ClusterId) -> Result<(), ShardGone> {
         self.run(move |shard| async move { shard.set_cluster(cluster) }).await
     }
 
-    /// The other nodes of the cluster and where each listens (`host:port`). With each
-    /// a connection for leases is kept. Replaces the list; naming this node does no harm.
+    /// Replaces the list of peer nodes and their addresses (`host:port`). The shard keeps a lease
+    /// connection to each. An entry for this node is ignored.
     pub async fn set_peers(&self, peers: Vec<(NodeId, String)>) -> Result<(), ShardGone> {
         self.run(move |shard| async move { shard.set_peers(peers) }).await
     }
 
-    /// Hands over a connection that another node opened, after its first frame. The
-    /// caller has found the greeting to be of this cluster and for this node
-    /// ([`holdfast_link::greeting::check`]) and has not answered it: the shard does.
-    /// [`holdfast_wire::peer::Purpose::Meta`] and `Volume` are not the shard's.
+    /// Hands over a connection that another node opened, after its first frame was read. The caller
+    /// must have verified that the greeting is for this cluster and node
+    /// ([`holdfast_link::greeting::check`]) and must not have answered it, since the shard does.
+    /// The shard does not serve [`holdfast_wire::peer::Purpose::Meta`] or `Volume` connections.
     pub async fn accept(&self, connection: Detached, hello: Hello) -> Result<(), ShardGone> {
         self.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
     }
 
-    /// Adds a disk; `build` runs on the shard, gets its buffers, opens the disk
-    /// and may block for as long as its recovery takes.
+    /// Adds a disk. `build` runs on the shard with its buffer pool and opens the disk. It blocks
+    /// the shard for as long as the disk's recovery takes.
     pub async fn add_disk<E, F>(&self, build: F) -> Result<DiskId, DiskChangeError<E>>
     where
         E: Send + 'static,
@@ -246,7 +246,7 @@ impl ShardHandle {
         self.run(move |shard| async move { shard.add_disk(build) }).await?
     }
 
-    /// Takes away a disk that holds no replicas.
+    /// Removes a disk that holds no replicas.
     pub async fn remove_disk(
         &self,
         disk: DiskId,
@@ -254,8 +254,9 @@ impl ShardHandle {
         self.run(move |shard| async move { shard.remove_disk(disk).await }).await?
     }
 
-    /// Has a replica here apply nothing above what is settled now, which is returned, for
-    /// so long ([`holdfast_replica::Shelf::hold`]): for comparing replicas. A second call moves the end.
+    /// Stops a replica from applying records beyond those it knows to be committed, for `for_ms`,
+    /// and returns that LSN ([`holdfast_replica::Shelf::hold`]). This lets replicas be compared.
+    /// Another call changes the expiry time.
     pub async fn hold(
         &self,
         disk: DiskId,
@@ -270,7 +271,8 @@ impl ShardHandle {
         self.run(move |shard| async move { shard.release(disk, volume) }).await?
     }
 
-    /// What a replica here holds at an LSN, read back from its device ([`holdfast_replica::Shelf::digest`]).
+    /// Returns digests of a replica's contents at an LSN, read back from its disk
+    /// ([`holdfast_replica::Shelf::digest`]).
     pub async fn digest(
         &self,
         disk: DiskId,
@@ -283,8 +285,8 @@ impl ShardHandle {
             .await?
     }
 
-    /// Counts changes of state that a manager may want to act on: a volume served or
-    /// stopped, a peer found or lost.
+    /// Returns a counter of state changes that the control plane may need to act on, such as a
+    /// volume starting or stopping, or a peer becoming reachable or unreachable.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()

@@ -1,5 +1,6 @@
-//! The connections on which other nodes ask the replicas here, and those on which replicas here
-//! catch up. Each one's task only decodes, and hands what came to the core.
+//! The sockets of the replica server: inbound streams and catch-up connections from other nodes,
+//! and outbound catch-up connections of local replicas. Each connection's task only decodes frames
+//! and passes them to the core.
 
 use super::{StreamStatus, driver::Inner, yielding::Yielding};
 use crate::shard::{Arrival, SEATS_MAX};
@@ -18,8 +19,8 @@ use std::{
 };
 use tokio::task::{AbortHandle, spawn_local};
 
-/// Inbound connections at a time: a stream and a catch-up for each volume that a shard may
-/// hold replicas of. Each has a receive buffer.
+/// The maximum number of inbound connections: one stream and one catch-up connection for each
+/// volume that a shard can hold. Each has a receive buffer.
 pub const INBOUND_MAX: usize = 2 * SEATS_MAX;
 
 /// The open inbound connections and the outbound catch-up connections.
@@ -30,7 +31,7 @@ pub(super) struct Inbound {
     last_conn: Cell<u64>,
 }
 
-/// An engine's stream, or a replica that catches up from here.
+/// An inbound connection from a remote engine, or from a replica that is catching up.
 struct Conn {
     link: Rc<Link>,
     /// Set for a stream.
@@ -38,7 +39,7 @@ struct Conn {
     from: NodeId,
 }
 
-/// A connection to a source.
+/// An outbound connection to a catch-up source.
 pub(super) struct Pull {
     pub(super) yielding: Yielding,
     pub(super) link: Option<Rc<Link>>,
@@ -46,7 +47,7 @@ pub(super) struct Pull {
 }
 
 impl Inbound {
-    /// Sends with what else the turn gathers.
+    /// Queues a frame, which is sent with the turn's other output.
     pub(super) fn send(&self, conn: ConnId, frame: &Frame) {
         self.with_link(conn, |link| link.push(frame));
     }
@@ -75,7 +76,7 @@ impl Inbound {
 }
 
 impl Inner {
-    /// Takes a connection that another node opened.
+    /// Serves a connection that another node opened, or refuses it.
     pub(super) async fn accept(self: &Rc<Self>, connection: Detached, hello: Hello) {
         let stream = match connection.attach() {
             Ok(stream) => stream,
@@ -93,12 +94,12 @@ impl Inner {
             }
         };
         if let Err((mut stream, reason)) = refused {
-            // Whoever does not wait for the reason does not get it.
+            // Best effort: the peer may already have disconnected.
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
         }
     }
 
-    /// Makes an inbound connection the core's.
+    /// Registers an inbound connection with the core and spawns its task.
     fn open(
         self: &Rc<Self>,
         stream: Stream,

@@ -1,4 +1,4 @@
-//! What the control plane wants of the disks and replicas of this shard.
+//! Control plane operations on the shard's disks and replicas.
 
 use super::{
     DiskChangeError, DiskParts, ReplicaError, SHUTDOWN_DRAIN_MAX, Shard, ShardGone, devices::Device,
@@ -14,7 +14,8 @@ impl Shard {
     /// See [`super::ShardHandle::create_replica`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn create_replica(&self, disk: DiskId, new: NewVolume) -> Result<(), ReplicaError> {
         self.change(|core| core.create_replica(disk, &new)).await
     }
@@ -22,7 +23,8 @@ impl Shard {
     /// See [`super::ShardHandle::delete_replica`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn delete_replica(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
         let now_ms = self.inner.clock.now_ms();
         self.change(|core| core.delete_replica(disk, volume, now_ms)).await
@@ -31,7 +33,8 @@ impl Shard {
     /// See [`super::ShardHandle::set_floor`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn set_floor(
         &self,
         disk: DiskId,
@@ -63,7 +66,8 @@ impl Shard {
     /// See [`super::ShardHandle::discard_replica`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn discard_replica(
         &self,
         disk: DiskId,
@@ -77,7 +81,8 @@ impl Shard {
     /// See [`super::ShardHandle::reset_replica`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn reset_replica(
         &self,
         disk: DiskId,
@@ -91,7 +96,8 @@ impl Shard {
     /// See [`super::ShardHandle::begin_history`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn begin_history(
         &self,
         disk: DiskId,
@@ -99,7 +105,7 @@ impl Shard {
         epoch: Epoch,
         history: HistoryId,
     ) -> Result<(), ReplicaError> {
-        // A damaged log takes no entries: it is given up.
+        // A damaged log accepts no entries, so abandon it first.
         let suspect = self.inner.core.borrow().shelves().any(|(_, shelf)| {
             let report = shelf.volume_report(copy.0);
             shelf.disk_id() == disk && report.is_some_and(|report| report.suspect)
@@ -114,7 +120,8 @@ impl Shard {
     /// See [`super::ShardHandle::set_memo`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub fn set_memo(
         &self,
         disk: DiskId,
@@ -124,7 +131,7 @@ impl Shard {
         self.inner.core.borrow_mut().set_memo(disk, copy, memo)
     }
 
-    /// Has a shelf create or delete something and waits for its answer.
+    /// Makes a disk store change a replica, and waits for the result.
     async fn change(
         &self,
         call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError>,
@@ -135,7 +142,7 @@ impl Shard {
         }
     }
 
-    /// Calls a shelf and waits for its answer.
+    /// Calls a disk store and waits for the result.
     async fn call(
         &self,
         call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError>,
@@ -149,7 +156,8 @@ impl Shard {
     /// See [`super::ShardHandle::hold`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub fn hold(&self, disk: DiskId, volume: VolumeId, for_ms: u64) -> Result<Lsn, ReplicaError> {
         let until_ms = self.inner.clock.now_ms().saturating_add(for_ms);
         self.inner.core.borrow_mut().hold(disk, volume, until_ms)
@@ -158,7 +166,8 @@ impl Shard {
     /// See [`super::ShardHandle::release`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub fn release(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
         self.inner.core.borrow_mut().release(disk, volume)
     }
@@ -166,7 +175,8 @@ impl Shard {
     /// See [`super::ShardHandle::digest`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn digest(
         &self,
         disk: DiskId,
@@ -184,7 +194,8 @@ impl Shard {
     /// See [`super::ShardHandle::add_disk`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub fn add_disk<E>(
         &self,
         build: impl FnOnce(&BufPool) -> Result<DiskParts, E>,
@@ -196,7 +207,8 @@ impl Shard {
             return Err(DiskChangeError::Present(id));
         }
         listen(&mut device, &inner.agenda).map_err(DiskChangeError::Unusable)?;
-        // Not from when it was locked: this process may have granted leases since.
+        // Use the current time, not the lock time, because this process may have granted leases
+        // since.
         let place = core.add_disk(shelf, inner.clock.now_ms());
         inner.devices.borrow_mut().put(place, device);
         Ok(id)
@@ -205,7 +217,8 @@ impl Shard {
     /// See [`super::ShardHandle::remove_disk`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn remove_disk(&self, disk: DiskId) -> Result<(), DiskChangeError<Infallible>> {
         let inner = &self.inner;
         {
@@ -226,7 +239,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Waits until disks have applied what they logged; `false`: not in time.
+    /// Waits until the disks have applied their logs. Returns `false` on timeout.
     pub(super) async fn drained(&self, disk: Option<DiskId>) -> bool {
         let drained = async {
             while !self.inner.core.borrow().is_drained(disk) {
@@ -237,7 +250,7 @@ impl Shard {
     }
 }
 
-/// Has a disk wake the driver when it has completed something.
+/// Spawns a task that wakes the driver whenever the disk has completions.
 pub(super) fn listen(device: &mut Device, agenda: &Rc<Agenda>) -> io::Result<()> {
     let Some(wake) = DiskWake::new(device.disk.as_ref())? else {
         let error = format!("the disk at {} has no descriptor to wait on", device.label);

@@ -78,8 +78,8 @@ pub struct ShardParts {
     pub shrink_after_ms: u64,
     /// The time in microseconds for which a busy shard polls before it sleeps.
     pub poll_us: u64,
-    /// The channel for replica set proposals, which the receiver forwards to the metadata group. If
-    /// it is full, the engine proposes again later.
+    /// The bounded channel for replica set proposals, which the receiver forwards to the metadata
+    /// group. If it is full, the proposal waits without blocking the shard.
     pub proposals: mpsc::Sender<SetProposal>,
 }
 

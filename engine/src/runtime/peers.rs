@@ -1,7 +1,7 @@
-//! The other nodes: where they are, whether they are alive, and what leases they grant.
+//! The other nodes: their addresses, their liveness and their leases.
 //!
-//! With each a connection of its own is kept on which this node renews its leases; the answers
-//! are the heartbeats, too. In the other direction this node grants.
+//! This node keeps a dedicated connection to each peer, on which it renews its leases. The grants
+//! double as heartbeats. Each peer opens a similar connection to this node.
 
 use super::driver::Inner;
 use crate::{
@@ -30,29 +30,29 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// A holder that renews nothing for so long has gone without a word.
+/// A lease holder that sends no renewal for this long is disconnected.
 const HOLDER_SILENT: Duration = Duration::from_secs(30);
-/// Nodes that this one grants leases to at a time: more than a cluster has.
+/// The maximum number of nodes that hold leases from this one, more than any cluster has.
 const HOLDERS_MAX: usize = 256;
 
 /// The known peer nodes and the lease connections to and from them.
 #[derive(Default)]
 pub(super) struct Peers {
     cluster: Cell<Option<ClusterId>>,
-    /// Without one, connections are plain.
+    /// Authenticates connections. Without a gate they are plain TCP.
     gate: RefCell<Option<Gate>>,
     known: RefCell<BTreeMap<NodeId, Peer>>,
-    /// Connections on which others renew.
+    /// The tasks that serve other nodes' renewals.
     holders: RefCell<BTreeMap<NodeId, AbortHandle>>,
 }
 
 struct Peer {
     address: String,
-    /// Keeps the connection.
+    /// The task that maintains the lease connection.
     task: AbortHandle,
     error: Option<String>,
     alive: bool,
-    /// When that last changed.
+    /// The time at which `alive` last changed.
     since_ms: u64,
 }
 
@@ -61,7 +61,7 @@ impl Peers {
         self.cluster.set(Some(cluster));
     }
 
-    /// How a connection to `node` begins, and where it goes.
+    /// Returns the address of `node` and the greeting to send to it.
     fn hello(
         &self,
         me: NodeId,
@@ -107,7 +107,7 @@ impl Inner {
         Ok(stream)
     }
 
-    /// Keeps connections with these nodes, and no others.
+    /// Maintains lease connections to exactly these nodes.
     pub(super) fn set_peers(self: &Rc<Self>, wanted: Vec<(NodeId, String)>) {
         let mut known = self.peers.known.borrow_mut();
         known.retain(|node, peer| {
@@ -169,7 +169,7 @@ impl Inner {
         status.collect()
     }
 
-    /// A node that connected wants its leases renewed here.
+    /// Serves lease renewals on a connection from the node `from`.
     pub(super) async fn grant(self: &Rc<Self>, mut stream: Stream, from: NodeId) {
         let inner = self.clone();
         let task = spawn_local(async move {
@@ -188,13 +188,13 @@ impl Inner {
         if holders.len() >= HOLDERS_MAX && !holders.contains_key(&from) {
             return task.abort();
         }
-        // A node has one; a newer one means that the older is dead.
+        // Each node has one such connection, so a new one means that the old one is dead.
         if let Some(older) = holders.insert(from, task.abort_handle()) {
             older.abort();
         }
     }
 
-    /// One renewal. `bytes` is used for what comes and what goes.
+    /// Receives one renewal and sends the grant. `bytes` is a reusable buffer.
     async fn grant_once(
         &self,
         stream: &mut Stream,
@@ -206,7 +206,8 @@ impl Inner {
         let Frame::Renew(renew) = renewal.unwrap_or(Err(GreetingError::TimedOut))? else {
             unreachable!("no other kind was asked for");
         };
-        // After the receipt: what is owed for it ends no sooner than what is counted on.
+        // Read the clock after the receipt, so that the lease cannot expire here before it expires
+        // at the holder.
         let grant = self.core.borrow_mut().grant(self.clock.now_ms(), from, &renew);
         let frame = Frame::Grant(grant);
         let sent = timeout(GREETING_MAX, greeting::send_with(stream, &frame, bytes)).await;
@@ -234,7 +235,7 @@ async fn hold(inner: Rc<Inner>, node: NodeId) {
     }
 }
 
-/// One renewal, and the time until the next. `bytes` is used for what goes and what comes.
+/// Renews the lease once, and sleeps until the next renewal is due. `bytes` is a reusable buffer.
 async fn renew(
     inner: &Rc<Inner>,
     stream: &mut Stream,
@@ -243,7 +244,7 @@ async fn renew(
 ) -> Result<(), GreetingError> {
     let silence = Duration::from_millis(inner.core.borrow().silent_ms());
     let asked = async {
-        // Read before it is sent: the lease counts from here.
+        // Read the clock before sending, because the lease counts from this moment.
         let now_ms = inner.clock.now_ms();
         let renewal = inner.core.borrow_mut().renewal(now_ms, node);
         greeting::send_with(stream, &Frame::Renew(renewal), bytes).await?;
@@ -253,7 +254,7 @@ async fn renew(
         }
     };
     let grant = timeout(silence, asked).await.unwrap_or(Err(GreetingError::TimedOut))?;
-    // Engines that were fenced off have stopped then, which the next renewal confirms.
+    // This stops any engines that were fenced, which the next renewal confirms.
     inner.core.borrow_mut().granted(inner.clock.now_ms(), node, &grant, &mut Nobody);
     inner.peer_is(node, true, None);
     sleep(Duration::from_millis(inner.lease_ms / RENEWALS_PER_LEASE)).await;

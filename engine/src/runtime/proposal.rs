@@ -1,22 +1,22 @@
-//! How an engine asks for another replica set: only the metadata group decides.
+//! The message with which an engine proposes a replica set change to the metadata group.
 
 use crate::shard::SetAnswer;
 use holdfast_types::{Epoch, Generation, ReplicaId, VolumeId};
 use tokio::sync::oneshot;
 
-/// An engine wants the replica set changed. It counts with both sets until the
-/// answer is known, and asks again for as long as none comes.
+/// A proposal to change the replica set. The engine uses a joint quorum of both sets, and retries
+/// the proposal, until it gets an answer.
 #[derive(Debug)]
 pub struct SetProposal {
     /// The volume.
     pub volume: VolumeId,
-    /// The engine's epoch: the change is void under any other.
+    /// The engine's epoch. The proposal is invalid in any other epoch.
     pub epoch: Epoch,
     /// The generation of the set in force, which the change replaces.
     pub generation: Generation,
     /// The members of the set that is wanted.
     pub members: Vec<ReplicaId>,
-    /// For the answer. Dropped without one: it is not known what became of the
-    /// question; the engine asks again.
+    /// The channel for the answer. Dropping it means that the outcome is unknown, and causes a
+    /// retry.
     pub answer: oneshot::Sender<SetAnswer>,
 }

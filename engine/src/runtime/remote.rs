@@ -1,5 +1,4 @@
-//! A member of a replica set that is on another node: the stream to it, which is opened
-//! again whenever it ends.
+//! The stream to a remote member, which is reconnected whenever it ends.
 
 use super::{attached::Attached, backoff::Backoff, driver::Inner};
 use crate::core::MemberId;
@@ -13,7 +12,7 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// When the engine has stopped, a stream that still has something to send is given so long.
+/// The time that a stream gets to send its queued frames after the engine has stopped.
 const FINISH_MAX: Duration = Duration::from_secs(2);
 
 /// One remote member of an attached volume.
@@ -22,9 +21,9 @@ pub(super) struct Remote {
     node: NodeId,
     replica: ReplicaId,
     pub(super) link: RefCell<Option<Rc<Link>>>,
-    /// Why there is none.
+    /// The reason why the last stream or connection attempt failed.
     error: RefCell<Option<String>>,
-    /// It is no part of the volume any more, and its name may be another's.
+    /// The member was removed from the volume, and its identifier may have been reused.
     parted: Cell<bool>,
 }
 
@@ -34,7 +33,7 @@ impl Remote {
         Self { member, node, replica, link, error, parted }
     }
 
-    /// Ends the stream; nothing more of it reaches the engine.
+    /// Closes the stream permanently. No further message from it reaches the engine.
     pub(super) fn part(&self) {
         self.parted.set(true);
         if let Some(link) = &*self.link.borrow() {

@@ -1,4 +1,4 @@
-//! Asks for another replica set until the answer is known.
+//! Retries a replica set proposal until its outcome is known.
 
 use super::{SetProposal, attached::Attached, backoff::Backoff, driver::Inner};
 use crate::shard::Nobody;
@@ -6,7 +6,7 @@ use holdfast_types::{Generation, ReplicaId};
 use std::rc::Rc;
 use tokio::sync::oneshot;
 
-/// Asks on behalf of a volume's engine, and tells it the answer.
+/// Proposes a replica set on behalf of a volume's engine, and delivers the answer.
 pub(super) async fn ask(
     inner: Rc<Inner>,
     attached: Rc<Attached>,

@@ -1,4 +1,4 @@
-//! The shard seen from inside its thread.
+//! The shard's interface for code on its own thread, and the thread's main function.
 
 use super::{
     ATTACH_MAX, AttachError, AttachVolume, DETACH_DRAIN_MAX, DetachError, Replicas, ResizeError,
@@ -33,23 +33,23 @@ use tokio::{
     time::{MissedTickBehavior, interval, timeout},
 };
 
-/// How often disks and volumes learn the time when nothing else happens: a
-/// fraction of every timeout there is.
+/// The interval between ticks, a fraction of the shortest timeout.
 const TICK: Duration = Duration::from_millis(100);
 
-/// A shard, on its own thread. Cheap to clone; confined to that thread, and to
-/// its `LocalSet`: `tokio::task::spawn_local` works in whatever runs there.
+/// A shard as seen from its own thread. It is cheap to clone and cannot leave that thread. Code
+/// there runs in a `LocalSet`, so `tokio::task::spawn_local` is available.
 #[derive(Clone)]
 pub struct Shard {
     pub(super) inner: Rc<Inner>,
 }
 
 impl Shard {
-    /// Starts a shard thread called `name`. `build` runs on it and opens the disks; it
-    /// may block. Returns when it has, with its error if it failed.
+    /// Starts a shard thread called `name`, and waits until `build` has opened the disks on it.
+    /// `build` may block.
     ///
     /// # Errors
-    /// The thread cannot be started, or what `build` says.
+    ///
+    /// Fails if the thread cannot be started or `build` fails.
     pub async fn spawn<E, F>(name: &str, build: F) -> Result<ShardHandle, SpawnError<E>>
     where
         E: Send + 'static,
@@ -57,7 +57,7 @@ impl Shard {
     {
         let (calls, queue) = mpsc::channel(CALLS_MAX);
         let (built, answer) = oneshot::channel();
-        // Dropped when the thread has let go of everything.
+        // Dropped once the thread has released all of its resources.
         let (ended, end) = watch::channel(());
         let (changed, changes) = watch::channel(0);
         let shard_name = name.to_owned();
@@ -92,12 +92,14 @@ impl Shard {
     /// Connects to another node of the cluster.
     ///
     /// # Errors
-    /// It is not reached, or refuses.
+    ///
+    /// Fails if the node is unreachable or refuses the connection.
     pub async fn connect(&self, node: NodeId, purpose: Purpose) -> Result<Stream, GreetingError> {
         self.inner.connect(node, purpose).await
     }
 
-    /// For how long another node has renewed no leases, at least; `None` while it does.
+    /// Returns a lower bound on how long a node has answered no lease renewal, or `None` if it is
+    /// answering or unknown.
     #[must_use]
     pub fn silent_ms(&self, node: NodeId) -> Option<u64> {
         self.inner.silent_ms(node)
@@ -106,7 +108,8 @@ impl Shard {
     /// See [`ShardHandle::attach`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn attach(&self, attach: AttachVolume) -> Result<(), AttachError> {
         let id = attach.volume;
         let attached = self.begin_attach(attach)?;
@@ -135,7 +138,7 @@ impl Shard {
             if !old.is_stopped() {
                 return Err(AttachError::Attached(attach.volume));
             }
-            // What is left of an engine that stopped by itself.
+            // Remove the remains of an engine that stopped by itself.
             self.retire(&old);
         }
         let epoch = attach.epoch;
@@ -161,7 +164,8 @@ impl Shard {
     /// See [`ShardHandle::detach`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn detach(&self, id: VolumeId) -> Result<(), DetachError> {
         let attached = self.inner.attached(id).ok_or(DetachError::NotAttached(id))?;
         if !attached.is_stopped() {
@@ -169,7 +173,7 @@ impl Shard {
             self.inner.core.borrow_mut().detach(attached.seat(), deadline);
         }
         attached.stopped().await;
-        // What was answered last is on its way to connections; let them take it.
+        // Let the connections collect the last replies.
         let_others_run().await;
         self.retire(&attached);
         Ok(())
@@ -178,12 +182,13 @@ impl Shard {
     /// See [`ShardHandle::stop_engine`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn stop_engine(&self, id: VolumeId) -> Result<(), DetachError> {
         let attached = self.inner.attached(id).ok_or(DetachError::NotAttached(id))?;
         {
             let mut core = self.inner.core.borrow_mut();
-            // First, so that none of them gets an error for an answer.
+            // Close the sessions first, so that no client receives an error.
             core.close_sessions(attached.seat());
             core.detach(attached.seat(), Instant::now());
         }
@@ -195,7 +200,8 @@ impl Shard {
     /// See [`ShardHandle::resize`].
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails in the same cases as that method.
     pub async fn resize(&self, id: VolumeId, blocks: u64) -> Result<(), ResizeError> {
         let attached = self.inner.attached(id).ok_or(ResizeError::NotAttached(id))?;
         let held = || attached.desk.blocks();
@@ -238,7 +244,7 @@ impl Shard {
         self.inner.accept(connection, hello).await;
     }
 
-    /// Lets go of an engine; also of one that never served, whose streams are still being opened.
+    /// Removes an engine, including one that never served and whose streams are still connecting.
     fn retire(&self, attached: &Attached) {
         if !attached.is_stopped() {
             attached.stop(StopReason::Detached);
@@ -247,7 +253,7 @@ impl Shard {
         self.inner.attached.borrow_mut().remove(&attached.seat());
     }
 
-    /// How one volume stands; `None` if there is no engine of it.
+    /// Returns a volume's status, or `None` if it has no engine on this shard.
     #[must_use]
     pub fn volume_status(&self, volume: VolumeId) -> Option<VolumeStatus> {
         let attached = self.inner.attached(volume)?;
@@ -305,7 +311,7 @@ impl Shard {
     }
 }
 
-/// The thread's whole life.
+/// The main function of the shard thread.
 fn run<E: Send>(
     name: String,
     build: impl FnOnce() -> Result<ShardParts, E>,
@@ -313,7 +319,7 @@ fn run<E: Send>(
     built: oneshot::Sender<Result<(), SpawnError<E>>>,
     changed: watch::Sender<u64>,
 ) {
-    // Whoever asked may be gone; then nobody misses the shard.
+    // Send errors are ignored, because the caller may have stopped waiting.
     match build() {
         Ok(parts) => {
             let started = |how: io::Result<()>| drop(built.send(how.map_err(SpawnError::Thread)));
@@ -323,7 +329,8 @@ fn run<E: Send>(
     }
 }
 
-/// Not generic, or the executor's loop would be compiled with the caller, which builds for tests do not optimise.
+/// Runs the shard's executor. It is not generic, because the executor loop would then be compiled
+/// into the calling crate, which test builds do not optimise.
 fn run_with(
     name: String,
     parts: ShardParts,
@@ -363,7 +370,7 @@ impl Shard {
             while let Some(call) = queue.recv().await {
                 call(shard.clone());
             }
-            // No handle is left that could ask for anything.
+            // The last handle was dropped.
             shard.stop();
         });
         let inner = self.inner.clone();
@@ -375,8 +382,8 @@ impl Shard {
                 inner.tick();
             }
         });
-        // A task like the connections': waking one takes no look at the kernel, while the future
-        // that the runtime itself waits for is polled only after one.
+        // Spawn the driver as a task. Tokio can run a woken task without a system call, but polls
+        // the `block_on` future only after it has polled the kernel.
         let driver = spawn_local(self.inner.clone().drive());
         if let Err(error) = driver.await
             && error.is_panic()

@@ -1,4 +1,4 @@
-//! The pace at which new replicas here are filled from others while clients use the disks of either side.
+//! Throttles the rebuild of a local replica while clients are using the disks on either side.
 
 use holdfast_types::Lsn;
 use holdfast_wire::catchup::{Answer, Question};
@@ -7,15 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A pause takes so many times as long as the answer before it: the disks are left to clients for most of the
-/// time.
+/// The pause after each answer, as a multiple of the time the answer took. It leaves the disks to
+/// clients most of the time.
 const PAUSES: u32 = 3;
-/// None is longer: a source that had to apply first was slow for another reason.
+/// The maximum pause. An answer can be slow for reasons other than load, such as the source having
+/// to apply its log first.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// A source with clients gives no more than this at a time.
+/// The maximum data per answer from a source that has clients.
 const SMALL_BYTES: usize = holdfast_replica::SLOTS_BYTES_BESIDE_CLIENTS;
 
-/// That of one connection to a source.
+/// The throttle of one catch-up connection.
 #[derive(Debug, Default)]
 pub(super) struct Yielding {
     asked: Cell<Option<Instant>>,
@@ -23,7 +24,8 @@ pub(super) struct Yielding {
 }
 
 impl Yielding {
-    /// An answer has come. `has_clients`: there are some here; `pulls` go on beside each other.
+    /// Computes the next pause from an answer. `has_clients` says whether this shard has clients,
+    /// and `pulls` is the number of concurrent catch-ups.
     pub(super) fn answered(&self, answer: &Answer, has_clients: bool, pulls: usize) {
         let took = self.asked.take().map_or(Duration::ZERO, |asked| asked.elapsed());
         let yields = has_clients || is_small(answer);
@@ -31,10 +33,11 @@ impl Yielding {
         self.pause.set(if yields { pause.min(PAUSE_MAX) } else { Duration::ZERO });
     }
 
-    /// How long to wait before this is asked.
+    /// Returns the delay before sending `question`.
     pub(super) fn before(&self, question: &Question) -> Duration {
         let pause = match question {
-            // What was written meanwhile has to be copied faster than more is written.
+            // Throttle only the first pass. Later passes must copy changes faster than clients
+            // write.
             Question::Slots { above: Lsn::ZERO, .. } => self.pause.take(),
             _ => Duration::ZERO,
         };
@@ -43,7 +46,7 @@ impl Yielding {
     }
 }
 
-/// Whether the source gave less than it could have.
+/// Returns whether the source limited its answer, which indicates that it has clients.
 fn is_small(answer: &Answer) -> bool {
     let Answer::Slots { slots, next: Some(_), .. } = answer else { return false };
     let bytes = |piece: &holdfast_io::Buf| piece.len();

@@ -1,4 +1,4 @@
-//! Volumes come and go.
+//! Attaches and detaches volumes, and passes calls and stream events to their engines.
 
 use super::{Desk, Now, SeatNo, ShardCore, Witness, seat::Seat, seats::SEATS_MAX};
 use crate::{
@@ -10,10 +10,10 @@ use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, Repl
 use holdfast_wire::FromReplica;
 use std::{rc::Rc, time::Instant};
 
-/// One copy of a volume.
+/// Describes one replica of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberSpec {
-    /// The copy.
+    /// The replica's identifier.
     pub replica: ReplicaId,
     /// Its node.
     pub node: NodeId,
@@ -21,7 +21,7 @@ pub struct MemberSpec {
     pub disk: DiskId,
     /// Whether it counts for quorums; a learner only receives the log.
     pub voter: bool,
-    /// It is to be replaced, though nothing is wrong with it.
+    /// The replica is healthy but is to be replaced.
     pub leaving: bool,
 }
 
@@ -30,16 +30,17 @@ pub struct MemberSpec {
 pub struct Replicas {
     /// Generation of the replica set.
     pub generation: Generation,
-    /// The members of the set and its learners; at most one of them on a node, and
-    /// that of this node on a disk of this shard.
+    /// The voters and learners. Each node has at most one, and this node's must be on a disk of
+    /// this shard.
     pub members: Vec<MemberSpec>,
     /// How many members the set should have.
     pub wanted: u8,
-    /// The engine never proposes a set of fewer members.
+    /// The minimum size of the set. The engine goes below it only to remove a member with a damaged
+    /// log.
     pub least: u8,
 }
 
-/// Which volume to serve, and by what right.
+/// The volume to attach, with the epoch that authorizes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachVolume {
     /// The volume.
@@ -50,21 +51,24 @@ pub struct AttachVolume {
     pub epoch: Epoch,
     /// Size in blocks of 4096 bytes.
     pub size_blocks: u64,
-    /// 512 or 4096.
+    /// The logical block size in bytes: 512 or 4096.
     pub logical_block_bytes: u32,
     /// Refuse writes.
     pub read_only: bool,
-    /// Whether its blocks are encrypted; as its replicas were told when they were created.
+    /// The encryption mode. It must match what the replicas were created with.
     pub encryption: Encryption,
     /// Its replicas.
     pub replicas: Replicas,
 }
 
 impl ShardCore {
-    /// Begins to serve a volume. [`Self::remotes`] says to which members streams are to be kept.
+    /// Starts an engine for a volume. The caller must keep streams open to the members that
+    /// [`Self::remotes`] returns.
     ///
     /// # Errors
-    /// Why it cannot be served, as far as is known without asking anybody.
+    ///
+    /// Fails if the volume is already attached, the shard is full, the member list is invalid, or
+    /// the only voter is a local replica that is missing.
     pub fn attach(
         &mut self,
         attach: AttachVolume,
@@ -87,7 +91,8 @@ impl ShardCore {
         Ok(no)
     }
 
-    /// A volume without other copies needs not be waited for if its own is not there.
+    /// Fails immediately if the only voter is a local replica that is missing, since waiting cannot
+    /// help.
     fn check_only_copy(&self, seat: &Seat, blocks: u64) -> Result<(), AttachError> {
         let Some(spec) = seat.local_spec().filter(|_| seat.is_alone()) else { return Ok(()) };
         if self.places.find(spec.disk).is_none() {
@@ -100,9 +105,8 @@ impl ShardCore {
         }
     }
 
-    /// The volume's replicas are others than they were, or another number is wanted. What is older than
-    /// what the engine knows is ignored. Returns new members on other nodes, to which streams are to
-    /// be kept.
+    /// Updates a volume's replica list and target. An older generation than the shard knows is
+    /// ignored. Returns the new remote members, to which the caller must keep streams open.
     pub fn set_replicas(
         &mut self,
         seat: SeatNo,
@@ -114,17 +118,17 @@ impl ShardCore {
         joined
     }
 
-    /// Has an engine finish what was submitted, until `deadline`, and stop.
+    /// Makes an engine finish its submitted requests, until `deadline` at the latest, and stop.
     pub fn detach(&mut self, seat: SeatNo, deadline: Instant) {
         self.tell(seat, Event::Detach { deadline });
     }
 
-    /// A member has a bad copy of a block: it is written anew from another one.
+    /// Queues the repair of a block of which a member has a corrupt copy.
     pub fn mend(&mut self, seat: SeatNo, block: BlockNo) {
         self.tell(seat, Event::Damaged { block });
     }
 
-    /// Has a volume grow.
+    /// Grows a volume to `blocks` blocks.
     pub fn resize(&mut self, seat: SeatNo, blocks: u64) {
         self.tell(seat, Event::Resize { blocks });
     }
@@ -135,14 +139,14 @@ impl ShardCore {
         }
     }
 
-    /// Ends the sessions of a volume without answers to what they have under way.
+    /// Closes a volume's sessions without answering their requests in flight.
     pub fn close_sessions(&mut self, seat: SeatNo) {
         if let Some(seat) = self.seats.get(seat) {
             seat.desk.close_sessions();
         }
     }
 
-    /// Lets go of an engine, whether it has stopped or not.
+    /// Removes an engine, whether or not it has stopped.
     pub fn retire(&mut self, seat: SeatNo) {
         if let Some(seat) = self.seats.remove(seat) {
             seat.desk.retire();
@@ -154,13 +158,13 @@ impl ShardCore {
         self.seats.iter().map(|seat| (seat.desk.volume(), seat.desk.seat()))
     }
 
-    /// Where a volume has an engine here.
+    /// Returns the seat number of a volume that has an engine on this shard.
     #[must_use]
     pub fn seat_of(&self, volume: VolumeId) -> Option<SeatNo> {
         self.seats.find(volume)
     }
 
-    /// A volume as frontends see it.
+    /// Returns a volume's request queue, which frontends use as a block device.
     #[must_use]
     pub fn desk(&self, seat: SeatNo) -> Option<&Rc<Desk>> {
         self.seats.get(seat).map(|seat| &seat.desk)
@@ -172,7 +176,7 @@ impl ShardCore {
         self.seats.get(seat).map(|seat| &seat.engine)
     }
 
-    /// Tells an engine of the leases as they are now, for whoever looks at it.
+    /// Updates an engine's leases, so that its status is current.
     pub fn tell_leases(&mut self, seat: SeatNo) {
         if let Some(seat) = self.seats.get_mut(seat) {
             seat.tell_leases(&self.leases);
@@ -185,7 +189,7 @@ impl ShardCore {
         self.seats.get(seat).is_some_and(Seat::is_serving)
     }
 
-    /// What a member of a volume is.
+    /// Returns the description of one of a volume's members.
     #[must_use]
     pub fn member(&self, seat: SeatNo, member: MemberId) -> Option<MemberSpec> {
         self.seats.get(seat)?.spec(member)
@@ -196,24 +200,25 @@ impl ShardCore {
         self.seats.get(seat).into_iter().flat_map(Seat::remotes)
     }
 
-    /// A stream to a member is open.
+    /// Reports that a stream to a member has opened.
     pub fn member_up(&mut self, seat: SeatNo, member: MemberId, now_ms: u64) {
         if let Some(seat) = self.seats.get_mut(seat) {
             seat.set_stream(member, Some(super::stream::MemberStream::new(now_ms)));
         }
     }
 
-    /// The stream to a member is gone.
+    /// Reports that the stream to a member has closed.
     pub fn member_down(&mut self, seat: SeatNo, member: MemberId) {
         if let Some(seat) = self.seats.get_mut(seat) {
             seat.set_stream(member, None);
         }
     }
 
-    /// Something came on the stream of a member.
+    /// Delivers a message from a member's stream.
     ///
     /// # Errors
-    /// It cannot be the answer to anything; the stream is to be closed.
+    ///
+    /// Fails if the message is not a valid reply. The caller must then close the stream.
     pub fn member_says(
         &mut self,
         seat: SeatNo,

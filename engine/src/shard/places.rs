@@ -1,9 +1,9 @@
-//! The disks of a shard, each in a place that it keeps, with the replicas on it.
+//! The table of a shard's disk stores. Each keeps its index until it is removed.
 
 use holdfast_replica::Shelf;
 use holdfast_types::{DiskId, ReplicaId, VolumeId};
 
-/// Names a disk within its shard, for as long as it is there.
+/// The index of a disk within its shard. It may be reused after the disk is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PlaceNo(pub usize);
 
@@ -30,7 +30,7 @@ impl Places {
         self.0.get_mut(place.0)?.as_mut()
     }
 
-    /// The place of a disk.
+    /// Returns the index of a disk.
     pub(super) fn find(&self, disk: DiskId) -> Option<PlaceNo> {
         self.iter().find(|(_, shelf)| shelf.disk_id() == disk).map(|(place, _)| place)
     }
@@ -39,7 +39,7 @@ impl Places {
         self.iter_mut().map(|(_, shelf)| shelf).find(|shelf| shelf.disk_id() == disk)
     }
 
-    /// The place of the disk that holds this very copy.
+    /// Returns the index of the disk that holds this replica.
     pub(super) fn holding(&self, volume: VolumeId, replica: ReplicaId) -> Option<PlaceNo> {
         let holds = |shelf: &Shelf| {
             shelf.volume_report(volume).is_some_and(|report| report.replica == replica)

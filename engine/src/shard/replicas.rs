@@ -1,5 +1,5 @@
-//! What whoever runs a shard wants of its disks and replicas. What takes its time is answered
-//! by [`super::Outlet::called`], with the tag that the call has returned.
+//! Control plane operations on a shard's disks and replicas. An asynchronous operation returns a
+//! tag, and its result arrives through [`super::Outlet::called`] with that tag.
 
 use super::{PlaceNo, ShardCore};
 use crate::error::ReplicaError;
@@ -8,8 +8,8 @@ use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId}
 use std::sync::Arc;
 
 impl ShardCore {
-    /// Takes a disk in: a shelf that was opened and asked for nothing yet, and for whose
-    /// replicas no lease was granted after `since_ms`.
+    /// Adds a newly opened disk store that has received no calls. No lease may have been granted
+    /// for its replicas after `since_ms`.
     pub fn add_disk(&mut self, shelf: Shelf, since_ms: u64) -> PlaceNo {
         self.server.adopt(&shelf, since_ms);
         let place = self.places.add(shelf);
@@ -18,7 +18,7 @@ impl ShardCore {
         place
     }
 
-    /// Lets go of a disk.
+    /// Removes a disk store and returns it.
     pub fn remove_disk(&mut self, disk: DiskId, now_ms: u64) -> Option<(PlaceNo, Shelf)> {
         let place = self.places.find(disk)?;
         let mut shelf = self.places.take(place)?;
@@ -27,7 +27,7 @@ impl ShardCore {
         Some((place, shelf))
     }
 
-    /// Calls a shelf that will answer.
+    /// Makes an asynchronous call to a disk store, and returns its tag.
     fn call(
         &mut self,
         disk: DiskId,
@@ -37,7 +37,7 @@ impl ShardCore {
         if let Some(failure) = shelf.failure() {
             return Err(ShelfError::Disk(failure.clone()).into());
         }
-        // No seat has the number zero, so these tags are nobody else's.
+        // Seat number zero is never used, so these tags cannot collide with an engine's.
         self.last_call += 1;
         let tag = Tag(self.last_call);
         what(shelf, &mut self.server, tag);
@@ -53,10 +53,11 @@ impl ShardCore {
         self.call(disk, |shelf, _, tag| shelf.create_volume(tag, new))
     }
 
-    /// Deletes a replica that no engine here has.
+    /// Deletes a replica that no local engine is using.
     ///
     /// # Errors
-    /// As [`Self::create_replica`], or it is attached.
+    ///
+    /// The same as for [`Self::create_replica`]. It also fails if a local engine uses the replica.
     pub fn delete_replica(
         &mut self,
         disk: DiskId,
@@ -68,7 +69,8 @@ impl ShardCore {
             server.delete(volume, shelf, now_ms);
             shelf.delete_volume(tag, volume);
         })?;
-        // Leases are the node's: what another copy has promised, in whose place this one was, still holds.
+        // Leases are tracked per node. The promises of this volume's replica on another local disk
+        // still apply.
         for (_, shelf) in self.places.iter_mut().filter(|(_, shelf)| shelf.disk_id() != disk) {
             if shelf.volume_report(volume).is_some() {
                 self.server.adopt(shelf, now_ms);
@@ -77,10 +79,11 @@ impl ShardCore {
         Ok(tag)
     }
 
-    /// Has a replica start over that is to be deleted ([`Shelf::abandon`]).
+    /// Resets a replica that is about to be deleted ([`Shelf::abandon`]).
     ///
     /// # Errors
-    /// As [`Self::delete_replica`].
+    ///
+    /// The same as for [`Self::delete_replica`].
     pub fn abandon_replica(
         &mut self,
         disk: DiskId,
@@ -91,7 +94,7 @@ impl ShardCore {
         self.call(disk, |shelf, _, tag| shelf.abandon(tag, volume, replica))
     }
 
-    /// An engine here may have other copies of the volume, and none on this disk.
+    /// Fails if a local engine uses the volume's replica on this disk. It may use other replicas.
     fn must_be_unused(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
         let local = self.seats.of(volume).and_then(|seat| seat.local_spec());
         match local.is_some_and(|spec| spec.disk == disk) {
@@ -100,11 +103,12 @@ impl ShardCore {
         }
     }
 
-    /// Tells a suspect replica how high the promises can have been that it may have lost
+    /// Gives a suspect replica an upper bound on the epochs of the promises that it may have lost
     /// ([`Shelf::set_floor`]).
     ///
     /// # Errors
-    /// As [`Self::create_replica`].
+    ///
+    /// The same as for [`Self::create_replica`].
     pub fn set_floor(
         &mut self,
         disk: DiskId,
@@ -112,15 +116,16 @@ impl ShardCore {
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<Tag, ReplicaError> {
-        // Also when the disk has failed: the leases of all other volumes wait for it.
+        // Do this even if the disk has failed, because the leases of all other volumes wait for it.
         self.floor_leases(volume, epoch);
         self.call(disk, |shelf, _, tag| shelf.set_floor(tag, volume, replica, epoch))
     }
 
-    /// Has a suspect replica that counts for no quorum start over ([`Shelf::reset`]).
+    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt ([`Shelf::reset`]).
     ///
     /// # Errors
-    /// As [`Self::create_replica`].
+    ///
+    /// The same as for [`Self::create_replica`].
     pub fn reset_replica(
         &mut self,
         disk: DiskId,
@@ -131,10 +136,11 @@ impl ShardCore {
         self.call(disk, |shelf, _, tag| shelf.reset(tag, volume, replica, epoch))
     }
 
-    /// Has a volume go on from a replica under another history ([`Shelf::begin_history`]).
+    /// Continues a volume from this replica under a new history ([`Shelf::begin_history`]).
     ///
     /// # Errors
-    /// As [`Self::create_replica`].
+    ///
+    /// The same as for [`Self::create_replica`].
     pub fn begin_history(
         &mut self,
         disk: DiskId,
@@ -149,10 +155,11 @@ impl ShardCore {
         })
     }
 
-    /// Keeps a memo with a replica ([`Shelf::set_memo`]).
+    /// Stores a label with a replica ([`Shelf::set_memo`]).
     ///
     /// # Errors
-    /// The disk or the replica is not here.
+    ///
+    /// Fails if the disk or the replica is not on this shard.
     pub fn set_memo(
         &mut self,
         disk: DiskId,
@@ -165,10 +172,11 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Asks what a replica holds at an LSN ([`Shelf::digest`]).
+    /// Requests digests of a replica's contents at an LSN ([`Shelf::digest`]).
     ///
     /// # Errors
-    /// As [`Self::create_replica`].
+    ///
+    /// The same as for [`Self::create_replica`].
     pub fn digest(
         &mut self,
         disk: DiskId,
@@ -180,11 +188,12 @@ impl ShardCore {
         self.call(disk, |shelf, _, tag| shelf.digest(tag, volume, at, from, count))
     }
 
-    /// Has a replica apply nothing above what is settled now, which is returned, until then
-    /// ([`Shelf::hold`]).
+    /// Stops a replica from applying records beyond those it knows to be committed, until
+    /// `until_ms`, and returns that LSN ([`Shelf::hold`]).
     ///
     /// # Errors
-    /// The disk is not here, or the replica refuses.
+    ///
+    /// Fails if the disk is not on this shard or the replica refuses.
     pub fn hold(
         &mut self,
         disk: DiskId,
@@ -208,23 +217,24 @@ impl ShardCore {
         Ok(())
     }
 
-    /// What a replica here can have promised is not above `epoch`: grants wait for it no longer.
+    /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
+    /// that it no longer blocks lease grants.
     pub fn floor_leases(&mut self, volume: VolumeId, epoch: Epoch) {
         self.server.floor(volume, epoch);
     }
 
-    /// Grants nothing until it is known what was promised for a volume, of which this node has a
-    /// replica that is on no disk here now.
+    /// Suspends all lease grants until the promises are known of a volume whose local replica is on
+    /// no open disk.
     pub fn suspend_leases(&mut self, volume: VolumeId, now_ms: u64) {
         self.server.suspend(volume, now_ms);
     }
 
-    /// There is no such volume any more: grants wait for it no longer.
+    /// Declares that a volume was deleted, so that it no longer blocks lease grants.
     pub fn forget_leases(&mut self, volume: VolumeId) {
         self.server.forget(volume);
     }
 
-    /// Has disks apply and checkpoint what is left: one, or all.
+    /// Makes one disk, or all with `None`, apply and checkpoint the rest of its log.
     pub fn drain(&mut self, disk: Option<DiskId>) {
         let wanted = |shelf: &Shelf| disk.is_none_or(|disk| shelf.disk_id() == disk);
         self.places
@@ -234,7 +244,7 @@ impl ShardCore {
         self.touch();
     }
 
-    /// Whether everything that was logged there is applied, or never will be.
+    /// Returns whether the disk, or all with `None`, has applied its whole log or has failed.
     #[must_use]
     pub fn is_drained(&self, disk: Option<DiskId>) -> bool {
         let wanted = |shelf: &Shelf| disk.is_none_or(|disk| shelf.disk_id() == disk);
@@ -242,8 +252,7 @@ impl ShardCore {
         shelves.all(|shelf| shelf.is_drained() || shelf.failure().is_some())
     }
 
-    /// Volumes that are attached here and whose copy on this node was not there so far go on
-    /// with it if it is there now.
+    /// Connects attached volumes to local replicas that have become available.
     pub(super) fn find_copies(&mut self) {
         for seat in self.seats.iter_mut().filter(|seat| seat.place().is_none()) {
             if let Some(spec) = seat.local_spec()

@@ -1,4 +1,4 @@
-//! The copies of an attached volume as its shard knows them, when the catalogue has others.
+//! Applies changes in the catalogue's replica list to an attached volume.
 
 use super::{
     MemberSpec, Replicas,
@@ -8,7 +8,8 @@ use crate::core::{Aim, Event, MEMBERS_MAX, MemberId, MemberSet, Roster};
 use holdfast_types::NodeId;
 
 impl Seat {
-    /// Tells the engine what is new, and returns new members on other nodes. This is `node`.
+    /// Tells the engine how `replicas` differs from the known members, and returns the new remote
+    /// members. `node` is the local node.
     pub(super) fn follow(
         &mut self,
         replicas: &Replicas,
@@ -19,7 +20,7 @@ impl Seat {
             return Vec::new();
         }
         let before = std::mem::replace(&mut self.generation, *generation);
-        // A copy whose disk was brought to another node is another member there.
+        // A replica whose disk was moved to another node counts as a new member.
         let listed = |spec: MemberSpec| {
             members.iter().any(|now| (now.replica, now.node) == (spec.replica, spec.node))
         };
@@ -27,7 +28,8 @@ impl Seat {
         let dropped: MemberSet = gone.map(|(id, _)| id).collect();
         let mut joined = Vec::new();
         for spec in members {
-            // One whose old self, or whose node's old copy, has not been let go of comes with the next news.
+            // If an old member with the same replica or node is still present, a later update adds
+            // this one.
             let taken = self.known().any(|(_, member)| {
                 member.spec.node == spec.node || member.spec.replica == spec.replica
             });
@@ -54,7 +56,7 @@ impl Seat {
         joined
     }
 
-    /// A name that no member has.
+    /// Returns an unused member identifier.
     fn free_id(&self) -> Option<MemberId> {
         let gone = self.members.iter().position(|member| matches!(member.way, Way::Gone));
         let at = gone.unwrap_or(self.members.len());
@@ -72,7 +74,7 @@ impl Seat {
         }
     }
 
-    /// The engine has forgotten a member.
+    /// Removes a member that the engine has dropped.
     pub(super) fn forget(&mut self, member: MemberId) {
         if self.local == Some(member) {
             (self.local, self.place) = (None, None);

@@ -1,11 +1,12 @@
-//! The attached volumes of a shard, by either name.
+//! The table of a shard's attached volumes.
 
 use super::{SeatNo, Witness, seat::Seat};
 use holdfast_types::{Epoch, IdMap, VolumeId};
 
-/// Volumes that a shard serves at a time.
+/// The maximum number of volumes attached to one shard.
 pub const SEATS_MAX: usize = 4096;
-/// A shelf's tag has 15 bits for the seat, zero being nobody's: the server's have the 16th.
+/// A disk store tag has 15 bits for the seat number. Zero is reserved for control plane calls, and
+/// the 16th bit marks the replica server's tags.
 const NUMBER_MAX: u16 = (1 << 15) - 1;
 
 /// The attached volumes, indexed by seat number and by volume identifier.
@@ -17,8 +18,8 @@ pub(super) struct Seats {
 }
 
 impl Seats {
-    /// A number that is not in use, and was not for as long as possible: late answers to an
-    /// earlier engine must not reach a newer one.
+    /// Allocates an unused seat number, cycling through the range so that numbers are reused as
+    /// late as possible. A late reply to an earlier engine must not reach a newer one.
     pub(super) fn free_no(&mut self) -> Option<SeatNo> {
         if self.by_no.len() >= SEATS_MAX {
             return None;

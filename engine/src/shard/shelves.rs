@@ -1,4 +1,4 @@
-//! What shelves say to the engines of their shard, and to whoever runs it.
+//! Routes disk store events to the local engines and to the control plane.
 
 use super::{Now, Outlet, PlaceNo, commands::call_of, seat::Seat, seats::Seats};
 use crate::core::{Event, MemberId, OpTag};
@@ -7,7 +7,7 @@ use holdfast_types::{NodeId, VolumeId};
 use holdfast_wire::Refusal;
 
 impl Seats {
-    /// Passes on what the server of remote engines has left.
+    /// Routes an event that the replica server did not consume.
     pub(super) fn hear_shelf(
         &mut self,
         place: PlaceNo,
@@ -62,7 +62,7 @@ impl Seats {
         }
     }
 
-    /// For the engine of a volume, from the member here.
+    /// Queues an event from the local member for a volume's engine.
     pub(super) fn to_engine_of(&self, volume: VolumeId, event: impl FnOnce(MemberId) -> Event) {
         if let Some(seat) = self.of(volume)
             && let Some(member) = seat.local()
@@ -71,7 +71,7 @@ impl Seats {
         }
     }
 
-    /// For the engine that made a call.
+    /// Queues an event for the engine that issued the call `tag`.
     fn to_caller(&self, tag: Tag, event: impl FnOnce(&Seat, MemberId, OpTag) -> Event) {
         let (no, call) = call_of(tag);
         if let Some(seat) = self.get(no)
@@ -81,14 +81,14 @@ impl Seats {
         }
     }
 
-    /// Volumes with a copy in that place, and which member it is.
+    /// Returns the volumes with a replica on the disk at `place`, each with that replica's member.
     fn at(&self, place: PlaceNo) -> impl Iterator<Item = (&Seat, MemberId)> {
         let here = self.iter().filter(move |seat| seat.place() == Some(place));
         here.filter_map(|seat| Some((seat, seat.local()?)))
     }
 }
 
-/// Says that a read failed on a disk. Refusals are said where they stop a volume.
+/// Reports a read that failed on a disk. A refusal is reported only if it stops the engine.
 fn report(place: PlaceNo, seat: &Seat, error: Option<&ReadError>, outlet: &mut impl Outlet) {
     if let Some(error) = error.filter(|error| !matches!(error, ReadError::Refused(_))) {
         outlet.read_failed(place, seat.desk.volume(), error);

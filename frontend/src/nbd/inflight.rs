@@ -1,4 +1,4 @@
-//! What a connection has under way, and how much of it there may be.
+//! Tracks and limits the requests in flight on one connection.
 
 use super::{
     proto::PAYLOAD_BYTES_MAX,
@@ -7,27 +7,27 @@ use super::{
 };
 use crate::clients::{Purse, Source};
 
-/// Requests of one connection that have been read and not yet been answered in
-/// full. More than any common client's queue depth; further ones wait in the socket.
+/// The maximum number of requests per connection that have been read but not fully answered. It
+/// exceeds the queue depth of common clients. Further requests wait in the socket.
 pub const IN_FLIGHT_REQUESTS_MAX: usize = 256;
-/// Bytes of data that those may hold: what they are to write, and what they have
-/// read until the client takes it. One request may be as large as all of it.
+/// The maximum data that those requests may hold: write payloads, and read data that has not been
+/// sent yet. A single request may use all of it.
 pub const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
-/// What a block status request counts for: the extents that its answer may hold.
+/// The bytes charged for a block status request: the size of its largest possible extent list.
 const STATUS_CHARGE_BYTES: usize = EXTENTS_MAX * size_of::<holdfast_block::Extent>();
 
 const _: () = assert!(PAYLOAD_BYTES_MAX as usize <= IN_FLIGHT_BYTES_MAX);
 const _: () = assert!(IN_FLIGHT_REQUESTS_MAX <= Tag::MAX as usize);
 
-/// Names a request of one connection while it is under way.
+/// Identifies a request in flight on one connection.
 pub(super) type Tag = u16;
 
-/// A request under way.
+/// A request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
-    /// What its replies repeat.
+    /// The request fields that its replies must repeat.
     pub(super) echo: Echo,
-    /// What it asked for; refused ones count as [`Command::Nothing`].
+    /// The command. A rejected request is recorded as [`Command::Nothing`].
     pub(super) command: Command,
 }
 
@@ -46,7 +46,7 @@ impl Entry {
     }
 }
 
-/// The requests under way, by tag. Allocates only when made.
+/// The requests in flight, by tag. The table is allocated once, on creation.
 #[derive(Debug)]
 pub(super) struct InFlight {
     entries: Vec<Option<(Entry, Source)>>,
@@ -65,13 +65,13 @@ impl InFlight {
         }
     }
 
-    /// The connection's part of the memory for all.
+    /// Returns the connection's memory budget.
     pub(super) fn purse(&self) -> &Purse {
         &self.purse
     }
 
-    /// Lets a request in, unless the bounds forbid it for now. An empty one lets
-    /// every request in for which there is memory.
+    /// Admits a request and returns its tag, or `None` if it must wait. An empty table admits any
+    /// request for which there is memory.
     pub(super) fn admit(&mut self, entry: Entry) -> Option<Tag> {
         let bytes = self.bytes + entry.charge_bytes();
         if bytes > IN_FLIGHT_BYTES_MAX || self.free.is_empty() {
@@ -99,10 +99,11 @@ impl InFlight {
         }
     }
 
-    /// Forgets the request: its last reply has been sent.
+    /// Removes a request whose last reply has been sent, and releases its memory.
     ///
     /// # Panics
-    /// If there is none.
+    ///
+    /// Panics if no request has this tag.
     pub(super) fn release(&mut self, tag: Tag) {
         let (entry, source) = self.held(tag);
         self.bytes -= entry.charge_bytes();

@@ -1,25 +1,22 @@
-//! NBD: serves volumes to the clients of Linux, QEMU, libnbd and fio.
+//! The NBD server, which serves volumes to the Linux kernel, QEMU, libnbd and fio.
 //!
-//! A connection has two lives. The *handshake* ([`negotiate`]) runs on the
-//! control plane's runtime over any byte stream and ends with [`Negotiated`]:
-//! which export, which message format. The *transmission* ([`serve`]) runs on the
-//! shard of that volume, beside its engine, until the client leaves. Between the
-//! two the socket changes threads: [`Stream::detach`](holdfast_io::net::Stream::detach),
-//! then [`Detached::attach`](holdfast_io::net::Detached::attach).
+//! A connection goes through these steps:
 //!
-//! ```text
-//! listener ─ Stream ─ negotiate(&mut stream, &exports, &limits) ─ Negotiated
-//!                                   │ detach, send to the volume's shard, attach
-//!                                   ▼
-//!            serve(stream, negotiated, device, &connections, pool) ─ End
-//! ```
+//! 1. The *handshake* ([`negotiate`]) runs on the control plane's runtime, over any byte stream.
+//!    Its result, [`Negotiated`], names the export and the message format.
+//! 2. The socket moves to the volume's shard with
+//!    [`Stream::detach`](holdfast_io::net::Stream::detach) and
+//!    [`Detached::attach`](holdfast_io::net::Detached::attach).
+//! 3. The *transmission* phase ([`serve`]) runs on that shard, beside the engine, until the client
+//!    disconnects.
 //!
-//! What the bytes mean is decided without I/O, so that tests, fuzzers and the
-//! simulator can drive it: the handshake in [`Negotiation`] (a client's half of it in [`Greeting`]), all that follows in
-//! [`Transmission`]; their parts are [`handshake`], [`request`], [`reply`]. Numbers and their sections
-//! of the specification are in [`proto`]. The specification is `doc/proto.md` of
-//! the NetworkBlockDevice project; extended headers are described on its branch
-//! `extension-ext-header`.
+//! The protocol logic does no I/O, so tests, fuzzers and the simulator can drive it.
+//! [`Negotiation`] is the server's side of the handshake, [`Greeting`] is the client's side, and
+//! [`Transmission`] is the transmission phase. They build on [`handshake`], [`request`] and
+//! [`reply`]. [`proto`] has the protocol constants, with their sections of the specification.
+//!
+//! The specification is `doc/proto.md` of the NetworkBlockDevice project. Extended headers are
+//! described on its branch `extension-ext-header`.
 
 mod answers;
 mod constraints;

@@ -66,7 +66,8 @@ pub async fn send(
 /// Receives an opening.
 ///
 /// # Errors
-/// Those of the stream; something else came.
+///
+/// Fails on an I/O error, or if the message is too long or is not an opening.
 pub async fn opening(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Opening> {
     receive::<_, OPENING_BYTES_MAX>(stream).await
 }
@@ -74,7 +75,8 @@ pub async fn opening(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Openin
 /// Receives a reply.
 ///
 /// # Errors
-/// Likewise.
+///
+/// Fails on an I/O error, or if the message is too long or is not a reply.
 pub async fn reply(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Reply> {
     receive::<_, REPLY_BYTES_MAX>(stream).await
 }

@@ -1,8 +1,9 @@
-//! Which version of a block is the present one, for the blocks that were used last.
+//! A cache of the current version of recently used blocks.
 //!
-//! A version is kept as a *mark* of 32 bits, by a hash whose factors only this engine knows (multilinear,
-//! and so strongly universal): nobody can choose an old version that has the mark of the present one.
-//! Marks of neighbours form a *line*. Each line has one place in the table, and takes it from another.
+//! A version is stored as a 32-bit hash, called a *mark*. The hash is multilinear, and so strongly
+//! universal, and only this engine knows its factors. An attacker therefore cannot choose an old
+//! version with the same mark as the current one. The marks of adjacent blocks form a cache *line*.
+//! The cache is direct-mapped: each line has one table entry, and evicts the line that is there.
 
 use crate::cipher::VERSION_BYTES;
 use holdfast_types::{BlockNo, BlockRange, RECORD_BLOCKS_MAX};
@@ -10,25 +11,26 @@ use holdfast_wire::{Record, RecordOp, Stamp};
 use std::ops::Range;
 
 const LINE_BLOCKS: u64 = RECORD_BLOCKS_MAX as u64;
-/// Places for lines: 17 MiB of memory for 16 GiB of a volume.
+/// The number of table entries. They use 17 MiB of memory and cover 16 GiB of a volume.
 const PLACES: u64 = 1 << 16;
-/// Places that get their memory together, when the first of them is used.
+/// The number of entries that are allocated together, when the first of them is used.
 const GROUP_PLACES: usize = 256;
 
-/// Stands for a version.
+/// The hash of a block's version.
 pub(super) type Mark = u32;
 /// The version is not known.
 pub(super) const UNKNOWN: Mark = 0;
 /// The block holds no data.
 pub(super) const HOLE: Mark = 1;
 
-/// One for each word of a version, and one to add.
+/// The hash key: a factor for each 32-bit word of a version, and an additive constant.
 type Factors = [u64; VERSION_BYTES / 4 + 1];
 
 #[derive(Clone)]
 struct Line {
     number: u64,
-    /// A poll is under way: the line stays, so that it has all that is committed meanwhile.
+    /// A poll is in progress. The line cannot be evicted, so it records every commit during the
+    /// poll.
     pinned: bool,
     marks: [Mark; LINE_BLOCKS as usize],
 }
@@ -43,7 +45,7 @@ impl Line {
 pub(super) struct Ledger {
     factors: Factors,
     groups: Vec<Vec<Line>>,
-    /// Discards so far, wrapping. Only they bring a mark back that a block has had before.
+    /// A wrapping count of discards. Only a discard can restore a mark that a block had before.
     pub(super) discards: u32,
 }
 
@@ -61,7 +63,7 @@ impl Ledger {
         ((terms.fold(self.factors[0], u64::wrapping_add) >> 32) as Mark).max(HOLE + 1)
     }
 
-    /// One number for many marks; `None` if one of them is not known.
+    /// Hashes a sequence of marks into one value. Returns `None` if any mark is unknown.
     pub(super) fn sum(&self, mut marks: impl Iterator<Item = Mark>) -> Option<u64> {
         marks.try_fold(self.factors[1], |sum, mark| {
             let mixed = (sum ^ u64::from(mark)).wrapping_mul(self.factors[0] | 1);
@@ -79,14 +81,14 @@ impl Ledger {
         (range.start.get()..range.end().get()).map(|block| self.get(block))
     }
 
-    /// Notes a block's version, unless another line is pinned in its place.
+    /// Stores a block's mark, unless another line is pinned in its table entry.
     pub(super) fn set(&mut self, block: u64, mark: Mark) {
         if let Some(line) = self.claim(block / LINE_BLOCKS) {
             line.marks[(block % LINE_BLOCKS) as usize] = mark;
         }
     }
 
-    /// A record is committed.
+    /// Updates the cache for a committed record.
     pub(super) fn note(&mut self, record: &Record) {
         match &record.op {
             RecordOp::Write { range, crcs, .. } => {
@@ -99,7 +101,8 @@ impl Ledger {
         }
     }
 
-    /// Takes no place from another line: whole volumes are discarded at once.
+    /// Marks cached blocks as holes. It evicts nothing, because a discard may cover the whole
+    /// volume.
     fn discard(&mut self, range: BlockRange) {
         self.discards = self.discards.wrapping_add(1);
         for number in lines(range) {
@@ -111,7 +114,8 @@ impl Ledger {
         }
     }
 
-    /// Pins the lines of `range` and returns their blocks; `None` if one of the places is pinned already.
+    /// Pins the lines that cover `range` and returns their blocks, or `None` if one of their table
+    /// entries is already pinned.
     pub(super) fn pin(&mut self, range: BlockRange) -> Option<BlockRange> {
         if lines(range).any(|number| self.in_place_of(number).is_some_and(|line| line.pinned)) {
             return None;

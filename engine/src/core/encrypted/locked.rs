@@ -1,6 +1,8 @@
-//! Mending without the key: a block is written anew as it is, with its stamp. A forged copy cannot be
-//! told from a good one then. So every member is read, and all copies that match their checksums
-//! have to be the same.
+//! Repairs blocks of an encrypted volume without the key, by rewriting the ciphertext and its
+//! authentication metadata unchanged.
+//!
+//! Without the key, a forged copy cannot be told from a good one. The repair therefore reads every
+//! member, and all copies that pass their checksum must be identical.
 
 use crate::core::{
     MemberId, Reader,
@@ -32,7 +34,7 @@ impl Reader<'_> {
         self.answers().finish(id, Err(BlockError::Io));
     }
 
-    /// Every member was asked.
+    /// Finishes the repair after every member has been read. It fails if there was no good copy.
     pub(in crate::core) fn write_copy(&mut self, id: OpId) {
         let Some(stamps) = self.requests.ops.write(id).map(|write| write.stamps.clone()) else {
             return;

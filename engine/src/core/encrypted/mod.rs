@@ -1,7 +1,10 @@
-//! What an engine does for an encrypted volume (ADR 0034). It encrypts blocks as they get their LSNs
-//! (`write`), and takes a block from a member only if that is the present version and decrypts (`read`).
-//! Which version is the present one it knows (`ledger`) from its own writes, or from a quorum (`poll`).
-//! Without the key it can still mend (`locked`).
+//! The engine's handling of encrypted volumes (ADR 0034).
+//!
+//! Each encrypted block has authentication metadata (a `Stamp`) that includes its version. The
+//! engine encrypts blocks as it sequences them (`write`). It accepts a block from a member only if
+//! it has the current version and decrypts (`read`). A cache (`ledger`) holds the current versions,
+//! learned from the engine's own writes or by polling a quorum (`poll`). Without the key, the
+//! engine can still repair blocks (`locked`).
 
 mod ledger;
 mod locked;
@@ -19,14 +22,14 @@ use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
 use ledger::Ledger;
 use poll::Polls;
 
-/// [`Encryption`] in an engine.
+/// The engine's state for its [`Encryption`] mode.
 pub(super) enum Secrecy {
     Plain,
     Keyed(Box<Keyed>),
     Locked,
 }
 
-/// What an engine with a key has.
+/// The state of an engine that has the volume's key.
 pub(super) struct Keyed {
     cipher: Cipher,
     ledger: Ledger,
@@ -54,13 +57,13 @@ impl Secrecy {
         matches!(self, Self::Locked)
     }
 
-    /// Slots that one discard covers at most.
+    /// Returns the maximum number of slots in one discard record.
     pub(super) fn discard_slots(&self) -> u64 {
         if self.is_encrypted() { ENCRYPTED_DISCARD_SLOTS_MAX } else { DISCARD_SLOTS_MAX }
     }
 }
 
-/// Changes the bytes of `buf`: where they are, unless others have them too.
+/// Modifies `buf` in place, or replaces it with a modified copy if it is shared.
 fn change<T>(pool: &BufPool, buf: &mut Buf, how: impl FnOnce(&mut [u8]) -> T) -> T {
     let (address, len) = (buf.as_ptr().addr(), buf.len());
     let (at, mut whole): (usize, BufMut) =

@@ -1,9 +1,11 @@
-//! Versions that the ledger lacks are asked of all members. What a commit quorum says is believed. When
-//! no member is left to wait for, so is what most of the answers say; a tie leaves the version unknown,
-//! and fails the read.
+//! Polls all members for block versions that are not in the cache (`Ledger`).
 //!
-//! Members answer at different LSNs. That does no harm: what is committed after the poll began is in
-//! the ledger before any member shows it, and only what the ledger lacks is taken from answers.
+//! A version is accepted if a commit quorum agrees on it. Once no member is left to wait for, a
+//! majority of the answers suffices. A tie leaves the version unknown and fails the read.
+//!
+//! Members may answer at different LSNs. That is safe, because anything committed after the poll
+//! began is in the cache before a member can report it, and answers only fill in what the cache
+//! lacks.
 
 use super::{
     Secrecy,
@@ -24,9 +26,10 @@ use holdfast_types::{
 use holdfast_wire::{Refusal, Stamps};
 use smallvec::SmallVec;
 
-/// Polls under way at most; further reads wait.
+/// The maximum number of concurrent polls. Further reads wait.
 const POLLS_MAX: usize = 128;
-/// Questions that a member owes at most. Polls end without the slowest, which must not fall behind for ever.
+/// The maximum number of unanswered polls per member. Polls finish without the slowest member,
+/// whose backlog must stay bounded.
 const OWED_MAX: u32 = 2 * POLLS_MAX as u32;
 
 /// Polls under way.
@@ -38,21 +41,21 @@ pub(super) struct Polls {
 
 struct Poll {
     tag: OpTag,
-    /// The read that waits, and for which blocks.
+    /// The waiting read. `wanted` is its block range.
     reader: (OpId, Part),
     wanted: BlockRange,
-    /// What is asked for: whole lines.
+    /// The polled range, extended to whole cache lines.
     range: BlockRange,
     asked: MemberSet,
     /// Those that have answered, with stamps or with an error.
     heard: MemberSet,
     answers: SmallVec<[(MemberId, Stamps); MEMBERS_MAX as usize]>,
-    /// An answer came since they were counted.
+    /// An answer has arrived since the last count.
     news: bool,
 }
 
 impl Poll {
-    /// Enters the versions on which `enough` members agree, and names who says otherwise.
+    /// Caches the versions on which `enough` members agree, and lists the dissenters in `outvoted`.
     fn count(
         &self,
         ledger: &mut Ledger,
@@ -82,7 +85,7 @@ impl Poll {
     }
 }
 
-/// Asks the members, and notes what they answer.
+/// Sends polls to members and records their answers.
 pub(in crate::core) struct Poller<'a> {
     pub(in crate::core) volume: &'a Volume,
     pub(in crate::core) time: &'a Time,
@@ -94,11 +97,11 @@ pub(in crate::core) struct Poller<'a> {
 }
 
 impl Poller<'_> {
-    /// Asks the members that can answer by now, and were not asked.
+    /// Sends the open polls to each member that can answer and has not been asked.
     pub(in crate::core) fn ask_polls(&mut self) {
         let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return };
         let (epoch, at) = (self.volume.epoch, self.log.commit());
-        // The question follows the records on the stream: they need not be durable yet.
+        // The poll follows the records on the same stream, so they need not be durable yet.
         let able = |m: &&mut Member| m.is(Link::Streaming) && m.introduced && m.sent() >= at;
         for member in self.members.iter_mut().filter(able) {
             for Poll { tag, range, asked, .. } in &mut keyed.polls.open {
@@ -147,7 +150,8 @@ impl Poller<'_> {
 }
 
 impl Secrecy {
-    /// A member went away: it is asked again when it is back.
+    /// Discards the answers of a member that became unavailable, so that it is polled again when it
+    /// returns.
     pub(in crate::core) fn polls_left_by(&mut self, member: MemberId) {
         let Self::Keyed(keyed) = self else { return };
         for poll in &mut keyed.polls.open {
@@ -159,7 +163,7 @@ impl Secrecy {
 }
 
 impl Reader<'_> {
-    /// Has a read wait until the versions of its blocks are known.
+    /// Starts a poll for the versions of a read's blocks. The read waits for its result.
     pub(super) fn poll(&mut self, reader: (OpId, Part), wanted: BlockRange) {
         let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return };
         let has_room = keyed.polls.open.len() < POLLS_MAX;
@@ -180,7 +184,7 @@ impl Reader<'_> {
         });
     }
 
-    /// Counts answers, and lets the reads go on, or fail, whose polls are over.
+    /// Counts the answers, and resumes or fails the reads whose polls have finished.
     pub(in crate::core) fn count_polls(&mut self) {
         let mut outvoted = Vec::new();
         let mut at = 0;

@@ -1,5 +1,6 @@
-//! What a member answers is taken if every block is of the version that was the present one when it was
-//! asked, or is now, and decrypts. Anything else is a bad copy.
+//! Verifies and decrypts reads. A reply is accepted if its blocks have the versions that were
+//! current either when the read was sent or now, and if they decrypt. A reply that may reflect a
+//! moment in between is retried. Any other reply is a bad copy.
 
 use super::{Keyed, Secrecy, change, ledger::HOLE};
 use crate::core::{
@@ -16,13 +17,15 @@ use holdfast_types::{
 };
 use holdfast_wire::Stamp;
 
-/// Answers of one member that cannot be judged, before another is asked. For each, an honest member
-/// has to apply a write to these very blocks within the read, and another has to be committed.
+/// The number of inconclusive replies from one member before another is tried. An honest member
+/// causes one only if it applies a write to these blocks during the read and a further write
+/// commits.
 const UNCLEAR_MAX: u8 = 16;
-/// Forged copies that are reported one by one; of further ones, ever fewer are.
+/// The number of forged copies that are reported individually. After that, only counts that are
+/// powers of two are reported.
 const REPORTED_MAX: u64 = 128;
 
-/// What the ledger said when a member was asked.
+/// A summary of the cached versions at the time the read was sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::core) struct Expected {
     sum: u64,
@@ -30,11 +33,11 @@ pub(in crate::core) struct Expected {
     unclear: u8,
 }
 
-/// Why an answer is not taken.
+/// The reason for rejecting a reply.
 enum Doubt {
-    /// This block of it is not what was written.
+    /// The block at this index of the reply is not what was written.
     Forged(usize),
-    /// The blocks have changed meanwhile: it may be of a moment between then and now.
+    /// The blocks changed during the read, so the reply may reflect an intermediate state.
     Unclear,
 }
 
@@ -66,7 +69,7 @@ impl Keyed {
         let mut first = 0;
         for segment in &mut read.data {
             let stamps = &read.stamps[first..first + segment.len() / BLOCK_BYTES];
-            // What a member sends for a hole is not looked at.
+            // Ignore whatever data the member sent for a hole.
             if segment.len() <= RECORD_BYTES_MAX && stamps.iter().all(|stamp| *stamp == Stamp::HOLE)
             {
                 *segment = Buf::zeroes(segment.len());
@@ -91,14 +94,15 @@ impl Keyed {
 }
 
 impl Reader<'_> {
-    /// Notes what a member will have to answer; `false` if none is to be asked now. What is allocated
-    /// is answered here: one member could call data a hole.
+    /// Records the versions that the reply must have. Returns `false` if no member is to be asked
+    /// now. Status requests are answered here from the cache, because a single member could falsely
+    /// report data as a hole.
     pub(in crate::core) fn expect_versions(&mut self, id: OpId, part: Part) -> bool {
         let Secrecy::Keyed(keyed) = &*self.secrecy else { return true };
         let Some(op) = self.requests.ops.get_mut(id) else { return false };
         let status = if let Kind::Status { one, .. } = op.kind { Some(one) } else { None };
         let Some(fetch) = fetch_of(&mut op.kind, part) else { return false };
-        // A status says how far it got.
+        // A status reply may cover less than was requested.
         fetch.len = fetch.len.min(REQUEST_BYTES_MAX.into());
         let (ledger, range) = (&keyed.ledger, fetch.blocks());
         let Some(sum) = ledger.sum(ledger.marks(range)) else {
@@ -119,7 +123,8 @@ impl Reader<'_> {
         false
     }
 
-    /// Makes plain text of an answer of the right length; `false` if the request has gone another way.
+    /// Verifies and decrypts a reply of the correct length in place. Returns `false` if the request
+    /// was retried, failed or otherwise handled instead.
     pub(in crate::core) fn open_answer(
         &mut self,
         member: MemberId,

@@ -1,4 +1,4 @@
-//! Blocks are encrypted in the buffers that they came in, just before their checksums are computed.
+//! Encrypts blocks in their receive buffers, just before their checksums are computed.
 
 use super::{Secrecy, change};
 use crate::core::{
@@ -13,7 +13,8 @@ use holdfast_types::{
 use holdfast_wire::{Record, Stamp, Stamps};
 
 impl Secrecy {
-    /// The data and the stamps of a write's next record, of which `data` is the plain text.
+    /// Returns the ciphertext and authentication metadata of a write's next record, whose plaintext
+    /// is `data`.
     pub(in crate::core) fn encrypt(
         &mut self,
         pool: &BufPool,
@@ -34,8 +35,8 @@ impl Secrecy {
             let stamps = change(pool, &mut data, encrypt);
             return (clear.unwrap_or(data), stamps);
         };
-        // A buffer becomes up to three records. All of it is encrypted with the first, while nobody
-        // else has it.
+        // One buffer becomes up to three records. Encrypt all of it for the first record, while the
+        // buffer is not yet shared.
         drop(data);
         let (piece, at) = cut::place(write.range.start, range.start);
         if at == 0 {
@@ -48,7 +49,7 @@ impl Secrecy {
         (pieces[piece].slice(at..at + range.bytes() as usize), stamps)
     }
 
-    /// These records are committed.
+    /// Updates the version cache for newly committed records.
     pub(in crate::core) fn committed<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
         if let Self::Keyed(keyed) = self {
             records.for_each(|record| keyed.ledger.note(record));
@@ -57,7 +58,8 @@ impl Secrecy {
 }
 
 impl Requests {
-    /// If this is a mend that has found a hole, it goes on as a discard: a hole proves no key.
+    /// Turns a repair that has found a hole into a discard, because a hole has no ciphertext that
+    /// could authenticate the key. Returns whether it did.
     pub(super) fn mend_hole(&mut self, id: OpId, found: &[Stamp]) -> bool {
         let write =
             self.ops.write_mut(id).filter(|write| write.is_mend() && found == [Stamp::HOLE]);
