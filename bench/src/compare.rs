@@ -35,7 +35,7 @@ pub struct Choice {
     pub plan: Plan,
     /// The systems to compare.
     pub kinds: Vec<Kind>,
-    /// With what.
+    /// The fio jobs to run on each.
     pub jobs: Vec<Job>,
     /// When system calls are counted.
     pub syscalls: Syscalls,

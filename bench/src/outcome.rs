@@ -383,7 +383,7 @@ pub struct Fact {
 pub struct Curve {
     /// Short, for the file's name: `idle-cpu-by-volumes`.
     pub id: String,
-    /// For people.
+    /// The human-readable title.
     pub title: String,
     /// What grows, with its unit: `volumes`.
     pub x: String,

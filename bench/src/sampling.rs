@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct Process {
     /// What it is there for: `node1`.
     pub name: String,
-    /// Its number.
+    /// The process ID.
     pub id: u32,
 }
 

@@ -31,9 +31,9 @@ const END_WITHIN: Duration = Duration::from_secs(60);
 pub struct Ask {
     /// Who; ratios are to the first.
     pub kinds: Vec<Kind>,
-    /// With what.
+    /// The fio jobs to run.
     pub jobs: Vec<Job>,
-    /// How often.
+    /// The number of rounds.
     pub rounds: u32,
     /// Of each server's own time, for a job in a round.
     pub seconds: f64,

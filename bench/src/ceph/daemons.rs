@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-/// Between looks.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(100);
 /// An OSD closes RocksDB when it is told to stop; what takes longer is killed, nothing of it is kept.
 const STOP_WITHIN: Duration = Duration::from_secs(20);

@@ -22,7 +22,7 @@ pub(super) trait Node {
         None
     }
 
-    /// Someone came.
+    /// Called when a connection is waiting to be accepted.
     fn accept(&mut self, _links: &mut Links) -> io::Result<()> {
         Ok(())
     }

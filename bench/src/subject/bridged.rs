@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 /// How the bridge reaches a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// Over TCP.
+    /// NBD over TCP.
     Nbd,
-    /// Over TCP.
+    /// iSCSI over TCP.
     Iscsi,
 }
 

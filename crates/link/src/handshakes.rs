@@ -99,7 +99,7 @@ impl Drop for Aside {
 }
 
 impl Place {
-    /// Names it.
+    /// Returns the ticket that identifies this handshake.
     pub fn ticket(&self) -> Ticket {
         self.ticket.clone()
     }

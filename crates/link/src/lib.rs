@@ -1,8 +1,8 @@
 //! Connections between nodes.
 //!
-//! Each one passes the [`gate`] and opens with a [`greeting`]. What follows is either question and answer, frame by frame
-//! ([`greeting::send`], [`greeting::receive`]), or a [`Link`]: a stream of frames both ways, driven
-//! by a shard's thread.
+//! Each connection is admitted by the [`gate`] and opens with a [`greeting`]. It then carries
+//! either requests and replies, one frame at a time ([`greeting::send`], [`greeting::receive`]), or
+//! a [`Link`], a bidirectional stream of frames that a shard drives.
 
 pub mod gate;
 pub mod greeting;

@@ -1,9 +1,9 @@
-//! One connection to another node, as the shard drives it.
+//! A bidirectional stream of frames to another node, driven by a shard.
 //!
-//! What is to be sent gathers in a turn and then leaves with one
-//! gathered write, by the driver itself. What comes is decoded by the link's own task and handed to
-//! whoever runs it. What waits to be sent is bounded in bytes and in time: a peer that does
-//! not take it is cut off, and nobody waits for it.
+//! Outgoing frames are queued during a turn, and the shard's driver sends them with one vectored
+//! write. The link's own task decodes incoming frames and passes them to a callback. The send queue
+//! is bounded in bytes and in time. A peer that does not read is disconnected, so it never blocks
+//! the shard.
 
 use holdfast_io::{BufPool, net::Stream};
 use holdfast_wire::{Decoder, Frame, Kinds, Record, SendQueue};
@@ -15,26 +15,26 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// A peer that takes not one byte for so long, though some wait, is cut off: longer than any pause
-/// of a healthy process, shorter than what a user calls an outage.
+/// A peer that accepts no queued byte for this long is disconnected. The limit is longer than any
+/// pause of a healthy process, and shorter than what users would call an outage.
 pub const SEND_STALL_MS: u64 = 5000;
-/// Reads of one link before the others of the shard get their turn.
+/// The maximum reads from one link before it yields to the shard's other tasks.
 const ROUNDS_MAX: usize = 4;
 
-/// Links that have something to send, each once.
+/// The links that have frames to send, each listed once.
 pub struct Outgoing {
     links: RefCell<Vec<Rc<Link>>>,
     queue_bytes_max: usize,
 }
 
 impl Outgoing {
-    /// For links that are cut off when more bytes than these wait for them.
+    /// Creates an empty list. Its links are closed when their send queue exceeds `queue_bytes_max`.
     #[must_use]
     pub fn new(queue_bytes_max: usize) -> Rc<Self> {
         Rc::new(Self { links: RefCell::default(), queue_bytes_max })
     }
 
-    /// Sends what gathered, with one write for each link.
+    /// Sends the queued frames, with one write per link.
     pub fn flush(&self) {
         let mut links = self.links.borrow_mut();
         for link in links.drain(..) {
@@ -44,28 +44,28 @@ impl Outgoing {
     }
 }
 
-/// A connection. Lives as long as someone runs it ([`Link::run`]).
+/// A connection to another node. It works only while [`Link::run`] is being polled.
 pub struct Link {
     stream: Stream,
     decoder: RefCell<Decoder>,
     queue: RefCell<SendQueue>,
     outgoing: Rc<Outgoing>,
     listed: Cell<bool>,
-    /// The socket takes nothing more for now.
+    /// The socket's send buffer is full.
     blocked: Cell<bool>,
-    /// It took some of what had been waiting.
+    /// The socket has accepted queued bytes since the last stall check.
     moved: Cell<bool>,
-    /// When it was last seen to take something, or to have nothing to take.
+    /// The time of the last stall check that found progress or nothing blocked.
     moved_ms: Cell<u64>,
-    /// It is over, for this reason.
+    /// Set, with the reason, once the link has ended.
     end: RefCell<Option<String>>,
-    /// It is over when all is sent.
+    /// Set, with the reason, if the link is to end after its queue is sent.
     finishing: RefCell<Option<String>>,
     task: RefCell<Option<Waker>>,
 }
 
 impl Link {
-    /// A connection that was greeted; frames of these `kinds` are taken from it.
+    /// Wraps a connection whose greeting is complete. It accepts only frames of the given `kinds`.
     #[must_use]
     pub fn new(
         stream: Stream,
@@ -94,7 +94,7 @@ impl Link {
         self.queue.borrow().bytes()
     }
 
-    /// Sends a frame with what else the turn gathers.
+    /// Queues a frame, which is sent with the turn's other output.
     pub fn push(self: &Rc<Self>, frame: &Frame) {
         if self.is_over() || self.finishing.borrow().is_some() {
             return;
@@ -111,24 +111,24 @@ impl Link {
         }
     }
 
-    /// Ends it now.
+    /// Closes the link immediately.
     pub fn kill(&self, why: String) {
         self.end.borrow_mut().get_or_insert(why);
         self.wake();
     }
 
-    /// Ends it when everything that waits is sent. Nothing that comes is handed out any more.
+    /// Closes the link after its queue has been sent. Incoming frames are discarded from now on.
     pub fn finish(&self, why: String) {
         self.finishing.borrow_mut().get_or_insert(why);
         self.wake();
     }
 
-    /// Takes an emptied list of records back for what comes.
+    /// Takes back an emptied record list for decoding a later append.
     pub fn recycle(&self, records: Vec<Record>) {
         self.decoder.borrow_mut().recycle(records);
     }
 
-    /// Cuts a peer off that takes nothing. Called a few times a second.
+    /// Closes the link if the peer has stopped reading. Call it a few times a second.
     pub fn check_stall(&self, now_ms: u64) {
         if !self.blocked.get() || self.moved.take() {
             self.moved_ms.set(now_ms);
@@ -173,10 +173,10 @@ impl Link {
         }
     }
 
-    /// Drives the connection, hands out what comes, and returns why it ended.
+    /// Drives the connection, passes each incoming frame to `take`, and returns why it ended.
     pub async fn run(&self, mut take: impl FnMut(Frame) -> Result<(), String>) -> String {
         let why = poll_fn(|cx| self.poll(cx, &mut take)).await;
-        // Whoever still has it cannot send on it.
+        // Prevent further sends through remaining references.
         self.end.borrow_mut().get_or_insert_with(|| why.clone());
         why
     }
@@ -228,7 +228,7 @@ impl Link {
         Poll::Pending
     }
 
-    /// One read, and the frames that it completes.
+    /// Reads once from the socket, and delivers the frames that are now complete.
     fn receive(&self, take: &mut impl FnMut(Frame) -> Result<(), String>) -> Result<(), String> {
         let mut decoder = self.decoder.borrow_mut();
         let mut room = decoder.room();

@@ -34,7 +34,7 @@ enum Repr {
 }
 
 impl BlockCrcs {
-    /// None yet.
+    /// Creates an empty list.
     #[must_use]
     pub const fn new() -> Self {
         Self(Repr::Inline(0, [0; INLINE]), Stamps::NONE)

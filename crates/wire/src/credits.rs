@@ -1,5 +1,5 @@
-//! Space that a replica promises an engine, and what a record takes of it. Both sides count
-//! by the same rules, so that what was promised is there.
+//! Credits: the space that a replica promises to an engine, and the cost of a record. Both sides
+//! compute costs with this module, so promised space is always available.
 
 use crate::RecordOp;
 use holdfast_types::{BLOCK_BYTES, BlockRange, DISCARD_SLOTS_MAX, SLOT_BLOCKS};
@@ -7,14 +7,14 @@ use holdfast_types::{BLOCK_BYTES, BlockRange, DISCARD_SLOTS_MAX, SLOT_BLOCKS};
 /// Memory that an index node with its hash entry takes, rounded up.
 const NODE_BYTES: u64 = 64;
 
-/// Space that the disk can promise without looking further. A write costs a
-/// slot for each slot that it touches, and its WAL bytes; what turns out to be
-/// mapped already is given back when the record is logged.
+/// Space that a disk can promise without consulting its maps. A write costs its WAL bytes and one
+/// slot for each slot that it touches. Slots that are already mapped are refunded when the record
+/// is logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Credits {
     /// The number of data slots.
     pub slots: u64,
-    /// Payload bytes that the WAL takes now.
+    /// The payload bytes that the WAL can accept.
     pub wal_bytes: u64,
 }
 
@@ -22,7 +22,7 @@ impl Credits {
     /// No space at all.
     pub const NONE: Self = Self { slots: 0, wal_bytes: 0 };
 
-    /// What a record takes. Its range may be a peer's, and beyond all limits.
+    /// Returns the cost of a record. Its range may come from a peer and be arbitrarily large.
     #[must_use]
     pub fn of(op: &RecordOp) -> Self {
         match op {
@@ -32,7 +32,7 @@ impl Credits {
         }
     }
 
-    /// What a write takes.
+    /// Returns the cost of a write.
     #[must_use]
     pub fn of_write(range: BlockRange) -> Self {
         let per = SLOT_BLOCKS as u64;
@@ -42,21 +42,21 @@ impl Credits {
         }
     }
 
-    /// What a discard takes.
+    /// Returns the cost of a discard.
     #[must_use]
     pub fn of_discard(range: BlockRange) -> Self {
         let blocks = range.count.min(DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64);
         Self { slots: 0, wal_bytes: Self::discard_wal_bytes(blocks) }
     }
 
-    /// What a discard of `blocks` takes of [`Self::wal_bytes`]: a frame of its own
-    /// in the log, and the memory that indexes each slot until it is applied.
+    /// Returns the [`Self::wal_bytes`] that a discard of `blocks` costs: a WAL frame of its own,
+    /// and the memory that indexes each slot until the discard is applied.
     #[must_use]
     pub const fn discard_wal_bytes(blocks: u64) -> u64 {
         BLOCK_BYTES as u64 + NODE_BYTES * blocks.div_ceil(SLOT_BLOCKS as u64)
     }
 
-    /// Both together.
+    /// Returns the saturating sum of both.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl Credits {
         }
     }
 
-    /// What is left when `spent` is gone.
+    /// Returns what remains after `spent`, saturating at zero.
     #[must_use]
     pub fn less(self, spent: Self) -> Self {
         Self {

@@ -215,7 +215,7 @@ pub enum Frame {
     Meta(Vec<u8>),
     /// Asks for leases.
     Renew(peer::Renew),
-    /// Extends them.
+    /// The reply to a renewal, which extends the leases.
     Grant(peer::Grant),
     /// Engine to replica.
     ToReplica(ToReplica),

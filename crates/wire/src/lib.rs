@@ -1,12 +1,11 @@
-//! Messages between an engine and its replicas.
+//! The replication protocol: the messages between an engine and its replicas.
 //!
-//! Within a process they pass as values, between nodes as frames. Field by field
-//! this is the replication protocol: an [`Append`] is accepted only under the promised
-//! epoch and only behind the record it names. What connects two nodes and is not
-//! part of a replica's stream, is in [`peer`] (greeting, leases) and [`catchup`].
+//! Messages pass as values within a process, and as frames between nodes. As in Raft, a replica
+//! accepts an [`Append`] only in the epoch that it has promised, and only if it holds the preceding
+//! record. Messages outside a replica's stream are in [`peer`] (greeting, leases) and [`catchup`].
 //!
-//! [`SendQueue`] and [`Decoder`] turn frames into bytes and back, without I/O
-//! (`docs/format/wire.md`); [`plain`] does for those without payload.
+//! [`SendQueue`] and [`Decoder`] encode and decode frames without doing I/O, in the format of
+//! `docs/format/wire.md`. [`plain`] does the same for frames without payload.
 
 mod body;
 mod bounds;
@@ -38,19 +37,19 @@ use holdfast_io::Buf;
 use holdfast_types::{BlockRange, Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
-/// Names one ordered stream of appends from an engine to a replica, so that an
-/// acknowledgement of an older stream is never counted for a newer one.
+/// Identifies one ordered stream of appends from an engine to a replica, so that an acknowledgement
+/// from an older stream is never counted for a newer one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StreamSession(pub u64);
 
 /// One log record of a volume.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Its number; the previous record has the number before.
+    /// The log sequence number. LSNs are consecutive.
     pub lsn: Lsn,
-    /// The epoch it was first written under.
+    /// The epoch in which the record was created.
     pub epoch: Epoch,
-    /// What it does.
+    /// The operation that the record performs.
     pub op: RecordOp,
 }
 
@@ -62,7 +61,7 @@ pub enum RecordOp {
     Write {
         /// The blocks to write.
         range: BlockRange,
-        /// What: one buffer, 4096-aligned.
+        /// The data, in one 4096-aligned buffer.
         data: Buf,
         /// `block_crc` of each block, and its stamp if it is encrypted.
         crcs: BlockCrcs,
@@ -77,7 +76,7 @@ pub enum RecordOp {
     EpochStart,
     /// The volume has this many blocks from here on.
     Resize {
-        /// New size.
+        /// The new size in blocks.
         blocks: u64,
     },
 }
@@ -98,11 +97,11 @@ impl Record {
 pub struct Append {
     /// The volume.
     pub volume: VolumeId,
-    /// Its history.
+    /// The volume's history identifier.
     pub history: HistoryId,
     /// The engine's epoch.
     pub epoch: Epoch,
-    /// Generation of the replica set in force.
+    /// The generation of the current replica set.
     pub generation: Generation,
     /// The stream that this travels on.
     pub session: StreamSession,
@@ -112,21 +111,21 @@ pub struct Append {
     pub prev_lsn: Lsn,
     /// The records, in LSN order without gaps.
     pub records: Vec<Record>,
-    /// All up to here is committed.
+    /// The engine's commit LSN.
     pub commit_lsn: Lsn,
 }
 
-/// Replica to engine: all of the volume's records up to `durable_lsn` that this
-/// stream brought or matched are on stable storage.
+/// Replica to engine: the replica's log matches the engine's, and is on stable storage, up to
+/// `durable_lsn`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
     /// The volume.
     pub volume: VolumeId,
     /// The epoch of the appends.
     pub epoch: Epoch,
-    /// Their stream.
+    /// The stream session of the appends.
     pub session: StreamSession,
-    /// Contiguous and durable up to here.
+    /// The highest LSN up to which the log is contiguous and durable.
     pub durable_lsn: Lsn,
 }
 
@@ -136,7 +135,7 @@ pub enum Refusal {
     /// A higher epoch was promised.
     #[error("epoch {promised} was promised to another engine")]
     Fenced {
-        /// The promise.
+        /// The epoch that the replica has promised.
         promised: Epoch,
     },
     /// `prev_lsn` is missing here or has another epoch.
@@ -144,13 +143,13 @@ pub enum Refusal {
     Mismatch {
         /// Last LSN held.
         last: Lsn,
-        /// Its epoch.
+        /// The epoch of that record.
         last_epoch: Epoch,
     },
-    /// Another history of the volume.
+    /// The replica belongs to another history of the volume.
     #[error("replica belongs to history {held}")]
     History {
-        /// The one held.
+        /// The replica's history.
         held: HistoryId,
     },
     /// No such volume on this disk.
@@ -162,37 +161,37 @@ pub enum Refusal {
     /// The disk has failed.
     #[error("the disk has failed")]
     DiskFailed,
-    /// The replica took more than its credits allow; nothing of the append was logged.
+    /// The append exceeds the replica's credits. None of it was logged.
     #[error("the replica's log is full; it takes records again when it has applied some")]
     Full,
     /// The read needs records that this replica does not hold.
     #[error("replica lags behind LSN {wanted}")]
     Behind {
-        /// What the read needs.
+        /// The LSN that the read needs.
         wanted: Lsn,
     },
-    /// One of engine and replica takes the volume for encrypted, the other for plain.
+    /// The engine and the replica disagree on whether the volume is encrypted.
     #[error("engine and replica disagree on whether the volume is encrypted")]
     Encryption,
 }
 
-/// Engine to replica: promise `epoch` to me.
+/// Engine to replica: a request to promise `epoch`, that is, to reject all older epochs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// The volume.
     pub volume: VolumeId,
-    /// Its history.
+    /// The volume's history identifier.
     pub history: HistoryId,
     /// The epoch that the metadata group granted.
     pub epoch: Epoch,
-    /// The engine's node: whom the replica owes the lease from now on.
+    /// The engine's node, to which the replica grants leases from now on.
     pub node: NodeId,
-    /// Whether the volume is encrypted. Between nodes the kind of the frame says it.
+    /// Whether the volume is encrypted. On the wire, the frame kind encodes this.
     #[serde(skip)]
     pub encrypted: bool,
 }
 
-/// Replica to engine, after the promise is on stable storage.
+/// Replica to engine: the reply to a fence, sent once the promise is on stable storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
     /// The volume.
@@ -205,17 +204,18 @@ pub struct Promise {
     pub last_lsn: Lsn,
     /// First LSN of each epoch that the log has records of, ascending.
     pub epochs: Vec<EpochSpan>,
-    /// All up to here is in the store.
+    /// The highest LSN that has been applied to the store.
     pub applied_lsn: Lsn,
-    /// The store may hold slots as of up to here, fetched from a peer: it is exact, and a
-    /// source of data, only when its log reaches as far. At most `applied_lsn`
-    /// for a replica that no catch-up left unfinished.
+    /// The store may hold slots fetched from a peer that are as new as this LSN. It is consistent,
+    /// and usable as a source, only once the log reaches this LSN. Unless a catch-up is unfinished,
+    /// this is at most `applied_lsn`.
     pub fetched_lsn: Lsn,
     /// The volume's size in blocks at `last_lsn`.
     pub blocks: u64,
-    /// Milliseconds of lease that the replica still owes to an earlier engine.
+    /// The remaining time, in milliseconds, of a lease that the replica granted to an earlier
+    /// engine.
     pub lease_owed_ms: u64,
-    /// Whether the log may have lost what it acknowledged; such a log does not vote.
+    /// Whether the log may have lost acknowledged records. Such a log does not count in recovery.
     pub suspect: bool,
 }
 

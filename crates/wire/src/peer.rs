@@ -56,16 +56,16 @@ pub struct Hello {
     pub from: NodeId,
     /// Whom it takes the other for; `None` when it knows only the address.
     pub to: Option<NodeId>,
-    /// What for.
+    /// The purpose of the connection.
     pub purpose: Purpose,
 }
 
 /// First frame back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Welcome {
-    /// Go on.
+    /// The connection is accepted.
     Accepted {
-        /// Who answers.
+        /// The node that accepted it.
         node: NodeId,
     },
     /// No; the connection closes.

@@ -1,4 +1,4 @@
-//! What passes on the one ordered stream between an engine and a remote replica.
+//! The messages on the ordered stream between an engine and a remote replica.
 
 use crate::{
     Ack, Append, Fence, Promise, Refusal, Stamps, StreamSession, Truncate, catchup::CatchUp,
@@ -8,7 +8,7 @@ use holdfast_types::{BlockRange, Epoch, Lsn};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-/// The engine's number for a question on a stream; the answer carries it back.
+/// Identifies a request on a stream. The reply carries the same tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StreamTag(pub u64);
 
@@ -19,69 +19,70 @@ pub enum ToReplica {
     Fence(Fence, StreamSession),
     /// Drop a divergent tail. Answered by [`FromReplica::Truncated`].
     Truncate(Truncate),
-    /// Records. Answered by acknowledgements.
+    /// Records to append. Answered by acknowledgements.
     Append(Append),
-    /// All up to here is committed.
+    /// The engine's commit LSN.
     Commit(Lsn),
     /// Read blocks. Answered by [`FromReplica::ReadDone`].
     Read {
-        /// The question.
+        /// The tag that the reply must carry.
         tag: StreamTag,
         /// The reader's epoch.
         epoch: Epoch,
-        /// Newest version at or below this.
+        /// The read returns each block's newest version at or below this LSN.
         at: Lsn,
         /// The blocks to read.
         range: BlockRange,
     },
-    /// The stamps of an encrypted volume's blocks. Answered by [`FromReplica::ReadDone`], without data.
+    /// Reads only the authentication metadata of encrypted blocks. Answered by
+    /// [`FromReplica::ReadDone`], without data.
     Stamps {
-        /// The question.
+        /// The tag that the reply must carry.
         tag: StreamTag,
         /// The reader's epoch.
         epoch: Epoch,
-        /// Newest version at or below this.
+        /// The reply describes each block's newest version at or below this LSN.
         at: Lsn,
         /// The blocks to query.
         range: BlockRange,
     },
-    /// What is allocated. Answered by [`FromReplica::StatusDone`].
+    /// Queries which blocks are allocated. Answered by [`FromReplica::StatusDone`].
     Status {
-        /// The question.
+        /// The tag that the reply must carry.
         tag: StreamTag,
         /// The reader's epoch.
         epoch: Epoch,
-        /// As of here.
+        /// The LSN as of which allocation is reported.
         at: Lsn,
         /// The blocks to query.
         range: BlockRange,
     },
-    /// Set space aside. Answered by [`FromReplica::Reserved`].
+    /// Reserves space for a write. Answered by [`FromReplica::Reserved`].
     Reserve {
-        /// The question.
+        /// The tag that the reply must carry.
         tag: StreamTag,
-        /// For what.
+        /// The blocks that will be written.
         range: BlockRange,
     },
-    /// Give back what was set aside, or will be.
+    /// Releases a granted or pending reservation.
     Unreserve {
-        /// The question that reserved.
+        /// The tag of the reservation.
         tag: StreamTag,
-        /// What of it was not written.
+        /// The part of the reserved range that was not written.
         range: BlockRange,
     },
     /// Fetch what is missing from a peer. Answered by [`FromReplica::CaughtUp`].
     CatchUp(CatchUp),
-    /// The engine of this epoch is done: no lease is owed to it any more.
+    /// Releases the lease of this epoch's engine, which has finished.
     Release(Epoch),
 }
 
-/// What was read.
+/// The result of a successful read.
 #[derive(Clone, Debug, Default)]
 pub struct ReadSegments {
     /// Whole blocks in address order.
     pub data: SmallVec<[Buf; 2]>,
-    /// Of an encrypted volume: one for each block that was asked for.
+    /// For an encrypted volume, the authentication metadata of each requested block.
     pub stamps: Stamps,
 }
 
@@ -102,23 +103,23 @@ impl FromIterator<Buf> for ReadSegments {
 /// Why a remote read failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadFailure {
-    /// The replica does not answer.
+    /// The replica refused the read.
     Refused(Refusal),
     /// A block does not match its checksum.
     Corrupt {
         /// The number of the corrupt block.
         block: u64,
     },
-    /// The device failed: what it said.
+    /// The disk failed, with this error message.
     Disk(String),
 }
 
 /// Replica to engine.
 #[derive(Debug)]
 pub enum FromReplica {
-    /// The promise is on stable storage, or why there is none.
+    /// The durable promise, or the reason for refusing the fence.
     Promised(Result<Promise, Refusal>),
-    /// The tail is gone, durably, or why not.
+    /// Confirms that the truncation is durable, or gives the reason for refusing it.
     Truncated(Result<(), Refusal>),
     /// Records are on stable storage.
     Ack(Ack),
@@ -126,32 +127,32 @@ pub enum FromReplica {
     Refused(StreamSession, Refusal),
     /// Exactly the blocks asked for, in address order.
     ReadDone {
-        /// The question.
+        /// The tag of the request.
         tag: StreamTag,
         /// The data, or why there is none.
         result: Result<ReadSegments, ReadFailure>,
     },
     /// Runs of blocks, and whether they hold data.
     StatusDone {
-        /// The question.
+        /// The tag of the request.
         tag: StreamTag,
         /// The runs in address order.
         result: Result<Vec<(u64, bool)>, ReadFailure>,
     },
-    /// Whether space is set aside.
+    /// The reply to a reservation.
     Reserved {
-        /// The question.
+        /// The tag of the request.
         tag: StreamTag,
-        /// Whether it is.
+        /// Whether the space was reserved.
         granted: bool,
     },
-    /// What the replica can take beyond the records up to `as_of`.
+    /// The space that the replica has left after the records up to `as_of`.
     Credits {
         /// The last record received.
         as_of: Lsn,
         /// The number of data slots that it can accept.
         slots: u64,
-        /// Payload bytes that its WAL takes.
+        /// The payload bytes that its WAL can accept.
         wal_bytes: u64,
     },
     /// A catch-up of this session ended: the last record that the replica holds now.

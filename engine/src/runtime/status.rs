@@ -6,7 +6,7 @@ use holdfast_types::{DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId
 use holdfast_wire::Credits;
 use std::{fmt, time::Duration};
 
-/// A shard at one instant.
+/// A snapshot of a shard.
 #[derive(Clone, Debug)]
 pub struct ShardStatus {
     /// The shard's name.
@@ -22,21 +22,21 @@ pub struct ShardStatus {
     pub streams: Vec<StreamStatus>,
     /// Replicas here that are catching up.
     pub catch_ups: Vec<CatchUpStatus>,
-    /// Volumes of which a replica here may have promised what nobody knows: until
-    /// [`super::ShardHandle::floor_leases`] no lease is extended.
+    /// Volumes whose local replica may have lost a promise. No lease is extended until
+    /// [`super::ShardHandle::floor_leases`] has been called for them.
     pub unfloored: Vec<VolumeId>,
 }
 
-/// The connection to another node at one instant, as this one sees it.
+/// A snapshot of the connection to another node, as seen from this one.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
     /// The other node.
     pub node: NodeId,
-    /// Where it is looked for.
+    /// The address at which it is contacted.
     pub address: String,
     /// Whether it answers renewals.
     pub alive: bool,
-    /// What is left of the lease that it granted, in milliseconds.
+    /// The remaining time of the lease that it granted, in milliseconds.
     pub lease_ms: u64,
     /// Why the last connection failed, if none is open.
     pub error: Option<String>,
@@ -47,7 +47,7 @@ pub struct PeerStatus {
 pub struct StreamStatus {
     /// The volume.
     pub volume: VolumeId,
-    /// The copy.
+    /// The local replica.
     pub replica: ReplicaId,
     /// The engine's node.
     pub from: NodeId,
@@ -55,73 +55,74 @@ pub struct StreamStatus {
     pub queued_bytes: usize,
 }
 
-/// A replica that fetches what it lacks.
+/// A local replica that is catching up.
 #[derive(Clone, Debug)]
 pub struct CatchUpStatus {
     /// The volume.
     pub volume: VolumeId,
     /// The node that it fetches from.
     pub source: Option<NodeId>,
-    /// What it does, in a word.
+    /// The name of the current phase.
     pub state: &'static str,
     /// The last record that it holds.
     pub last: Lsn,
-    /// How far it is.
+    /// The progress so far.
     pub progress: Progress,
-    /// For how many milliseconds it has been at it.
+    /// The elapsed time in milliseconds.
     pub for_ms: u64,
 }
 
-/// A disk at one instant.
+/// A snapshot of a disk.
 #[derive(Clone, Debug)]
 pub struct DiskStatus {
     /// The disk.
     pub disk: DiskId,
     /// Where it is, as the caller of [`crate::runtime::Shard::spawn`] named it.
     pub label: String,
-    /// What carries its operations out.
+    /// A description of its I/O backend.
     pub backend: String,
-    /// Space that it can promise now.
+    /// The space that it can currently promise to engines.
     pub credits: Credits,
     /// Operations in flight on the device.
     pub in_flight: usize,
     /// Why it has failed, if it has.
     pub failure: Option<String>,
-    /// What opening it found.
+    /// The result of its recovery when it was opened.
     pub recovery: RecoveryReport,
     /// The replicas on it.
     pub replicas: Vec<VolumeReport>,
-    /// How much of it is taken.
+    /// Its space usage.
     pub space: DiskSpace,
-    /// How much of its log is taken.
+    /// The space usage of its WAL.
     pub log: LogSpace,
-    /// What it has done since it was opened.
+    /// Its I/O counters since it was opened.
     pub work: DiskWork,
 }
 
-/// What a disk has done.
+/// The I/O counters of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskWork {
-    /// Operations that ended.
+    /// Completed operations.
     pub operations: u64,
-    /// Those that failed.
+    /// Completed operations that failed.
     pub errors: u64,
-    /// How long all of them took together: by the operations of the same time, that is how long one took.
+    /// The total time of all operations. Its increase divided by that of `operations` is the mean
+    /// latency.
     pub took: Duration,
 }
 
-/// An attached volume at one instant.
+/// A snapshot of an attached volume.
 #[derive(Clone, Debug)]
 pub struct VolumeStatus {
     /// The volume.
     pub volume: VolumeId,
-    /// Where its engine stands.
+    /// The lifecycle state of its engine.
     pub state: StateName,
     /// Why it stopped, if it did.
     pub stopped: Option<StopReason>,
     /// The engine's epoch.
     pub epoch: Epoch,
-    /// All up to here is committed.
+    /// The highest committed LSN.
     pub commit_lsn: Lsn,
     /// The last record given an LSN.
     pub last_lsn: Lsn,
@@ -135,20 +136,20 @@ pub struct VolumeStatus {
     pub blocks: u64,
     /// Whether reads are covered by leases; they wait otherwise.
     pub has_lease: bool,
-    /// Whether a majority of its copies takes writes; they wait otherwise.
+    /// Whether a commit quorum is streaming. Writes wait otherwise.
     pub has_quorum: bool,
-    /// Its copies, as the engine sees them.
+    /// Its replicas, as the engine sees them.
     pub members: Vec<MemberStatus>,
-    /// What it has done since it was attached.
+    /// Its I/O counters since it was attached.
     pub counters: VolumeCounters,
-    /// How long that took.
+    /// Its latency histograms since it was attached.
     pub latencies: Latencies,
 }
 
-/// A copy of an attached volume at one instant.
+/// A snapshot of one replica of an attached volume.
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
-    /// The copy.
+    /// The replica's identifier.
     pub replica: ReplicaId,
     /// Its node.
     pub node: NodeId,
@@ -156,13 +157,13 @@ pub struct MemberStatus {
     pub disk: DiskId,
     /// Whether it counts for quorums.
     pub voter: bool,
-    /// Where the engine stands with it.
+    /// Its replication state.
     pub state: MemberState,
-    /// It holds durably all up to here, as far as the engine knows.
+    /// The highest LSN that it is known to hold durably.
     pub matched: Lsn,
     /// Records that it has not confirmed; `None` while it does not stream.
     pub lag: Option<u64>,
-    /// What is left of its node's lease, in milliseconds; `None` for the engine's own node.
+    /// The remaining time of its node's lease in milliseconds, or `None` for the engine's own node.
     pub lease_ms: Option<u64>,
     /// Bytes that wait to be sent to it.
     pub queued_bytes: usize,
@@ -170,20 +171,20 @@ pub struct MemberStatus {
     pub error: Option<String>,
 }
 
-/// Where an engine stands with a copy.
+/// The replication state of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
     /// Cannot be reached.
     Down,
-    /// Is being fenced, or its log compared.
+    /// It is being fenced, or its log is being reconciled.
     Joining,
-    /// Lacks records that it fetches from another copy.
+    /// It is fetching missing records from another replica.
     CatchingUp,
     /// Has all records, or they are on the way to it.
     Streaming,
-    /// The same, but it confirms them late, and has for long: it is not to count.
+    /// It is streaming but persistently slow, and is demoted to a learner where possible.
     Slow,
-    /// Will not return as it was.
+    /// It has failed permanently.
     Lost,
 }
 

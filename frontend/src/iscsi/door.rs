@@ -10,7 +10,7 @@ use std::rc::Rc;
 pub struct Door {
     /// The volume as a logical unit.
     pub unit: Rc<Unit>,
-    /// What answers.
+    /// The device that executes the commands.
     pub device: Rc<dyn BlockDevice>,
     /// Everyone who is connected to it, whatever they speak.
     pub connections: Connections,

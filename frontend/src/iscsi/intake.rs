@@ -19,7 +19,7 @@ pub(super) enum Fault {
 /// A request for data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Asked {
-    /// Names it.
+    /// The target transfer tag.
     pub(super) tag: u32,
     /// Counts those of a command.
     pub(super) number: u32,

@@ -30,7 +30,7 @@ pub enum Attribute {
     Simple,
     /// After everything before it, before everything behind it.
     Ordered,
-    /// At once.
+    /// The task goes to the head of the queue.
     HeadOfQueue,
     /// Not supported, and refused.
     Aca,
@@ -68,7 +68,7 @@ pub struct Command<'a> {
     pub lun: Lun,
     /// The command descriptor block; may be longer than its command needs.
     pub cdb: &'a [u8],
-    /// Its order.
+    /// The task attribute, which determines its order.
     pub attribute: Attribute,
     /// The data that the initiator expects to move.
     pub expected: Expected,

@@ -7,7 +7,7 @@ pub const SENSE_BYTES: usize = 18;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Status {
-    /// As asked.
+    /// The command succeeded.
     Good = 0x00,
     /// Sense data says how.
     CheckCondition = 0x02,

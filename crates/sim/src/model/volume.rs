@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub enum Existence {
     /// Its creation was not answered yet: it may or may not be there.
     Creating,
-    /// It must.
+    /// The replica must exist.
     Here,
     /// Its deletion was not answered yet: it may or may not be there, but if it
     /// is, with all that it held.

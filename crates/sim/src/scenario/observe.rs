@@ -81,7 +81,7 @@ impl Observer {
         }
     }
 
-    /// It ended.
+    /// Records that the operation `token` has completed.
     pub(in crate::scenario) fn completed(&mut self, token: Token) {
         self.checkpoint_steps.remove(&token);
         self.log_writes.remove(&token);

@@ -58,8 +58,8 @@ impl Secrecy {
 }
 
 impl Requests {
-    /// Turns a repair that has found a hole into a discard, because a hole has no ciphertext that
-    /// could authenticate the key. Returns whether it did.
+    /// Turns a repair that has found a hole into a discard, because reading a hole does not verify
+    /// the key. Returns whether it did.
     pub(super) fn mend_hole(&mut self, id: OpId, found: &[Stamp]) -> bool {
         let write =
             self.ops.write_mut(id).filter(|write| write.is_mend() && found == [Stamp::HOLE]);

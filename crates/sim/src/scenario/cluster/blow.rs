@@ -105,7 +105,7 @@ const POWER: &[(Blow, u64)] = &[
     (Blow::CutLogWrite, 40),
     (Blow::CutRecovery, 15),
 ];
-/// The network.
+/// Network faults with their relative weights.
 const NETWORK: &[(Blow, u64)] = &[
     (Blow::Partition, 30),
     (Blow::OneWay, 25),

@@ -54,7 +54,7 @@ pub(super) struct Hands<'a> {
     node: usize,
     observers: &'a mut [Observer],
     wishes: Vec<Wish>,
-    /// The first.
+    /// The first invariant violation observed.
     violation: Option<Violation>,
 }
 
