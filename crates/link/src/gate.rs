@@ -161,10 +161,11 @@ impl Gate {
         Ok(state.shown.insert(Shown { made_s, key, client, server, nbd }).clone())
     }
 
-    /// As [`greeting::dial`].
+    /// Like [`greeting::dial`], but connects through this gate.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Fails if the node cannot be reached, or if either side refuses the connection.
     pub async fn dial(
         &self,
         address: &str,

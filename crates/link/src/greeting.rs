@@ -143,10 +143,11 @@ pub fn send<'a, S: AsyncWrite + Unpin>(
     }
 }
 
-/// As [`send`], put together in `bytes`: for those who have something to say again and again.
+/// Like [`send`], but encodes the frame into the reusable buffer `bytes`.
 ///
 /// # Errors
-/// As there.
+///
+/// Fails on an I/O error, or if the message is too large for its frame kind.
 pub async fn send_with(
     stream: &mut (impl AsyncWrite + Unpin),
     frame: &Frame,
@@ -169,10 +170,11 @@ pub async fn receive(
     receive_with(stream, kinds, &mut Vec::new()).await
 }
 
-/// As [`receive`], with the body put in `body`: for those who are told something again and again.
+/// Like [`receive`], but reads the body into the reusable buffer `body`.
 ///
 /// # Errors
-/// As there.
+///
+/// Fails on an I/O error, or if the data is not a valid frame of the given kinds.
 pub async fn receive_with(
     stream: &mut (impl AsyncRead + Unpin),
     kinds: Kinds,
