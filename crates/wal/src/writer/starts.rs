@@ -117,7 +117,7 @@ impl Wal {
             recorded_mark: start.mark,
             damaged: false,
         };
-        let (window, indexer) = (self.window, Indexer::new(ring));
-        *self = Self { window, ..Self::resume(ring, self.pool.clone(), &resume, indexer) };
+        let (window, flushes, indexer) = (self.window, self.flushes, Indexer::new(ring));
+        *self = Self { window, flushes, ..Self::resume(ring, self.pool.clone(), &resume, indexer) };
     }
 }

@@ -86,6 +86,15 @@ fn where_the_disk_flushes_small_entries_wait_for_the_frame_under_way() {
 }
 
 #[test]
+fn a_damaged_log_still_batches_for_flushes_after_its_restart() {
+    let mut rig = Rig::new(4);
+    rig.wal.set_flushing(true);
+    rig.wal.condition = super::Condition::Damaged;
+    rig.wal.restart(&rig.wal.beyond());
+    assert!(rig.wal.flushes);
+}
+
+#[test]
 fn an_external_entry_holds_back_acks_and_marks_until_it_is_released() {
     let mut rig = Rig::new(4);
     let before = rig.wal.durable_mark();
