@@ -151,6 +151,16 @@ pub async fn who_answers(
     answer
 }
 
+/// The earliest time that [`rebuild`] may be given. A lineage is derived from a wall clock, so an earlier
+/// recovery may lie in the future, and only the replicas on these disks may know of it.
+pub fn earliest<'a>(found: impl IntoIterator<Item = &'a FoundDisk>) -> Duration {
+    let seen = found
+        .into_iter()
+        .flat_map(|disk| &disk.replicas)
+        .map(|said| said.promised.get().max(said.memo.as_ref().map_or(0, |memo| memo.lineage.0)));
+    Duration::from_micros(seen.max().unwrap_or(0).saturating_add(EPOCHS_UNKNOWN))
+}
+
 /// Makes `node` the only voter of a new group with the catalogue of `export`, in `dir`. What was
 /// there stays beside it. `now` is the time since 1970. The node must be stopped.
 ///

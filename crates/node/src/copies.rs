@@ -9,7 +9,7 @@ use holdfast_io::crashsafe;
 use std::{
     io,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +19,9 @@ const DIR: &str = "catalogue";
 const LATEST: &str = "latest.json";
 /// Days that are kept.
 const DAYS_MAX: usize = 14;
+/// The least time between two daily copies, on the monotonic clock. Each one pushes out the oldest, so a
+/// wall clock that jumps from day to day must not be able to add many.
+const ROTATE_MIN: Duration = Duration::from_secs(12 * 3600);
 /// What changes together is written together: a new volume and its replicas, say.
 const GATHER: Duration = Duration::from_secs(1);
 /// From one copy to the next, at least.
@@ -43,7 +46,7 @@ pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(latest.into_iter().chain(days).collect())
 }
 
-/// Those of days, the oldest first.
+/// The daily copies, the oldest first. Their position in the metadata log decides, because a date may be wrong.
 fn days(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -58,31 +61,39 @@ fn days(dir: &Path) -> io::Result<Vec<PathBuf>> {
             days.push(path);
         }
     }
-    days.sort();
+    days.sort_by_cached_key(|path| {
+        let copy = json_of(path).unwrap_or_default();
+        (copy["lineage"].as_u64(), copy["log_index"].as_u64(), path.clone())
+    });
     Ok(days)
 }
 
-/// Keeps `text`, which was written `at` that time (RFC 3339), as the newest. The one before stays as that
-/// of its day, if that is over.
-fn keep(dir: &Path, at: &str, text: &str) -> io::Result<()> {
+/// Stores `text`, which was written `at` that time (RFC 3339), as the newest copy. With `may_rotate`, the
+/// previous one becomes the daily copy of its day if that day is over and has none. Returns whether it did.
+fn keep(dir: &Path, at: &str, text: &str, may_rotate: bool) -> io::Result<bool> {
     crashsafe::create_dir(dir)?;
     let latest = dir.join(LATEST);
-    if let Some(day) = std::fs::read(&latest).ok().and_then(|old| day_of(&old))
-        && !at.starts_with(&day)
-    {
+    let over = day_of(&latest).filter(|day| may_rotate && !at.starts_with(day));
+    let daily = over.map(|day| dir.join(format!("{day}.json"))).filter(|daily| !daily.exists());
+    if let Some(daily) = &daily {
         // A crash here leaves it under its new name: it is found there as well.
-        std::fs::rename(&latest, dir.join(format!("{day}.json")))?;
+        std::fs::rename(&latest, daily)?;
         let days = days(dir)?;
         for old in &days[..days.len().saturating_sub(DAYS_MAX)] {
             crashsafe::remove(old)?;
         }
     }
-    crashsafe::atomic_write(&latest, text.as_bytes())
+    crashsafe::atomic_write(&latest, text.as_bytes())?;
+    Ok(daily.is_some())
+}
+
+fn json_of(copy: &Path) -> Option<serde_json::Value> {
+    serde_json::from_slice(&std::fs::read(copy).ok()?).ok()
 }
 
 /// The day on which a copy was written, such as 2026-12-22.
-fn day_of(copy: &[u8]) -> Option<String> {
-    let copy: serde_json::Value = serde_json::from_slice(copy).ok()?;
+fn day_of(copy: &Path) -> Option<String> {
+    let copy = json_of(copy)?;
     let day = copy["written"].as_str()?.get(..10)?;
     day.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-').then(|| day.to_owned())
 }
@@ -99,6 +110,7 @@ pub(crate) fn now_text() -> String {
 pub(crate) async fn run(member: Member, dir: PathBuf) {
     let mut changes = member.meta.catalogue();
     let (mut day, mut failed) = (String::new(), false);
+    let mut rotated: Option<Instant> = None;
     let mut eraser = erase::Eraser::default();
     loop {
         changes.mark_unchanged();
@@ -107,9 +119,15 @@ pub(crate) async fn run(member: Member, dir: PathBuf) {
         if let Some(export) = member.meta.export(at.clone()) {
             eraser.note(&export);
             let (dir, text) = (dir.clone(), at.clone());
-            let kept = tokio::task::spawn_blocking(move || keep(&dir, &text, &export.to_text()));
+            let may_rotate = rotated.is_none_or(|at| at.elapsed() >= ROTATE_MIN);
+            let kept = tokio::task::spawn_blocking(move || {
+                keep(&dir, &text, &export.to_text(), may_rotate)
+            });
             match kept.await {
-                Ok(Ok(())) => (day, failed) = (at, false),
+                Ok(Ok(has_rotated)) => {
+                    (day, failed) = (at, false);
+                    rotated = has_rotated.then(Instant::now).or(rotated);
+                }
                 Ok(Err(error)) if !failed => {
                     failed = true;
                     tracing::warn!(%error, "cannot keep a copy of the catalogue; trying on");
@@ -141,7 +159,7 @@ mod tests {
         for day in 1..=20 {
             for hour in ["08", "20"] {
                 let at = format!("2026-12-{day:02}T{hour}:00:00Z");
-                keep(&dir, &at, &text(&at)).unwrap();
+                keep(&dir, &at, &text(&at), true).unwrap();
             }
         }
         std::fs::write(dir.join("notes.txt"), "mine").unwrap();
@@ -151,6 +169,22 @@ mod tests {
         assert_eq!(read(&all[0]), text("2026-12-20T20:00:00Z"));
         assert_eq!(read(&all[1]), text("2026-12-19T20:00:00Z"));
         assert_eq!(read(&all[DAYS_MAX]), text("2026-12-06T20:00:00Z"));
+    }
+
+    #[test]
+    fn a_wrong_date_neither_overwrites_a_daily_copy_nor_decides_which_is_pruned() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut index = 0;
+        let mut write = |at: &str, may_rotate| {
+            index += 1;
+            let text = serde_json::json!({"written": at, "log_index": index}).to_string();
+            keep(dir.path(), at, &text, may_rotate).unwrap()
+        };
+        write("2031-01-01", true);
+        (10..=24).for_each(|day| assert!(write(&format!("2026-12-{day}"), true)));
+        assert!(!dir.path().join("2031-01-01.json").exists(), "it was the oldest");
+        assert!(!write("2026-12-15", false) && !write("2026-12-24", true));
+        assert_eq!(json_of(&dir.path().join("2026-12-15.json")).unwrap()["log_index"], 7);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 /// Where a catalogue was found.
@@ -53,6 +54,8 @@ pub struct Survey {
     pub voters: BTreeMap<NodeId, (String, Voter)>,
     /// What may be wrong, one sentence each.
     pub uncertain: Vec<String>,
+    /// The lower bound for the new lineage, whatever the wall clock reads.
+    earliest: Duration,
 }
 
 /// Where to look beside the data directory.
@@ -134,7 +137,8 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
     });
     uncertain.extend(unread);
     uncertain.extend(disks::uncertain(export, &disks));
-    Ok(Survey { node, sources, voters, uncertain })
+    let earliest = recover::earliest(disks.iter().map(|found| &found.disk));
+    Ok(Survey { node, sources, voters, uncertain, earliest })
 }
 
 impl Survey {
@@ -188,7 +192,7 @@ impl Survey {
         } else if is_own {
             export = export.with_roll(wallet.roll().clone(), true);
         }
-        Ok(recover::rebuild(&data.meta(), self.node, &export, now())?)
+        Ok(recover::rebuild(&data.meta(), self.node, &export, now().max(self.earliest))?)
     }
 }
 

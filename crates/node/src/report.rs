@@ -37,6 +37,7 @@ pub(crate) async fn answer(member: &Member, question: Ask) -> Answer {
         }
         Ask::Readers => Ok(Answer::Done),
         Ask::Strays => strays(member).await.map(Answer::Strays),
+        Ask::Clock => Ok(Answer::Clock(holdfast_trust::now_s())),
         Ask::Ailing => Ok(Answer::Ailing(member.meta.status().failed)),
         Ask::Portal => Ok(Answer::Portal(member.portals.own.address.clone())),
         Ask::Space => space::of_disks(member).await.map(Answer::Space),
@@ -122,7 +123,7 @@ async fn remains(member: &Member, volume: VolumeId, replica: ReplicaId) -> Resul
     }
 }
 
-fn remains_of(held: &VolumeReport) -> Remains {
+pub(crate) fn remains_of(held: &VolumeReport) -> Remains {
     let end = |lsn: Lsn| {
         let span = held.epochs.iter().rev().find(|span| span.first <= lsn);
         LogEnd { epoch: span.map_or(Epoch::ZERO, |span| span.epoch), lsn }

@@ -144,7 +144,8 @@ impl Scrubs {
         let old = held.iter().filter(|(volume, known)| {
             served.contains(volume)
                 && !asked.contains_key(volume)
-                && now_s.saturating_sub(known.at_s) >= every_s
+                // A date in the future comes from a wrong clock, and must not postpone the scrub.
+                && now_s.abs_diff(known.at_s) >= every_s
         });
         old.min_by_key(|(_, known)| known.at_s).map(|(volume, _)| *volume)
     }
@@ -317,7 +318,9 @@ mod tests {
         let next = |at| scrubs.take_next(&served, 3600, at);
         assert!(scrubs.follow(&served) && !scrubs.follow(&served));
         assert_eq!(next(now), None, "both were seen just now");
-        scrubs.set(old, |known| known.at_s -= 3600);
+        scrubs.set(old, |known| known.at_s = now_s() + 86_400);
+        assert_eq!(next(now), Some(old), "its date was written by a clock that was ahead");
+        scrubs.set(old, |known| known.at_s = now_s() - 3600);
         assert_eq!(next(now), Some(old));
         lock(&scrubs.asked).insert(old, now + REST);
         assert_eq!(next(now), None, "it rests, though it is due");

@@ -3,6 +3,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod clients;
+pub(crate) mod clocks;
 pub(crate) mod enrol;
 pub(crate) mod exposure;
 pub(crate) mod key_holders;
@@ -42,6 +43,7 @@ pub(crate) struct Security {
     pub(crate) audit: Audit,
     pub(crate) exposure: Exposure,
     certified: Certified,
+    steady: clocks::SteadyClock,
     keyring: Keyring,
     tries: Mutex<Tries>,
     file: PathBuf,
@@ -94,6 +96,7 @@ impl Security {
             audit: Audit::new(data.join(audit::DIR), me.name.clone()),
             exposure,
             certified: Certified::default(),
+            steady: clocks::SteadyClock::start(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
             tries: Mutex::default(),
             file: data.join(FILE),

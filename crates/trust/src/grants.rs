@@ -1,6 +1,6 @@
 //! What tokens and clients' certificates are good for. What is not listed is good for nothing.
 
-use crate::{Fingerprint, Refusal, Token};
+use crate::{Clocks, Fingerprint, Refusal, Token};
 use holdfast_types::VolumeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,7 @@ pub struct Grant {
     pub proof: Fingerprint,
     /// What it is good for.
     pub right: Right,
-    /// When it was made.
+    /// When it was made, or earlier: see [`Grants::safe_made_s`].
     pub made_s: u64,
     /// When it ends; `u64::MAX` is never.
     pub until_s: u64,
@@ -79,6 +79,19 @@ impl Grants {
         (fits && name.len() <= NAME_BYTES_MAX).then_some(()).ok_or_else(|| {
             Refusal::new("a name has 1 to 63 of a-z, A-Z, 0-9, '-', '_', '.' and '@', and begins with a letter or digit")
         })
+    }
+
+    /// The creation time to give a new grant called `name`.
+    ///
+    /// [`Self::add`] deletes or replaces grants that have expired by that time, and must keep doing so, because
+    /// released log entries depend on it. This returns the present time, lowered so far that no grant is lost
+    /// on the word of one clock.
+    #[must_use]
+    pub fn safe_made_s(&self, name: &str, clocks: Clocks) -> u64 {
+        let kept_until = self.0.values().map(|held| held.until_s.saturating_add(EXPIRED_KEPT_S));
+        let pruned_after = kept_until.filter(|at_s| *at_s >= clocks.confirmed_s);
+        let namesake = self.0.get(name).filter(|held| held.until_s > clocks.plausible_s);
+        pruned_after.chain(namesake.map(|held| held.until_s - 1)).fold(clocks.now_s, u64::min)
     }
 
     /// Adds one, and forgets those that expired long before.

@@ -5,6 +5,7 @@
 //! an argument, in seconds since 1970.
 
 mod certificate;
+mod clocks;
 mod grants;
 mod key;
 mod roll;
@@ -14,6 +15,7 @@ mod verify;
 mod wallet;
 
 pub use certificate::{Authority, ClientFiles, SERVER_NAME, SKEW_MAX_S};
+pub use clocks::Clocks;
 pub use grants::{Grant, Grants, Right};
 pub use key::{Fingerprint, PrivateKey};
 pub use roll::{Roll, RollChange, Step};

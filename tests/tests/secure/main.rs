@@ -4,6 +4,7 @@
 
 mod api;
 mod audit;
+mod clocks;
 mod encrypted;
 mod habits;
 mod limits;

@@ -31,7 +31,10 @@ pub(crate) async fn run(
         skipped = 0;
         // Others may have happened at the same time: those that are known are left out.
         seen.append(&mut events);
-        let since_ms = seen.last().map_or(0, |event| event.at_ms.saturating_sub(CLOCKS_MS));
+        // One event from a clock that was ahead must not hide all later ones.
+        let now_ms = holdfast_trust::now_s() * 1000;
+        let latest_ms = seen.iter().map(|event| event.at_ms.min(now_ms)).max().unwrap_or(0);
+        let since_ms = latest_ms.saturating_sub(CLOCKS_MS);
         seen.retain(|event| event.at_ms >= since_ms);
         tokio::time::sleep(ASK_EVERY).await;
         events = client.events(since_ms).await?;

@@ -59,6 +59,8 @@ pub(crate) enum Ask {
     Unwraps { volume: VolumeId, wrapped: String },
     /// Does this node enforce [reader tags](crate::readers)? Earlier releases cannot decode the question.
     Readers,
+    /// What does your wall clock read? Earlier releases answer that they do not understand.
+    Clock,
 }
 
 /// An answer.
@@ -98,6 +100,8 @@ pub(crate) enum Answer {
     Exposure(Vec<String>),
     /// To [`Ask::Audit`].
     Audit(Vec<AuditEntry>),
+    /// To [`Ask::Clock`]: seconds since 1970.
+    Clock(u64),
 }
 
 /// A replica of a volume that the catalogue does not know.

@@ -19,7 +19,7 @@ const OWN_DISK: &str = "disk";
 
 /// A disk, and what is on it.
 pub(super) struct Found {
-    disk: FoundDisk,
+    pub(super) disk: FoundDisk,
     /// Replicas that may have lost what they acknowledged, or were being filled.
     doubtful: Vec<LeftReplica>,
 }
@@ -144,6 +144,10 @@ fn compared(
     match &held.memo {
         Some(memo) if memo.rank() > known => Some(format!(
             "volume {name} has had other replicas since; the catalogue takes that over from the one on this node"
+        )),
+        _ if volume.set.all().all(|copy| copy.replica != held.replica) => Some(format!(
+            "volume {name}: the catalogue does not list the replica on this node, which may be outdated; it is kept \
+             until the listed replicas are back, and `holdfast volume recover {name}` offers it if they are lost"
         )),
         Some(_) if export.log_index == 0 => {
             let nodes = held.memo.as_ref().map(|memo| memo.nodes.join(", ")).unwrap_or_default();

@@ -1,7 +1,10 @@
 //! Tokens and clients: made, listed, revoked.
 
 use super::{failure, guard, text_of};
-use crate::{member::Member, security};
+use crate::{
+    member::Member,
+    security::{self, clocks},
+};
 use holdfast_api::{
     GrantKind,
     types::{
@@ -10,7 +13,7 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::{Catalogue, Command, Phase, SecurityChange};
-use holdfast_trust::{Grant, Grants, Refusal, Right, Token, now_s};
+use holdfast_trust::{Clocks, Grant, Grants, Refusal, Right, Token, now_s};
 use holdfast_types::VolumeId;
 
 /// Time enough to start some nodes.
@@ -68,10 +71,9 @@ fn internal(cause: Refusal) -> ErrorBody {
     ErrorBody::new(ErrorCode::Internal, cause, "")
 }
 
-/// From when until when.
-fn span(lasts_s: u64) -> (u64, u64) {
-    let now_s = now_s();
-    (now_s, if lasts_s == 0 { u64::MAX } else { now_s.saturating_add(lasts_s) })
+/// When a new grant expires; a duration of 0 means never.
+fn until_s(clocks: Clocks, lasts_s: u64) -> u64 {
+    if lasts_s == 0 { u64::MAX } else { clocks.now_s.saturating_add(lasts_s) }
 }
 
 /// Returns when every node that answers goes by it.
@@ -108,17 +110,20 @@ pub(super) async fn create_token(
         (Role::Operator, None) => Right::Operator,
         (Role::Viewer, None) => Right::Viewer,
     };
-    let (made_s, until_s) = match (create.role, create.lasts_s) {
-        (Role::Join, None) => span(JOIN_LASTS_S),
+    let lasts_s = match (create.role, create.lasts_s) {
+        (Role::Join, None) => JOIN_LASTS_S,
         (Role::Join, Some(lasts_s)) if !(1..=LASTS_S).contains(&lasts_s) => {
             return Err(invalid("a token for joining expires, after 365 days at most"));
         }
-        (_, lasts_s) => span(lasts_s.unwrap_or(LASTS_S)),
+        (_, lasts_s) => lasts_s.unwrap_or(LASTS_S),
     };
     let token = Token::generate(authority).map_err(internal)?;
     let proof = token.fingerprint();
     let name =
         create.name.unwrap_or_else(|| format!("{}-{:.8}", create.role.as_str(), proof.to_string()));
+    let clocks = clocks::read(member).await;
+    let made_s = member.catalogue().grants().safe_made_s(&name, clocks);
+    let until_s = until_s(clocks, lasts_s);
     let grant = add(member, name, Grant { proof, right, made_s, until_s, generation }).await?;
     Ok(NewToken { grant, token: Secret(token.reveal()) })
 }
@@ -133,7 +138,9 @@ pub(super) async fn create_client(
     let volumes = create.volumes.iter().map(|name| failure::volume(member, name).map(|it| it.id));
     let right =
         Right::Open { volumes: volumes.collect::<Result<_, _>>()?, read_only: create.read_only };
-    let (made_s, until_s) = span(create.lasts_s.unwrap_or(LASTS_S));
+    let clocks = clocks::read(member).await;
+    let made_s = member.catalogue().grants().safe_made_s(&create.name, clocks);
+    let until_s = until_s(clocks, create.lasts_s.unwrap_or(LASTS_S));
     let files = member
         .security
         .gate

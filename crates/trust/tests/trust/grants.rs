@@ -2,7 +2,7 @@
 
 use crate::NOW;
 use holdfast_trust::{
-    FAILURES_MAX, FAILURES_SPAN_S, Fingerprint, Grant, Grants, Right, Token, Tries, redact,
+    Clocks, FAILURES_MAX, FAILURES_SPAN_S, Fingerprint, Grant, Grants, Right, Token, Tries, redact,
 };
 
 fn token() -> Token {
@@ -36,6 +36,31 @@ fn a_token_is_good_until_it_expires_or_is_revoked_and_is_no_certificate() {
     assert!(grants.of_token(&token(), NOW).is_err() && grants.of_client(proof, NOW).is_err());
     grants.revoke("a");
     assert!(grants.of_token(&mine, NOW).unwrap_err().0.contains("revoked"));
+}
+
+#[test]
+fn one_wrong_clock_neither_prunes_nor_replaces_a_grant() {
+    const YEARS: u64 = 2 * 365 * 86_400;
+    let (ahead, behind, proof) = (NOW + YEARS, NOW - YEARS, token().fingerprint());
+    let old = Grant { proof, right: Right::Admin, made_s: NOW, until_s: NOW + 9, generation: 1 };
+    let survives = |name, clocks| {
+        let mut grants = Grants::default();
+        grants.add("old", &old).unwrap();
+        let made_s = grants.safe_made_s(name, clocks);
+        let added = grants.add(name, &Grant { made_s, until_s: u64::MAX, ..old.clone() });
+        assert!(added.is_ok() || name == "old");
+        grants.iter().any(|(_, grant)| *grant == old)
+    };
+    for name in ["new", "old"] {
+        for others in [vec![], vec![NOW], vec![NOW, NOW], vec![ahead, NOW, NOW]] {
+            assert!(survives(name, Clocks::new(ahead, NOW, others)));
+        }
+        assert!(survives(name, Clocks::new(NOW, NOW, vec![ahead])));
+        assert!(!survives(name, Clocks::new(ahead, ahead, vec![ahead])), "the time has passed");
+    }
+    let alone = Clocks::new(ahead, ahead, vec![]);
+    assert!(survives("new", alone) && !survives("old", alone));
+    assert_eq!(Clocks::new(behind, behind, vec![NOW, NOW]).now_s, NOW);
 }
 
 #[test]
