@@ -27,8 +27,8 @@ mod tag;
 pub use answer::{Outcome, Rejected};
 pub use catalogue::{
     Attachment, Carrier, Catalogue, Disk, Doubt, Dropped, Duty, Expected, FillLimits, Fullness,
-    Member, Node, Phase, PlaceRules, Rebalance, ReplicaMove, ReplicaSet, SecurityChange, Tenure,
-    Volume, VolumeChange, Zones,
+    Member, Node, Phase, PlaceRules, Rebalance, ReplicaMove, ReplicaSet, ReplicaState, Retain,
+    SecurityChange, Tenure, Volume, VolumeChange, Zones,
 };
 pub use command::Command;
 pub use export::{Export, ExportError};

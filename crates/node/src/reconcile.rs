@@ -4,6 +4,7 @@
 mod anew;
 mod history;
 mod memory;
+mod retire;
 
 use crate::{
     NodeError,
@@ -12,7 +13,7 @@ use crate::{
     register::{declare_tags, register},
 };
 use holdfast_engine::runtime::ShardStatus;
-use holdfast_meta::{Catalogue, Command, Dropped, Lineage, Outcome, Phase, ProposeError, Volume};
+use holdfast_meta::{Catalogue, Command, Lineage, Outcome, Phase, ProposeError, Volume};
 use holdfast_replica::{NewVolume, VolumeReport};
 use holdfast_types::{DiskId, Epoch, NodeId, ReplicaId, VolumeId};
 use memory::Reminded;
@@ -42,6 +43,9 @@ pub(crate) struct Reconciler {
     failed: BTreeSet<DiskId>,
     /// What waits for a checkpoint of a damaged disk, which may take long: the loop does not.
     healing: BTreeMap<ReplicaId, AbortHandle>,
+    /// The task that deletes retired replicas, for each disk that has one.
+    retiring: BTreeMap<DiskId, AbortHandle>,
+    reported: retire::Reported,
     tasks: JoinSet<()>,
     registered: watch::Sender<bool>,
     /// What a catalogue in doubt was told.
@@ -62,6 +66,8 @@ impl Reconciler {
             suspect,
             failed,
             healing,
+            retiring: BTreeMap::new(),
+            reported: retire::Reported::default(),
             tasks,
             registered,
             reminded: Reminded::default(),
@@ -116,11 +122,7 @@ impl Reconciler {
         let mut open = self.follow_promises(&status).await?;
         open = open && self.remember(catalogue, &status).await;
         let me = self.member.me.id;
-        // First, since another copy of the same volume may take its place.
-        for dropped in catalogue.dropped().filter(|dropped| dropped.copy.node == me) {
-            open = open && self.remove_dropped(dropped, &status).await;
-        }
-        open = open && self.remove_revenants(catalogue, &status).await;
+        self.retire(catalogue, &status);
         // What the catalogue says of a volume in doubt may be of the past.
         for volume in catalogue.volumes().filter(|volume| catalogue.doubt(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
@@ -247,6 +249,8 @@ impl Reconciler {
                 true
             }
             Phase::Active if disk.failure.is_some() => true,
+            // A retired replica of the volume still occupies this disk.
+            Phase::Active if held.is_some() && !here => true,
             Phase::Active => {
                 if !here {
                     match self.awaits(volume, copy).await {
@@ -274,50 +278,6 @@ impl Reconciler {
                 self.tell(Command::ReplicaGone { volume: volume_id, replica }).await
             }
         }
-    }
-
-    /// Deletes a replica that left its volume, if its disk is here. Whether the metadata group
-    /// answered, or was not needed.
-    async fn remove_dropped(&mut self, dropped: &Dropped, status: &ShardStatus) -> bool {
-        let Dropped { volume, copy } = *dropped;
-        let disk = status.disks.iter().find(|disk| disk.disk == copy.disk);
-        let Some(disk) = disk.filter(|disk| disk.failure.is_none()) else { return true };
-        let held = disk.replicas.iter().find(|held| held.replica == copy.replica);
-        if held.is_some_and(|held| held.suspect) {
-            self.discard(copy.disk, volume, copy.replica);
-            return true;
-        }
-        if held.is_some() {
-            if let Err(error) = self.member.shard.delete_replica(copy.disk, volume).await {
-                // An engine here may have it still; it hears of this, too.
-                tracing::debug!(%volume, replica = %copy.replica, %error, "cannot delete a replica yet");
-                return true;
-            }
-            tracing::info!(%volume, replica = %copy.replica, disk = %copy.disk, "replica deleted: others are in its place");
-        }
-        self.tell(Command::ReplicaGone { volume, replica: copy.replica }).await
-    }
-
-    /// See [`Catalogue::revenant`]. Whether the metadata group answered, or was not needed.
-    async fn remove_revenants(&mut self, catalogue: &Catalogue, status: &ShardStatus) -> bool {
-        let me = self.member.me.id;
-        let found = |catalogue: &Catalogue| -> Vec<Dropped> {
-            let on_disks = status.disks.iter().filter(|disk| disk.failure.is_none());
-            let held = on_disks.flat_map(|disk| disk.replicas.iter().map(|held| (disk.disk, held)));
-            held.filter_map(|(disk, held)| {
-                catalogue.revenant(disk, (held.volume, held.replica), held.suspect)
-            })
-            .filter(|revenant| revenant.copy.node == me)
-            .collect()
-        };
-        if found(catalogue).is_empty() {
-            return true;
-        }
-        let mut open = self.member.meta.read_barrier(PROPOSE_MAX).await.is_ok();
-        for revenant in found(&self.member.catalogue()) {
-            open = open && self.remove_dropped(&revenant, status).await;
-        }
-        open
     }
 
     /// Whether the replica is still to be created, as of now: what this node has of the

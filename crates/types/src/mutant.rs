@@ -126,6 +126,8 @@ pub enum Mutant {
     AnswersAfterHandOver,
     /// Replicas of the history before data was declared lost stay with the volume. Breaks I7.
     OldHistoryLetIn,
+    /// A superseded replica is deleted without asking whether its successors still exist. Breaks I13.
+    DeletesWithoutEvidence,
     /// A replica that is to move leaves its set before another counts in its place. Breaks I11.
     LeavesBeforeOther,
     /// Replicas move for the sake of use also where that makes nothing better. Breaks liveness.
@@ -206,6 +208,7 @@ impl Mutant {
         Self::OvertakenPlanAccepted,
         Self::AnswersAfterHandOver,
         Self::OldHistoryLetIn,
+        Self::DeletesWithoutEvidence,
         Self::LeavesBeforeOther,
         Self::MovesForNothing,
         Self::ScrubTrustsRepair,

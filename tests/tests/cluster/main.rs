@@ -10,6 +10,7 @@ mod clients;
 mod corrupt;
 mod forgotten;
 mod heal;
+mod last_copy;
 mod late;
 mod lost_map;
 mod metadata;

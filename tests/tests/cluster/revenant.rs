@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     let mut cp = Command::new("cp");
     assert!(cp.args(["-aT", "--sparse=always"]).arg(from).arg(to).status().unwrap().success());
 }

@@ -16,7 +16,7 @@ pub struct Recovery {
     pub reason: String,
     /// The id of the replica that goes furthest, of those that the volume could go on from.
     pub best: Option<String>,
-    /// Its replicas: members first, then learners.
+    /// Its replicas: members first, then learners, then unlisted ones.
     pub replicas: Vec<RemainingReplica>,
 }
 
@@ -29,8 +29,11 @@ pub struct RemainingReplica {
     pub node: String,
     /// The id of its disk.
     pub disk: String,
-    /// Counts for quorums; otherwise it is a learner.
+    /// Counts for quorums; otherwise it is a learner, or unlisted.
     pub voter: bool,
+    /// The replica is on a disk, but the volume no longer lists it. It is usually outdated.
+    #[serde(default)]
+    pub unlisted: bool,
     /// Why nothing is known of it; none when its node says what it holds.
     pub error: Option<String>,
     /// The epoch of the last record that it holds.

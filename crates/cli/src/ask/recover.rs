@@ -35,9 +35,14 @@ fn table(recovery: &Recovery) -> String {
     let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
     for replica in &recovery.replicas {
         let log = replica.log_whole.map(|whole| if whole { "whole" } else { "damaged" });
+        let role = match (replica.voter, replica.unlisted) {
+            (true, _) => "yes",
+            (false, false) => "learner",
+            (false, true) => "unlisted",
+        };
         table.row([
             replica.node.clone(),
-            if replica.voter { "yes" } else { "learner" }.to_owned(),
+            role.to_owned(),
             if replica.error.is_none() { "yes" } else { "no" }.to_owned(),
             number(replica.last_epoch),
             number(replica.last_lsn),
@@ -55,12 +60,14 @@ fn table(recovery: &Recovery) -> String {
     }
     let best = recovery.best.as_ref().filter(|_| recovery.needed);
     if let Some(best) = recovery.replicas.iter().find(|replica| Some(&replica.id) == best) {
+        let on_node = recovery.replicas.iter().filter(|replica| replica.node == best.node);
+        let from = if on_node.count() == 1 { &best.node } else { &best.id };
         let _ = writeln!(
             out,
             "\nNothing was changed. When what is away comes back, nothing is lost. If it is gone for good, go on from the \
              replica that\ngoes furthest; all others are given up, also when they come back:\n\n  \
              holdfast volume recover {} --accept-data-loss --from {}",
-            recovery.volume, best.node
+            recovery.volume, from
         );
     }
     out
@@ -89,6 +96,7 @@ mod tests {
             node: node.to_owned(),
             disk: "d".to_owned(),
             voter: true,
+            unlisted: false,
             error: error.map(str::to_owned),
             last_epoch: known,
             last_lsn: known,

@@ -2,17 +2,76 @@
 //!
 //! Everything that binds engines and replicas changes in one step: the history, the epoch, and the
 //! generation of a set of that one member. Whatever was decided or granted before is void. What the volume
-//! had beside it is given up like other dropped replicas: it is deleted when its node comes back, and until
+//! had beside it is given up like other dropped replicas: it is deleted once the new history is on disk, and until
 //! then no engine asks it, and it would refuse the new history.
 
-use super::{Catalogue, Dropped, ReplicaSet, limits::DROPPED_MAX, limits::check_room};
-use crate::{Outcome, Rejected};
+use super::{
+    Catalogue, Dropped, Member, ReplicaSet, Volume, limits::DROPPED_MAX, limits::check_room,
+};
+use crate::{Command, Memo, Outcome, Rejected, Reminder};
 use holdfast_types::{
     Epoch, Generation, HistoryId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
 };
 
 impl Catalogue {
+    /// The commands that recover `volume` from the replica `from`, to be proposed in order. A replica that the
+    /// volume does not list is listed as a learner first. Only released commands are used, because the lost nodes
+    /// can never confirm that they understand a new one.
+    ///
+    /// # Errors
+    /// This catalogue would reject one of the commands.
+    pub fn recovery_steps(
+        &self,
+        volume: VolumeId,
+        from: Member,
+        history: HistoryId,
+    ) -> Result<Vec<Command>, Rejected> {
+        let (mut after, replica) = (self.clone(), from.replica);
+        let mut steps = Vec::new();
+        if self.dropped().any(|dropped| dropped.copy.replica == replica) {
+            steps.push(Command::ReplicaGone { volume, replica });
+        }
+        let held = after.active(volume)?;
+        if held.set.all().all(|copy| copy.replica != replica) {
+            steps.extend(self.relist(held, from)?);
+        }
+        for step in &steps {
+            after.apply(step)?;
+        }
+        let held = after.active(volume)?;
+        let (epoch, generation) = (held.epoch, held.set.generation);
+        let recover = Command::RecoverVolume { volume, epoch, generation, replica, history };
+        after.apply(&recover)?;
+        steps.push(recover);
+        Ok(steps)
+    }
+
+    /// The commands that make an existing, unlisted replica a ready learner.
+    fn relist(&self, held: &Volume, member: Member) -> Result<Vec<Command>, Rejected> {
+        let (volume, replica, mut generation) = (held.id, member.replica, held.set.generation);
+        if let Some(doubt) = self.doubt(volume) {
+            // The set of an unconfirmed volume changes only when a replica reports a later one.
+            let disk = self.disk(member.disk).ok_or(Rejected::NoDisk(member.disk))?.clone();
+            let mut later = held.clone();
+            later.set.generation = generation.next();
+            later.set.learners.push(member);
+            let (history, promised) = (held.history, Epoch::ZERO);
+            let memo = Memo::of(self, &later, doubt.lineage);
+            let said = Reminder { volume, replica, history, promised, blocks: 0, memo };
+            return Ok(vec![Command::Remind { disk, replicas: vec![said] }]);
+        }
+        // A node holds one listed replica of a volume, and the recovery gives up all others anyway.
+        let mut steps = Vec::new();
+        for beside in held.set.learners.iter().filter(|copy| copy.node == member.node) {
+            steps.push(Command::DropReplica { volume, generation, replica: beside.replica });
+            generation = generation.next();
+        }
+        steps.push(Command::AddReplica { volume, generation, member });
+        steps.push(Command::ReplicaReady { volume, replica });
+        Ok(steps)
+    }
+
     pub(super) fn recover_volume(
         &mut self,
         volume: VolumeId,

@@ -7,6 +7,7 @@ mod expected;
 mod moved;
 mod places;
 mod recover;
+mod retired;
 mod routes;
 mod tenures;
 mod uses;

@@ -7,6 +7,7 @@ use super::{
 use crate::{
     member::{Member, PROPOSE_MAX},
     node::name_of,
+    peer::LocalReplica,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, RecoverVolume, Recovery, RemainingReplica};
 use holdfast_meta::{Command, ProposeError, Rejected, Volume};
@@ -26,13 +27,14 @@ pub(super) async fn show(member: &Member, name: &str) -> Result<Recovery, ErrorB
     let volume = failure::volume(member, name)?;
     let copies = look(member, &volume).await;
     let verdict = judge(member, &volume, &copies);
-    let shown = |(copy, at): (&Remnant, &holdfast_meta::Member)| {
+    let shown = |copy: &Remnant| {
         let found = copy.found.as_ref().ok();
         RemainingReplica {
-            id: copy.replica.to_string(),
+            id: copy.at.replica.to_string(),
             node: copy.node.clone(),
-            disk: at.disk.to_string(),
+            disk: copy.at.disk.to_string(),
             voter: copy.voter,
+            unlisted: !copy.listed,
             error: copy.found.as_ref().err().cloned(),
             last_epoch: found.map(|found| found.last.epoch.get()),
             last_lsn: found.map(|found| found.last.lsn.get()),
@@ -48,8 +50,8 @@ pub(super) async fn show(member: &Member, name: &str) -> Result<Recovery, ErrorB
         volume: name.to_owned(),
         needed: matches!(verdict, Verdict::Lost(_)),
         reason: verdict.reason().to_owned(),
-        best: remains::best(&copies).map(|best| best.replica.to_string()),
-        replicas: copies.iter().zip(volume.set.all()).map(shown).collect(),
+        best: remains::best(&copies).map(|best| best.at.replica.to_string()),
+        replicas: copies.iter().map(shown).collect(),
     })
 }
 
@@ -71,29 +73,22 @@ pub(super) async fn recover(
     loop {
         let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
         barrier.map_err(|error| failure::refused(member, error))?;
+        // The commands are void if the volume changes after this snapshot.
+        let catalogue = member.catalogue();
         let volume = failure::volume(member, name)?;
         let copies = look(member, &volume).await;
         let engine = engine(member, &volume).await;
         let verdict = judge(member, &volume, &copies);
         let kept = choose(member, engine, (&verdict, &copies), &recover.from)?;
-        let command = Command::RecoverVolume {
-            volume: volume.id,
-            epoch: volume.epoch,
-            generation: volume.set.generation,
-            replica: kept.replica,
-            history,
-        };
+        let steps = catalogue.recovery_steps(volume.id, kept.at, history);
+        let steps = steps.map_err(|rejected| impossible(member, kept, rejected))?;
         looks += 1;
-        match member.propose(command).await {
-            Ok(_) => {
+        match propose_all(member, steps).await {
+            Ok(()) => {
                 let said = in_words(kept, &copies);
                 member.events.note(format!("volume {name}: data was declared lost; {said}"));
-                tracing::warn!(volume = %volume.id, name, replica = %kept.replica, %history, "data was declared lost; {said}");
-                let at = volume.set.all().find(|copy| copy.replica == kept.replica);
-                let begun = match at {
-                    Some(at) => wait_begun(member, &volume, at, history).await,
-                    None => true,
-                };
+                tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "data was declared lost; {said}");
+                let begun = wait_begun(member, &volume, &kept.at, history).await;
                 let mut notice = said;
                 if !begun {
                     notice += "; its node has not taken that up yet";
@@ -115,24 +110,55 @@ pub(super) async fn recover(
     }
 }
 
-/// Asks all nodes that have a replica, members first.
-async fn look(member: &Member, volume: &Volume) -> Vec<Remnant> {
-    let mut asked = JoinSet::new();
-    for (at, copy) in volume.set.all().copied().enumerate() {
-        let (member, id) = (member.clone(), volume.id);
-        asked.spawn(async move { (at, member.remains(copy.node, id, copy.replica).await) });
+async fn propose_all(member: &Member, commands: Vec<Command>) -> Result<(), ProposeError> {
+    for command in commands {
+        member.propose(command).await?;
     }
-    let mut found: Vec<_> = volume
-        .set
-        .all()
-        .enumerate()
-        .map(|(at, copy)| Remnant {
-            replica: copy.replica,
-            node: name_of(member, copy.node),
-            voter: at < volume.set.members.len(),
+    Ok(())
+}
+
+fn impossible(member: &Member, kept: &Remnant, rejected: Rejected) -> ErrorBody {
+    match rejected {
+        Rejected::Members(cause) if !kept.listed => ErrorBody::new(
+            ErrorCode::Conflict,
+            format!("the replica on {} cannot be listed again: {cause}", kept.node),
+            "move its disk to a node that has no replica of the volume (holdfast disk add --take-over)",
+        ),
+        other => failure::refused(member, ProposeError::Rejected(other)),
+    }
+}
+
+/// Replicas of the volume that nodes have on their disks although its set does not list them.
+async fn unlisted(member: &Member, volume: &Volume) -> Vec<holdfast_meta::Member> {
+    let (reports, catalogue) = (member.reports().await, member.catalogue());
+    let mut found = Vec::new();
+    for (node, report) in reports {
+        for LocalReplica { volume: of, replica, disk, .. } in report.replicas {
+            // A node may still have a stale copy of a disk that another node has taken over.
+            let is_owner = catalogue.disk(disk).is_some_and(|known| known.node == node);
+            if of == volume.id && is_owner && volume.set.all().all(|copy| copy.replica != replica) {
+                found.push(holdfast_meta::Member { replica, node, disk, ready: true });
+            }
+        }
+    }
+    found
+}
+
+/// Asks for the state of every replica: members first, then learners, then unlisted ones.
+async fn look(member: &Member, volume: &Volume) -> Vec<Remnant> {
+    let all = volume.set.all().copied().chain(unlisted(member, volume).await);
+    let (mut asked, mut found) = (JoinSet::new(), Vec::new());
+    for (index, at) in all.enumerate() {
+        found.push(Remnant {
+            at,
+            node: name_of(member, at.node),
+            voter: index < volume.set.members.len(),
+            listed: index < volume.set.all().count(),
             found: Err("its node did not answer".to_owned()),
-        })
-        .collect();
+        });
+        let (member, id) = (member.clone(), volume.id);
+        asked.spawn(async move { (index, member.remains(at.node, id, at.replica).await) });
+    }
     while let Some(answered) = asked.join_next().await {
         // A question that panicked is one that was not answered.
         if let Ok((at, remains)) = answered {
@@ -151,9 +177,19 @@ fn judge(member: &Member, volume: &Volume, copies: &[Remnant]) -> Verdict {
             "no replica remembers how many there were: there may be others that went further";
         return Verdict::Lost(reason.to_owned());
     }
+    // One of two members has every committed write, but cannot confirm that the set is the latest.
+    let answered = copies.iter().filter(|copy| copy.voter && copy.found.is_ok()).count();
+    let members = volume.set.members.len();
+    if 2 * answered <= members {
+        return Verdict::Lost(format!(
+            "{answered} of {members} voting replicas answer, and a majority has to confirm the replica set after \
+             the cluster's recovery"
+        ));
+    }
     // All have been asked, and too few vouch for the set that the catalogue has.
-    match copies.iter().all(|copy| copy.found.is_ok()) {
-        true if doubt.heard.len() < copies.len() => Verdict::Lost(
+    let listed = || copies.iter().filter(|copy| copy.listed);
+    match listed().all(|copy| copy.found.is_ok()) {
+        true if !listed().all(|copy| doubt.heard.contains(&copy.at.replica)) => Verdict::Lost(
             "the volume was used after the copy of the catalogue was made, and its replicas do not remember where \
              else it was"
                 .to_owned(),

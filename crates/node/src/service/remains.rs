@@ -2,15 +2,18 @@
 //! would be missing then. Decides; asks nobody.
 
 use crate::peer::{LogEnd, Remains};
-use holdfast_types::{Lsn, ReplicaId};
+use holdfast_meta::Member;
+use holdfast_types::Lsn;
 
 /// One replica of a volume, and what its node says that there is in it.
 #[derive(Clone, Debug)]
 pub(super) struct Remnant {
-    pub(super) replica: ReplicaId,
+    pub(super) at: Member,
     /// The name of its node.
     pub(super) node: String,
     pub(super) voter: bool,
+    /// Whether the volume's replica set lists it, as a member or as a learner.
+    pub(super) listed: bool,
     pub(super) found: Result<Remains, String>,
 }
 
@@ -67,8 +70,11 @@ pub(super) fn best(copies: &[Remnant]) -> Option<&Remnant> {
 pub(super) fn loss(copy: &Remnant, copies: &[Remnant]) -> Option<String> {
     let stays = copy.stays()?;
     let after = |lsn: Lsn| format!("records {} to {lsn}", stays.lsn.next());
-    let all = || copies.iter().filter_map(|other| Some((other, other.found.as_ref().ok()?)));
-    let committed = all().map(|(_, found)| found.commit).max().filter(|lsn| *lsn > stays.lsn);
+    // An unlisted replica may be of a history that was given up, whose LSNs are not comparable.
+    let history = copy.found.as_ref().ok()?.history;
+    let all = copies.iter().filter_map(|other| other.found.as_ref().ok());
+    let commits = all.filter(|found| found.history == history).map(|found| found.commit);
+    let committed = commits.max().filter(|lsn| *lsn > stays.lsn);
     let mut lost = Vec::new();
     if let Some(committed) = committed {
         lost.push(format!("{}, which were committed", after(committed)));
@@ -91,7 +97,7 @@ pub(super) fn loss(copy: &Remnant, copies: &[Remnant]) -> Option<String> {
 
 /// The replica that somebody means by its id or the name of its node.
 pub(super) fn named<'a>(copies: &'a [Remnant], text: &str) -> Result<&'a Remnant, String> {
-    let by_id = |copy: &&Remnant| copy.replica.to_string() == text;
+    let by_id = |copy: &&Remnant| copy.at.replica.to_string() == text;
     if let Some(copy) = copies.iter().find(by_id) {
         return Ok(copy);
     }
@@ -106,7 +112,7 @@ pub(super) fn named<'a>(copies: &'a [Remnant], text: &str) -> Result<&'a Remnant
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_types::{Epoch, HistoryId};
+    use holdfast_types::{DiskId, Epoch, HistoryId, NodeId, ReplicaId};
 
     fn end(epoch: u64, lsn: u64) -> LogEnd {
         LogEnd { epoch: Epoch::new(epoch), lsn: Lsn::new(lsn) }
@@ -120,7 +126,9 @@ mod tests {
 
     fn copy(n: u128, voter: bool, found: Option<Remains>) -> Remnant {
         let found = found.ok_or_else(|| "away".to_owned());
-        Remnant { replica: ReplicaId::from_u128(n), node: format!("node{n}"), voter, found }
+        let (node, disk) = (NodeId::from_u128(n), DiskId::from_u128(n));
+        let at = Member { replica: ReplicaId::from_u128(n), node, disk, ready: true };
+        Remnant { at, node: format!("node{n}"), voter, listed: true, found }
     }
 
     /// So many members, of which the first few answer.
@@ -183,9 +191,9 @@ mod tests {
     #[test]
     fn a_replica_is_named_by_its_id_or_by_its_node_alone() {
         let mut all = vec![copy(1, true, None), copy(2, true, None)];
-        let id = all[1].replica.to_string();
+        let id = all[1].at.replica.to_string();
         assert_eq!(named(&all, &id).unwrap().node, "node2");
-        assert_eq!(named(&all, "node1").unwrap().replica, all[0].replica);
+        assert_eq!(named(&all, "node1").unwrap().at, all[0].at);
         assert!(named(&all, "node3").unwrap_err().contains("no replica node3"));
         all[1].node = "node1".to_owned();
         assert!(named(&all, "node1").unwrap_err().contains("several"));

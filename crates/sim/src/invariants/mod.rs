@@ -4,6 +4,7 @@
 pub mod i10_bounded;
 pub mod i11_moves_keep_copies;
 pub mod i12_only_ciphertext;
+pub mod i13_last_copy_is_kept;
 pub mod i1_one_writer;
 pub mod i2_log_matching;
 pub mod i3_commit_is_forever;
@@ -44,6 +45,8 @@ pub enum Invariant {
     I11MovesKeepCopies,
     /// Replicas of an encrypted volume get ciphertext only, each block under a nonce of its own.
     I12OnlyCiphertext,
+    /// The last intact copy of committed data is never deleted.
+    I13LastCopyIsKept,
     /// Once nothing goes wrong any more, every volume is served and whole.
     Liveness,
 }
@@ -63,6 +66,7 @@ impl fmt::Display for Invariant {
             Self::I10Bounded => "I10 Bounded",
             Self::I11MovesKeepCopies => "I11 Moves keep copies",
             Self::I12OnlyCiphertext => "I12 Only ciphertext",
+            Self::I13LastCopyIsKept => "I13 Last copy is kept",
             Self::Liveness => "Liveness",
         })
     }

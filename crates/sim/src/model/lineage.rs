@@ -249,17 +249,22 @@ impl Lineage {
         self.committed = end;
     }
 
-    /// Data was declared lost: of what was committed no more stays than the log that ends at `end` has.
-    pub fn give_up_beyond(&mut self, end: Point) {
-        let committed = self.committed;
-        let mut lsn = committed.lsn.min(end.lsn);
-        while self.epoch_at(committed, lsn) != self.epoch_at(end, lsn) {
+    /// The last committed record that the log ending at `end` holds.
+    #[must_use]
+    pub fn committed_in(&self, end: Point) -> Point {
+        let mut lsn = self.committed.lsn.min(end.lsn);
+        while self.epoch_at(self.committed, lsn) != self.epoch_at(end, lsn) {
             lsn = Lsn::new(lsn.get() - 1);
         }
-        let epoch = self.epoch_at(end, lsn).unwrap_or_default();
+        Point { lsn, epoch: self.epoch_at(end, lsn).unwrap_or_default() }
+    }
+
+    /// Data was declared lost: of what was committed no more stays than the log that ends at `end` has.
+    pub fn give_up_beyond(&mut self, end: Point) {
+        let stays = self.committed_in(end);
         self.committed = Point::default();
         self.blocks = vec![None; self.first_blocks];
-        self.commit(Point { lsn, epoch });
+        self.commit(stays);
     }
 
     /// Checksums of what every block holds, as of all that is committed; `None`: nothing.

@@ -6,7 +6,7 @@ use crate::{
         I1OneWriter, I2LogMatching, I3CommitIsForever, I4AckedMeansCommitted,
         I5NothingAcknowledgedIsLost, I6ReadsAreLinearizable, I7AppliedIsCommitted,
         I8PersistBeforePromise, I9NoSilentCorruption, I11MovesKeepCopies, I12OnlyCiphertext,
-        Liveness,
+        I13LastCopyIsKept, Liveness,
     },
     runs::Scenario,
 };
@@ -400,6 +400,13 @@ pub const HUNTS: &[Hunt] = &[
         places: &["crates/meta/src/catalogue/recover.rs", "replica/src/shelf/history.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
+    },
+    Hunt {
+        mutant: Mutant::DeletesWithoutEvidence,
+        what: "a superseded replica is deleted without asking whether its successors still exist",
+        places: &["crates/meta/src/catalogue/retired.rs"],
+        scenario: Scenario::Cluster,
+        breaks: I13LastCopyIsKept,
     },
     Hunt {
         mutant: Mutant::LeavesBeforeOther,

@@ -3,7 +3,7 @@
 
 use super::{
     What, World,
-    machine::{Machine, MachineState, Process},
+    machine::{Machine, MachineState},
     places::Places,
     shape::MS,
     watch::Held,
@@ -11,7 +11,7 @@ use super::{
 use crate::rng::SimRng;
 use holdfast_engine::core::{Link, StateName};
 use holdfast_meta::{
-    Catalogue, Command, Dropped, Duty, FillLimits, Member,
+    Catalogue, Command, Duty, FillLimits,
     caretaker::{Rules, Sight, plan},
 };
 use holdfast_types::{NodeId, ReplicaId};
@@ -210,57 +210,6 @@ impl World {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// What damage has brought back here, by the node's view and then by a read that cannot be old.
-    fn revenants(&self, node: usize, process: &Process) -> Vec<Dropped> {
-        let mut found = Vec::new();
-        if !self.reaches_metadata(node) || self.metadata.is_away() {
-            return found;
-        }
-        for (_, shelf) in process.core.shelves() {
-            found.extend(shelf.volumes().into_iter().filter_map(|held| {
-                let by = |catalogue: &Catalogue| {
-                    catalogue.revenant(shelf.disk_id(), (held.volume, held.replica), held.suspect)
-                };
-                by(&process.view).and_then(|_| by(self.metadata.catalogue()))
-            }));
-        }
-        found
-    }
-
-    /// Deletes replicas here that left their volumes.
-    pub(super) fn remove_dropped(&mut self, node: usize, process: &mut Process, me: NodeId) {
-        let view = Rc::clone(&process.view);
-        let here = |copy: &Member| copy.node == me;
-        let revenants = self.revenants(node, process);
-        for dropped in view.dropped().chain(&revenants).filter(|dropped| here(&dropped.copy)) {
-            let (volume, replica) = (dropped.volume, dropped.copy.replica);
-            let disk = dropped.copy.disk;
-            let shelf = process.core.shelves().find(|(_, shelf)| shelf.disk_id() == disk);
-            let Some((_, shelf)) = shelf.filter(|(_, shelf)| shelf.failure().is_none()) else {
-                continue;
-            };
-            let held = shelf.volume_report(volume).filter(|held| held.replica == replica);
-            let now_ms = self.time_at(node).boot_ms;
-            match held {
-                // Refused while an engine here has it, or it has begun already: tried again.
-                Some(held) if held.suspect => {
-                    self.backups.note_deleted(replica);
-                    drop(process.core.abandon_replica(disk, volume, replica));
-                }
-                Some(_) => {
-                    self.backups.note_deleted(replica);
-                    drop(process.core.delete_replica(disk, volume, now_ms));
-                }
-                None => {
-                    let command = Command::ReplicaGone { volume, replica };
-                    if !process.pending.values().any(|pending| pending.command == command) {
-                        self.ask(node, process, command, None);
-                    }
-                }
-            }
         }
     }
 }

@@ -41,6 +41,7 @@ mod reconcile;
 mod rejoin;
 mod relay;
 mod resort;
+mod retire;
 mod rot;
 mod scrub;
 mod sealed;

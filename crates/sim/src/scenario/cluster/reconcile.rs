@@ -342,7 +342,7 @@ impl World {
         let view = Rc::clone(&process.view);
         let me = self.machines[node].id;
         self.follow_routes(node, process);
-        self.remove_dropped(node, process, me);
+        self.delete_retired(node, process, me);
         for volume in view.volumes() {
             // What the catalogue says of a volume in doubt may be of the past.
             if self.remember(node, process, volume) {

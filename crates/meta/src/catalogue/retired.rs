@@ -1,0 +1,104 @@
+//! Decides when a replica that its volume no longer lists may be deleted (ADR 0042).
+//!
+//! The catalogue alone is not enough: it records that the replica was superseded, but the replicas that
+//! superseded it may have been lost since. So the node first asks the volume's members what they hold.
+
+use super::{Catalogue, Dropped, Phase};
+use holdfast_types::{
+    DiskId, HistoryId, Lsn, ReplicaId, VolumeId,
+    mutant::{self, Mutant},
+};
+
+/// The state of a replica, as its node has just read it from a working disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaState {
+    /// The replica that is described.
+    pub replica: ReplicaId,
+    /// The history that its log belongs to.
+    pub history: HistoryId,
+    /// The last record in its log.
+    pub last: Lsn,
+    /// The last record that it knows to be committed.
+    pub commit: Lsn,
+    /// Its log and map are undamaged, and it is not in the middle of a rebuild.
+    pub intact: bool,
+}
+
+/// Why a retired replica is not deleted yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Retain {
+    /// A volume recovery, or the correction of a restored catalogue, has listed it again.
+    #[error("the volume lists it again")]
+    Listed,
+    /// The replica set comes from a restored catalogue and may be outdated.
+    #[error("the volume's replica set has not been confirmed since the cluster was recovered")]
+    Unconfirmed,
+    /// No majority of the members is known to be intact.
+    #[error("only {intact} of the volume's {members} voting replicas are reachable and intact")]
+    NoQuorum {
+        /// Members that are intact and of the volume's history.
+        intact: usize,
+        /// The size of the replica set.
+        members: usize,
+    },
+    /// The catalogue is wrong about which replicas are current.
+    #[error("it holds committed writes that the volume's voting replicas lack")]
+    Ahead,
+}
+
+impl Catalogue {
+    /// Whether a replica found on `disk` is a candidate for deletion: it was dropped from its volume, or
+    /// it is a [`Self::revenant`]. [`Self::may_delete`] has the last word.
+    #[must_use]
+    pub fn retired(
+        &self,
+        disk: DiskId,
+        (volume, replica): (VolumeId, ReplicaId),
+        suspect: bool,
+    ) -> Option<Dropped> {
+        let dropped = self.dropped().find(|it| (it.copy.disk, it.copy.replica) == (disk, replica));
+        dropped.copied().or_else(|| self.revenant(disk, (volume, replica), suspect))
+    }
+
+    /// Whether the `retired` replica of `volume` may be deleted, given the state that `others` of its
+    /// replicas have just reported. The caller passes a read barrier after it has collected them.
+    ///
+    /// A majority of the members holds every committed write. Asking for more would block the rebuilds
+    /// that need the retired replica's place.
+    ///
+    /// # Errors
+    /// The reason to keep the replica.
+    pub fn may_delete(
+        &self,
+        volume: VolumeId,
+        retired: &ReplicaState,
+        others: &[ReplicaState],
+    ) -> Result<(), Retain> {
+        let Some(volume) = self.volume(volume).filter(|it| it.phase == Phase::Active) else {
+            // The user has deleted the volume.
+            return Ok(());
+        };
+        if volume.set.all().any(|copy| copy.replica == retired.replica) {
+            return Err(Retain::Listed);
+        }
+        if mutant::active(Mutant::DeletesWithoutEvidence) {
+            return Ok(());
+        }
+        if self.doubt(volume.id).is_some() {
+            return Err(Retain::Unconfirmed);
+        }
+        let members = &volume.set.members;
+        let intact: Vec<_> = members
+            .iter()
+            .filter_map(|member| others.iter().find(|state| state.replica == member.replica))
+            .filter(|state| state.intact && state.history == volume.history)
+            .collect();
+        if 2 * intact.len() <= members.len() {
+            return Err(Retain::NoQuorum { intact: intact.len(), members: members.len() });
+        }
+        // The user has given up the writes of an earlier history, and its LSNs are not comparable.
+        let is_ahead = retired.history == volume.history
+            && intact.iter().all(|state| state.last < retired.commit);
+        if is_ahead { Err(Retain::Ahead) } else { Ok(()) }
+    }
+}

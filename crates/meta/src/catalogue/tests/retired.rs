@@ -1,0 +1,60 @@
+//! Replicas that their volume no longer lists: when they are deleted, and recovery from them.
+
+use super::*;
+use crate::Lineage;
+
+const NEW: HistoryId = HistoryId::from_u128(10);
+
+/// `demo` on 1 and 2; replica 3 was dropped.
+fn superseded() -> Catalogue {
+    let mut catalogue = sample();
+    let generation = Generation::new(2);
+    let drop = Command::DropReplica { volume: VOLUME, generation, replica: replica(3) };
+    for command in [attach(1), grant(1, 0), change(1, 1, &[1, 2]), drop] {
+        catalogue.apply(&command).unwrap();
+    }
+    catalogue
+}
+
+fn state(n: u128, lsn: u64) -> ReplicaState {
+    let (history, lsn) = (HistoryId::from_u128(9), holdfast_types::Lsn::new(lsn));
+    ReplicaState { replica: replica(n), history, last: lsn, commit: lsn, intact: true }
+}
+
+#[test]
+fn a_retired_replica_is_deleted_only_while_a_majority_of_the_members_is_intact() {
+    let mut catalogue = superseded();
+    let (one, two, old) = (state(1, 8), state(2, 8), state(3, 5));
+    assert!(catalogue.retired(disk_id(3), (VOLUME, old.replica), false).is_some());
+    assert_eq!(catalogue.may_delete(VOLUME, &old, &[one, two]), Ok(()));
+    let damaged = ReplicaState { intact: false, ..two };
+    for no_proof in [one, old, damaged, ReplicaState { history: NEW, ..two }] {
+        let kept = Retain::NoQuorum { intact: 1, members: 2 };
+        assert_eq!(catalogue.may_delete(VOLUME, &old, &[one, no_proof]), Err(kept));
+    }
+    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 9), &[one, two]), Err(Retain::Ahead));
+    assert_eq!(catalogue.may_delete(VOLUME, &two, &[one, two]), Err(Retain::Listed));
+    let restored = catalogue.brought_back(Lineage::FIRST, Lineage(100));
+    assert_eq!(restored.may_delete(VOLUME, &old, &[one, two]), Err(Retain::Unconfirmed));
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+    assert_eq!(catalogue.may_delete(VOLUME, &old, &[]), Ok(()));
+}
+
+#[test]
+fn a_volume_is_recovered_from_a_dropped_or_unknown_replica() {
+    let restored = superseded().brought_back(Lineage::FIRST, Lineage(100));
+    for (mut before, kept) in
+        [(superseded(), 3), (superseded(), 4), (restored.clone(), 3), (restored, 4)]
+    {
+        before.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
+        let mut catalogue = before.clone();
+        for step in before.recovery_steps(VOLUME, member(kept), NEW).unwrap() {
+            catalogue.apply(&step).unwrap();
+        }
+        let now = catalogue.volume(VOLUME).unwrap();
+        assert_eq!((now.history, &now.set.members), (NEW, &vec![member(kept)]));
+        assert!(catalogue.doubt(VOLUME).is_none());
+        assert!(catalogue.dropped().all(|dropped| dropped.copy.replica != replica(kept)));
+    }
+}

@@ -1,0 +1,115 @@
+//! Nodes delete the replicas that their volumes no longer list. The shipping
+//! [`Catalogue::may_delete`] decides, and I13 checks each decision against the model.
+
+use super::{
+    World,
+    machine::{MachineState, Process},
+    watch::end_of,
+};
+use crate::invariants::i13_last_copy_is_kept;
+use holdfast_meta::{Catalogue, Command, Dropped, ReplicaState, Retain};
+use holdfast_replica::VolumeReport;
+use holdfast_types::{NodeId, VolumeId};
+
+impl World {
+    /// Deletes the retired replicas on a node, and reports those that are gone.
+    pub(super) fn delete_retired(&mut self, node: usize, process: &mut Process, me: NodeId) {
+        // The node decides behind a read barrier.
+        if !self.reaches_metadata(node) || self.metadata.is_away() || !self.is_of_this_group(node) {
+            return;
+        }
+        for retired in candidates(&process.view, process, me) {
+            let Dropped { volume, copy } = retired;
+            let shelf = process.core.shelves().find(|(_, shelf)| shelf.disk_id() == copy.disk);
+            let Some((_, shelf)) = shelf.filter(|(_, shelf)| shelf.failure().is_none()) else {
+                continue;
+            };
+            if let Some(held) = shelf.volume_report(volume).filter(|it| it.replica == copy.replica)
+            {
+                let now = self.metadata.catalogue();
+                if now.retired(copy.disk, (volume, copy.replica), held.suspect).is_none() {
+                    continue;
+                }
+                let answers = |peer: usize| {
+                    self.machines[peer].state == MachineState::Up
+                        && self.net.weather().connects(node, peer)
+                };
+                let others = self.replicas_on((node, process), volume, answers);
+                let others: Vec<_> = others.iter().map(state).collect();
+                match now.may_delete(volume, &state(&held), &others) {
+                    Ok(()) => {
+                        self.delete(node, process, retired, &held);
+                        continue;
+                    }
+                    Err(Retain::Listed) => {}
+                    Err(_) => continue,
+                }
+            }
+            let command = Command::ReplicaGone { volume, replica: copy.replica };
+            if !process.pending.values().any(|pending| pending.command == command) {
+                self.ask(node, process, command, None);
+            }
+        }
+    }
+
+    fn delete(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        retired: Dropped,
+        held: &VolumeReport,
+    ) {
+        let Dropped { volume, copy } = retired;
+        if let Some(index) = self.volume_of(volume).filter(|_| state(held).intact) {
+            let all = self.replicas_on((node, process), volume, |_| true);
+            let others = all.iter().filter(|it| it.replica != copy.replica && state(it).intact);
+            let others: Vec<_> = others.map(|it| end_of(it, it.last_lsn)).collect();
+            let (lineage, end) = (&self.volumes[index].lineage, end_of(held, held.last_lsn));
+            let kept =
+                i13_last_copy_is_kept::check_deleted((volume, copy.replica), lineage, end, &others);
+            self.garbled = self.garbled.take().or(kept.err());
+        }
+        self.backups.note_deleted(copy.replica);
+        let now_ms = self.time_at(node).boot_ms;
+        // The shard refuses while a local engine uses the replica. The next round retries.
+        let _ = match held.suspect {
+            true => process.core.abandon_replica(copy.disk, volume, copy.replica),
+            false => process.core.delete_replica(copy.disk, volume, now_ms),
+        };
+    }
+
+    /// The replicas of a volume on the working disks of `node` and of the running peers that `include` selects.
+    fn replicas_on(
+        &self,
+        (node, process): (usize, &Process),
+        volume: VolumeId,
+        include: impl Fn(usize) -> bool,
+    ) -> Vec<VolumeReport> {
+        let peers = (0..self.machines.len()).filter(|peer| *peer != node && include(*peer));
+        let processes = peers.filter_map(|peer| self.machines[peer].process.as_deref());
+        let shelves = processes.chain([process]).flat_map(|process| process.core.shelves());
+        let working = shelves.filter(|(_, shelf)| shelf.failure().is_none());
+        working.filter_map(|(_, shelf)| shelf.volume_report(volume)).collect()
+    }
+}
+
+fn candidates(view: &Catalogue, process: &Process, me: NodeId) -> Vec<Dropped> {
+    let mut found: Vec<Dropped> = view.dropped().copied().collect();
+    for (_, shelf) in process.core.shelves() {
+        found.extend(shelf.volumes().into_iter().filter_map(|held| {
+            view.revenant(shelf.disk_id(), (held.volume, held.replica), held.suspect)
+        }));
+    }
+    found.retain(|retired| retired.copy.node == me);
+    found
+}
+
+fn state(held: &VolumeReport) -> ReplicaState {
+    ReplicaState {
+        replica: held.replica,
+        history: held.history,
+        last: held.last_lsn,
+        commit: held.commit_lsn,
+        intact: !held.suspect && !held.map_lost && held.fetched_lsn <= held.last_lsn,
+    }
+}
