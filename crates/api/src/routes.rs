@@ -72,6 +72,12 @@ pub fn router(service: Arc<dyn Service>) -> Router {
         .route("/v1/disks/{disk}", delete(remove_disk))
         .route("/v1/disks/{disk}/tags", post(places::tag_disk))
         .route("/v1/disks/{disk}/limits", post(places::set_disk_limits))
+        .route(
+            "/v1/disks/{disk}/drain",
+            get(places::preview_disk_drain)
+                .post(places::drain_disk)
+                .delete(places::cancel_disk_drain),
+        )
         .route("/v1/cluster/secure", post(security::secure_cluster))
         .route("/v1/cluster/rotate-keys", post(security::rotate_keys))
         .route("/v1/cluster/rewrap", post(security::rewrap))

@@ -108,6 +108,10 @@ pub trait Service: crate::Guard {
     fn tag_disk(&self, disk: String, change: ChangeTags) -> Answer<'_, DiskStatus>;
     /// Says how full a disk may get.
     fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> Answer<'_, DiskStatus>;
+    /// Lists the moves that a drain of the disk would make, or still has to make.
+    fn preview_disk_drain(&self, disk: String) -> Answer<'_, MovePlan>;
+    /// Starts or cancels the drain of a disk.
+    fn drain_disk(&self, disk: String, draining: bool) -> Answer<'_, DiskStatus>;
     /// Takes an empty disk out of use.
     fn remove_disk(&self, disk: String) -> Answer<'_, ()>;
 }

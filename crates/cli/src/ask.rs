@@ -5,6 +5,7 @@ mod bundle;
 mod cluster;
 mod device;
 mod disk;
+mod drain;
 mod events;
 mod grants;
 mod keys;

@@ -110,7 +110,7 @@ pub enum Command {
         /// The epoch that the proposer believes to be in force.
         expected: Epoch,
     },
-    /// Changes who counts for a volume's quorums, by at most one member. Members that
+    /// Changes who counts for a volume's quorums, by one member, or by swapping two on the same node. Members that
     /// no longer count become learners. How small the set may get is the engine's to judge.
     ChangeSet {
         /// Of which volume.
@@ -349,4 +349,21 @@ pub enum Command {
     },
     /// Changes who is let in, or the key of a volume.
     Security(SecurityChange),
+    /// Starts or cancels the drain of a disk. A draining disk gets no new replicas, and its replicas move.
+    DrainDisk {
+        /// The disk.
+        disk: DiskId,
+        /// `false` cancels the drain.
+        draining: bool,
+    },
+    /// Adds a learner on a node that already has a replica of the volume, and marks that replica as moving
+    /// to the learner's disk.
+    MoveWithinNode {
+        /// The volume.
+        volume: VolumeId,
+        /// The generation of its set that the proposer believes to be in force.
+        generation: Generation,
+        /// The new replica.
+        member: Member,
+    },
 }

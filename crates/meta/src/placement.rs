@@ -137,14 +137,25 @@ pub fn is_kept(catalogue: &Catalogue, volume: &Volume) -> bool {
     })
 }
 
+/// Whether a disk accepts a new replica, as far as the catalogue knows. A cordoned node keeps the replicas
+/// that it has, so it accepts one that moves `within_node`.
+#[must_use]
+pub fn accepts(catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
+    let duty = catalogue.duty(disk.node);
+    (duty == Duty::Full || within_node && duty == Duty::Cordoned)
+        && !catalogue.is_draining(disk.id)
+        && catalogue.fullness(disk.id) == Fullness::Room
+}
+
 /// Whether a disk could have one of a volume's replicas, as far as the catalogue knows: it has one, or may get
-/// one. Replicas do not move between the disks of a node.
+/// one.
 #[must_use]
 pub fn is_open(catalogue: &Catalogue, volume: &Volume, disk: &Disk) -> bool {
-    let duty = catalogue.duty(disk.node);
     match volume.set.members.iter().find(|copy| copy.node == disk.node) {
-        Some(copy) => copy.disk == disk.id && duty != Duty::Draining,
-        None => duty == Duty::Full && catalogue.fullness(disk.id) == Fullness::Room,
+        Some(copy) if copy.disk == disk.id => {
+            catalogue.duty(disk.node) != Duty::Draining && !catalogue.is_draining(disk.id)
+        }
+        on_node => accepts(catalogue, disk, on_node.is_some()),
     }
 }
 

@@ -1,7 +1,11 @@
 //! What nodes of earlier releases do not understand: a command that one of them cannot read would end
 //! its part in the metadata group.
 
-use crate::peer::Report;
+use crate::{
+    member::{Member, REPORT_MAX},
+    node::name_of,
+    peer::{Ask, Report},
+};
 
 /// The first release whose metadata group knows of replicas that come and go, and of nodes' duties.
 const CARES: (u32, u32) = (0, 2);
@@ -13,6 +17,21 @@ pub(crate) fn all_understand<'a>(
     let old = reports.into_iter().find(|report| release(&report.version) < CARES);
     match old {
         Some(report) => Err(format!("one runs {}", report.version)),
+        None => Ok(()),
+    }
+}
+
+/// Whether every registered node supports draining disks and moves within a node; else which one may not.
+/// The version does not tell, and a node that is down may run any release, so each one has to confirm.
+pub(crate) async fn all_move_disks(member: &Member) -> Result<(), String> {
+    if member.catalogue().uses_disk_moves() {
+        return Ok(());
+    }
+    let answers = member.ask_all(Ask::DiskMoves, REPORT_MAX).await;
+    match answers.into_iter().find(|(_, answer)| answer.is_err()) {
+        Some((node, _)) => {
+            Err(format!("{} is down or runs an earlier release", name_of(member, node)))
+        }
         None => Ok(()),
     }
 }

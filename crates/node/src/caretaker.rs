@@ -6,7 +6,7 @@
 
 use crate::{
     Config,
-    abilities::all_understand,
+    abilities::{all_move_disks, all_understand},
     member::{Member, PROPOSE_MAX},
     node::name_of,
     peer::{LocalMember, Report},
@@ -94,9 +94,9 @@ impl Caretaker {
         if catalogue.volumes().next().is_none() {
             return false;
         }
-        let (reports, spaces) = self.ask(&catalogue).await;
+        let (reports, spaces, disk_moves) = self.ask(&catalogue).await;
         self.note_nodes(reports.keys().copied().collect());
-        let sight = self.sight(&catalogue, &reports, &spaces);
+        let sight = Sight { disk_moves, ..self.sight(&catalogue, &reports, &spaces) };
         let commands = self.plan(&catalogue, sight).await;
         if commands.is_empty() {
             return false;
@@ -155,16 +155,20 @@ impl Caretaker {
         }
     }
 
-    async fn ask(&self, catalogue: &Catalogue) -> (BTreeMap<NodeId, Report>, Vec<LocalSpace>) {
+    async fn ask(
+        &self,
+        catalogue: &Catalogue,
+    ) -> (BTreeMap<NodeId, Report>, Vec<LocalSpace>, bool) {
         let nodes = catalogue.nodes().map(|node| node.id).collect();
-        tokio::join!(self.member.reports(), self.member.spaces(nodes))
+        let disk_moves = async { all_move_disks(&self.member).await.is_ok() };
+        tokio::join!(self.member.reports(), self.member.spaces(nodes), disk_moves)
     }
 
     /// What is known of the cluster now, for whoever wants to know what would follow from it.
     pub(crate) async fn see(member: &Member, catalogue: &Catalogue) -> Sight {
         let mut caretaker = Self::new(member.clone());
-        let (reports, spaces) = caretaker.ask(catalogue).await;
-        caretaker.sight(catalogue, &reports, &spaces)
+        let (reports, spaces, disk_moves) = caretaker.ask(catalogue).await;
+        Sight { disk_moves, ..caretaker.sight(catalogue, &reports, &spaces) }
     }
 
     /// Says which nodes went away or came back since the last look.
@@ -273,6 +277,10 @@ impl Caretaker {
         match command {
             Command::AddReplica { volume, member, .. } => {
                 format!("volume {}: a new replica is built on {}", name(*volume), node(member.node))
+            }
+            Command::MoveWithinNode { volume, member, .. } => {
+                let to = self.disk(catalogue, member.disk);
+                format!("volume {}: a replica moves within its node, to {to}", name(*volume))
             }
             Command::DropReplica { volume, replica, .. } => {
                 let mut all = catalogue.volumes().flat_map(|volume| volume.set.all());

@@ -63,6 +63,8 @@ pub(crate) struct Inner {
     pub(crate) rules: Rules,
     /// What this node and its disks are tagged with.
     pub(crate) places: PlaceConfig,
+    /// How many distinct seeds this node was started with.
+    pub(crate) seed_count: usize,
 }
 
 impl std::ops::Deref for Member {

@@ -170,7 +170,11 @@ impl Sources {
         for (metric, help, value) in each {
             let mut family = page.family(metric, Kind::Gauge, help);
             for (volume, engine) in self.engines() {
-                for copy in &engine.members {
+                // One series per node: while a replica moves between disks, that of the voter.
+                let mut members: Vec<_> = engine.members.iter().collect();
+                members.sort_by_key(|copy| (copy.node, !copy.voter));
+                members.dedup_by_key(|copy| copy.node);
+                for copy in members {
                     let labels = [("volume", &*volume), ("replica_node", &*self.node(copy.node))];
                     value(copy).into_iter().for_each(|value| family.add(&labels, value));
                 }

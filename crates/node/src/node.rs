@@ -244,6 +244,7 @@ impl Running {
             events: Events::load(data.join(events::FILE)).map_err(cannot)?,
             rules: caretaker::rules(config),
             places: config.places.clone(),
+            seed_count: config.seeds.iter().collect::<std::collections::BTreeSet<_>>().len(),
         });
         security::start(&member, config).await?;
         let (stopping, stopped) = watch::channel(false);

@@ -10,7 +10,7 @@ use crate::{
     },
     reconcile::reminder,
     security::{self, volume_keys},
-    space,
+    service, space,
 };
 use holdfast_api::types::{Counters, RecoveryStatus};
 use holdfast_engine::runtime::{DiskStatus, ShardStatus, VolumeStatus};
@@ -52,6 +52,11 @@ pub(crate) async fn answer(member: &Member, question: Ask) -> Answer {
         Ask::Unwraps { volume, wrapped } => {
             let key = volume_keys::unwrap(member, volume, &wrapped).await;
             key.map(|_| Answer::Done).map_err(|error| error.to_string())
+        }
+        Ask::DiskMoves => Ok(Answer::Done),
+        Ask::RemoveDisk { disk } => {
+            let removed = service::nodes::remove_own_disk(member, disk).await;
+            removed.map(|()| Answer::Done).map_err(|error| error.to_string())
         }
         Ask::Scrub { volume, begin } => {
             if begin {

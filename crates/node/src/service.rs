@@ -3,6 +3,7 @@
 
 pub(crate) mod attach;
 mod bring;
+mod default_replicas;
 mod events;
 mod expect;
 mod failure;
@@ -11,7 +12,7 @@ mod grants;
 mod guard;
 mod health;
 mod moves;
-mod nodes;
+pub(crate) mod nodes;
 mod places;
 mod read_only;
 mod recover;
@@ -354,6 +355,17 @@ impl Service for ApiService {
     fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> Answer<'_, DiskStatus> {
         Box::pin(async move {
             let id = places::set_limits(&self.member, &disk, set).await?;
+            self.disk(id).await
+        })
+    }
+
+    fn preview_disk_drain(&self, disk: String) -> Answer<'_, MovePlan> {
+        Box::pin(async move { places::preview_disk_drain(&self.member, &disk).await })
+    }
+
+    fn drain_disk(&self, disk: String, draining: bool) -> Answer<'_, DiskStatus> {
+        Box::pin(async move {
+            let id = places::drain_disk(&self.member, &disk, draining).await?;
             self.disk(id).await
         })
     }

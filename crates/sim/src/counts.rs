@@ -214,6 +214,10 @@ counts! {
     replicas_dropped,
     /// Replicas that were to move to another disk, and had none the worse.
     replicas_moved,
+    /// Replicas that were added beside another on the same node, to replace it.
+    moves_within_nodes,
+    /// Proposals to swap two such replicas.
+    set_swapped,
     /// Appends of committed records to members that had missed them, from the engine's window.
     sent_from_window,
     /// Catch-ups asked of members.

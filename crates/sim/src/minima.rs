@@ -150,6 +150,7 @@ const CLUSTER: &[(&str, u64)] = &[
     ("set_grown", 450),
     ("replicas_added", 200),
     ("drains", 200),
+    ("set_swapped", 300),
     ("blocks_mended", 5),
     ("truncations", 90),
     ("sent_from_window", 700),

@@ -59,7 +59,13 @@ impl CatchUps<'_> {
         if sources.is_empty() {
             return;
         }
-        for id in behind.iter() {
+        let voters = self.set.quorums().voters();
+        for id in behind.and(voters).iter().chain(behind.without(voters).iter()) {
+            // A source keeps one connection per node and volume, so replicas on one node take turns.
+            let fetching = self.members.which(|member| member.fetches.is_some());
+            if !self.set.colocated(id).and(fetching).is_empty() {
+                continue;
+            }
             self.sender().append_nothing(id);
             let Some(member) = self.members.get_mut(id) else { continue };
             member.fetches = Some(settle);

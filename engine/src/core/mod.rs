@@ -80,7 +80,7 @@ pub use patience::STANDSTILL_MAX;
 pub use quorum::{MEMBERS_MAX, MemberSet, Quorums};
 pub use read::STATUS_BYTES_MAX;
 pub use replicate::APPEND_BYTES_MAX;
-pub use roster::{Aim, Roster};
+pub use roster::{Aim, Colocated, Roster};
 pub use sessions::{SESSION_BYTES_MAX, SESSION_OPS_MAX, SESSION_QUEUE_MAX};
 pub use space::RESERVE_BLOCKS_MAX;
 pub use state::{StateName, StopReason};

@@ -2,8 +2,8 @@
 //! number may be wanted. Whoever is new only receives, until `sets` takes it in; whoever is dropped
 //! counts for nothing, so that nothing depends on when the engine hears of it.
 
-use super::{MemberId, MemberSet, Members, ReplicaSet, member::Member};
-use holdfast_types::Generation;
+use super::{MEMBERS_MAX, MemberId, MemberSet, Members, ReplicaSet, member::Member};
+use holdfast_types::{Generation, NodeId};
 use std::time::Instant;
 
 /// What the replica set is to become.
@@ -16,6 +16,30 @@ pub struct Aim {
     pub min_replicas: u8,
     /// Members that go as soon as there are enough others.
     pub leaving: MemberSet,
+    /// Members that share a node. At most one of them votes in any set.
+    pub colocated: Colocated,
+}
+
+/// For each member, the other members on its node. A node holds two replicas of a volume only while one
+/// moves between its disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Colocated([MemberSet; MEMBERS_MAX as usize]);
+
+impl Colocated {
+    /// Groups members by their node.
+    #[must_use]
+    pub fn of(members: impl Iterator<Item = (MemberId, NodeId)> + Clone) -> Self {
+        let mut colocated = Self::default();
+        for (id, node) in members.clone() {
+            let others = members.clone().filter(|(other, on)| *other != id && *on == node);
+            colocated.0[usize::from(id.0)] = others.map(|(other, _)| other).collect();
+        }
+        colocated
+    }
+
+    pub(super) fn with(&self, member: MemberId) -> MemberSet {
+        self.0[usize::from(member.0)]
+    }
 }
 
 /// The volume's replicas as the catalogue has them now.

@@ -13,6 +13,9 @@
 //! A set has as many members as are wanted. One that is to leave stays until there are so many
 //! others, and then goes though nothing is wrong with it.
 //!
+//! No set has two members on one node, because losing that node would cost two votes. A learner
+//! therefore replaces the leaving member on its node in a single change (ADR 0040).
+//!
 //! `min_replicas` keeps members that are away, not those with a damaged log: these count for no
 //! log as it is, and start over only out of the set. While fewer copies commit than a set of
 //! `min_replicas` wants, writes wait.
@@ -81,6 +84,11 @@ impl ReplicaSet {
 
     pub(super) fn quorums(&self) -> Quorums {
         self.quorums
+    }
+
+    /// The other members on the node of `member`.
+    pub(super) fn colocated(&self, member: MemberId) -> MemberSet {
+        self.aim.colocated.with(member)
     }
 
     pub(super) fn shrink_after(&self) -> Duration {
@@ -269,7 +277,7 @@ impl SetChanger<'_> {
         if !may_lead || self.set.change_after > self.time.now {
             return Count::Same;
         }
-        let members = self.smaller_set(streaming).or_else(|| self.larger_set());
+        let members = self.smaller_set(streaming).or_else(|| self.set_with_learner(streaming));
         if let Some(members) = members {
             let until = self.time.now.map(|now| now + LEVEL_MAX);
             self.set.change = Some(Change { members, proposed: false, until });
@@ -320,10 +328,12 @@ impl SetChanger<'_> {
         })
     }
 
-    /// The set and the nearest learner that is level, if more members are wanted.
-    fn larger_set(&self) -> Option<MemberSet> {
+    /// The set with the nearest learner that has caught up: in place of a leaving member on the same node,
+    /// or as an additional member if more are wanted.
+    fn set_with_learner(&self, streaming: MemberSet) -> Option<MemberSet> {
         let (current, aim) = (self.set.quorums.current(), self.set.aim);
-        if current.without(aim.leaving).len() >= u32::from(aim.replicas) {
+        let is_short = current.without(aim.leaving).len() < u32::from(aim.replicas);
+        if !is_short || !self.state.serves() {
             return None;
         }
         let unwanted = current.union(aim.leaving).union(self.set.dropped);
@@ -334,7 +344,15 @@ impl SetChanger<'_> {
                 && !member.pace.is_slow()
                 && last.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
         };
-        let learner = self.members.iter().find(level).filter(|_| self.state.serves())?;
-        Some(current.union([learner.id].into_iter().collect()))
+        self.members.iter().filter(level).find_map(|learner| {
+            let replaced = self.set.colocated(learner.id).and(current);
+            let next = current.without(replaced).union([learner.id].into_iter().collect());
+            // Majorities before and after a swap need not intersect, so both must witness it.
+            let may_swap = || {
+                replaced.without(aim.leaving).is_empty()
+                    && Quorums::new(current, Some(next)).commits(streaming)
+            };
+            (replaced.is_empty() || may_swap()).then_some(next)
+        })
     }
 }

@@ -4,7 +4,10 @@
 use super::{StreamStatus, driver::Inner, yielding::Yielding};
 use crate::shard::{Arrival, SEATS_MAX};
 use holdfast_io::net::{Detached, Stream};
-use holdfast_link::{Link, greeting};
+use holdfast_link::{
+    Link,
+    greeting::{self, GreetingError},
+};
 use holdfast_replica::{ConnId, PullId};
 use holdfast_types::{IdMap, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{
@@ -16,7 +19,10 @@ use std::{
     cell::{Cell, RefCell},
     rc::Rc,
 };
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::{
+    net::UnixStream,
+    task::{AbortHandle, spawn_local},
+};
 
 /// Inbound connections at a time: a stream and a catch-up for each volume that a shard may
 /// hold replicas of. Each has a receive buffer.
@@ -98,6 +104,21 @@ impl Inner {
         }
     }
 
+    /// Connects to a source on another disk of this node. A socket pair needs no listener, which a single
+    /// node may lack, and keeps the pacing and the checksum checks of any other catch-up.
+    async fn connect_locally(
+        self: &Rc<Self>,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Result<Stream, GreetingError> {
+        let (near, far) = UnixStream::pair()?;
+        let (mut near, far) = (Stream::unix(near)?, Stream::unix(far)?);
+        let opened = self.open(far, self.node, volume, replica, Kinds::QUESTION);
+        opened.map_err(|(_, reason)| GreetingError::Refused(reason))?;
+        greeting::receive(&mut near, Kinds::WELCOME).await?;
+        Ok(near)
+    }
+
     /// Makes an inbound connection the core's.
     fn open(
         self: &Rc<Self>,
@@ -150,7 +171,11 @@ impl Inner {
 /// Opens a connection to a source and hands its answers to the core.
 pub(super) async fn fetch(inner: Rc<Inner>, pull: PullId, volume: VolumeId, source: Source) {
     let purpose = Purpose::CatchUp { volume, replica: source.replica };
-    let why = match inner.connect(source.node, purpose).await {
+    let connected = match source.node == inner.node {
+        true => inner.connect_locally(volume, source.replica).await,
+        false => inner.connect(source.node, purpose).await,
+    };
+    let why = match connected {
         Err(error) => error.to_string(),
         Ok(stream) => {
             let (pool, outgoing) = (inner.pool.clone(), inner.outgoing.clone());

@@ -30,8 +30,8 @@ pub struct MemberSpec {
 pub struct Replicas {
     /// Generation of the replica set.
     pub generation: Generation,
-    /// The members of the set and its learners; at most one of them on a node, and
-    /// that of this node on a disk of this shard.
+    /// The members of the set and its learners; at most one voter on a node, and
+    /// those of this node on disks of this shard.
     pub members: Vec<MemberSpec>,
     /// How many members the set should have.
     pub wanted: u8,
@@ -89,7 +89,8 @@ impl ShardCore {
 
     /// A volume without other copies needs not be waited for if its own is not there.
     fn check_only_copy(&self, seat: &Seat, blocks: u64) -> Result<(), AttachError> {
-        let Some(spec) = seat.local_spec().filter(|_| seat.is_alone()) else { return Ok(()) };
+        let voter = seat.local_specs().find(|spec| spec.voter);
+        let Some(spec) = voter.filter(|_| seat.is_alone()) else { return Ok(()) };
         if self.places.find(spec.disk).is_none() {
             return Err(AttachError::NoDisk(spec.disk));
         }

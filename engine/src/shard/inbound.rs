@@ -145,9 +145,11 @@ impl ShardCore {
                     self.inbound.pulls.remove(&pull);
                     outlet.hang_up(pull);
                 }
-                Output::CaughtUp { volume, session, result } => {
+                Output::CaughtUp { disk, volume, session, result } => {
                     let caught_up = |member| Event::CaughtUp { member, session, result };
-                    self.seats.to_engine_of(volume, caught_up);
+                    if let Some(place) = self.places.find(disk) {
+                        self.seats.to_engine_of(place, volume, caught_up);
+                    }
                 }
             }
         }

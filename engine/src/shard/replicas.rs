@@ -23,6 +23,7 @@ impl ShardCore {
         let place = self.places.find(disk)?;
         let mut shelf = self.places.take(place)?;
         self.server.disown(&mut shelf, now_ms);
+        self.find_copies();
         self.touch();
         Some((place, shelf))
     }
@@ -93,8 +94,8 @@ impl ShardCore {
 
     /// An engine here may have other copies of the volume, and none on this disk.
     fn must_be_unused(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
-        let local = self.seats.of(volume).and_then(|seat| seat.local_spec());
-        match local.is_some_and(|spec| spec.disk == disk) {
+        let seat = self.seats.of(volume);
+        match seat.is_some_and(|seat| seat.local_specs().any(|spec| spec.disk == disk)) {
             true => Err(ReplicaError::Attached(volume)),
             false => Ok(()),
         }
@@ -245,12 +246,6 @@ impl ShardCore {
     /// Volumes that are attached here and whose copy on this node was not there so far go on
     /// with it if it is there now.
     pub(super) fn find_copies(&mut self) {
-        for seat in self.seats.iter_mut().filter(|seat| seat.place().is_none()) {
-            if let Some(spec) = seat.local_spec()
-                && let Some(place) = self.places.holding(seat.desk.volume(), spec.replica)
-            {
-                seat.found_copy(place);
-            }
-        }
+        self.seats.iter_mut().for_each(|seat| seat.find_copies(&self.places));
     }
 }

@@ -4,7 +4,7 @@ use super::{
     MemberSpec, Replicas,
     seat::{Seat, SeatMember, Way},
 };
-use crate::core::{Aim, Event, MEMBERS_MAX, MemberId, MemberSet, Roster};
+use crate::core::{Aim, Colocated, Event, MEMBERS_MAX, MemberId, MemberSet, Roster};
 use holdfast_types::NodeId;
 
 impl Seat {
@@ -27,9 +27,10 @@ impl Seat {
         let dropped: MemberSet = gone.map(|(id, _)| id).collect();
         let mut joined = Vec::new();
         for spec in members {
-            // One whose old self, or whose node's old copy, has not been let go of comes with the next news.
+            // One whose old self, or whose disk's old copy, has not been let go of comes with the next news.
             let taken = self.known().any(|(_, member)| {
-                member.spec.node == spec.node || member.spec.replica == spec.replica
+                (member.spec.node, member.spec.disk) == (spec.node, spec.disk)
+                    || member.spec.replica == spec.replica
             });
             if !taken && let Some(id) = self.free_id() {
                 self.admit(id, *spec, node);
@@ -38,7 +39,8 @@ impl Seat {
         }
         let leaving = members.iter().filter(|spec| spec.leaving);
         let leaving = leaving.filter_map(|spec| self.member_of(spec.replica)).collect();
-        let aim = Aim { replicas: *wanted, min_replicas: *least, leaving };
+        let colocated = Colocated::of(self.known().map(|(id, member)| (id, member.spec.node)));
+        let aim = Aim { replicas: *wanted, min_replicas: *least, leaving, colocated };
         if joined.is_empty() && dropped.is_empty() && self.aim == aim && before == *generation {
             return joined;
         }
@@ -63,9 +65,6 @@ impl Seat {
 
     fn admit(&mut self, id: MemberId, spec: MemberSpec, node: NodeId) {
         let member = SeatMember::new(spec, node);
-        if matches!(member.way, Way::Here) {
-            (self.local, self.place) = (Some(id), None);
-        }
         match self.members.get_mut(usize::from(id.0)) {
             Some(place) => *place = member,
             None => self.members.push(member),
@@ -74,9 +73,6 @@ impl Seat {
 
     /// The engine has forgotten a member.
     pub(super) fn forget(&mut self, member: MemberId) {
-        if self.local == Some(member) {
-            (self.local, self.place) = (None, None);
-        }
         if let Some(member) = self.members.get_mut(usize::from(member.0)) {
             member.way = Way::Gone;
         }

@@ -2,28 +2,30 @@
 
 use super::{
     AttachVolume, MemberSpec, Now, PlaceNo, Replicas, SeatNo, Witness, agenda::Agenda, desk::Desk,
-    stream::MemberStream,
+    places::Places, stream::MemberStream,
 };
 use crate::cipher::Salt;
 use crate::core::{
-    Aim, Attach, CatchUp, Config, EngineCore, Event, MEMBERS_MAX, MemberId, MemberSet, StateName,
+    Aim, Attach, CatchUp, Colocated, Config, EngineCore, Event, MEMBERS_MAX, MemberId, MemberSet,
+    StateName,
 };
 use crate::lease::LeaseHolder;
 use holdfast_io::BufPool;
+use holdfast_replica::Server;
 use holdfast_types::{
     Epoch, Generation, NodeId, ReplicaId,
     mutant::{Mutant, active},
 };
 use holdfast_wire::{
-    FromReplica, Refusal,
+    Credits, FromReplica, Refusal,
     catchup::{self, Source},
 };
-use std::rc::Rc;
+use std::{collections::BTreeSet, rc::Rc};
 
 /// How a copy of the volume is reached.
 pub(super) enum Way {
-    /// By calls: it belongs on this node.
-    Here,
+    /// By calls: it belongs on this node. Holds its disk's index once the replica is found there.
+    Here(Option<PlaceNo>),
     /// Not now.
     Closed,
     Open(MemberStream),
@@ -44,10 +46,6 @@ pub(super) struct Seat {
     epoch: Epoch,
     /// In the order of their [`MemberId`]s.
     pub(super) members: Vec<SeatMember>,
-    /// The one that belongs on this node.
-    pub(super) local: Option<MemberId>,
-    /// Where the copy on this shard is, while it is there.
-    pub(super) place: Option<PlaceNo>,
     /// The generation of the replicas that are known here.
     pub(super) generation: Generation,
     /// What the engine was told to make of them.
@@ -81,7 +79,10 @@ impl Seat {
         let Replicas { generation, mut members, wanted, least } = attach.replicas;
         members.sort_by_key(|member| member.node != node);
         check(&members)?;
-        let aim = Aim { replicas: wanted, min_replicas: least, leaving: leaving(&members) };
+        let ids = || (0..).map(MemberId).zip(&members);
+        let colocated = Colocated::of(ids().map(|(id, spec)| (id, spec.node)));
+        let aim =
+            Aim { replicas: wanted, min_replicas: least, leaving: leaving(&members), colocated };
         let mut engine = EngineCore::new(Config {
             volume: attach.volume,
             history: attach.history,
@@ -95,7 +96,6 @@ impl Seat {
             shrink_after_ms,
             pool,
         });
-        let ids = || (0..).map(MemberId).zip(&members);
         // Before anything else that it could be told: that it is fenced off, for one.
         let begin = Event::Attach(Attach {
             epoch: attach.epoch,
@@ -110,28 +110,28 @@ impl Seat {
         engine.handle(begin);
         let size = (attach.size_blocks, attach.logical_block_bytes);
         let desk = Desk::new(attach.volume, no, size, attach.read_only, agenda);
-        let local = members.first().filter(|spec| spec.node == node).map(|_| MemberId(0));
         Ok(Self {
             desk: Rc::new(desk),
             engine,
             epoch: attach.epoch,
             members: members.into_iter().map(|spec| SeatMember::new(spec, node)).collect(),
-            local,
-            place: None,
             generation,
             aim,
             proposed: MemberSet::EMPTY,
         })
     }
 
-    /// The member that belongs on this node.
-    pub(super) fn local(&self) -> Option<MemberId> {
-        self.local
+    /// The members that belong on this node: two while a replica moves between its disks.
+    pub(super) fn local_specs(&self) -> impl Iterator<Item = MemberSpec> {
+        let here = self.members.iter().filter(|member| matches!(member.way, Way::Here(_)));
+        here.map(|member| member.spec)
     }
 
-    /// What the member on this node is.
-    pub(super) fn local_spec(&self) -> Option<MemberSpec> {
-        self.local().and_then(|member| self.spec(member))
+    /// The member whose replica is on this disk of the shard.
+    pub(super) fn member_at(&self, place: PlaceNo) -> Option<MemberId> {
+        let is_there =
+            |member: &SeatMember| matches!(member.way, Way::Here(Some(at)) if at == place);
+        self.members.iter().position(is_there).map(|at| MemberId(at as u8))
     }
 
     /// Only the copy on this node counts.
@@ -152,12 +152,12 @@ impl Seat {
 
     /// Members on other nodes.
     pub(super) fn remotes(&self) -> impl Iterator<Item = (MemberId, MemberSpec)> {
-        let elsewhere = self.known().filter(|(_, member)| !matches!(member.way, Way::Here));
+        let elsewhere = self.known().filter(|(_, member)| !matches!(member.way, Way::Here(_)));
         elsewhere.map(|(id, member)| (id, member.spec))
     }
 
     /// Members that are part of the volume.
-    pub(super) fn known(&self) -> impl Iterator<Item = (MemberId, &SeatMember)> {
+    pub(super) fn known(&self) -> impl Iterator<Item = (MemberId, &SeatMember)> + Clone {
         let members = (0..).map(MemberId).zip(&self.members);
         members.filter(|(_, member)| !matches!(member.way, Way::Gone))
     }
@@ -166,24 +166,38 @@ impl Seat {
     pub(super) fn streams(&self) -> impl Iterator<Item = (MemberId, NodeId, &MemberStream)> {
         (0..).map(MemberId).zip(&self.members).filter_map(|(id, member)| match &member.way {
             Way::Open(stream) => Some((id, member.spec.node, stream)),
-            Way::Here | Way::Closed | Way::Gone => None,
+            Way::Here(_) | Way::Closed | Way::Gone => None,
         })
     }
 
-    /// Where the copy on this shard is.
-    pub(super) fn place(&self) -> Option<PlaceNo> {
-        self.place
+    /// Connects local members whose replica has appeared on a disk, and disconnects those whose disk was
+    /// removed. Leases within a process never expire.
+    pub(super) fn find_copies(&mut self, places: &Places) {
+        for (member, SeatMember { spec, way }) in (0..).map(MemberId).zip(&mut self.members) {
+            let Way::Here(place) = way else { continue };
+            place.take_if(|place| places.get(*place).is_none());
+            if place.is_none()
+                && let Some(found) = places.holding(self.desk.volume(), spec.replica)
+            {
+                *place = Some(found);
+                self.desk.tell(Event::Lease { member, until_ms: u64::MAX });
+                self.desk.tell(Event::MemberUp { member });
+            }
+        }
     }
 
-    /// The copy on this node is there, in that place, and nobody owes anybody anything
-    /// within a process.
-    pub(super) fn found_copy(&mut self, place: PlaceNo) {
-        if self.place.is_none()
-            && let Some(member) = self.local()
-        {
-            self.place = Some(place);
-            self.desk.tell(Event::Lease { member, until_ms: u64::MAX });
-            self.desk.tell(Event::MemberUp { member });
+    /// Tells the engine the exact credits of its local members: everything that was sequenced for their
+    /// disks has reached them.
+    pub(super) fn tell_credits(&mut self, places: &Places, server: &Server) {
+        for (member, SeatMember { way, .. }) in (0..).map(MemberId).zip(&self.members) {
+            if let Way::Here(Some(place)) = way
+                && let Some(shelf) = places.get(*place)
+            {
+                let held = shelf.credits_of(self.desk.volume());
+                let slots = held.slots.saturating_sub(server.slots_lent(shelf.disk_id()));
+                let (as_of, credits) = (self.engine.last_lsn(), Credits { slots, ..held });
+                self.engine.handle(Event::Credits { member, as_of, credits });
+            }
         }
     }
 
@@ -247,7 +261,7 @@ impl Seat {
     /// before someone looks at it.
     pub(super) fn tell_leases(&mut self, leases: &LeaseHolder) {
         for (id, member) in (0..).map(MemberId).zip(&self.members) {
-            if !matches!(member.way, Way::Here | Way::Gone) {
+            if !matches!(member.way, Way::Here(_) | Way::Gone) {
                 let until_ms = leases.until_ms(member.spec.node);
                 self.engine.handle(Event::Lease { member: id, until_ms });
             }
@@ -270,7 +284,10 @@ impl Seat {
     /// Says where the members that a catch-up may fetch from are.
     pub(super) fn locate(&self, catch_up: CatchUp) -> catchup::CatchUp {
         let CatchUp { session, epoch, settle, sources } = catch_up;
+        // A node accepts one connection per volume from the replica that catches up.
+        let mut nodes = BTreeSet::new();
         let sources = sources.into_iter().filter_map(|member| self.spec(member));
+        let sources = sources.filter(|spec| nodes.insert(spec.node));
         let sources = sources.map(|spec| Source { node: spec.node, replica: spec.replica });
         catchup::CatchUp { session, epoch, settle, sources: sources.collect() }
     }
@@ -279,7 +296,7 @@ impl Seat {
 impl SeatMember {
     /// A copy of which is not known whether it is there; this is `node`.
     pub(super) fn new(spec: MemberSpec, node: NodeId) -> Self {
-        Self { spec, way: if spec.node == node { Way::Here } else { Way::Closed } }
+        Self { spec, way: if spec.node == node { Way::Here(None) } else { Way::Closed } }
     }
 }
 
@@ -297,8 +314,12 @@ fn check(members: &[MemberSpec]) -> Result<(), &'static str> {
     }
     for (at, member) in members.iter().enumerate() {
         let before = &members[..at];
-        if before.iter().any(|m| m.replica == member.replica || m.node == member.node) {
-            return Err("two are the same, or on the same node");
+        let clashes = |other: &MemberSpec| {
+            let may_share = other.disk != member.disk && !(other.voter && member.voter);
+            other.replica == member.replica || other.node == member.node && !may_share
+        };
+        if before.iter().any(clashes) {
+            return Err("two are the same, share a disk, or vote on the same node");
         }
     }
     Ok(())

@@ -18,30 +18,40 @@ impl Seats {
     ) {
         use replica::Event as From;
         match event {
-            From::Ack(ack) => self.to_engine_of(ack.volume, |member| Event::Ack { member, ack }),
+            From::Ack(ack) => {
+                self.to_engine_of(place, ack.volume, |member| Event::Ack { member, ack })
+            }
             From::Refused { volume, session, refusal } => {
-                self.to_engine_of(volume, |member| Event::Refused { member, session, refusal });
+                self.to_engine_of(place, volume, |member| Event::Refused {
+                    member,
+                    session,
+                    refusal,
+                });
             }
             From::Promised { tag, mut result } => {
                 if let Ok(promise) = &mut result {
                     let (volume, epoch) = (promise.volume, promise.epoch);
                     promise.lease_owed_ms = server.owed_ms(volume, epoch, node, now.boot_ms);
                 }
-                self.to_caller(tag, |_, member, _| Event::Promised { member, result });
+                self.to_caller(place, tag, |_, member, _| Event::Promised { member, result });
             }
             From::Truncated { tag, result } => {
-                self.to_caller(tag, |_, member, _| Event::Truncated { member, result });
+                self.to_caller(place, tag, |_, member, _| Event::Truncated { member, result });
             }
-            From::Read { tag, result } => self.to_caller(tag, |seat, member, tag| {
+            From::Read { tag, result } => self.to_caller(place, tag, |seat, member, tag| {
                 report(place, seat, result.as_ref().err(), outlet);
                 Event::ReadDone { member, tag, result }
             }),
-            From::Status { tag, result } => self.to_caller(tag, |seat, member, tag| {
+            From::Status { tag, result } => self.to_caller(place, tag, |seat, member, tag| {
                 report(place, seat, result.as_ref().err(), outlet);
                 Event::StatusDone { member, tag, result }
             }),
             From::Reserved { tag, granted } => {
-                self.to_caller(tag, |_, member, tag| Event::Reserved { member, tag, granted });
+                self.to_caller(place, tag, |_, member, tag| Event::Reserved {
+                    member,
+                    tag,
+                    granted,
+                });
             }
             From::VolumeChanged { tag, .. } | From::Digest { tag, .. } => outlet.called(tag, event),
             From::CreditsGrew => self.at(place).for_each(|(seat, _)| seat.desk.list()),
@@ -62,20 +72,30 @@ impl Seats {
         }
     }
 
-    /// For the engine of a volume, from the member here.
-    pub(super) fn to_engine_of(&self, volume: VolumeId, event: impl FnOnce(MemberId) -> Event) {
+    /// For the engine of a volume, from its member on that disk.
+    pub(super) fn to_engine_of(
+        &self,
+        place: PlaceNo,
+        volume: VolumeId,
+        event: impl FnOnce(MemberId) -> Event,
+    ) {
         if let Some(seat) = self.of(volume)
-            && let Some(member) = seat.local()
+            && let Some(member) = seat.member_at(place)
         {
             seat.desk.tell(event(member));
         }
     }
 
     /// For the engine that made a call.
-    fn to_caller(&self, tag: Tag, event: impl FnOnce(&Seat, MemberId, OpTag) -> Event) {
+    fn to_caller(
+        &self,
+        place: PlaceNo,
+        tag: Tag,
+        event: impl FnOnce(&Seat, MemberId, OpTag) -> Event,
+    ) {
         let (no, call) = call_of(tag);
         if let Some(seat) = self.get(no)
-            && let Some(member) = seat.local()
+            && let Some(member) = seat.member_at(place)
         {
             seat.desk.tell(event(seat, member, call));
         }
@@ -83,8 +103,7 @@ impl Seats {
 
     /// Volumes with a copy in that place, and which member it is.
     fn at(&self, place: PlaceNo) -> impl Iterator<Item = (&Seat, MemberId)> {
-        let here = self.iter().filter(move |seat| seat.place() == Some(place));
-        here.filter_map(|seat| Some((seat, seat.local()?)))
+        self.iter().filter_map(move |seat| Some((seat, seat.member_at(place)?)))
     }
 }
 

@@ -22,11 +22,10 @@
 //!
 //! A turn never waits. Clients take what they were given when it is over.
 
-use super::{Now, Outlet, PlaceNo, SeatNo, ShardCore, commands::member_of};
+use super::{Now, Outlet, PlaceNo, SeatNo, ShardCore, commands::member_of, seat::Way};
 use crate::core::{Command, Event, StateName, StopReason};
 use holdfast_io::Completion;
 use holdfast_replica as replica;
-use holdfast_wire::Credits;
 
 /// Times that shelves and engines answer each other within one turn: far more than any turn has,
 /// and a bound for a defect by which they would never stop.
@@ -143,14 +142,9 @@ impl ShardCore {
         let Self { seats, places, server, leases, buffers, .. } = self;
         let Some(seat) = seats.get_mut(seat) else { return Moved::Nothing };
         let is_short = seat.desk.unlisted() == Moved::Reads && seat.engine.only_reads();
-        let mut shelf = seat.place().and_then(|place| places.get_mut(place));
         seat.engine.handle(Event::Tick { now: now.instant, boot_ms: now.boot_ms });
-        if !is_short && let (Some(member), Some(shelf)) = (seat.local(), &shelf) {
-            // Exact: everything that this disk's engines sequenced before is in its shelf.
-            let held = shelf.credits_of(seat.desk.volume());
-            let slots = held.slots.saturating_sub(server.slots_lent(shelf.disk_id()));
-            let (as_of, credits) = (seat.engine.last_lsn(), Credits { slots, ..held });
-            seat.engine.handle(Event::Credits { member, as_of, credits });
+        if !is_short {
+            seat.tell_credits(places, server);
         }
         seat.tell_leases(leases);
         seat.tell_waiting(outlet);
@@ -171,14 +165,17 @@ impl ShardCore {
         let is_of_read = |it: &Command| matches!(it, Command::Read { .. } | Command::Reply { .. });
         let moved = Moved::by(is_short && commands.iter().all(is_of_read));
         for command in commands.drain(..) {
-            match member_of(&command) {
-                None => seat.tell_others(command, outlet),
-                Some(member) if seat.local() == Some(member) => {
-                    if let Some(shelf) = &mut shelf {
+            let Some(member) = member_of(&command) else {
+                seat.tell_others(command, outlet);
+                continue;
+            };
+            match seat.members.get(usize::from(member.0)).map(|member| &member.way) {
+                Some(Way::Here(place)) => {
+                    if let Some(shelf) = place.and_then(|place| places.get_mut(place)) {
                         seat.tell_here(shelf, server, command, now);
                     }
                 }
-                Some(member) => seat.tell_elsewhere(member, command, now, outlet),
+                _ => seat.tell_elsewhere(member, command, now, outlet),
             }
         }
         moved

@@ -92,6 +92,8 @@ pub enum Output {
     Hangup(PullId),
     /// The end of [`Server::local_catch_up`].
     CaughtUp {
+        /// The disk of the replica that fetched.
+        disk: DiskId,
         /// The volume.
         volume: VolumeId,
         /// The local engine's stream.

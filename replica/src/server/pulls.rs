@@ -77,7 +77,7 @@ impl Server {
         self.abort_pull(place, now_ms);
         let session = catch_up.session;
         let Some(report) = shelf.volume_report(volume) else {
-            return self.tell(by, volume, session, Err(Refusal::Unknown.into()));
+            return self.tell(by, place, session, Err(Refusal::Unknown.into()));
         };
         catch_up.sources.truncate(SOURCES_MAX);
         let job = Job { volume, history: report.history, generation, catch_up };
@@ -132,20 +132,20 @@ impl Server {
     fn end_pull(&mut self, place: Place, result: Result<Lsn, CatchUpError>, now_ms: u64) {
         let Some(pull) = self.pulls.pulls.remove(&place) else { return };
         self.out.extend(pull.links.into_values().map(Output::Hangup));
-        self.tell(pull.by, place.1, pull.puller.job().catch_up.session, result);
+        self.tell(pull.by, place, pull.puller.job().catch_up.session, result);
         self.start_waiting(place.0, now_ms);
     }
 
     fn tell(
         &mut self,
         by: Option<ConnId>,
-        volume: VolumeId,
+        (disk, volume): Place,
         session: StreamSession,
         result: Result<Lsn, CatchUpError>,
     ) {
         match by {
             Some(conn) => self.send(conn, FromReplica::CaughtUp(session, result)),
-            None => self.out.push(Output::CaughtUp { volume, session, result }),
+            None => self.out.push(Output::CaughtUp { disk, volume, session, result }),
         }
     }
 

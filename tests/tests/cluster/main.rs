@@ -8,6 +8,7 @@ mod blows;
 mod brought;
 mod clients;
 mod corrupt;
+mod drain;
 mod forgotten;
 mod heal;
 mod last_copy;

@@ -38,6 +38,19 @@ impl Client {
         self.ask(Method::GET, &path, NO_BODY, ANSWER_TIMEOUT).await
     }
 
+    /// `GET /v1/disks/{id}/drain`.
+    pub async fn preview_disk_drain(&self, disk: &str) -> Result<MovePlan, ClientError> {
+        let path = format!("/v1/disks/{}/drain", segment(disk));
+        self.ask(Method::GET, &path, NO_BODY, ANSWER_TIMEOUT).await
+    }
+
+    /// `POST /v1/disks/{id}/drain`, or `DELETE` to cancel the drain.
+    pub async fn drain_disk(&self, disk: &str, draining: bool) -> Result<DiskStatus, ClientError> {
+        let path = format!("/v1/disks/{}/drain", segment(disk));
+        let method = if draining { Method::POST } else { Method::DELETE };
+        self.ask(method, &path, NO_BODY, CHANGE_TIMEOUT).await
+    }
+
     /// `POST /v1/disks/{id}/tags`.
     pub async fn tag_disk(
         &self,

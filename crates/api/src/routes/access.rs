@@ -37,7 +37,10 @@ fn roles(reads: bool, route: &str) -> &'static [Role] {
         (true, Ok("/recover") | Err("/metrics" | "/v1/events" | "/v1/volumes" | "/v1/strays")) => {
             &[Operator, Viewer]
         }
-        (true, Err("/v1/nodes" | "/v1/nodes/{node}/drain" | "/v1/disks")) => &[Operator, Viewer],
+        (
+            true,
+            Err("/v1/nodes" | "/v1/nodes/{node}/drain" | "/v1/disks" | "/v1/disks/{disk}/drain"),
+        ) => &[Operator, Viewer],
         (false, Ok("/attach" | "/detach" | "/share" | "/release")) => &[Operator, User],
         (
             false,
@@ -55,7 +58,10 @@ fn roles(reads: bool, route: &str) -> &'static [Role] {
                 | "/v1/nodes/{node}/tags",
             ),
         ) => &[Operator],
-        (false, Err("/v1/disks/{disk}/tags" | "/v1/disks/{disk}/limits")) => &[Operator],
+        (
+            false,
+            Err("/v1/disks/{disk}/tags" | "/v1/disks/{disk}/limits" | "/v1/disks/{disk}/drain"),
+        ) => &[Operator],
         _ => &[],
     }
 }

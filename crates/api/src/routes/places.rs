@@ -80,3 +80,33 @@ pub(crate) async fn set_disk_limits(
     let asked = parse(&body)?;
     daemon.set_disk_limits(disk, asked).await.map(Json)
 }
+
+/// Lists the moves that a drain of the disk would make, or still has to make.
+#[utoipa::path(get, path = "/v1/disks/{disk}/drain", tag = "disks", params(("disk" = String, Path)),
+    responses((status = 200, body = MovePlan), (status = "default", body = ErrorBody)))]
+pub(crate) async fn preview_disk_drain(
+    State(daemon): Daemon,
+    Path(disk): Path<String>,
+) -> Said<MovePlan> {
+    daemon.preview_disk_drain(disk).await.map(Json)
+}
+
+/// Starts to move a disk's replicas to other disks. The disk is empty when its `replicas` is 0.
+#[utoipa::path(post, path = "/v1/disks/{disk}/drain", tag = "disks", params(("disk" = String, Path)),
+    responses((status = 200, body = DiskStatus), (status = "default", body = ErrorBody)))]
+pub(crate) async fn drain_disk(
+    State(daemon): Daemon,
+    Path(disk): Path<String>,
+) -> Said<DiskStatus> {
+    daemon.drain_disk(disk, true).await.map(Json)
+}
+
+/// Cancels a drain. The disk keeps the replicas that have not moved yet, and accepts new ones.
+#[utoipa::path(delete, path = "/v1/disks/{disk}/drain", tag = "disks", params(("disk" = String, Path)),
+    responses((status = 200, body = DiskStatus), (status = "default", body = ErrorBody)))]
+pub(crate) async fn cancel_disk_drain(
+    State(daemon): Daemon,
+    Path(disk): Path<String>,
+) -> Said<DiskStatus> {
+    daemon.drain_disk(disk, false).await.map(Json)
+}

@@ -15,8 +15,8 @@ pub struct CreateVolume {
     /// 512 (the default) or 4096.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logical_block_bytes: Option<u32>,
-    /// Replicas, each on a node of its own; the default is 3, or the number of nodes
-    /// with a disk when there are fewer.
+    /// Replicas, each on a node of its own; the default is 3, or the size of a smaller cluster.
+    /// Nodes that are cordoned, down or still starting count towards that size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
     /// The set is made smaller than this only by replicas whose log is damaged; the default is 1.

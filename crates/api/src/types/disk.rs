@@ -15,7 +15,7 @@ pub struct DiskStatus {
     pub path: String,
     /// Most that it may take for data.
     pub capacity_bytes: u64,
-    /// Replicas that the catalogue has placed on it.
+    /// Replicas that the catalogue has placed on it, and those that it has yet to delete.
     pub replicas: u64,
     /// What carries its I/O out, and why that was chosen.
     pub backend: Option<String>,
@@ -42,6 +42,9 @@ pub struct DiskStatus {
     /// How full it may get.
     #[serde(default)]
     pub limits: Option<DiskLimits>,
+    /// It gets no new replicas, and its replicas move to other disks.
+    #[serde(default)]
+    pub draining: bool,
 }
 
 /// What recovery found.

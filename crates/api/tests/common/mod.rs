@@ -253,6 +253,12 @@ impl Service for Fake {
     fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> Answer<'_, DiskStatus> {
         self.refuse(format!("{disk} {set:?}"), ErrorCode::NotFound)
     }
+    fn preview_disk_drain(&self, disk: String) -> Answer<'_, MovePlan> {
+        self.say(format!("preview drain {disk}"), MovePlan::default())
+    }
+    fn drain_disk(&self, disk: String, draining: bool) -> Answer<'_, DiskStatus> {
+        self.refuse(format!("drain {disk} {draining}"), ErrorCode::NotFound)
+    }
     fn remove_disk(&self, disk: String) -> Answer<'_, ()> {
         self.refuse(format!("remove disk {disk}"), ErrorCode::Internal)
     }

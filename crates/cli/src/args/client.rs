@@ -312,6 +312,26 @@ pub(crate) enum DiskCommand {
     },
     /// Say how full a disk may get before it gets no new replicas, and before they move away.
     Limits(DiskLimitsArgs),
+    /// Move a disk's replicas to other disks, of the same node or others, while their volumes are in use.
+    ///
+    /// The command shows progress, and fails if a replica cannot move. The disk keeps draining after a
+    /// failure or an interruption, until --cancel.
+    Drain {
+        /// The disk's id.
+        #[arg(value_name = "DISK")]
+        disk: String,
+        /// Do not wait for the end.
+        #[arg(long)]
+        no_wait: bool,
+        /// Only say what would move, and what could not.
+        #[arg(long, visible_alias = "dry-run", conflicts_with = "no_wait")]
+        preview: bool,
+        /// Stop draining: the disk keeps its remaining replicas and accepts new ones.
+        #[arg(long, conflicts_with_all = ["no_wait", "preview"])]
+        cancel: bool,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// Take a disk away from its node. It may hold no replica that counts.
     Remove {
         /// The disk's id.

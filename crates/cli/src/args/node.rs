@@ -218,7 +218,8 @@ pub(crate) enum NodeCommand {
     },
     /// Move a node's replicas and engines to other nodes while their volumes are in use, and say when it may go.
     ///
-    /// It goes on when this command is interrupted, until `holdfast node uncordon`. Clients that are connected
+    /// The command fails if a replica or engine cannot move. The node keeps draining after a failure or an
+    /// interruption, until `holdfast node uncordon`. Clients that are connected
     /// to the node stay so until they leave.
     Drain {
         /// Its name or id.

@@ -1,10 +1,17 @@
 //! `holdfast disk …`
 
 use super::{
+    drain::{self, Target},
     node::{name_missing_tags, words},
+    places::moves,
     show, unless_gone,
 };
-use crate::{args::DiskCommand, failure::Failure, size, table::Table};
+use crate::{
+    args::{DiskCommand, Output},
+    failure::Failure,
+    size,
+    table::Table,
+};
 use holdfast_api::types::{AddDisk, ChangeTags, DiskFullness, DiskStatus, Reason, SetDiskLimits};
 use holdfast_types::DiskId;
 use std::{path::absolute, process::ExitCode, slice};
@@ -50,6 +57,20 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             let disk = client.set_disk_limits(&args.disk, &set).await?;
             show(&disk, args.output.output, |disk| disks(slice::from_ref(disk)))?;
         }
+        DiskCommand::Drain { disk, preview: true, api, .. } => {
+            let plan = api.client().await?.preview_disk_drain(disk).await?;
+            show(&plan, Output::Table, moves)?;
+        }
+        DiskCommand::Drain { disk, cancel: true, api, .. } => {
+            unless_gone(api.client().await?.drain_disk(disk, false).await, gone(disk))?;
+        }
+        DiskCommand::Drain { disk, no_wait, api, .. } => {
+            let client = api.client().await?;
+            let disk = client.drain_disk(disk, true).await?;
+            if !no_wait {
+                drain::wait(&client, Target::Disk(&disk.id)).await?;
+            }
+        }
         DiskCommand::Remove { disk, api } => {
             unless_gone(api.client().await?.remove_disk(disk).await, gone(disk))?;
         }
@@ -71,6 +92,7 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
         let state = match (&disk.failure, &disk.backend, disk.fullness) {
             (Some(_), _, _) => "FAILED",
             (None, None, _) => "unknown",
+            _ if disk.draining => "draining",
             (None, Some(_), DiskFullness::Room) => "healthy",
             (None, Some(_), DiskFullness::NearlyFull) => "NEARLY FULL",
             (None, Some(_), DiskFullness::Full) => "FULL",

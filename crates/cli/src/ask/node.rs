@@ -1,23 +1,20 @@
 //! `holdfast node …`
 
-use super::{nothing_to_do, places::moves, show, unless_gone};
+use super::{
+    drain::{self, Target},
+    nothing_to_do,
+    places::moves,
+    show, unless_gone,
+};
 use crate::{
     args::{NodeCommand, Output},
     failure::Failure,
-    print::remark,
     table::Table,
 };
-use holdfast_api::{
-    client::Client,
-    types::{ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason, VolumeStatus},
-};
+use holdfast_api::client::Client;
+use holdfast_api::types::{ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason};
 use holdfast_meta::Tag;
-use std::{process::ExitCode, time::Duration};
-
-/// Between two looks at a node that is being drained.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Volumes that a line names.
-const NAMED_MAX: usize = 5;
+use std::process::ExitCode;
 
 /// Asks, and shows the nodes.
 pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
@@ -48,7 +45,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             let client = api.client().await?;
             let drains = client.set_duty(node, NodeDuty::Draining).await?;
             if !no_wait {
-                wait_drained(&client, &drains.name).await?;
+                drain::wait(&client, Target::Node(&drains.name)).await?;
             }
         }
         NodeCommand::Tag { node, tags, api } => {
@@ -86,82 +83,6 @@ pub(super) fn name_missing_tags(owner: &str, had: &[String], change: &ChangeTags
 /// Tags as the API takes them.
 pub(super) fn words(tags: &[Tag]) -> Vec<String> {
     tags.iter().map(ToString::to_string).collect()
-}
-
-/// Says what is left on a node whenever that changes, and returns when it is nothing.
-async fn wait_drained(client: &Client, node: &str) -> Result<(), Failure> {
-    let mut said = String::new();
-    loop {
-        let volumes = client.volumes().await?;
-        let left = match what_is_left(&volumes, node) {
-            None => who_is_left(client, &volumes, node).await?,
-            left => left,
-        };
-        match left {
-            None => {
-                remark(&format!(
-                    "nothing is left on {node}: it may go (holdfast node remove {node})"
-                ));
-                return Ok(());
-            }
-            Some(left) if left != said => {
-                remark(&left);
-                said = left;
-            }
-            Some(_) => {}
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-/// Clients that would be cut off if a node went.
-async fn who_is_left(
-    client: &Client,
-    volumes: &[VolumeStatus],
-    node: &str,
-) -> Result<Option<String>, Failure> {
-    let relayed = |volume: &&VolumeStatus| volume.relays.iter().any(|relay| relay == node);
-    for volume in volumes.iter().filter(relayed) {
-        let now = client.volume(&volume.name).await?;
-        if now.clients.iter().any(|client| client.through.as_deref() == Some(node)) {
-            let at = now.attached.map_or_else(String::new, |at| at.node);
-            let name = &volume.name;
-            return Ok(Some(format!(
-                "left on {node}: clients of {name}; have them connect to {at}, or end them"
-            )));
-        }
-    }
-    Ok(None)
-}
-
-/// What keeps a node from going.
-fn what_is_left(volumes: &[VolumeStatus], node: &str) -> Option<String> {
-    let names = |holds: &dyn Fn(&VolumeStatus) -> bool| -> Vec<&str> {
-        volumes.iter().filter(|volume| holds(volume)).map(|volume| volume.name.as_str()).collect()
-    };
-    let held = names(&|volume| volume.replicas.iter().any(|replica| replica.node == node));
-    let attached = names(&|volume| volume.attached.as_ref().is_some_and(|at| at.node == node));
-    let list = |names: &[&str]| match names.len() {
-        all if all > NAMED_MAX => {
-            format!("{} and {} more", names[..NAMED_MAX].join(", "), all - NAMED_MAX)
-        }
-        _ => names.join(", "),
-    };
-    let mut left = Vec::new();
-    if !held.is_empty() {
-        left.push(format!("replicas of {}", list(&held)));
-    }
-    if !attached.is_empty() {
-        left.push(format!("engines of {}", list(&attached)));
-    }
-    let stays = |volume: &&VolumeStatus| held.contains(&volume.name.as_str());
-    let mut stuck = volumes.iter().filter(stays);
-    if let Some((volume, problem)) =
-        stuck.find_map(|volume| Some((volume, volume.placement.problem.as_ref()?)))
-    {
-        left.push(format!("{} cannot move: {problem}", volume.name));
-    }
-    (!left.is_empty()).then(|| format!("left on {node}: {}", left.join("; ")))
 }
 
 /// A row for each node.

@@ -299,6 +299,7 @@ fn volume(volume: &VolumeStatus) -> String {
         let _ = writeln!(out, "places     {places}");
     }
     for (replica, to) in volume.replicas.iter().filter_map(|r| Some((r, r.moves_to.as_ref()?))) {
+        let to = if *to == replica.node { "another disk there" } else { to };
         let _ = writeln!(out, "moving     the replica on {} to {to}", replica.node);
     }
     if let Some(scrub) = &volume.scrub {

@@ -28,6 +28,7 @@ pub(super) fn room(nodes: &[NodeStatus], disks: &[DiskStatus], asked: &Parameter
         let usable = node.online
             && node.duty == NodeDuty::Full
             && disk.failure.is_none()
+            && !disk.draining
             && disk.fullness == DiskFullness::Room
             && asked.tags.iter().flatten().all(tagged);
         let Some(free) = disk.available_bytes.filter(|_| usable) else { continue };
@@ -82,6 +83,7 @@ mod tests {
             path: String::new(),
             capacity_bytes: free,
             replicas: 0,
+            draining: false,
             backend: None,
             free_bytes: Some(1),
             available_bytes: Some(free),

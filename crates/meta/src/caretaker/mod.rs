@@ -10,7 +10,8 @@
 //! *tended* meanwhile: it gets an engine without clients, on a node that has a replica.
 //!
 //! Engines that are to be elsewhere are sent there, see `engines`. Replicas that had better be elsewhere are
-//! marked, a few at a time, see `moves`; they then count as on a node that is drained.
+//! marked, a few at a time, see `moves`; they then count as on a node that is drained. A replica may also be
+//! replaced on another disk of its own node (ADR 0040).
 
 mod engines;
 mod moves;
@@ -23,8 +24,8 @@ pub use moves::{Move, Why};
 pub use space::Space;
 
 use crate::{
-    Catalogue, Command, Disk, Dropped, Duty, FillLimits, Fullness, Member, Phase, Rebalance,
-    Volume, placement::Surroundings,
+    Catalogue, Command, Disk, Dropped, FillLimits, Fullness, Member, Phase, Rebalance, Volume,
+    placement::{self, Surroundings},
 };
 use holdfast_types::{
     DiskId, NodeId, ReplicaId, VolumeId,
@@ -57,6 +58,8 @@ pub struct Sight {
     pub held_bytes: BTreeMap<ReplicaId, u64>,
     /// Nodes that were asked for the key of an encrypted volume, and cannot unwrap it.
     pub keyless: BTreeSet<(VolumeId, NodeId)>,
+    /// Every node is known to support [`Command::MoveWithinNode`].
+    pub disk_moves: bool,
 }
 
 /// By which rules.
@@ -93,13 +96,15 @@ pub fn plan(
     let mut commands = Vec::new();
     for case in cases {
         let next = case.next(&building, &mut new_id);
-        if let Some(Command::AddReplica { member, .. }) = &next {
+        if let Some(Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. }) =
+            &next
+        {
             *building.entry(member.node).or_default() += 1;
         }
         commands.extend(next);
     }
     commands.extend(space::news(catalogue, sight, rules));
-    commands.extend(improvements(catalogue, sight, rules, building));
+    commands.extend(improvements(catalogue, sight, rules, building, &mut new_id));
     commands
 }
 
@@ -110,6 +115,7 @@ fn improvements(
     sight: &Sight,
     rules: Rules,
     mut building: BTreeMap<NodeId, usize>,
+    new_id: &mut dyn FnMut() -> ReplicaId,
 ) -> Vec<Command> {
     let settled = |volume: &Volume| Case { catalogue, sight, rules, volume }.is_settled();
     let mut board = Board::new(catalogue, sight, rules, settled);
@@ -127,7 +133,13 @@ fn improvements(
         board.set_aside(volume);
         if let Some(held) = catalogue.volume(volume) {
             let generation = held.set.generation;
-            commands.push(Command::MoveReplica { volume, generation, replica, to });
+            commands.push(match ends {
+                [Some(node), other] if other == Some(node) => {
+                    let member = Member { replica: new_id(), node, disk: to, ready: false };
+                    Command::MoveWithinNode { volume, generation, member }
+                }
+                _ => Command::MoveReplica { volume, generation, replica, to },
+            });
         }
     }
     if is_asked && is_quiet && commands.is_empty() {
@@ -137,11 +149,11 @@ fn improvements(
 }
 
 impl Sight {
-    /// Whether a disk can get new replicas.
-    fn is_open(&self, catalogue: &Catalogue, disk: &Disk) -> bool {
+    /// Whether a disk can get a new replica, or one that moves `within_node`.
+    fn is_open(&self, catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
         let free = self.disks.get(&disk.id).copied().unwrap_or(0);
-        catalogue.duty(disk.node) == Duty::Full
-            && catalogue.fullness(disk.id) == Fullness::Room
+        placement::accepts(catalogue, disk, within_node)
+            && (self.disk_moves || !within_node)
             && free >= SPARE_BYTES
     }
 
@@ -173,7 +185,9 @@ impl Case<'_> {
         let (volume, set) = (self.volume, &self.volume.set);
         let level = self.sight.served.get(&volume.id);
         let is_good = |copy: &Member| {
-            let is_level = level.is_none_or(|level| level.contains(&copy.replica));
+            // A replica on a full disk may lag until it has moved.
+            let is_level = level.is_none_or(|level| level.contains(&copy.replica))
+                || self.catalogue.fullness(copy.disk) == Fullness::Full;
             !self.sight.is_missing(copy) && !self.is_leaving(copy) && copy.ready && is_level
         };
         set.learners.is_empty()
@@ -235,6 +249,9 @@ impl Case<'_> {
             let spare = set.learners.first().or(wrong).map(|copy| self.drop(copy));
             return spare.or_else(|| self.leave_alone());
         }
+        if let Some(spare) = set.learners.iter().find(|copy| self.is_superseded(copy, level)) {
+            return Some(self.drop(spare));
+        }
         let kept = set.all().filter(|copy| !self.is_given_up(copy)).count();
         if kept >= self.wanted() {
             return None;
@@ -242,14 +259,34 @@ impl Case<'_> {
         let idle =
             |node: NodeId| building.get(&node).copied().unwrap_or(0) < self.rules.rebuilds_max;
         if let Some((node, disk)) = self.place(|disk| idle(disk.node)) {
-            let member = Member { replica: new_id(), node, disk, ready: false };
-            let generation = set.generation;
-            return Some(Command::AddReplica { volume: self.volume.id, generation, member });
+            return Some(self.add(Member { replica: new_id(), node, disk, ready: false }));
         }
         match self.place(|_| true) {
             Some(_) => None,
             None => self.make_room(),
         }
+    }
+
+    fn add(&self, member: Member) -> Command {
+        let (volume, generation) = (self.volume.id, self.volume.set.generation);
+        match self.on_node(member.node).next() {
+            Some(_) => Command::MoveWithinNode { volume, generation, member },
+            None => Command::AddReplica { volume, generation, member },
+        }
+    }
+
+    fn on_node(&self, node: NodeId) -> impl Iterator<Item = &Member> {
+        self.volume.set.all().filter(move |copy| copy.node == node)
+    }
+
+    /// Whether a learner is what a finished or cancelled move left beside an in-sync voter on its node. It
+    /// is dropped even while other nodes lag, since their moves wait for this one to end.
+    fn is_superseded(&self, learner: &Member, level: &BTreeSet<ReplicaId>) -> bool {
+        self.volume.set.members.iter().any(|voter| {
+            voter.node == learner.node
+                && level.contains(&voter.replica)
+                && (!self.is_leaving(voter) || self.is_given_up(learner))
+        })
     }
 
     /// The best disk for one more replica: the one where a replica is to move, else any.
@@ -284,8 +321,17 @@ impl Case<'_> {
         let space = self.sight.spaces.get(&disk.id);
         let bytes =
             self.volume.set.all().filter_map(|copy| self.sight.held_bytes.get(&copy.replica));
-        self.sight.is_open(self.catalogue, disk)
-            && !self.volume.set.all().any(|copy| copy.node == disk.node)
+        // A lost learner is dropped first instead, which earlier releases understand too.
+        let is_replaced = |copy: &Member| {
+            let is_voter = self.volume.set.members.contains(copy);
+            copy.disk != disk.id
+                && self.is_given_up(copy)
+                && (is_voter || !self.sight.lost.contains(&copy.replica))
+        };
+        let on_node = self.on_node(disk.node).count();
+        on_node <= 1
+            && self.on_node(disk.node).all(is_replaced)
+            && self.sight.is_open(self.catalogue, disk, on_node == 1)
             && !old.any(|dropped| dropped.copy.node == disk.node)
             && has_room(
                 self.catalogue,
@@ -303,7 +349,7 @@ impl Case<'_> {
         let mut lost = self.volume.set.learners.iter().filter(lost);
         let in_the_way = lost.find(|copy| {
             let mut disks = self.catalogue.disks().filter(|disk| disk.node == copy.node);
-            disks.any(|disk| self.sight.is_open(self.catalogue, disk))
+            disks.any(|disk| self.sight.is_open(self.catalogue, disk, false))
         });
         in_the_way.map(|copy| self.drop(copy))
     }

@@ -37,6 +37,8 @@ const NOTICED: u64 = 1000;
 pub enum Why {
     /// Its node is to be empty.
     Drained,
+    /// Its disk is to be empty.
+    DiskDrained,
     /// Its disk lacks a tag that the volume asks for, or another replica is in its zone.
     Rules,
     /// Its disk is full.
@@ -180,7 +182,7 @@ impl<'a> Board<'a> {
                     (is_wrong || around.crowd(to.node) < crowd)
                         && may(to.node)
                         && !busy.contains(&to.id)
-                        && self.takes(placed, to, bytes)
+                        && self.takes(placed, Some(copy), to, bytes)
                 };
                 // Cheaper than to look for the best of none.
                 self.catalogue.disks().find(|to| around.allows(to) && better(to))?;
@@ -198,7 +200,9 @@ impl<'a> Board<'a> {
             let user = self.catalogue.wanted_near(placed.volume).filter(|user| may(*user))?;
             let bytes = self.bytes(placed);
             let takes = |to: &Disk| {
-                to.node == user && !self.busy.contains(&to.id) && self.takes(placed, to, bytes)
+                to.node == user
+                    && !self.busy.contains(&to.id)
+                    && self.takes(placed, None, to, bytes)
             };
             self.catalogue.disks().find(|to| takes(to))?;
             let steps = placed.copies.iter().filter(|copy| may(copy.node)).filter_map(|copy| {
@@ -264,7 +268,7 @@ impl<'a> Board<'a> {
                         may(to.node)
                             && around.allows(to)
                             && (is_full || around.crowd(to.node) <= crowd)
-                            && self.takes(placed, to, bytes)
+                            && self.takes(placed, Some(copy), to, bytes)
                             && self.with(to.id, bytes) <= most
                     })
                 };
@@ -343,10 +347,16 @@ impl<'a> Board<'a> {
         Surroundings { catalogue: self.catalogue, rules, beside }
     }
 
-    /// Whether a disk can have one more replica of the volume.
-    fn takes(&self, placed: &Placed<'_>, to: &Disk, bytes: u64) -> bool {
-        !placed.copies.iter().any(|other| other.node == to.node)
-            && self.sight.is_open(self.catalogue, to)
+    /// Whether a disk can have one more replica of the volume. Only the one that `moves` may be on its node.
+    fn takes(&self, placed: &Placed<'_>, moves: Option<&Member>, to: &Disk, bytes: u64) -> bool {
+        let on_node = placed.copies.iter().find(|other| other.node == to.node);
+        // While a replica lags for lack of space, only a move off a full disk can finish.
+        let level = self.sight.served.get(&placed.volume.id);
+        let is_level = |copy: &Member| level.is_none_or(|level| level.contains(&copy.replica));
+        let relieves = |copy: &Member| self.catalogue.fullness(copy.disk) == Fullness::Full;
+        (placed.copies.iter().all(is_level) || moves.is_some_and(relieves))
+            && on_node.is_none_or(|other| Some(other) == moves && other.disk != to.id)
+            && self.sight.is_open(self.catalogue, to, on_node.is_some())
             && has_room(self.catalogue, self.rules, to.id, self.spaces.get(&to.id), bytes)
     }
 }

@@ -1,8 +1,8 @@
 //! What would move, without moving anything.
 
 use super::{Board, Case, Move, Rules, Sight, Why};
-use crate::{Catalogue, Command, Duty, Member, Phase, Volume, placement};
-use holdfast_types::{NodeId, ReplicaId, VolumeId};
+use crate::{Carrier, Catalogue, Command, Duty, Member, Phase, Volume, placement};
+use holdfast_types::{DiskId, ReplicaId, VolumeId};
 
 /// Moves that a preview lists at most: it is for people, and bounds what it costs.
 const MOVES_MAX: usize = 1000;
@@ -35,49 +35,93 @@ pub fn rebalance(
     moves
 }
 
-/// What becomes of a node's replicas when it is drained.
+/// What becomes of the replicas on a node or disk when it is drained.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drain {
-    /// Those that move.
+    /// Those that move, including moves that are under way.
     pub moves: Vec<Move>,
-    /// Volumes whose replica stays, and why.
+    /// Volumes whose replica or engine stays, and why.
     pub stuck: Vec<(VolumeId, String)>,
 }
 
-/// What draining a node would do.
+/// What draining a node or disk would do, or still has to do.
 #[must_use]
-pub fn drain(catalogue: &Catalogue, sight: &Sight, rules: Rules, node: NodeId) -> Drain {
+pub fn drain(catalogue: &Catalogue, sight: &Sight, rules: Rules, target: Carrier) -> Drain {
+    let (command, why) = match target {
+        Carrier::Node(node) => (Command::SetDuty { node, duty: Duty::Draining }, Why::Drained),
+        Carrier::Disk(disk) => (Command::DrainDisk { disk, draining: true }, Why::DiskDrained),
+    };
     let mut drained = catalogue.clone();
-    // A node that is gone has nothing to move.
-    let _ = drained.apply(&Command::SetDuty { node, duty: Duty::Draining });
+    // A node or disk that is gone has nothing to move.
+    let _ = drained.apply(&command);
     let (mut found, mut sight) = (Drain::default(), sight.clone());
-    let here = |volume: &Volume| volume.set.members.iter().find(|copy| copy.node == node).copied();
-    let volumes: Vec<Volume> =
-        drained.volumes().filter(|volume| volume.phase == Phase::Active).cloned().collect();
-    for volume in volumes {
-        let Some(copy) = here(&volume) else { continue };
-        let case = Case { catalogue: &drained, sight: &sight, rules, volume: &volume };
-        if volume.set.members.iter().filter(|copy| !case.is_given_up(copy)).count() >= case.wanted()
-        {
-            // It only goes.
+    let is_here =
+        |copy: &&Member| [Carrier::Node(copy.node), Carrier::Disk(copy.disk)].contains(&target);
+    for volume in catalogue.volumes().filter(|volume| volume.phase == Phase::Active) {
+        let case = Case { catalogue: &drained, sight: &sight, rules, volume };
+        let Some(copy) = volume.set.all().find(is_here) else {
+            let has_engine = volume.attached.is_some_and(|at| Carrier::Node(at.node) == target);
+            if has_engine && drained.moves_to(volume.id).is_none() && case.depart().is_none() {
+                let cause = "no other node can take its engine; attach it elsewhere, or detach it";
+                found.stuck.push((volume.id, cause.to_owned()));
+            }
             continue;
-        }
-        let Some((to_node, to)) = case.place(|_| true) else {
-            let cause = placement::obstacle(&drained, &volume);
-            let cause = cause.unwrap_or_else(|| "no other node can take it now".to_owned());
-            found.stuck.push((volume.id, cause));
-            continue;
+        };
+        let to = match case.destination(copy) {
+            Ok(Some(to)) => to,
+            Ok(None) => continue,
+            Err(cause) => {
+                found.stuck.push((volume.id, cause));
+                continue;
+            }
         };
         let bytes = sight.held_bytes.get(&copy.replica).copied().unwrap_or(0);
         let (replica, from) = (copy.replica, copy.disk);
-        found.moves.push(Move { volume: volume.id, replica, from, to, bytes, why: Why::Drained });
-        // The next one finds that room taken.
-        if let Some(space) = sight.spaces.get_mut(&to) {
-            *space = space.with(bytes);
+        found.moves.push(Move { volume: volume.id, replica, from, to, bytes, why });
+        // The next volume finds that space taken.
+        let is_new = volume.set.all().all(|other| other.disk != to);
+        if let Some(node) = drained.disk(to).map(|disk| disk.node).filter(|_| is_new) {
+            let add =
+                case.add(Member { replica: ReplicaId::random(), node, disk: to, ready: false });
+            let _ = drained.apply(&add);
+            sight.spaces.entry(to).and_modify(|space| *space = space.with(bytes));
         }
-        let member = Member { replica: ReplicaId::random(), node: to_node, disk: to, ready: false };
-        let generation = volume.set.generation;
-        let _ = drained.apply(&Command::AddReplica { volume: volume.id, generation, member });
     }
     found
+}
+
+impl Case<'_> {
+    /// The disk that replaces a leaving replica; `None` if it needs no replacement.
+    ///
+    /// # Errors
+    /// Why the replica cannot leave, and the remedy.
+    fn destination(&self, leaving: &Member) -> Result<Option<DiskId>, String> {
+        let (volume, set) = (self.volume, &self.volume.set);
+        let can_serve = match volume.attached {
+            Some(_) => self.sight.served.contains_key(&volume.id),
+            None => 2 * self.present().count() > set.members.len(),
+        };
+        if !can_serve {
+            return Err(format!("it is unavailable; see `holdfast volume show {}`", volume.name));
+        }
+        let stays = |copy: &&Member| !self.is_given_up(copy);
+        let is_up = |copy: &&Member| !self.sight.is_missing(copy);
+        let mut learners = set.learners.iter().filter(stays).filter(is_up);
+        let successor = self.on_node(leaving.node).find(stays).or_else(|| learners.next());
+        if self.present().filter(stays).count() >= self.wanted() {
+            return Ok(None);
+        }
+        if let Some(successor) = successor {
+            return Ok(Some(successor.disk));
+        }
+        if set.all().filter(stays).count() >= self.wanted() {
+            return Err("another of its replicas is unavailable; start that node".to_owned());
+        }
+        match self.place(|_| true) {
+            Some((_, disk)) => Ok(Some(disk)),
+            None => Err(placement::obstacle(self.catalogue, volume).unwrap_or_else(|| {
+                "no other disk is online and has enough free space; add a disk or a node".to_owned()
+            })),
+        }
+    }
 }

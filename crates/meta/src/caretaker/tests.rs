@@ -1,10 +1,11 @@
 //! A cluster in small under the shipping plan and catalogue: nodes and disks come and go, two
 //! managers with old news decide at once, and engines do with sets what engines do.
 
+mod disks;
 mod places;
 
 use super::*;
-use crate::{Node, Outcome, PlaceRules, Rejected, VolumeName, placement, placement::Request};
+use crate::{Duty, Node, Outcome, PlaceRules, Rejected, VolumeName, placement, placement::Request};
 use holdfast_types::{Epoch, HistoryId, VolumeId};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -199,12 +200,15 @@ impl World {
         let next = match out {
             Some(out) if members.len() > 1 => ids(&|copy| copy.replica != out.replica),
             _ => {
-                let fits = |copy: &&Member| copy.ready && self.is_level(copy) && !leaves(copy);
+                let fits = |copy: &&Member| {
+                    let is_free = members.iter().all(|old| old.node != copy.node || leaves(old));
+                    copy.ready && self.is_level(copy) && !leaves(copy) && is_free
+                };
                 let Some(new) = volume.set.learners.iter().find(fits).filter(|_| stay < wanted)
                 else {
                     return;
                 };
-                let mut next = ids(&|_| true);
+                let mut next = ids(&|old| old.node != new.node);
                 next.push(new.replica);
                 next
             }
@@ -215,7 +219,7 @@ impl World {
     }
 
     fn look(&self) -> Sight {
-        let mut sight = Sight::default();
+        let mut sight = Sight { disk_moves: true, ..Sight::default() };
         for drive in self.drives.iter().filter(|drive| drive.works && self.up[&drive.node]) {
             let space = self.space(drive);
             sight.disks.insert(drive.id, space.free_bytes);
@@ -306,6 +310,14 @@ impl World {
                     let from = copies.find(|copy| copy.replica == *replica).unwrap().disk;
                     // To where it is: it stays after all.
                     self.moved.extend((from != *to).then_some((*volume, from, *to)));
+                }
+                if let Command::MoveWithinNode { volume, member, .. } = &command {
+                    let mut copies = before
+                        .iter()
+                        .filter(|held| held.id == *volume)
+                        .flat_map(|held| held.set.all());
+                    let from = copies.find(|copy| copy.node == member.node).unwrap().disk;
+                    self.moved.push((*volume, from, member.disk));
                 }
                 self.replaced += usize::from(matches!(command, Command::AddReplica { .. }));
                 for (old, new) in before.iter().zip(self.volumes()) {

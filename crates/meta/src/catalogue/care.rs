@@ -5,7 +5,7 @@
 //! [`Command::ChangeSet`](crate::Command::ChangeSet) alone, which an engine asks for when it knows who holds what.
 
 use super::limits::{COPIES_MAX, DROPPED_MAX, MEMBERS_MAX, check_room};
-use super::{Catalogue, Member, ReplicaSet, Volume};
+use super::{Catalogue, Member, ReplicaMove, ReplicaSet, Volume};
 use crate::{Outcome, Rejected};
 use holdfast_types::{
     DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
@@ -127,11 +127,13 @@ impl Catalogue {
         (!known && (suspect || in_the_way)).then_some(Dropped { volume, copy })
     }
 
+    /// Adds a learner. Only the replica that it `replaces` may be on the same node.
     pub(super) fn add_replica(
         &mut self,
         volume: VolumeId,
         generation: Generation,
         member: Member,
+        replaces: Option<ReplicaId>,
     ) -> Result<Outcome, Rejected> {
         let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
         match self.disks.get(&member.disk) {
@@ -151,14 +153,19 @@ impl Catalogue {
         if known || held.set.all().any(is_it) {
             return no("each member has a replica id of its own");
         }
-        let is_crowded = held.set.all().any(|copy| copy.node == member.node);
+        let is_crowded =
+            held.set.all().any(|copy| copy.node == member.node && Some(copy.replica) != replaces);
         if is_crowded && !mutant::active(Mutant::OvertakenPlanAccepted) {
             return no("each member is on a node of its own");
         }
         check_room(held.set.all().count(), COPIES_MAX, "replicas of a volume, old and new ones")?;
         held.set.learners.push(Member { ready: false, ..member });
         held.set.generation = held.set.generation.next();
-        Ok(Outcome::Volume(held.clone()))
+        let now = held.clone();
+        if let Some(old) = replaces {
+            self.places.mark(old, ReplicaMove { volume, to: member.disk });
+        }
+        Ok(Outcome::Volume(now))
     }
 
     pub(super) fn drop_replica(

@@ -3,6 +3,7 @@
 mod care;
 mod claims;
 mod doubt;
+mod drains;
 mod epochs;
 mod expected;
 mod limits;
@@ -26,6 +27,7 @@ pub use care::{Dropped, Duty};
 pub(crate) use claims::Claims;
 pub use doubt::Doubt;
 pub(crate) use doubt::Doubts;
+pub(crate) use drains::Drains;
 pub use expected::{Expected, VolumeChange};
 pub(crate) use places::Places;
 pub use places::{Carrier, FillLimits, Fullness, PlaceRules, Rebalance, ReplicaMove, Zones};
@@ -195,6 +197,9 @@ pub struct Catalogue {
     /// Stored apart.
     #[serde(skip)]
     pub(crate) security: Security,
+    /// Stored apart.
+    #[serde(skip)]
+    pub(crate) drains: Drains,
 }
 
 impl Catalogue {
@@ -226,6 +231,12 @@ impl Catalogue {
     #[must_use]
     pub fn was_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
+    }
+
+    /// How many nodes were taken out of the cluster, as far as they are remembered.
+    #[must_use]
+    pub fn removed_nodes(&self) -> usize {
+        self.removed.len()
     }
 
     /// Every disk, by id.
@@ -314,7 +325,7 @@ impl Catalogue {
             }
             Command::Resize { volume, size_bytes } => self.resize(*volume, *size_bytes),
             Command::AddReplica { volume, generation, member } => {
-                self.add_replica(*volume, *generation, *member)
+                self.add_replica(*volume, *generation, *member, None)
             }
             Command::DropReplica { volume, generation, replica } => {
                 self.drop_replica(*volume, *generation, *replica)
@@ -347,6 +358,10 @@ impl Catalogue {
             Command::Rebalance { volume, wanted } => self.set_rebalance(*volume, *wanted),
             Command::KeepLocal { volume, local } => self.keep_local(*volume, *local),
             Command::Security(change) => self.change_security(change),
+            Command::DrainDisk { disk, draining } => self.drain_disk(*disk, *draining),
+            Command::MoveWithinNode { volume, generation, member } => {
+                self.move_within_node(*volume, *generation, *member)
+            }
         }
     }
 

@@ -107,6 +107,7 @@ impl Catalogue {
     fn forget_disk(&mut self, disk: DiskId) {
         self.disks.remove(&disk);
         self.places.forget_disk(disk);
+        self.drains.forget_disk(disk);
     }
 
     /// Whether what `on` selects holds no member of a set (unless `spare`: nor anything else).

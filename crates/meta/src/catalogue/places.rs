@@ -137,6 +137,10 @@ impl Places {
         self.moves.retain(|_, wanted| wanted.volume != volume);
     }
 
+    pub(super) fn mark(&mut self, replica: ReplicaId, wanted: ReplicaMove) {
+        self.moves.insert(replica, wanted);
+    }
+
     pub(super) fn forget_replica(&mut self, replica: ReplicaId) {
         self.moves.remove(&replica);
     }
@@ -204,7 +208,9 @@ impl Catalogue {
     /// Whether another replica is to take the place of this one, which stays until that is whole.
     #[must_use]
     pub fn is_leaving(&self, copy: &Member) -> bool {
-        self.duty(copy.node) == Duty::Draining || self.places.moves.contains_key(&copy.replica)
+        self.duty(copy.node) == Duty::Draining
+            || self.is_draining(copy.disk)
+            || self.places.moves.contains_key(&copy.replica)
     }
 
     fn check_carrier(&self, carrier: Carrier) -> Result<(), Rejected> {
@@ -288,9 +294,9 @@ impl Catalogue {
         held.set.generation = generation.next();
         let now = held.clone();
         match copy.disk == to {
-            true => self.places.moves.remove(&replica),
-            false => self.places.moves.insert(replica, ReplicaMove { volume, to }),
-        };
+            true => self.places.forget_replica(replica),
+            false => self.places.mark(replica, ReplicaMove { volume, to }),
+        }
         Ok(Outcome::Volume(now))
     }
 

@@ -1,5 +1,6 @@
 //! Changes of a replica set: by compare-and-swap on epoch and generation, one
-//! member at a time, so that any quorum of the old set meets any of the new one.
+//! member at a time, so that any quorum of the old set meets any of the new one. The
+//! exception is a swap of two replicas on one node: there, the quorums still share a node.
 //!
 //! How small a set may get is the engine's to judge: of `min_replicas` it excepts members
 //! whose log is damaged, and only it knows of them. Nothing that is safe depends on it.
@@ -50,7 +51,11 @@ fn changed(
     present: &BTreeSet<ReplicaId>,
 ) -> Result<ReplicaSet, Rejected> {
     let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
-    if wanted.symmetric_difference(present).count() > 1 {
+    let node = |id: &ReplicaId| set.all().find(|m| m.replica == *id).map(|m| m.node);
+    let changes: Vec<_> = wanted.symmetric_difference(present).map(node).collect();
+    let is_swap = wanted.len() == present.len()
+        && matches!(changes.as_slice(), [Some(one), Some(other)] if one == other);
+    if changes.len() > 1 && !is_swap {
         return no("a set changes by one member at a time");
     }
     if wanted.is_empty() {
@@ -63,6 +68,10 @@ fn changed(
     let members: Vec<Member> = set.all().filter(counts).copied().collect();
     if members.iter().any(|m| !m.ready && !present.contains(&m.replica)) {
         return no("a new member is created before it counts");
+    }
+    let shares_node = |new: &Member| members.iter().filter(|m| m.node == new.node).count() > 1;
+    if members.iter().any(|m| !present.contains(&m.replica) && shares_node(m)) {
+        return no("each member is on a node of its own");
     }
     Ok(ReplicaSet {
         generation: set.generation.next(),

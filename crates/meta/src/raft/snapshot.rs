@@ -8,7 +8,7 @@ use super::forms::{LogIdForm, StoredMembershipForm};
 use super::state::{Answered, State};
 use crate::{
     Catalogue,
-    catalogue::{Care, Claims, Doubts, Places, Routes, Security, Tenures, Uses},
+    catalogue::{Care, Claims, Doubts, Drains, Places, Routes, Security, Tenures, Uses},
 };
 use holdfast_types::codec;
 use serde::{Deserialize, Serialize};
@@ -32,8 +32,10 @@ const WITH_PLACES: u32 = 7;
 const WITH_TENURES: u32 = 8;
 /// Version with [`Uses`] behind that.
 const WITH_USES: u32 = 9;
-/// Version with [`Security`] behind that; the highest that is understood.
-const VERSION: u32 = 10;
+/// Version with [`Security`] behind that.
+const WITH_SECURITY: u32 = 10;
+/// Version with [`Drains`] behind that; the highest that is understood.
+const VERSION: u32 = 11;
 /// Bytes before the body.
 const HEADER_BYTES: usize = 20;
 /// Largest body accepted: bounds what a damaged length, or a peer, can make us allocate. The
@@ -79,7 +81,7 @@ struct Body<'a> {
 /// The snapshot of `state`.
 #[must_use]
 pub(crate) fn encode(state: &State) -> Vec<u8> {
-    let Catalogue { care, routes, claims, doubts, places, tenures, uses, security, .. } =
+    let Catalogue { care, routes, claims, doubts, places, tenures, uses, security, drains, .. } =
         state.catalogue.as_ref();
     let mut body = codec::encode(&Body {
         last: state.last.map(Into::into),
@@ -89,7 +91,8 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     });
     // The lowest that has room for everything: earlier releases can read it, too.
     let version = match (care.is_empty(), routes.is_empty(), claims.is_empty()) {
-        _ if !security.is_empty() => VERSION,
+        _ if drains.in_use => VERSION,
+        _ if !security.is_empty() => WITH_SECURITY,
         _ if !uses.is_empty() => WITH_USES,
         _ if !tenures.is_empty() => WITH_TENURES,
         _ if !places.is_empty() => WITH_PLACES,
@@ -120,8 +123,11 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     if version >= WITH_USES {
         body.extend(codec::encode(uses));
     }
-    if version >= VERSION {
+    if version >= WITH_SECURITY {
         body.extend(codec::encode(security));
+    }
+    if version >= VERSION {
+        body.extend(codec::encode(drains));
     }
     assert!(body.len() <= BODY_BYTES_MAX, "the catalogue's limits bound its size");
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
@@ -161,7 +167,7 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
     // What a version has behind the one before, and what there is none of in it. Pairs are stored as what is
     // in them, one behind the other.
     type Parts = ((Care, Routes), (Claims, Doubts), (Places, Tenures, Uses));
-    let mut security = Security::default();
+    let (mut security, mut drains) = (Security::default(), Drains::default());
     let (body, parts): (Body<'static>, Parts) = match version {
         PLAIN => (codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?, Parts::default()),
         WITH_CARE => {
@@ -192,9 +198,15 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
             (body, (cared, said, (places, tenures, Uses::default())))
         }
         WITH_USES => codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?,
-        _ => {
+        WITH_SECURITY => {
             let before;
             (before, security) = codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
+            before
+        }
+        _ => {
+            let before;
+            (before, security, drains) =
+                codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
             before
         }
     };
@@ -203,7 +215,7 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
     (catalogue.care, catalogue.routes) = cared;
     (catalogue.claims, catalogue.doubts) = said;
     (catalogue.places, catalogue.tenures, catalogue.uses) = placed;
-    catalogue.security = security;
+    (catalogue.security, catalogue.drains) = (security, drains);
     Ok(State {
         last: body.last.map(Into::into),
         membership: body.membership.into(),

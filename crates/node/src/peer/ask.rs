@@ -61,6 +61,10 @@ pub(crate) enum Ask {
     Readers,
     /// What does your wall clock read? Earlier releases answer that they do not understand.
     Clock,
+    /// Do you support draining disks and moves within a node? Likewise.
+    DiskMoves,
+    /// Remove this empty disk of yours. Likewise.
+    RemoveDisk { disk: DiskId },
 }
 
 /// An answer.
@@ -70,7 +74,7 @@ pub(crate) enum Answer {
     Report(Box<Report>),
     /// To [`Ask::Hold`]: where the replica stands.
     Held(LocalReplica),
-    /// To [`Ask::Release`], [`Ask::CatchUp`] and [`Ask::Unwraps`].
+    /// To [`Ask::Release`], [`Ask::CatchUp`], [`Ask::Unwraps`], [`Ask::DiskMoves`] and [`Ask::RemoveDisk`].
     Done,
     /// To [`Ask::Digest`]: slots with something present, in address order.
     Digest(Vec<SlotSum>),

@@ -11,6 +11,11 @@ pub(super) async fn add(member: &Member, volume: &Volume, replicas: &mut [Replic
         let Some(copy) = copies.find(|copy| copy.replica.to_string() == replica.id) else {
             continue;
         };
+        // A node reports progress per volume. Beside a learner on the same node, it is the learner's.
+        let has_learner = volume.set.learners.iter().any(|other| other.node == copy.node);
+        if replica.holds_all() && has_learner {
+            continue;
+        }
         replica.fill = member.fill(copy.node, volume.id).await.and_then(shown);
     }
 }

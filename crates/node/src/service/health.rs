@@ -34,6 +34,8 @@ pub(super) fn of(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Healt
         );
     } else if !coming.is_empty() {
         reason += &format!("; one is being brought level on {}", coming.join(", "));
+    } else if replicas.len() < wanted && gone.is_empty() {
+        reason += "; another is built as soon as a further node accepts replicas";
     } else if good > 0 {
         reason += "; another is built when that lasts (--replace-after) and a node has room";
     }

@@ -4,11 +4,12 @@ use super::{bring, failure};
 use crate::{
     DiskConfig, NodeError, StoreConfig, disks,
     member::{Member, PROPOSE_MAX},
+    peer::Ask,
     security::{self, renewal},
 };
 use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_engine::runtime::{DiskChangeError, DiskStatus};
-use holdfast_meta::{Catalogue, Command, Duty};
+use holdfast_meta::{Catalogue, Command, Disk, Duty};
 use holdfast_replica::ShelfError;
 use holdfast_types::{DiskId, NodeId};
 use std::{path::PathBuf, time::Duration};
@@ -18,6 +19,9 @@ use tokio::{sync::watch, time::timeout};
 const JOIN_MAX: Duration = Duration::from_secs(30);
 /// Longest wait for an added disk to be in the catalogue.
 const REGISTER_MAX: Duration = Duration::from_secs(10);
+
+/// Longest wait for another node to remove its disk: one proposal and a checkpoint.
+const REMOVE_MAX: Duration = Duration::from_secs(20);
 
 /// Joins the cluster that `join.seed` is part of.
 pub(super) async fn join(
@@ -225,7 +229,7 @@ pub(super) async fn remove_disk(member: &Member, text: &str) -> Result<(), Error
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
             format!("the disk holds a replica of volume {}", volume.name),
-            "delete that volume first, or leave the disk where it is",
+            format!("move its replicas away first (holdfast disk drain {})", disk.id),
         ));
     }
     let here = disk.node == member.me.id;
@@ -233,12 +237,28 @@ pub(super) async fn remove_disk(member: &Member, text: &str) -> Result<(), Error
     if !here
         && member.report(disk.node).await.is_ok_and(|r| r.disks.iter().any(|d| d.disk == disk.id))
     {
-        return Err(ErrorBody::new(
-            ErrorCode::Conflict,
-            format!("disk {text} is in use on another node"),
-            "ask that node (--api), or stop it first",
-        ));
+        let asked = member.ask(disk.node, Ask::RemoveDisk { disk: disk.id }, REMOVE_MAX).await;
+        asked.map_err(|cause| {
+            let message =
+                format!("disk {text} is in use on another node, which did not remove it: {cause}");
+            ErrorBody::new(ErrorCode::Conflict, message, "ask that node (--api), or stop it first")
+        })?;
+        // The caller's next request to this node should no longer list the disk.
+        let _ = member.meta.read_barrier(PROPOSE_MAX).await;
+        return Ok(());
     }
+    unregister_disk(member, &disk).await
+}
+
+/// Removes a disk of this node at the request of another node.
+pub(crate) async fn remove_own_disk(member: &Member, disk: DiskId) -> Result<(), ErrorBody> {
+    let known = member.catalogue().disk(disk).filter(|disk| disk.node == member.me.id).cloned();
+    unregister_disk(member, &known.ok_or_else(|| failure::no_disk(&disk.to_string()))?).await
+}
+
+/// Takes a disk out of the catalogue, and closes it if it is on this node.
+async fn unregister_disk(member: &Member, disk: &Disk) -> Result<(), ErrorBody> {
+    let (catalogue, here) = (member.catalogue(), disk.node == member.me.id);
     // The catalogue first: refused, or not answered, the disk stays open and in use. Its node
     // does not say meanwhile that it has it.
     member.disks.set_leaving(disk.id, true);

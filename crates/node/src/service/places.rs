@@ -2,6 +2,7 @@
 
 use super::{failure, volumes};
 use crate::{
+    abilities::all_move_disks,
     caretaker::Caretaker,
     member::{Member, PROPOSE_MAX},
     node::name_of,
@@ -12,7 +13,7 @@ use holdfast_api::types::{
     SetPlacement, StuckReplica, ZoneRule,
 };
 use holdfast_meta::{
-    Carrier, Catalogue, Command, Disk, Duty, FillLimits, Fullness, PlaceRules, Tags, Volume, Zones,
+    Carrier, Catalogue, Command, Disk, FillLimits, PlaceRules, Tags, Volume, Zones,
     caretaker::{Move, Why, preview},
     placement,
 };
@@ -31,11 +32,6 @@ pub(super) fn zones(rule: ZoneRule) -> Zones {
         ZoneRule::Soft => Zones::Soft,
         ZoneRule::Hard => Zones::Hard,
     }
-}
-
-/// Whether replicas may go to a disk, as far as the catalogue knows.
-pub(super) fn is_open(catalogue: &Catalogue, disk: &Disk) -> bool {
-    catalogue.duty(disk.node) == Duty::Full && catalogue.fullness(disk.id) == Fullness::Room
 }
 
 /// Has the metadata group agree on something that earlier releases do not know.
@@ -157,17 +153,44 @@ pub(super) async fn rebalance(
 
 /// What draining a node would move.
 pub(super) async fn preview_drain(member: &Member, node: &str) -> Result<MovePlan, ErrorBody> {
-    let node = failure::node(member, Some(node))?;
+    Ok(drain_plan(member, Carrier::Node(failure::node(member, Some(node))?)).await)
+}
+
+/// What draining a disk would move.
+pub(super) async fn preview_disk_drain(member: &Member, disk: &str) -> Result<MovePlan, ErrorBody> {
+    Ok(drain_plan(member, Carrier::Disk(failure::disk(member, disk)?.id)).await)
+}
+
+/// Starts or cancels the drain of a disk.
+pub(super) async fn drain_disk(
+    member: &Member,
+    disk: &str,
+    draining: bool,
+) -> Result<DiskId, ErrorBody> {
+    failure::catch_up(member).await?;
+    let disk = failure::disk(member, disk)?.id;
+    if member.catalogue().is_draining(disk) != draining {
+        all_move_disks(member).await.map_err(|cause| ErrorBody {
+            remedy: "start every node with this release, or remove nodes that are gone".to_owned(),
+            ..failure::old_release(cause)
+        })?;
+        let drained = member.propose(Command::DrainDisk { disk, draining }).await;
+        drained.map_err(|error| failure::refused(member, error))?;
+    }
+    Ok(disk)
+}
+
+async fn drain_plan(member: &Member, target: Carrier) -> MovePlan {
     let catalogue = member.catalogue();
     let sight = Caretaker::see(member, &catalogue).await;
-    let drain = preview::drain(&catalogue, &sight, member.rules, node);
+    let drain = preview::drain(&catalogue, &sight, member.rules, target);
     let name = |volume| {
         let known = catalogue.volume(volume);
         known.map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
     };
     let stuck = drain.stuck.into_iter();
     let stuck = stuck.map(|(volume, reason)| StuckReplica { volume: name(volume), reason });
-    Ok(MovePlan { moves: shown(member, &catalogue, &drain.moves), stuck: stuck.collect() })
+    MovePlan { moves: shown(member, &catalogue, &drain.moves), stuck: stuck.collect() }
 }
 
 fn shown(member: &Member, catalogue: &Catalogue, moves: &[Move]) -> Vec<PlannedMove> {
@@ -190,6 +213,7 @@ fn shown(member: &Member, catalogue: &Catalogue, moves: &[Move]) -> Vec<PlannedM
 fn why(why: Why) -> &'static str {
     match why {
         Why::Drained => "its node is drained",
+        Why::DiskDrained => "its disk is drained",
         Why::Rules => "the volume's rules want it elsewhere",
         Why::Full => "its disk is full",
         Why::Zone => "fewer replicas are in that zone",

@@ -189,12 +189,16 @@ impl View {
         let live = report.and_then(|report| report.disks.iter().find(|live| live.disk == disk.id));
         let on_disk = |volume: &Volume| volume.set.all().filter(|m| m.disk == disk.id).count();
         let missing = report.is_some() && live.is_none();
+        // A disk that is failed or absent will never confirm a deletion.
+        let works = live.is_some_and(|live| live.failure.is_none());
+        let undeleted = self.catalogue.dropped().filter(|gone| works && gone.copy.disk == disk.id);
         DiskStatus {
             id: disk.id.to_string(),
             node: self.name(disk.node),
             path: disk.path.clone(),
             capacity_bytes: disk.capacity_bytes,
-            replicas: self.catalogue.volumes().map(on_disk).sum::<usize>() as u64,
+            replicas: (self.catalogue.volumes().map(on_disk).sum::<usize>() + undeleted.count())
+                as u64,
             backend: live.map(|live| live.backend.clone()),
             free_bytes: live.map(|live| live.free_bytes),
             available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
@@ -213,6 +217,7 @@ impl View {
                 Fullness::Full => DiskFullness::Full,
             },
             limits: Some(self.limits(disk.id)),
+            draining: self.catalogue.is_draining(disk.id),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Changes of volumes: proposed, then waited for.
 
-use super::{expect, failure, places};
+use super::{default_replicas, expect, failure, places};
 use crate::{
     member::{Member, PROPOSE_MAX},
     node::name_of,
@@ -13,7 +13,7 @@ use holdfast_meta::{
     Catalogue, Command, Disk, Duty, Phase, PlaceRules, ProposeError, Rejected, ReplicaSet,
     SecurityChange, Volume, VolumeChange, VolumeName, placement,
 };
-use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Generation, HistoryId, VolumeId};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -27,8 +27,6 @@ const ALL_READY_MAX: Duration = Duration::from_secs(3);
 const RESIZE_MAX: Duration = Duration::from_secs(30);
 /// Between two looks at another node.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// Replicas of a volume when nothing else is said.
-const REPLICAS_DEFAULT: usize = 3;
 
 /// Creates a volume. Says what the one who asked should know although it succeeded.
 pub(crate) async fn create(
@@ -50,12 +48,14 @@ pub(crate) async fn create(
         check_same(held, &create, &rules, &catalogue)?;
         return wait_ready(member, held.id).await;
     }
-    let on_duty = |disk: &&Disk| catalogue.duty(disk.node) == Duty::Full;
-    let with_disk: BTreeSet<NodeId> =
-        catalogue.disks().filter(on_duty).map(|disk| disk.node).collect();
-    let open = |disk: &Disk| places::is_open(&catalogue, disk);
-    let few = with_disk.len().clamp(1, REPLICAS_DEFAULT) as u8;
-    let replicas = create.replicas.unwrap_or(few);
+    let on_duty =
+        |disk: &&Disk| catalogue.duty(disk.node) == Duty::Full && !catalogue.is_draining(disk.id);
+    let open = |disk: &Disk| placement::accepts(&catalogue, disk, false);
+    let wanted = create.replicas.unwrap_or_else(|| default_replicas::wanted(member, &catalogue));
+    let replicas = create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted));
+    if replicas < wanted {
+        failure::check_abilities(member).await?;
+    }
     let healthy = healthy_disks(member).await;
     let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
     let request = placement::Request { replicas, size_bytes: create.size_bytes, rules: &rules };
@@ -82,7 +82,9 @@ pub(crate) async fn create(
     let logical_block_bytes = create.logical_block_bytes;
     let logical_block_bytes =
         logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
-    let min_replicas = create.min_replicas.unwrap_or(1);
+    let least = create.min_replicas.unwrap_or(1);
+    // The catalogue refuses a minimum above the count.
+    let min_replicas = if least <= wanted { least.min(replicas) } else { least };
     let command = if rules == PlaceRules::default() && !create.encrypted {
         // Earlier releases know this one.
         Command::CreateVolume {
@@ -133,8 +135,16 @@ pub(crate) async fn create(
         }
         created => created.map_err(|error| failure::refused(member, error))?,
     };
+    let mut degraded = None;
+    if replicas < wanted {
+        default_replicas::raise(member, volume, wanted, least).await?;
+        degraded = Some(format!(
+            "the volume starts degraded, with {replicas} of {wanted} replicas, because other nodes are \
+             cordoned, draining or still starting; the rest is built when they accept replicas"
+        ));
+    }
     let missing = wait_ready(member, volume).await?;
-    Ok(both(thin, missing))
+    Ok(both(degraded, both(thin, missing)))
 }
 
 /// Whether the volume of that name is the one that is asked for, as it is now.

@@ -9,3 +9,10 @@ pub fn check_left(volume: VolumeId, left: usize, wanted: usize) -> Result<(), Vi
         format!("{volume}: a good member goes though {left} are left and {wanted} wanted")
     })
 }
+
+/// A set of so many `members` on so many `nodes` is proposed. Losing a node must cost one vote at most.
+pub fn check_apart(volume: VolumeId, members: usize, nodes: usize) -> Result<(), Violation> {
+    ensure(I11MovesKeepCopies, nodes >= members, || {
+        format!("{volume}: {members} members would vote on only {nodes} nodes")
+    })
+}

@@ -7,12 +7,12 @@ use holdfast_types::{Epoch, VolumeId};
 
 /// A write is about to be acknowledged by the engine of `epoch`; `holders` of the `members` in force have said that
 /// they hold its records durably.
-pub fn check_acked(
+pub fn check_acked<R: std::fmt::Debug>(
     volume: VolumeId,
     lineage: &Lineage,
     (id, epoch): (WriteId, Epoch),
-    holders: &[usize],
-    members: &[usize],
+    holders: &[R],
+    members: &[R],
 ) -> Result<(), Violation> {
     let record = lineage.record_of(id, epoch);
     let committed = record.is_some_and(|record| lineage.holds(lineage.committed(), record));
@@ -21,7 +21,7 @@ pub fn check_acked(
     })?;
     ensure(I4AckedMeansCommitted, 2 * holders.len() > members.len(), || {
         format!(
-            "{volume}: write {} ({record:?}) is acknowledged; of nodes {members:?} only {holders:?} hold it",
+            "{volume}: write {} ({record:?}) is acknowledged; of replicas {members:?} only {holders:?} hold it",
             id.0
         )
     })

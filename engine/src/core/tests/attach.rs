@@ -225,7 +225,12 @@ fn a_joint_set_commits_with_both_majorities() {
         salt: crate::cipher::Salt([0; 12]),
         read_only: false,
         node: holdfast_types::NodeId::from_u128(3),
-        aim: crate::core::Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
+        aim: crate::core::Aim {
+            replicas: 7,
+            min_replicas: 1,
+            leaving: MemberSet::EMPTY,
+            colocated: crate::core::Colocated::default(),
+        },
         shrink_after_ms: 5000,
         pool: rig.pool.clone(),
     });

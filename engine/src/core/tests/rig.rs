@@ -64,7 +64,12 @@ impl Rig {
             volume: VolumeId::from_u128(1),
             history: HistoryId::from_u128(2),
             node: NodeId::from_u128(3),
-            aim: Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
+            aim: Aim {
+                replicas: 7,
+                min_replicas: 1,
+                leaving: MemberSet::EMPTY,
+                colocated: crate::core::Colocated::default(),
+            },
             shrink_after_ms: SHRINK_AFTER.as_millis() as u64,
             blocks: BLOCKS,
             logical_block_bytes: 512,

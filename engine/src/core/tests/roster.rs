@@ -1,8 +1,8 @@
 //! Members come and go while the engine serves.
 
 use super::rig::{PLENTY, Rig, SHRINK_AFTER};
-use crate::core::{Aim, Event, MemberId, MemberSet, Roster};
-use holdfast_types::Generation;
+use crate::core::{Aim, Colocated, Event, MemberId, MemberSet, Roster};
+use holdfast_types::{Generation, NodeId};
 
 fn set(members: &[u8]) -> MemberSet {
     members.iter().copied().map(MemberId).collect()
@@ -14,7 +14,12 @@ fn news(rig: &mut Rig, generation: u64, joined: &[u8], dropped: &[u8], leaving: 
         generation: Generation::new(generation),
         joined: joined.iter().map(|id| (MemberId(*id), false)).collect(),
         dropped: set(dropped),
-        aim: Aim { replicas: 3, min_replicas: 1, leaving: set(leaving) },
+        aim: Aim {
+            replicas: 3,
+            min_replicas: 1,
+            leaving: set(leaving),
+            colocated: Colocated::default(),
+        },
     }));
 }
 
@@ -63,6 +68,25 @@ fn one_that_is_to_leave_stays_until_another_is_in_its_place() {
 }
 
 #[test]
+fn a_learner_swaps_with_the_member_on_its_node_and_never_votes_beside_it() {
+    let nodes = [(0, 0), (1, 1), (2, 2), (3, 1)];
+    let nodes = nodes.into_iter().map(|(id, node)| (MemberId(id), NodeId::from_u128(node)));
+    let colocated = Colocated::of(nodes);
+    let news = |rig: &mut Rig, joined: &[(MemberId, bool)], leaving: &[u8]| {
+        let aim = Aim { replicas: 3, min_replicas: 3, leaving: set(leaving), colocated };
+        let (generation, joined) = (Generation::new(2), joined.to_vec());
+        rig.core.handle(Event::Roster(Roster { generation, joined, dropped: set(&[]), aim }));
+    };
+    let mut rig = Rig::serving(3);
+    news(&mut rig, &[(MemberId(3), false)], &[2]);
+    assert_eq!(join(&mut rig), ["append 3 after 5/11 commit 11: "], "its node has a vote");
+    news(&mut rig, &[], &[1]);
+    assert_eq!(rig.turn(), ["propose 0 2 3 after generation 2"]);
+    rig.decided(3, &[0, 2, 3], true);
+    assert_eq!(rig.turn(), [""; 0]);
+}
+
+#[test]
 fn a_member_is_forgotten_when_no_set_names_it_any_more() {
     let mut rig = Rig::serving(3);
     rig.member_down(2);
@@ -82,7 +106,12 @@ fn a_set_with_more_members_than_are_wanted_lets_the_farthest_go() {
         generation: Generation::new(1),
         joined: Vec::new(),
         dropped: MemberSet::EMPTY,
-        aim: Aim { replicas: 1, min_replicas: 1, leaving: MemberSet::EMPTY },
+        aim: Aim {
+            replicas: 1,
+            min_replicas: 1,
+            leaving: MemberSet::EMPTY,
+            colocated: Colocated::default(),
+        },
     }));
     assert_eq!(rig.turn(), ["propose 0 1 after generation 1"]);
     rig.decided(2, &[0, 1], true);

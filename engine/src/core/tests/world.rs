@@ -96,7 +96,12 @@ fn core(pool: &BufPool) -> EngineCore {
         encryption: crate::Encryption::Plain,
         salt: crate::cipher::Salt([0; 12]),
         read_only: false,
-        aim: crate::core::Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
+        aim: crate::core::Aim {
+            replicas: 7,
+            min_replicas: 1,
+            leaving: MemberSet::EMPTY,
+            colocated: crate::core::Colocated::default(),
+        },
         shrink_after_ms: SHRINK_AFTER_MS,
         pool: pool.clone(),
     })

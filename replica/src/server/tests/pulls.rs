@@ -377,7 +377,7 @@ fn the_local_replica_is_made_level_for_the_local_engine() {
     let said = pair.run(quiet);
     let session = StreamSession(4);
     assert!(
-        matches!(said.as_slice(), [Output::CaughtUp { volume: VOLUME, session: s, result: Ok(last) }] if *s == session && last.get() == 2),
+        matches!(said.as_slice(), [Output::CaughtUp { volume: VOLUME, session: s, result: Ok(last), .. }] if *s == session && last.get() == 2),
         "{said:?}"
     );
     pair.is_level();

@@ -455,6 +455,17 @@ impl Service for Daemon {
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 
+    fn preview_disk_drain(&self, _disk: String) -> Answer<'_, MovePlan> {
+        self.asked("preview drain");
+        answer(Ok(MovePlan::default()))
+    }
+
+    fn drain_disk(&self, _disk: String, draining: bool) -> Answer<'_, DiskStatus> {
+        self.asked("drain disk");
+        let changed = self.apply(&Command::DrainDisk { disk: DISK, draining });
+        answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
+    }
+
     fn remove_disk(&self, disk: String) -> Answer<'_, ()> {
         self.asked("remove disk");
         same_again(&disk);

@@ -4,7 +4,7 @@
 use super::*;
 use crate::{Carrier, PlaceRules, Tags, Zones, caretaker::preview};
 
-const GIB: u64 = 1 << 30;
+pub(super) const GIB: u64 = 1 << 30;
 /// Each replica moves a few times at most, and each move takes as long as building one anew, deleting
 /// the other, and news that are late.
 const REST_TICKS: u64 = 4000;
@@ -54,7 +54,7 @@ fn drawn(rng: &mut ChaCha8Rng) -> World {
 }
 
 /// Lets everybody go on until nobody does anything.
-fn rest(world: &mut World, rng: &mut ChaCha8Rng, seed: u64) {
+pub(super) fn rest(world: &mut World, rng: &mut ChaCha8Rng, seed: u64) {
     let began = world.now;
     let mut quiet = 0;
     while quiet < 50 {
@@ -178,14 +178,14 @@ fn nothing_is_evened_out_that_nobody_wants_evened_out() {
     let few = preview::rebalance(&world.catalogue, &sight, rules, Some(one));
     assert!(few.len() <= 1 && few.iter().all(|step| step.volume == one), "{few:?}");
     let node = *world.up.keys().next().unwrap();
-    let drained = preview::drain(&world.catalogue, &sight, rules, node);
+    let drained = preview::drain(&world.catalogue, &sight, rules, Carrier::Node(node));
     let here = |volume: &&Volume| volume.set.members.iter().any(|copy| copy.node == node);
     assert_eq!(drained.moves.len(), world.volumes().iter().filter(here).count());
     assert!(drained.stuck.is_empty());
     let everywhere = Command::SetReplicas { volume: one, replicas: 5, min_replicas: 1 };
     world.apply(&everywhere).unwrap();
     rest(&mut world, rng, 1);
-    let stuck = preview::drain(&world.catalogue, &world.look(), rules, node).stuck;
+    let stuck = preview::drain(&world.catalogue, &world.look(), rules, Carrier::Node(node)).stuck;
     assert!(stuck.len() == 1 && stuck[0].1.contains("need 5 nodes"), "{stuck:?}");
 }
 

@@ -423,6 +423,28 @@ fn what_is_in_doubt_is_stored_behind_that() {
 }
 
 #[test]
+fn draining_disks_are_stored_last() {
+    let (node, disk) = (NodeId::from_u128(0x44), DiskId::from_u128(0x58));
+    let member = Member { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
+    let (volume, generation) = (VolumeId::from_u128(0x11), Generation::new(2));
+    let commands = [
+        Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
+        Command::DrainDisk { disk: DiskId::from_u128(0x55), draining: true },
+        Command::MoveWithinNode { volume, generation, member },
+    ];
+    let mut state = sample();
+    for command in &commands {
+        Arc::make_mut(&mut state.catalogue).apply(command).unwrap();
+    }
+    let bytes = encode(&state);
+    assert_eq!(bytes[8], 11);
+    assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
+    check_golden("snapshot", include_str!("../../../golden/catalogue-v11.hex"), &bytes);
+    let commands = codec::encode(&commands);
+    check_golden("commands", include_str!("../../../golden/drains-v1.hex"), &commands);
+}
+
+#[test]
 fn the_form_of_an_entry_is_pinned() {
     let forms: Vec<EntryForm> = entries().into_iter().map(Into::into).collect();
     let bytes = codec::encode(&forms);
@@ -449,8 +471,8 @@ fn every_flipped_bit_and_every_cut_is_refused() {
 #[test]
 fn other_versions_are_named() {
     let mut newer = encode(&sample());
-    newer[8] = 11;
-    assert_eq!(decode(&newer).unwrap_err(), DecodeError::Newer { found: 11 });
+    newer[8] = 12;
+    assert_eq!(decode(&newer).unwrap_err(), DecodeError::Newer { found: 12 });
     let golden = include_str!("../../../golden/catalogue-v1.hex");
     let hex: String = golden.split_whitespace().collect();
     let old: Vec<u8> = (0..hex.len() / 2)

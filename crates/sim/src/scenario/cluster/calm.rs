@@ -2,6 +2,7 @@
 
 use super::{
     What, World,
+    drive::Site,
     machine::{Machine, MachineState},
     operate::End,
     shape::{MS, SECOND},
@@ -21,6 +22,7 @@ use holdfast_meta::Command;
 use holdfast_replica::{Event, FsckOptions, ReadError, Shelf, SlotDigest, Tag, fsck};
 use holdfast_types::{Generation, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::{Append, Fence, StreamSession};
+use std::collections::BTreeSet;
 
 /// When nothing goes wrong any more, every volume is served and every set is whole within
 /// this time: leases, a few attempts to reach each member, a set change for each.
@@ -239,21 +241,21 @@ impl World {
         let Some(truth) = self.metadata.catalogue().volume(self.volumes[index].id) else {
             return false;
         };
-        let node_of = |member: &holdfast_meta::Member| self.node_of(member.node);
-        let nodes: Vec<usize> = truth.set.members.iter().filter_map(node_of).collect();
-        let damaged = |node: &usize| self.drive_of(index, *node).damaged;
-        let lost = |node: &usize| damaged(node) || self.machines[*node].is_ruined();
-        let (sound, all) = (nodes.iter().filter(|node| !lost(node)).count(), nodes.len());
+        let site_of = |member: &holdfast_meta::Member| self.site_of(member.node, member.disk);
+        let sites: Vec<Site> = truth.set.members.iter().filter_map(site_of).collect();
+        let damaged = |site: &Site| self.drive_at(*site).damaged;
+        let lost = |site: &Site| damaged(site) || self.machines[site.0].is_ruined();
+        let (sound, all) = (sites.iter().filter(|site| !lost(site)).count(), sites.len());
         let commits = |all: usize| 2 * sound > all;
         let least = usize::from(truth.min_replicas);
         let starts_over =
-            |node: &usize| damaged(node) && self.machines[*node].state == MachineState::Up;
-        let shrinks = (all > least || nodes.iter().any(starts_over)) && commits(all - 1);
-        let excused = |node: &usize| self.is_excused(index, *node);
-        let hurt = |node: &usize| excused(node) || damaged(node);
-        let able = self.volumes[index].replicas.keys().filter(|node| !excused(node));
-        let short = all.max(able.count()) / 2 < least / 2;
-        nodes.iter().all(hurt) || !(commits(all) || shrinks) || short
+            |site: &Site| damaged(site) && self.machines[site.0].state == MachineState::Up;
+        let shrinks = (all > least || sites.iter().any(starts_over)) && commits(all - 1);
+        let hurt = |site: &Site| self.is_excused(*site) || damaged(site);
+        let able = self.volumes[index].replicas.keys().filter(|site| !self.is_excused(**site));
+        let able: BTreeSet<usize> = able.map(|(node, _)| *node).collect();
+        let short = all.max(able.len()) / 2 < least / 2;
+        sites.iter().all(hurt) || !(commits(all) || shrinks) || short
     }
 
     /// What a volume lacks.
@@ -267,12 +269,12 @@ impl World {
             let state = self.engine_state(index);
             return Some(format!("{} is not served on node {}: {state:?}", volume.id, volume.home));
         }
-        let counts = |node: &usize| {
-            let id = self.machines[*node].id;
+        let counts = |site: &Site| {
+            let id = self.machines[site.0].id;
             truth.set.members.iter().any(|member| member.node == id)
         };
-        let missing = |node: &&usize| !counts(node) && !self.is_excused(index, **node);
-        let missing: Vec<&usize> = volume.replicas.keys().filter(missing).collect();
+        let missing = |site: &&Site| !counts(site) && !self.is_excused(**site);
+        let missing: Vec<&Site> = volume.replicas.keys().filter(missing).collect();
         if !missing.is_empty() {
             return Some(format!("the set of {} lacks nodes {missing:?}", volume.id));
         }
@@ -293,11 +295,13 @@ impl World {
             return None;
         }
         let committed = volume.lineage.committed().lsn;
-        for node in volume.replicas.keys().filter(|node| !self.is_excused(index, **node)) {
+        for ((node, _), replica) in
+            volume.replicas.iter().filter(|(site, _)| !self.is_excused(**site))
+        {
             let Some(process) = &self.machines[*node].process else {
                 return Some(format!("node {node} is down"));
             };
-            let (_, report) = process.replica(volume.id)?;
+            let (_, report) = process.replica(volume.id, *replica)?;
             if report.last_lsn != committed || report.commit_lsn != committed {
                 return Some(format!(
                     "node {node} holds LSN {}, knows of {}, committed is {committed}",
@@ -436,12 +440,12 @@ impl World {
     ) -> Result<(), Violation> {
         for index in 0..self.volumes.len() {
             let volume = &self.volumes[index];
-            if volume.drives.get(&node) != Some(&at) {
+            if !volume.replicas.contains_key(&(node, at)) {
                 continue;
             }
             let expected = digest_of(volume.lineage.blocks());
             let committed = volume.lineage.committed().lsn;
-            let excused = self.is_excused(index, node) || self.is_beyond_help(index);
+            let excused = self.is_excused((node, at)) || self.is_beyond_help(index);
             let level = shelf.volume_report(volume.id).map(|report| report.last_lsn);
             if excused && level != Some(committed) {
                 continue;

@@ -26,6 +26,8 @@ const LOOK_NS: std::ops::Range<u64> = 200 * MS..600 * MS;
 const NEWS_MAX: usize = 4;
 /// How often a node is to be emptied, or not any more, among a hundred looks.
 const DRAIN_PERCENT: u32 = 8;
+/// The same for a disk; more often, since few clusters have several disks per node.
+const DISK_DRAIN_PERCENT: u32 = 30;
 /// What each disk has left, as far as the caretaker is told.
 const FREE_BYTES: u64 = 1 << 40;
 
@@ -70,6 +72,7 @@ impl World {
         }
         let mut rng = SimRng::nth(self.shape.drawn_storm_ns, "care", self.care.looks as usize);
         self.drain_one(&mut rng);
+        self.drain_disk();
         self.place_otherwise(&mut rng);
         let rules = Rules {
             replace_after_ms,
@@ -114,8 +117,24 @@ impl World {
         self.command(&Command::SetDuty { node: self.machines[node].id, duty });
     }
 
+    /// An operator drains a disk of a node that has several now and then, and cancels that.
+    fn drain_disk(&mut self) {
+        let rng = &mut SimRng::nth(self.shape.drawn_storm_ns, "drain", self.care.looks as usize);
+        let catalogue = self.metadata.catalogue();
+        let drained = catalogue.disks().map(|disk| disk.id).find(|id| catalogue.is_draining(*id));
+        let (disk, draining) = match drained {
+            Some(disk) if !self.storming || rng.percent(DISK_DRAIN_PERCENT) => (disk, false),
+            None if self.storming && self.shape.disks > 1 && rng.percent(DISK_DRAIN_PERCENT) => {
+                let (node, at) = (self.any_node(rng), rng.within(0..self.shape.disks as u64));
+                (self.drive_at((node, at as usize)).id, true)
+            }
+            _ => return,
+        };
+        self.command(&Command::DrainDisk { disk, draining });
+    }
+
     fn sight(&mut self) -> Sight {
-        let mut sight = Sight::default();
+        let mut sight = Sight { disk_moves: true, ..Sight::default() };
         let now_ns = self.now_ns();
         let mut held = BTreeSet::new();
         for machine in self.machines.iter().filter(|machine| machine.state == MachineState::Up) {
@@ -178,30 +197,26 @@ impl World {
     /// What the simulation knows of a volume follows its replicas.
     fn note_care(&mut self, command: &Command) {
         match command {
-            Command::AddReplica { volume, member, .. } => {
-                let (Some(index), Some(node)) =
-                    (self.volume_of(*volume), self.node_of(member.node))
+            Command::AddReplica { volume, member, .. }
+            | Command::MoveWithinNode { volume, member, .. } => {
+                let (Some(index), Some(site)) =
+                    (self.volume_of(*volume), self.site_of(member.node, member.disk))
                 else {
                     return;
                 };
                 self.counts.replicas_added += 1;
-                let mut drives = self.machines[node].drives.iter();
-                let at = drives.position(|drive| drive.id == member.disk).unwrap_or(0);
+                self.counts.moves_within_nodes +=
+                    u64::from(matches!(command, Command::MoveWithinNode { .. }));
                 let volume = &mut self.volumes[index];
-                volume.replicas.insert(node, member.replica);
-                volume.drives.insert(node, at);
-                volume.held.insert(node, Held::default());
+                volume.replicas.insert(site, member.replica);
+                volume.held.insert(site, Held::default());
             }
             Command::DropReplica { volume, replica, .. } => {
                 let Some(index) = self.volume_of(*volume) else { return };
                 self.counts.replicas_dropped += 1;
                 let volume = &mut self.volumes[index];
-                let at = volume.replicas.iter().find(|(_, held)| *held == replica);
-                if let Some(node) = at.map(|(node, _)| *node) {
-                    volume.replicas.remove(&node);
-                    volume.drives.remove(&node);
-                    volume.held.remove(&node);
-                }
+                volume.replicas.retain(|_, held| held != replica);
+                volume.held.retain(|site, _| volume.replicas.contains_key(site));
             }
             Command::MoveReplica { .. } => self.counts.replicas_moved += 1,
             Command::HandOver { volume, .. } => {

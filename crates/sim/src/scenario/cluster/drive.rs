@@ -5,7 +5,10 @@ use super::{
     machine::{Machine, MachineState},
 };
 use crate::disk::{Flip, SimDisk};
-use holdfast_types::DiskId;
+use holdfast_types::{DiskId, NodeId};
+
+/// Where a replica is: the index of its machine, and that of the disk in the machine.
+pub(super) type Site = (usize, usize);
 
 /// A disk of a machine. It outlives the machine's processes.
 pub(super) struct Drive {
@@ -51,15 +54,20 @@ impl Machine {
 }
 
 impl World {
-    /// The disk that a volume's replica on `node` is on.
-    pub(super) fn drive_of(&self, index: usize, node: usize) -> &Drive {
-        &self.machines[node].drives[self.volumes[index].drives[&node]]
+    pub(super) fn drive_at(&self, (node, at): Site) -> &Drive {
+        &self.machines[node].drives[at]
     }
 
-    /// What the replica of a volume on `node` stores was damaged: it answers what is right, or an
+    /// Where a disk is, unless its node is unknown by now.
+    pub(super) fn site_of(&self, node: NodeId, disk: DiskId) -> Option<Site> {
+        let node = self.node_of(node)?;
+        Some((node, self.machines[node].drives.iter().position(|drive| drive.id == disk)?))
+    }
+
+    /// What a replica at `site` stores was damaged: it answers what is right, or an
     /// error, and nothing heals it yet, so nothing is asked of it. Nor of one whose node has a log
     /// that cannot be read at all, or that has lost that it was created.
-    pub(super) fn is_excused(&self, index: usize, node: usize) -> bool {
-        self.drive_of(index, node).harmed || self.machines[node].is_ruined()
+    pub(super) fn is_excused(&self, site: Site) -> bool {
+        self.drive_at(site).harmed || self.machines[site.0].is_ruined()
     }
 }

@@ -3,7 +3,7 @@
 
 use super::{
     World,
-    machine::{Aim, Process},
+    machine::{Aim, Inward, Process},
     packet::Packet,
     shape::MS,
 };
@@ -26,6 +26,7 @@ use holdfast_wire::{
     FromReplica, Record, ToReplica,
     catchup::{Answer, Question, Source},
 };
+use std::collections::BTreeMap;
 
 /// A checkpoint takes about so long, from its first write to the superblock.
 const CHECKPOINT_NS: std::ops::Range<u64> = 1..1500 * MS / 1000;
@@ -53,6 +54,7 @@ pub(super) struct Hands<'a> {
     world: &'a mut World,
     node: usize,
     observers: &'a mut [Observer],
+    inward: &'a BTreeMap<NetConn, Inward>,
     wishes: Vec<Wish>,
     /// The first.
     violation: Option<Violation>,
@@ -66,9 +68,9 @@ impl World {
         process: &mut Process,
         what: impl FnOnce(&mut ShardCore, &mut Hands<'_>) -> T,
     ) -> Result<T, Violation> {
-        let Process { core, observers, .. } = process;
+        let Process { core, observers, inward, .. } = process;
         let (wishes, violation) = (Vec::new(), None);
-        let mut hands = Hands { world: self, node, observers, wishes, violation };
+        let mut hands = Hands { world: self, node, observers, inward, wishes, violation };
         let done = what(core, &mut hands);
         let Hands { wishes, violation, .. } = hands;
         if let Some(violation) = violation {
@@ -210,8 +212,10 @@ impl Outlet for Hands<'_> {
     }
 
     fn send_to_engine(&mut self, conn: ConnId, message: FromReplica) {
-        let seen = self.world.watch_answer(self.node, &message);
-        self.check(seen);
+        if let Some(Inward::Stream(replica)) = self.inward.get(&NetConn(conn.0)) {
+            let seen = self.world.watch_answer(*replica, &message);
+            self.check(seen);
+        }
         self.wishes.push(Wish::Send(conn, Packet::FromReplica(message)));
     }
 

@@ -221,9 +221,10 @@ impl World {
 
     /// Something that was answered for is not there.
     fn forgets(&self, node: usize, shelf: &Shelf) -> bool {
+        let site = self.site_of(self.machines[node].id, shelf.disk_id());
         shelf.volumes().iter().any(|report| {
             let volume = self.volumes.iter().find(|volume| volume.id == report.volume);
-            let held = volume.and_then(|volume| volume.held.get(&node));
+            let held = volume.and_then(|volume| volume.held.get(&site?));
             held.is_some_and(|held| {
                 report.last_lsn < held.floor() || report.promised < held.promised
             })

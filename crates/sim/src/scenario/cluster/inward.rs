@@ -44,7 +44,7 @@ impl World {
                 self.counts.fences_listed += grant.fenced.len() as u64;
                 self.send(EndId { conn, dialled: false }, Packet::Grant(grant));
             }
-            (Inward::Stream, Packet::ToReplica(message)) => {
+            (Inward::Stream(_), Packet::ToReplica(message)) => {
                 process.core.arrived(Arrival::Message(ConnId(conn.0), message));
             }
             (Inward::Source, Packet::Question(question)) => {
@@ -61,7 +61,7 @@ impl World {
             frontend.hang_up(conn);
         }
         match process.inward.remove(&conn) {
-            Some(Inward::Stream | Inward::Source) => {
+            Some(Inward::Stream(_) | Inward::Source) => {
                 process.core.arrived(Arrival::Closed(ConnId(conn.0)));
             }
             Some(Inward::Pair(_)) | None => {}
@@ -78,7 +78,7 @@ impl World {
             Purpose::Stream { volume, replica } => process
                 .core
                 .open_stream(id, volume, replica, from)
-                .map(|()| Inward::Stream)
+                .map(|()| Inward::Stream(replica))
                 .map_err(|refusal| refusal.to_string()),
             Purpose::CatchUp { volume, replica } => process
                 .core

@@ -93,7 +93,7 @@ pub(super) struct Outward {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Inward {
     Pair(NodeId),
-    Stream,
+    Stream(ReplicaId),
     Source,
 }
 
@@ -181,10 +181,21 @@ impl Process {
         }
     }
 
-    /// The replica of a volume here, and its disk.
-    pub(super) fn replica(&self, volume: VolumeId) -> Option<(DiskId, VolumeReport)> {
-        let mut shelves = self.core.shelves().map(|(_, shelf)| shelf);
-        shelves.find_map(|shelf| Some((shelf.disk_id(), shelf.volume_report(volume)?)))
+    /// The replicas of a volume here, and their disks.
+    pub(super) fn replicas(
+        &self,
+        volume: VolumeId,
+    ) -> impl Iterator<Item = (DiskId, VolumeReport)> {
+        let shelves = self.core.shelves().map(|(_, shelf)| shelf);
+        shelves.filter_map(move |shelf| Some((shelf.disk_id(), shelf.volume_report(volume)?)))
+    }
+
+    pub(super) fn replica(
+        &self,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Option<(DiskId, VolumeReport)> {
+        self.replicas(volume).find(|(_, held)| held.replica == replica)
     }
 
     /// Whether it has given a disk up.

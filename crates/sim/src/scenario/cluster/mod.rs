@@ -142,11 +142,9 @@ struct VolumeFacts {
     acked: u64,
     /// Highest size that an operator asked for, in blocks.
     blocks: u64,
-    /// What each replica has said, by node.
-    held: BTreeMap<usize, Held>,
-    replicas: BTreeMap<usize, ReplicaId>,
-    /// The disk that each is on, by node.
-    drives: BTreeMap<usize, usize>,
+    /// What each replica has said.
+    held: BTreeMap<drive::Site, Held>,
+    replicas: BTreeMap<drive::Site, ReplicaId>,
     /// What is watched of each engine, by node and epoch.
     engines: BTreeMap<(usize, holdfast_types::Epoch), Watched>,
     /// Where it was attached last.

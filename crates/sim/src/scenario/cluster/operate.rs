@@ -162,14 +162,13 @@ impl World {
         let blocks = self.shape.blocks;
         assert!(blocks > LOOSE_BLOCKS_FROM, "there are blocks to discard");
         let mut members = Vec::new();
-        let (mut replicas, mut drives) = (BTreeMap::new(), BTreeMap::new());
+        let mut replicas = BTreeMap::new();
         for node in 0..self.shape.replicas {
             let replica = ReplicaId::from_u128(u128::from(rng.bits()) << 64 | 5);
             let machine = &self.machines[node];
             let at = rng.within(0..self.shape.disks as u64) as usize;
             let disk = machine.drives[at].id;
-            replicas.insert(node, replica);
-            drives.insert(node, at);
+            replicas.insert((node, at), replica);
             members.push(Member { replica, node: machine.id, disk, ready: false });
         }
         let Ok(name) = format!("volume{index}").parse() else { unreachable!("a good name") };
@@ -204,9 +203,8 @@ impl World {
             clients: History::default(),
             acked: 0,
             blocks,
-            held: replicas.keys().map(|node| (*node, Held::default())).collect(),
+            held: replicas.keys().map(|site| (*site, Held::default())).collect(),
             replicas,
-            drives,
             engines: BTreeMap::new(),
             home,
         });

@@ -16,13 +16,13 @@ use crate::{
 use holdfast_engine::{
     Encryption,
     cipher::Salt,
-    core::{EngineCore, Link as Stage, MemberId, MemberView, StopReason},
+    core::{EngineCore, Link as Stage, MEMBERS_MAX, MemberId, MemberView, StopReason},
     shard::{AttachVolume, MemberSpec, Replicas, SeatNo, SetAnswer},
 };
 use holdfast_meta::{Catalogue, Command, Member, Outcome, Rejected, Volume, placement};
 use holdfast_replica::{NewVolume, ShelfError, Tag};
 use holdfast_types::{BLOCK_BYTES, Epoch, Generation, NodeId, ReplicaId, VolumeId};
-use std::{rc::Rc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 /// From a question to its arrival, and back, when the group is quick and when it is not.
 const QUICK_NS: std::ops::Range<u64> = MS..10 * MS;
@@ -258,9 +258,19 @@ impl World {
         if good.map(|spec| spec.replica).any(goes) {
             let held = process.view.volume(volume);
             let wanted = held.map_or(0, |volume| usize::from(volume.replicas));
+            // A swap within a node keeps the size of the set, even of one that is too small.
+            let wanted = wanted.min(post.voters.len());
             let kept = i11_moves_keep_copies::check_left(volume, members.len(), wanted);
             self.garbled = self.garbled.take().or(kept.err());
         }
+        let specs = (0..MEMBERS_MAX).filter_map(|id| process.core.member(seat, MemberId(id)));
+        let voters = specs.filter(|spec| members.contains(&spec.replica));
+        let nodes: BTreeSet<NodeId> = voters.map(|spec| spec.node).collect();
+        let apart = i11_moves_keep_copies::check_apart(volume, members.len(), nodes.len());
+        self.garbled = self.garbled.take().or(apart.err());
+        let is_swap =
+            members.len() == post.voters.len() && post.voters.iter().any(|old| goes(*old));
+        self.counts.set_swapped += u64::from(is_swap);
         let command = Command::ChangeSet { volume, epoch, generation, members };
         self.ask(node, process, command, Some(seat));
     }
@@ -313,6 +323,7 @@ impl World {
         };
         self.watch_beginning(node, &post);
         process.posts.insert(seat, post);
+        self.watch_members(node, process, seat);
         self.dial_members(node, process);
         Ok(())
     }
@@ -332,9 +343,9 @@ impl World {
     ) {
         let joined = process.core.set_replicas(seat, &replicas(volume, &process.view));
         let lines: Vec<Line> = joined.into_iter().filter_map(|new| self.line_to(new)).collect();
-        let Some(post) = process.posts.get_mut(&seat).filter(|_| !lines.is_empty()) else { return };
+        let Some(post) = process.posts.get_mut(&seat) else { return };
         post.lines.extend(&lines);
-        self.watch_joined(node, post, &lines);
+        self.watch_members(node, process, seat);
     }
 
     /// Does what the catalogue, as it is known here, asks for.
@@ -349,7 +360,9 @@ impl World {
                 continue;
             }
             self.begin_history(node, process, volume, me);
-            self.keep_replica(node, process, volume, me);
+            for member in volume.set.all().filter(|member| member.node == me) {
+                self.keep_replica(node, process, volume, member);
+            }
             self.rejoin(node, process, volume, me);
             let here = view.engine_node(volume) == Some(me);
             let Some(seat) = process.core.seat_of(volume.id) else {
@@ -392,8 +405,13 @@ impl World {
     }
 
     /// Creates the replica that is to be here, and says that it is.
-    fn keep_replica(&mut self, node: usize, process: &mut Process, volume: &Volume, me: NodeId) {
-        let Some(member) = volume.set.all().find(|member| member.node == me) else { return };
+    fn keep_replica(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        volume: &Volume,
+        member: &Member,
+    ) {
         if member.ready {
             return;
         }
@@ -401,7 +419,7 @@ impl World {
         if process.creating.values().any(|creating| *creating == (id, replica)) {
             return;
         }
-        if process.replica(id).is_some_and(|(_, held)| held.replica == replica) {
+        if process.replica(id, replica).is_some() {
             let command = Command::ReplicaReady { volume: id, replica };
             let asked = process.pending.values().any(|pending| pending.command == command);
             if !asked {

@@ -19,9 +19,11 @@ impl World {
         volume: &Volume,
         me: NodeId,
     ) {
-        let Some(member) = volume.set.all().find(|member| member.node == me) else { return };
-        let Some((_, report)) = process.replica(volume.id) else { return };
-        if !report.suspect || report.replica != member.replica {
+        let Some((_, report)) = process.replicas(volume.id).find(|(_, report)| report.suspect)
+        else {
+            return;
+        };
+        if !volume.set.all().any(|member| (member.node, member.replica) == (me, report.replica)) {
             return;
         }
         let asks = |command: &Command| matches!(command, Command::ChangeSet { volume: of, .. } if *of == volume.id);
@@ -78,7 +80,7 @@ impl World {
         (id, epoch, generation): (VolumeId, Epoch, Generation),
         answer: Answer,
     ) {
-        let Some((disk, report)) = process.replica(id).filter(|(_, report)| report.suspect) else {
+        let Some((disk, report)) = process.replicas(id).find(|(_, report)| report.suspect) else {
             return;
         };
         let replica = report.replica;

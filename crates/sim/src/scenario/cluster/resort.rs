@@ -7,13 +7,14 @@ use super::{
     operate::End,
     places,
     shape::{MS, SECOND},
-    watch::{Held, end_of},
+    watch::end_of,
 };
 use crate::rng::SimRng;
 use holdfast_meta::{
     Catalogue, Command, Disk as MetaDisk, Lineage, Memo, Node, Phase, Reminder, Volume,
 };
-use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_replica::VolumeReport;
+use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
@@ -116,9 +117,8 @@ impl World {
         let sound = |copy: &holdfast_meta::Member| {
             let node = self.node_of(copy.node)?;
             let process = self.machines[node].process.as_ref()?;
-            let (_, held) = process.replica(id)?;
-            let is_sound = held.replica == copy.replica
-                && held.history == truth.history
+            let (_, held) = process.replica(id, copy.replica)?;
+            let is_sound = held.history == truth.history
                 && !held.suspect
                 && held.fetched_lsn <= held.applied_lsn
                 && process.core.seat_of(id).is_none();
@@ -133,7 +133,8 @@ impl World {
         for node in 0..self.machines.len() {
             let process = self.machines[node].process.as_ref();
             let has_engine = process.is_some_and(|process| process.core.seat_of(id).is_some());
-            if has_engine || (node != home && self.volumes[index].replicas.contains_key(&node)) {
+            let has_replica = self.volumes[index].replicas.keys().any(|site| site.0 == node);
+            if has_engine || (node != home && has_replica) {
                 self.take_down(node, End::Kill, GONE_NS, rng);
             }
         }
@@ -159,7 +160,9 @@ impl World {
         volume: &Volume,
         me: NodeId,
     ) {
-        let Some((disk, held)) = process.replica(volume.id) else { return };
+        let only = volume.set.members.first();
+        let held = only.and_then(|only| process.replica(volume.id, only.replica));
+        let Some((disk, held)) = held else { return };
         let begins_anew = |volume: &Volume| {
             let only = matches!(volume.set.members.as_slice(),
                 [only] if only.node == me && only.replica == held.replica);
@@ -245,7 +248,7 @@ impl World {
         let remembers = |copy: &&holdfast_meta::Member| {
             let process =
                 self.node_of(copy.node).and_then(|node| self.machines[node].process.as_ref());
-            let since = process.and_then(|process| process.memos.get(&now.id));
+            let since = process.and_then(|process| process.memos.get(&copy.replica));
             since.is_some_and(|(rank, since_ns)| {
                 *rank == truth && self.now_ns() > since_ns + MEMO_NS
             })
@@ -263,11 +266,22 @@ impl World {
     /// A replica here remembers what the catalogue says of its volume; or reminds one that may be old.
     /// Whether it is.
     pub(super) fn remember(&mut self, node: usize, process: &mut Process, volume: &Volume) -> bool {
-        let doubt = process.view.doubt(volume.id).cloned();
-        let Some((disk, held)) = process.replica(volume.id) else { return doubt.is_some() };
-        if volume.phase != Phase::Active {
-            return doubt.is_some();
+        if volume.phase == Phase::Active {
+            for held in process.replicas(volume.id).collect::<Vec<_>>() {
+                self.remember_in(node, process, volume, held);
+            }
         }
+        process.view.doubt(volume.id).is_some()
+    }
+
+    fn remember_in(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        volume: &Volume,
+        (disk, held): (DiskId, VolumeReport),
+    ) {
+        let doubt = process.view.doubt(volume.id).cloned();
         let known = Memo::from_bytes(&held.memo);
         if let Some(doubt) = doubt {
             if !doubt.heard.contains(&held.replica) {
@@ -281,22 +295,21 @@ impl World {
                 };
                 self.remind(node, process, disk, reminder);
             }
-            return true;
+            return;
         }
         let memo = Memo::of(&process.view, volume, process.lineage);
         let is_it = volume.set.all().any(|copy| copy.replica == held.replica);
-        let Some(memo) = memo.filter(|_| is_it) else { return false };
+        let Some(memo) = memo.filter(|_| is_it) else { return };
         let later = known.as_ref().is_some_and(|known| known.rank() > memo.rank());
         if !later && known.as_ref() != Some(&memo) {
             let (copy, bytes) = ((volume.id, held.replica), memo.to_bytes().into());
             if process.core.set_memo(disk, copy, bytes).is_ok() {
-                process.memos.insert(volume.id, (memo.rank(), self.now_ns()));
+                process.memos.insert(held.replica, (memo.rank(), self.now_ns()));
             }
         } else if let Some(known) = known {
             // It was there when the process began.
-            process.memos.entry(volume.id).or_insert((known.rank(), 0));
+            process.memos.entry(held.replica).or_insert((known.rank(), 0));
         }
-        false
     }
 
     fn remind(&mut self, node: usize, process: &mut Process, disk: DiskId, said: Reminder) {
@@ -313,27 +326,19 @@ impl World {
         let catalogue = Rc::clone(self.metadata.catalogue());
         for index in 0..self.volumes.len() {
             let Some(truth) = catalogue.volume(self.volumes[index].id) else { continue };
-            let mut now = Vec::new();
-            for copy in truth.set.all() {
-                let Some(node) = self.node_of(copy.node) else { continue };
-                let mut drives = self.machines[node].drives.iter();
-                let at = drives.position(|drive| drive.id == copy.disk).unwrap_or(0);
-                now.push((node, copy.replica, at));
-            }
+            let copies = truth.set.all();
+            let now =
+                copies.filter_map(|copy| Some((self.site_of(copy.node, copy.disk)?, copy.replica)));
+            let now: BTreeMap<_, _> = now.collect();
             let volume = &mut self.volumes[index];
-            let stays = |node: &usize| now.iter().any(|(at, ..)| at == node);
-            volume.replicas.retain(|node, _| stays(node));
-            volume.drives.retain(|node, _| stays(node));
-            volume.held.retain(|node, _| stays(node));
-            for (node, replica, at) in now {
-                if volume.replicas.insert(node, replica) != Some(replica) {
-                    volume.held.insert(node, Held::default());
-                }
-                volume.drives.insert(node, at);
+            volume.held.retain(|site, _| now.get(site) == volume.replicas.get(site));
+            for site in now.keys() {
+                volume.held.entry(*site).or_default();
             }
+            volume.replicas = now;
         }
     }
 }
 
 /// How each process knows what its replicas remember: of which group and generation, and since when.
-pub(super) type Memos = BTreeMap<VolumeId, ((Lineage, Generation), u64)>;
+pub(super) type Memos = BTreeMap<ReplicaId, ((Lineage, Generation), u64)>;

@@ -54,9 +54,9 @@ impl World {
     fn apply_all(&mut self) -> Result<(), Violation> {
         let applied = |world: &mut Self| {
             world.volumes.iter().all(|volume| {
-                let held =
-                    |node: &usize| world.machines[*node].process.as_ref()?.replica(volume.id);
-                let mut replicas = volume.replicas.keys().filter_map(held);
+                let mut replicas = volume.replicas.iter().filter_map(|((node, _), replica)| {
+                    world.machines[*node].process.as_ref()?.replica(volume.id, *replica)
+                });
                 replicas.all(|(_, held)| held.applied_lsn == volume.lineage.committed().lsn)
             })
         };
@@ -69,8 +69,8 @@ impl World {
     fn rot(&mut self, index: usize) {
         let (volume, rng) = (&self.volumes[index], &mut self.scrubs.rng);
         let crcs = volume.lineage.blocks();
-        let mut good = vec![volume.drives.len(); crcs.len()];
-        for (node, at) in &volume.drives {
+        let mut good = vec![volume.replicas.len(); crcs.len()];
+        for (node, at) in volume.replicas.keys() {
             let mut bad = BTreeSet::new();
             for _ in 0..rng.within(STRETCHES) {
                 let first = rng.within(0..crcs.len() as u64);

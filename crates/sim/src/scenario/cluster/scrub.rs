@@ -220,9 +220,9 @@ impl World {
         let copy = &walking.members[member];
         let to = self.node_of(copy.node).ok_or("no such node")?;
         let (life, now_ms) = (self.machines[to].life, self.time_at(to).boot_ms);
-        let held = self.machines[to].process.as_ref().and_then(|process| process.replica(volume));
-        let (disk, held) =
-            held.filter(|(_, held)| held.replica == copy.replica).ok_or("not there")?;
+        let process = self.machines[to].process.as_ref();
+        let held = process.and_then(|process| process.replica(volume, copy.replica));
+        let (disk, held) = held.ok_or("not there")?;
         let core = self.reach(node, to).ok_or("away")?;
         match question {
             Question::Hold => {

@@ -2,9 +2,9 @@
 
 use super::{
     VolumeFacts, World,
-    drive::Drive,
+    drive::{Drive, Site},
     machine::Process,
-    post::{Line, Post},
+    post::Post,
 };
 use crate::{
     disk::CutMood,
@@ -16,9 +16,12 @@ use crate::{
     model::{Point, SECTOR_BYTES, WriteId},
 };
 use holdfast_block::{BlockError, Op, SessionId};
-use holdfast_engine::core::{Command, EngineCore, Event as ToEngine, MemberId};
+use holdfast_engine::{
+    core::{Command, EngineCore, Event as ToEngine, MEMBERS_MAX, MemberId},
+    shard::SeatNo,
+};
 use holdfast_replica::{Event, Shelf, VolumeReport};
-use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, ReplicaId, VolumeId};
 use holdfast_wire::{FromReplica, Record, RecordOp};
 use std::collections::BTreeMap;
 
@@ -47,8 +50,8 @@ impl Held {
 /// What is watched of an engine.
 #[derive(Debug, Default)]
 pub(super) struct Watched {
-    /// Where its members on other nodes are.
-    members: BTreeMap<MemberId, usize>,
+    /// Where its members are.
+    members: BTreeMap<MemberId, Site>,
     /// The commit LSN that was looked at last.
     commit: Lsn,
     /// The writes under way, as their data says.
@@ -64,12 +67,10 @@ impl World {
         &mut self.machines[node].drives[at]
     }
 
-    /// The volume, if this is the disk with its replica on that node: another may hold what is left of
-    /// an earlier one.
-    fn volume_on(&self, id: VolumeId, node: usize, shelf: &Shelf) -> Option<usize> {
+    /// The volume, if it has a replica on this disk: another disk may hold what is left of an earlier one.
+    fn volume_on(&self, id: VolumeId, site: Site) -> Option<usize> {
         let index = self.volume_of(id)?;
-        let at = *self.volumes[index].drives.get(&node)?;
-        (self.machines[node].drives[at].id == shelf.disk_id()).then_some(index)
+        self.volumes[index].replicas.contains_key(&site).then_some(index)
     }
 
     fn report_of(shelf: &Shelf, volume: VolumeId) -> Option<VolumeReport> {
@@ -90,16 +91,20 @@ impl World {
     /// An engine begins.
     pub(super) fn watch_beginning(&mut self, node: usize, post: &Post) {
         let Some(index) = self.volume_of(post.volume) else { return };
-        let members = post.lines.iter().map(|line| (line.member, line.node)).collect();
-        let watched = Watched { members, ..Watched::default() };
-        self.volumes[index].engines.insert((node, post.epoch), watched);
+        self.volumes[index].engines.insert((node, post.epoch), Watched::default());
     }
 
-    /// An engine has new members.
-    pub(super) fn watch_joined(&mut self, node: usize, post: &Post, lines: &[Line]) {
+    /// An engine may have new members.
+    pub(super) fn watch_members(&mut self, node: usize, process: &Process, seat: SeatNo) {
+        let Some(post) = process.posts.get(&seat) else { return };
         let Some(index) = self.volume_of(post.volume) else { return };
+        let site = |member| {
+            let spec = process.core.member(seat, member)?;
+            Some((member, self.site_of(spec.node, spec.disk)?))
+        };
+        let members: Vec<_> = (0..MEMBERS_MAX).map(MemberId).filter_map(site).collect();
         if let Some(watched) = self.volumes[index].engines.get_mut(&(node, post.epoch)) {
-            watched.members.extend(lines.iter().map(|line| (line.member, line.node)));
+            watched.members.extend(members);
         }
     }
 
@@ -254,8 +259,8 @@ impl World {
         last: Lsn,
     ) {
         let VolumeFacts { engines, held, .. } = &mut self.volumes[index];
-        let elsewhere = engines.get(&(node, epoch)).and_then(|seen| seen.members.get(&member));
-        let Some(held) = held.get_mut(elsewhere.unwrap_or(&node)) else { return };
+        let site = engines.get(&(node, epoch)).and_then(|seen| seen.members.get(&member));
+        let Some(held) = site.and_then(|site| held.get_mut(site)) else { return };
         let lower = held.truncate.map_or(last, |(_, before)| before.min(last));
         held.truncate = Some((epoch, lower));
         self.counts.truncations += 1;
@@ -265,39 +270,39 @@ impl World {
     fn watch_reply(&mut self, index: usize, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
         let volume = &self.volumes[index];
         let Some(truth) = self.metadata.catalogue().volume(volume.id) else { return Ok(()) };
-        let members: Vec<usize> =
-            truth.set.members.iter().filter_map(|member| self.node_of(member.node)).collect();
+        let site_of = |member: &holdfast_meta::Member| self.site_of(member.node, member.disk);
+        let members: Vec<Site> = truth.set.members.iter().filter_map(site_of).collect();
         let record = volume.lineage.record_of(id, epoch).unwrap_or_default();
-        let holds = |node: &usize| {
-            let held = volume.held.get(node).map(|held| held.durable).unwrap_or_default();
+        let holds = |site: &Site| {
+            let held = volume.held.get(site).map(|held| held.durable).unwrap_or_default();
             volume.lineage.holds(held, record)
         };
-        let holders: Vec<usize> = members.iter().copied().filter(holds).collect();
+        let holders: Vec<Site> = members.iter().copied().filter(holds).collect();
         let (id_of, lineage) = (volume.id, &volume.lineage);
         i4_acked_means_committed::check_acked(id_of, lineage, (id, epoch), &holders, &members)?;
         if self.counts.writes_acked % COMPARE_EVERY == 7 {
-            for node in holders {
-                self.compare_disk(index, node, record)?;
+            for site in holders {
+                self.compare_disk(index, site, record)?;
             }
         }
         Ok(())
     }
 
     /// What a disk would hold if the power failed now and nothing undurable survived.
-    fn compare_disk(&mut self, index: usize, node: usize, record: Point) -> Result<(), Violation> {
-        let mut disk = self.drive_of(index, node).disk.power_cut_in(CutMood::LosesAll, 0);
+    fn compare_disk(&mut self, index: usize, site: Site, record: Point) -> Result<(), Violation> {
+        let mut disk = self.drive_at(site).disk.power_cut_in(CutMood::LosesAll, 0);
         let options = self.shape.shelf.clone();
         let Ok((shelf, report)) = Shelf::open(&mut disk, self.pool.clone(), options) else {
             return Ok(());
         };
         let volume = &self.volumes[index];
         let Some(found) = Self::report_of(&shelf, volume.id) else { return Ok(()) };
-        if report.suspect || self.drive_of(index, node).is_hurt() {
+        if report.suspect || self.drive_at(site).is_hurt() {
             return Ok(());
         }
         self.counts.disks_compared += 1;
         let found = end_of(&found, found.last_lsn);
-        i4_acked_means_committed::check_on_disk(volume.id, node, &volume.lineage, record, found)
+        i4_acked_means_committed::check_on_disk(volume.id, site.0, &volume.lineage, record, found)
     }
 
     /// What a shelf says, before anybody else hears it.
@@ -310,20 +315,24 @@ impl World {
     ) -> Result<(), Violation> {
         match event {
             Event::Ack(ack) => {
-                let Some(index) = self.volume_on(ack.volume, node, shelf) else {
+                let Some(index) = self.volume_on(ack.volume, (node, at)) else {
                     return Ok(());
                 };
                 let Some(report) = Self::report_of(shelf, ack.volume) else { return Ok(()) };
-                let Some(held) = self.volumes[index].held.get_mut(&node) else { return Ok(()) };
+                let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
+                    return Ok(());
+                };
                 if ack.durable_lsn <= report.last_lsn && ack.durable_lsn >= held.durable.lsn {
                     held.durable = end_of(&report, ack.durable_lsn);
                 }
             }
             Event::Promised { result: Ok(promise), .. } => {
-                let Some(index) = self.volume_on(promise.volume, node, shelf) else {
+                let Some(index) = self.volume_on(promise.volume, (node, at)) else {
                     return Ok(());
                 };
-                let Some(held) = self.volumes[index].held.get_mut(&node) else { return Ok(()) };
+                let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
+                    return Ok(());
+                };
                 // The log of a suspect replica counts for nobody.
                 let kept = promise.suspect || promise.last_lsn >= held.floor();
                 ensure(I8PersistBeforePromise, kept, || {
@@ -337,8 +346,10 @@ impl World {
             Event::Truncated { result: Ok(()), .. } | Event::FillDone { result: Ok(()), .. } => {
                 let filled = matches!(event, Event::FillDone { .. });
                 for report in shelf.volumes() {
-                    let Some(index) = self.volume_on(report.volume, node, shelf) else { continue };
-                    let Some(held) = self.volumes[index].held.get_mut(&node) else { continue };
+                    let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+                    let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
+                        continue;
+                    };
                     let last = end_of(&report, report.last_lsn);
                     if filled && report.applied_lsn > held.durable.lsn {
                         held.durable = end_of(&report, report.applied_lsn);
@@ -373,8 +384,8 @@ impl World {
     fn watch_rejoin(&mut self, node: usize, at: usize, shelf: &Shelf) {
         let reports = shelf.volumes();
         for report in &reports {
-            let Some(index) = self.volume_on(report.volume, node, shelf) else { continue };
-            let Some(held) = self.volumes[index].held.get_mut(&node) else { continue };
+            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+            let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else { continue };
             if report.last_lsn < held.durable.lsn {
                 held.durable = end_of(report, report.last_lsn);
             }
@@ -387,7 +398,7 @@ impl World {
     /// What leaves a node for an engine: nothing that is not on its disk.
     pub(super) fn watch_answer(
         &mut self,
-        node: usize,
+        replica: ReplicaId,
         message: &FromReplica,
     ) -> Result<(), Violation> {
         let (id, said) = match message {
@@ -396,7 +407,12 @@ impl World {
             _ => return Ok(()),
         };
         let Some(index) = self.volume_of(id) else { return Ok(()) };
-        let Some(held) = self.volumes[index].held.get(&node) else { return Ok(()) };
+        let volume = &self.volumes[index];
+        let site = volume.replicas.iter().find(|(_, held)| **held == replica);
+        let Some(((node, _), held)) = site.and_then(|(site, _)| volume.held.get_key_value(site))
+        else {
+            return Ok(());
+        };
         ensure(I8PersistBeforePromise, said <= held.durable.lsn, || {
             format!("node {node} answers for LSN {said}, its shelf for {:?}", held.durable)
         })
@@ -404,12 +420,15 @@ impl World {
 
     /// What a shelf reports about itself, a few times a second.
     pub(super) fn watch_reports(&mut self, node: usize, shelf: &Shelf) -> Result<(), Violation> {
+        let Some((_, at)) = self.site_of(self.machines[node].id, shelf.disk_id()) else {
+            return Ok(());
+        };
         for report in shelf.volumes() {
-            let Some(index) = self.volume_on(report.volume, node, shelf) else { continue };
+            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
             let volume = &self.volumes[index];
             i2_log_matching::check_log(node, &volume.lineage, &report)?;
             i7_applied_is_committed::check_report(node, &volume.lineage, &report)?;
-            let Some(held) = volume.held.get(&node) else { continue };
+            let Some(held) = volume.held.get(&(node, at)) else { continue };
             i8_persist_before_promise::check_kept(node, held.promised, report.promised)?;
         }
         Ok(())
@@ -426,9 +445,9 @@ impl World {
         if damaged {
             // What it said may be what was damaged.
             for report in shelf.volumes() {
-                let Some(index) = self.volume_on(report.volume, node, shelf) else { continue };
+                let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
                 self.volumes[index].held.insert(
-                    node,
+                    (node, at),
                     Held {
                         promised: report.promised,
                         durable: end_of(&report, report.last_lsn),
@@ -439,9 +458,9 @@ impl World {
         }
         self.watch_reports(node, shelf)?;
         for report in shelf.volumes() {
-            let Some(index) = self.volume_on(report.volume, node, shelf) else { continue };
+            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
             let volume = &mut self.volumes[index];
-            let Some(held) = volume.held.get_mut(&node) else { continue };
+            let Some(held) = volume.held.get_mut(&(node, at)) else { continue };
             if !damaged {
                 i8_persist_before_promise::check_log_kept(node, held.floor(), report.last_lsn)?;
                 if held.durable.lsn <= report.last_lsn && held.truncate.is_none() {

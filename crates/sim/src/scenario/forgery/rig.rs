@@ -133,7 +133,12 @@ impl Rig {
                 Key::None => Encryption::Locked,
             },
             salt,
-            aim: Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
+            aim: Aim {
+                replicas: 7,
+                min_replicas: 1,
+                leaving: MemberSet::EMPTY,
+                colocated: holdfast_engine::core::Colocated::default(),
+            },
             shrink_after_ms: 1000,
             pool: self.pool.clone(),
         }));

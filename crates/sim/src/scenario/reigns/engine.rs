@@ -107,7 +107,12 @@ impl World {
             encryption: holdfast_engine::Encryption::Plain,
             salt: holdfast_engine::cipher::Salt([0; 12]),
             read_only: false,
-            aim: Aim { replicas: 7, min_replicas: 1, leaving: MemberSet::EMPTY },
+            aim: Aim {
+                replicas: 7,
+                min_replicas: 1,
+                leaving: MemberSet::EMPTY,
+                colocated: holdfast_engine::core::Colocated::default(),
+            },
             shrink_after_ms: SHRINK_AFTER_MS,
             pool: self.pool.clone(),
         });

@@ -97,7 +97,7 @@ impl World {
 
     /// Whether something has happened that a request may fail of with this error.
     fn may_fail(&self, volume: usize, under: &Under, error: u32) -> bool {
-        let nodes = || self.volumes[volume].replicas.keys().map(|node| &self.machines[*node]);
+        let nodes = || self.volumes[volume].replicas.keys().map(|(node, _)| &self.machines[*node]);
         // What a node stores was damaged, and where the others lack it, nobody has it.
         let hurt = nodes().any(|machine| machine.is_hurt());
         if error == Errno::NoSpc as u32 {
