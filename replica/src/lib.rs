@@ -23,4 +23,6 @@ pub use shelf::{
     ReadError, ReadSegments, RecoveryReport, SLOTS_BYTES_BESIDE_CLIENTS, Shelf, ShelfError,
     ShelfOptions, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
 };
-pub use store::{Fault, FsckOptions, FsckReport, PhysSlot, StoreError, VolumeSummary, fsck};
+pub use store::{
+    Fault, FsckOptions, FsckReport, PhysSlot, StoreError, VolumeSummary, disk_ids_at, fsck,
+};

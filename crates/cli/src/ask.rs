@@ -40,6 +40,7 @@ use holdfast_api::{
     client::{Client, ClientError},
     types::{ErrorCode, Reason},
 };
+use holdfast_types::text::printable_lines;
 use serde::Serialize;
 
 /// Prints an answer: for people as `table` shows it, for scripts as it came.
@@ -58,7 +59,7 @@ fn text_of<T: Serialize>(
     table: impl FnOnce(&T) -> String,
 ) -> Result<String, Failure> {
     Ok(match output {
-        Output::Table => table(answer),
+        Output::Table => printable_lines(&table(answer)).into_owned(),
         Output::Json => {
             serde_json::to_string_pretty(answer).map_err(|error| error.to_string())? + "\n"
         }

@@ -2,6 +2,7 @@
 
 use crate::print::remark;
 use holdfast_api::client::ClientError;
+use holdfast_types::text::printable;
 use std::{fmt, process::ExitCode};
 
 /// A replica differs from another.
@@ -46,6 +47,6 @@ impl From<String> for Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        error.to_string().into()
+        printable(&error.to_string()).into_owned().into()
     }
 }

@@ -14,6 +14,7 @@ use holdfast_node::{
     Config, DiskConfig, IscsiConfig, LogShape, PlaceConfig, Ready, ScrubConfig, SecurityConfig,
     StoreConfig, TimingConfig, VolumeConfig, uri,
 };
+use holdfast_types::text::printable;
 use std::{
     io::Write,
     net::SocketAddr,
@@ -86,7 +87,7 @@ async fn run(config: Config, announce: fn(&Ready)) -> Result<ExitCode, Failure> 
     };
     match holdfast_node::run(config, announce, stopped).await {
         Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(error) => Err(error.to_string().into()),
+        Err(error) => Err(printable(&error.to_string()).into_owned().into()),
     }
 }
 

@@ -49,7 +49,9 @@ impl Served<'_> {
     pub(crate) fn announce(&self) {
         let mut out = std::io::stdout().lock();
         // Whoever closed our standard output does not want to be told.
-        let _ = out.write_all(self.text().as_bytes()).and_then(|()| out.flush());
+        let _ = out
+            .write_all(holdfast_types::text::printable_lines(&self.text()).as_bytes())
+            .and_then(|()| out.flush());
     }
 
     fn text(&self) -> String {

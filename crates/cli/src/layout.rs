@@ -44,7 +44,10 @@ impl Layout {
             return Self::Node;
         }
         let nodes = fs::read_to_string(data_dir.join(MARKER)).ok();
-        match nodes.and_then(|nodes| nodes.trim().parse().ok()) {
+        // Without its marker, a directory in use is recognised by the nodes in it.
+        let exists = |index: &u8| node_dir(data_dir, *index).join(holdfast_node::MARKER).is_file();
+        let found = || (1..u8::MAX).take_while(exists).last().map(|index| index + 1);
+        match nodes.and_then(|nodes| nodes.trim().parse().ok()).or_else(found) {
             Some(nodes) => Self::Nodes(nodes),
             None => Self::Blank,
         }
@@ -93,6 +96,7 @@ impl NodesDir {
         let cannot = |error: io::Error| cannot_use(data_dir, &error);
         if Layout::of(data_dir) == Layout::Blank {
             holdfast_node::check_mounted(data_dir).map_err(|error| error.to_string())?;
+            holdfast_node::check_path(data_dir).map_err(|error| error.to_string())?;
             check_blank(data_dir)?;
             check(false).await?;
             if !data_dir.exists() {

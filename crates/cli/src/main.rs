@@ -18,6 +18,7 @@ mod greeting;
 mod inspect;
 mod kubernetes;
 mod layout;
+mod log_fields;
 mod offline;
 mod page;
 mod print;
@@ -37,6 +38,7 @@ use clap::{ArgMatches, CommandFactory};
 use config_file::NotParsed;
 use failure::Failure;
 use holdfast_node::recover::Places;
+use holdfast_types::text::printable_lines;
 use std::{io::IsTerminal, process::ExitCode};
 use tracing_subscriber::EnvFilter;
 
@@ -64,7 +66,7 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(NotParsed::Usage { error, variable }) => {
             let text = error.render().to_string();
-            if holdfast_trust::redact(&text) == text {
+            if printable_lines(&holdfast_trust::redact(&text)) == text {
                 // Who closed our standard error does not want to be told.
                 let _ = error.print();
             } else {
@@ -102,6 +104,7 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let log =
         EnvFilter::try_from_env("HOLDFAST_LOG").unwrap_or_else(|_| EnvFilter::new(LOG_DEFAULT));
     tracing_subscriber::fmt()
+        .fmt_fields(log_fields::EscapedFields)
         .with_env_filter(log)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())

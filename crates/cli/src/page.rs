@@ -50,15 +50,19 @@ Unless something is said of the write-ahead log, the quick start gives each disk
 const NOT_THERE: &str = "
 ## A disk that is not there
 
-A node does not begin anew where its data only is not mounted: it ends, and says what is missing. It knows by
+A node never formats a path where its data is merely not mounted. It recognises such a path by
 
 - `/etc/fstab`, which names a file system for the place that is not mounted;
 - the mark that it left beside the mount point when its data was there, `/srv/.disk.holdfast` for `/srv/disk`: delete it when
   that data is gone for good;
-- the file `opened` in the data directory, which says which disk was at which path, for a device that is blank now: take its
-  line out when that disk is gone for good.
+- the file `opened` in the data directory, which says which disk was at which path, for a device that is blank now.
 
-A disk that was added while the node ran (`holdfast disk add`) and is away keeps the node from nothing else.
+A node whose data directory is not mounted exits. A disk that is missing or unusable fails alone: the node starts, `holdfast disk list`
+shows the disk as `FAILED`, and the node opens it as soon as it is back. `holdfast disk add PATH` formats a replacement at the same path.
+A disk stops the start only at a node's first start, or when the quick start of a single node has no other disk.
+
+A new data directory, disk or log disk must not have a control character in its path. A new disk's directory must be empty; files that appear
+in it later are ignored.
 ";
 
 const CLIENT: &str = "

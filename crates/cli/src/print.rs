@@ -1,5 +1,6 @@
 //! What commands show on standard output, and say beside it on standard error.
 
+use holdfast_types::text::printable_lines;
 use std::{
     io::{self, Write},
     ops::ControlFlow,
@@ -24,5 +25,5 @@ pub(crate) fn print_more(
 
 /// One line beside what is shown. Whoever closed standard error does not want to be told.
 pub(crate) fn remark(text: &str) {
-    let _ = writeln!(io::stderr(), "holdfast: {}", holdfast_trust::redact(text));
+    let _ = writeln!(io::stderr(), "holdfast: {}", printable_lines(&holdfast_trust::redact(text)));
 }

@@ -35,7 +35,7 @@ pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<Exit
         ),
         (_, true) => Ok(()),
     };
-    print(|out| out.write_all(text.as_bytes()))?;
+    print(|out| out.write_all(holdfast_types::text::printable_lines(&text).as_bytes()))?;
     if go {
         survey.carry_out(&data).map_err(|error| error.to_string())?;
         let dir = dir.display();

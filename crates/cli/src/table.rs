@@ -1,5 +1,6 @@
 //! Tables for people: columns as wide as what is in them.
 
+use holdfast_types::text::printable;
 use std::fmt;
 
 /// A table under construction.
@@ -18,7 +19,9 @@ impl Table {
     /// Adds a row, which has as many cells as there are headings.
     pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
         assert_eq!(N, self.rows[0].len(), "cells for each heading");
-        self.rows.push(cells.map(|cell| if cell.is_empty() { "-".into() } else { cell }).into());
+        let shown =
+            |cell: String| if cell.is_empty() { "-".into() } else { printable(&cell).into() };
+        self.rows.push(cells.map(shown).into());
     }
 }
 

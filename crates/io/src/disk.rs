@@ -21,6 +21,7 @@
 //! must ignore SIGXFSZ to get an error instead of being killed.
 
 mod active;
+mod backing;
 mod choose;
 mod directory;
 mod filesystem;
@@ -35,6 +36,7 @@ mod threads;
 mod uring;
 mod wake;
 
+pub use backing::{BackingFault, BackingFile, FileIdentity, read_start};
 pub use choose::{BackendChoice, open_disk, open_disk_with_log};
 pub use root::LOG_DISK_PREFIX;
 pub use wake::DiskWake;
@@ -131,9 +133,8 @@ pub struct Completion {
 
 /// A failed operation.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{op} of {len} bytes at {offset} in {file} failed: {message}")]
 pub struct DiskError {
-    /// `read`, `write`, `sync`, `allocate` or `discard`.
+    /// `read`, `write`, `sync`, `allocate` or `discard`; `check` for a fault that no operation reported.
     pub op: &'static str,
     /// Name of the file.
     pub file: String,
@@ -254,6 +255,12 @@ pub trait Disk {
         false
     }
 
+    /// Lists the files or the device behind `file`, whose first `needed_bytes` are in use. Makes no
+    /// system call. The list is empty for a disk without paths, such as the simulator's.
+    fn backing(&self, _file: FileId, _needed_bytes: u64) -> Vec<BackingFile> {
+        Vec::new()
+    }
+
     /// What somebody who keeps data here must know: that it does not last, for one.
     fn warning(&self) -> Option<String> {
         None
@@ -294,6 +301,16 @@ pub trait Disk {
         match done.pop() {
             Some(completion) => completion.result,
             None => unreachable!("the loop ends with one completion"),
+        }
+    }
+}
+
+impl fmt::Display for DiskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { op, file, offset, len, message, .. } = self;
+        match *op {
+            "check" => f.write_str(message),
+            _ => write!(f, "{op} of {len} bytes at {offset} in {file} failed: {message}"),
         }
     }
 }

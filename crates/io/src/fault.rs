@@ -27,8 +27,8 @@ use self::{
 use crate::{
     buf::BufPool,
     disk::{
-        Completion, Disk, DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult, OpenMode, Token,
-        Unwritten,
+        BackingFile, Completion, Disk, DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult,
+        OpenMode, Token, Unwritten,
     },
 };
 use rustix::event::{
@@ -431,6 +431,10 @@ impl Disk for FaultDisk {
 
     fn holes(&mut self, file: FileId) -> Option<Vec<Range<u64>>> {
         self.inner.holes(file)
+    }
+
+    fn backing(&self, file: FileId, needed_bytes: u64) -> Vec<BackingFile> {
+        self.inner.backing(file, needed_bytes)
     }
 
     fn warning(&self) -> Option<String> {

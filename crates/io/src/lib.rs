@@ -27,8 +27,9 @@ pub use buf::{ArenaId, Buf, BufMut, BufPool, PoolStats};
 pub use clock::{BootClock, Clock, ManualClock};
 pub use dirlock::DirLock;
 pub use disk::{
-    BackendChoice, Completion, Disk, DiskError, DiskErrorKind, DiskWake, FileId, IoQueue,
-    LOG_DISK_PREFIX, Op, OpResult, OpenMode, Token, Unwritten, open_disk, open_disk_with_log,
+    BackendChoice, BackingFault, BackingFile, Completion, Disk, DiskError, DiskErrorKind, DiskWake,
+    FileId, FileIdentity, IoQueue, LOG_DISK_PREFIX, Op, OpResult, OpenMode, Token, Unwritten,
+    open_disk, open_disk_with_log, read_start,
 };
 pub use fault::{FAULTS_ENV, FaultConfig, FaultDisk};
 pub use group::group_id;

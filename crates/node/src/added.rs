@@ -3,7 +3,7 @@
 //! The file `disks` in the data directory: its version, then a line for each disk with the
 //! most bytes that data may take (0: all) and the path.
 
-use crate::DiskConfig;
+use crate::{DiskConfig, data_dir::monitor::restore_file};
 use holdfast_io::{crashsafe, text};
 use std::{
     io,
@@ -25,7 +25,7 @@ pub(crate) struct AddedDisks {
 impl AddedDisks {
     /// Reads the list; none is an empty one.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match text::read(&file, text::SMALL_BYTES_MAX) {
+        let held = match read_list(&file, FIRST_LINE) {
             Ok(text) => parse(&text).ok_or_else(|| {
                 let message = format!("{} is no list of disks of this version", file.display());
                 io::Error::new(io::ErrorKind::InvalidData, message)
@@ -71,37 +71,77 @@ impl AddedDisks {
         Ok(())
     }
 
+    /// Writes the list again if its file was deleted. Returns whether it did. Blocks.
+    pub(crate) fn restore(&self) -> io::Result<bool> {
+        let held = self.held();
+        Ok(!held.is_empty() && restore_file(&self.file, text_of(&held).as_bytes())?)
+    }
+
     fn held(&self) -> MutexGuard<'_, Vec<DiskConfig>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self, disks: &[DiskConfig]) -> io::Result<()> {
-        let mut text = format!("{FIRST_LINE}\n");
-        for disk in disks {
-            let most = disk.capacity_bytes.unwrap_or(0);
-            text += &format!("{most} {}\n", disk.path.display());
-        }
-        crashsafe::atomic_write(&self.file, text.as_bytes())
+        crashsafe::atomic_write(&self.file, text_of(disks).as_bytes())
     }
 }
 
+fn text_of(disks: &[DiskConfig]) -> String {
+    let mut text = format!("{FIRST_LINE}\n");
+    for disk in disks {
+        let most = disk.capacity_bytes.unwrap_or(0);
+        text += &format!("{most} {}\n", disk.path.display());
+    }
+    text
+}
+
+/// Reads a disk list. A file that still starts as the node wrote it keeps its carriage returns,
+/// because earlier releases accepted a path that ends in one.
+pub(crate) fn read_list(file: &Path, first_line: &str) -> io::Result<String> {
+    let bytes = std::fs::read(file)?;
+    match bytes.starts_with(format!("{first_line}\n").as_bytes()) {
+        true => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        false => Ok(text::decode(&bytes)?.as_str().to_owned()),
+    }
+}
+
+/// A damaged line costs only its own disk.
 fn parse(text: &str) -> Option<Vec<DiskConfig>> {
-    let mut lines = text.lines();
+    let mut lines = text.split('\n').filter(|line| !line.trim().is_empty());
     if lines.next() != Some(FIRST_LINE) {
         return None;
     }
-    lines
-        .map(|line| {
-            let (most, path) = line.split_once(' ')?;
-            let most: u64 = most.parse().ok()?;
-            Some(DiskConfig { path: path.into(), capacity_bytes: (most > 0).then_some(most) })
+    let disk = |line: &str| {
+        let (most, path) = line.split_once(' ')?;
+        let most: u64 = most.parse().ok()?;
+        Some(DiskConfig { path: path.into(), capacity_bytes: (most > 0).then_some(most) })
+    };
+    let disks = lines.filter_map(|line| {
+        disk(line).or_else(|| {
+            tracing::error!(
+                line,
+                "ignoring a damaged line of the file `{FILE}`; add its disk again"
+            );
+            None
         })
-        .collect()
+    });
+    Some(disks.collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_carriage_return_belongs_to_the_path_unless_the_file_has_crlf() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |text: &str| {
+            std::fs::write(dir.path().join(FILE), text).unwrap();
+            AddedDisks::load(dir.path().join(FILE)).unwrap().disks().remove(0).path
+        };
+        assert_eq!(path("holdfast disks 1\ndamaged\n0 /a\r\n"), Path::new("/a\r"));
+        assert_eq!(path("holdfast disks 1\r\n0 /a\r\n"), Path::new("/a"));
+    }
 
     #[test]
     fn the_list_is_there_at_the_next_start() {

@@ -260,9 +260,12 @@ impl Caretaker {
             let lag = |copy: &LocalMember| engine.commit.get().saturating_sub(copy.matched.get());
             let streams =
                 |copy: &&LocalMember| copy.state == "streaming" && lag(copy) <= LAG_RECORDS_MAX;
-            let level = engine.members.iter().filter(streams);
+            // A disk that would not survive a restart may still serve.
+            let lasts = |copy: &&LocalMember| !sight.lost.contains(&copy.replica);
+            let level = engine.members.iter().filter(streams).filter(lasts);
             if engine.state == "serving" {
-                sight.served.insert(engine.volume, level.map(|copy| copy.replica).collect());
+                let level = level.map(|copy| copy.replica).collect();
+                sight.served.insert(engine.volume, level);
             }
         }
         sight

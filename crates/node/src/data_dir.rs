@@ -7,8 +7,10 @@
 //! to the next start. A directory with other things in it is left alone, and so is one on which
 //! a file system belongs that is not mounted.
 
-use crate::{NodeError, mounts};
-use holdfast_io::{DirLock, crashsafe, dirlock::LOCK_FILE};
+pub(crate) mod monitor;
+
+use crate::{NodeError, check_path, mounts};
+use holdfast_io::{DirLock, FileIdentity, crashsafe, dirlock::LOCK_FILE};
 use holdfast_types::NodeId;
 use std::{
     fs, io,
@@ -31,6 +33,7 @@ const META: &str = "meta";
 pub struct DataDir {
     path: PathBuf,
     node: NodeId,
+    identity: FileIdentity,
     _lock: DirLock,
 }
 
@@ -40,6 +43,9 @@ impl DataDir {
         let cannot = |source| NodeError::DirectoryAccess { path: path.to_owned(), source };
         // Before anything is written to what may be a bare mount point.
         check_mounted(path)?;
+        if !path.join(MARKER).exists() {
+            check_path(path)?;
+        }
         if !path.exists() {
             fs::create_dir_all(path.parent().unwrap_or(path)).map_err(cannot)?;
             crashsafe::create_dir(path).map_err(cannot)?;
@@ -58,7 +64,13 @@ impl DataDir {
             },
         };
         mounts::mark(path);
-        Ok(Self { path: path.to_owned(), node, _lock: lock })
+        Self::locked(path, node, lock)
+    }
+
+    fn locked(path: &Path, node: NodeId, lock: DirLock) -> Result<Self, NodeError> {
+        let cannot = |source| NodeError::DirectoryAccess { path: path.to_owned(), source };
+        let identity = FileIdentity::at(path).map_err(cannot)?;
+        Ok(Self { path: path.to_owned(), node, identity, _lock: lock })
     }
 
     /// Opens a directory that must exist, and locks it: for tools on a stopped node.
@@ -67,22 +79,26 @@ impl DataDir {
             check_mounted(path)?;
             return Err(NodeError::NoDirectory { path: path.to_owned() });
         };
-        Ok(Self { path: path.to_owned(), node, _lock: lock(path)? })
+        Self::locked(path, node, lock(path)?)
     }
 
     /// Gives the node another id when the metadata group's state is not (any more) there:
     /// what a node has voted for and cannot remember, it must never vote on again.
     pub fn renew_if_forgetful(&mut self) -> Result<(), NodeError> {
-        let meta = self.meta();
-        let cannot = |source| NodeError::DirectoryAccess { path: meta.clone(), source };
-        match fs::read_dir(&meta).map(|mut entries| entries.next()) {
-            Ok(Some(_)) => return Ok(()),
-            Ok(None) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(cannot(source)),
+        if !self.has_metadata()? {
+            let cannot = |source| NodeError::DirectoryAccess { path: self.path.clone(), source };
+            self.node = create(&self.path).map_err(cannot)?;
         }
-        self.node = create(&self.path).map_err(cannot)?;
         Ok(())
+    }
+
+    /// Whether an earlier start got as far as creating the metadata store.
+    pub(crate) fn has_metadata(&self) -> Result<bool, NodeError> {
+        match fs::read_dir(self.meta()) {
+            Ok(mut entries) => Ok(entries.next().is_some()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(source) => Err(NodeError::DirectoryAccess { path: self.meta(), source }),
+        }
     }
 
     /// Where the metadata group keeps its state.
@@ -117,7 +133,7 @@ fn read_marker(path: &Path) -> Result<Option<NodeId>, NodeError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(NodeError::DirectoryAccess { path: path.to_owned(), source }),
     };
-    let foreign = || NodeError::Foreign { path: path.to_owned() };
+    let foreign = || without_marker(path);
     let mut lines = text.lines();
     let version = lines.next().and_then(|line| line.strip_prefix(MARKER_START));
     let version: u32 = version.and_then(|v| v.trim().parse().ok()).ok_or_else(foreign)?;
@@ -144,17 +160,29 @@ fn refuse_foreign(path: &Path) -> Result<(), NodeError> {
     for entry in fs::read_dir(path).map_err(cannot)? {
         let name = entry.map_err(cannot)?.file_name();
         if !LEFTOVERS.iter().any(|left| name == *left) {
-            return Err(NodeError::Foreign { path: path.to_owned() });
+            return Err(without_marker(path));
         }
     }
     Ok(())
 }
 
+/// Tells a node's directory that has lost its marker from somebody else's directory.
+fn without_marker(path: &Path) -> NodeError {
+    let path = path.to_owned();
+    match path.join(META).join("meta.redb").exists() {
+        true => NodeError::MarkerLost { path },
+        false => NodeError::Foreign { path },
+    }
+}
+
 fn create(path: &Path) -> io::Result<NodeId> {
     let node = NodeId::random();
-    let text = format!("{MARKER_START}{FORMAT_VERSION}\n{node}\n");
-    crashsafe::atomic_write(&path.join(MARKER), text.as_bytes())?;
+    crashsafe::atomic_write(&path.join(MARKER), marker_text(node).as_bytes())?;
     Ok(node)
+}
+
+fn marker_text(node: NodeId) -> String {
+    format!("{MARKER_START}{FORMAT_VERSION}\n{node}\n")
 }
 
 #[cfg(test)]
@@ -181,6 +209,15 @@ mod tests {
         let error = DataDir::open_or_create(dir.path()).unwrap_err();
         assert!(matches!(error, NodeError::Foreign { .. }), "{error}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing was added");
+    }
+
+    #[test]
+    fn a_lost_marker_is_not_mistaken_for_a_foreign_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(META)).unwrap();
+        fs::write(dir.path().join("meta/meta.redb"), "votes").unwrap();
+        let error = DataDir::open_or_create(dir.path()).unwrap_err();
+        assert!(matches!(error, NodeError::MarkerLost { .. }), "{error}");
     }
 
     #[test]

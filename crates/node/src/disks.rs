@@ -1,18 +1,21 @@
 //! A node's disks: whose they are, that one process at a time uses them, and how the
 //! shard opens them.
 
-use crate::{DiskConfig, LogShape, NodeError, StoreConfig, formatting, log_size};
+pub(crate) mod monitor;
+mod prepare;
+
+pub use prepare::check_path;
+pub(crate) use prepare::{prepare, prepare_all};
+
+use self::prepare::{Candidate, Prepared};
+use crate::{DiskConfig, LogDisk, LogShape, NodeError, StoreConfig, formatting, log_size};
 use holdfast_engine::runtime::{DiskParts, ShardParts};
-use holdfast_io::{
-    BackendChoice, BootClock, BufPool, Clock as _, DirLock, Disk, crashsafe, dirlock::LOCK_FILE,
-    fault, limits,
-};
+use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, DirLock, Disk, fault, limits};
 use holdfast_meta::{Catalogue, Member};
 use holdfast_replica::{Shelf, ShelfError, ShelfOptions, SpareSpace, WantedLog};
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ffi::OsStr,
     io::{self, Seek as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -32,17 +35,25 @@ const PAYLOAD_SHARE: usize = 8;
 /// the maps of about 46 GiB of mapped data.
 const CACHE_SHARE: usize = 2;
 
-/// What a disk that is a directory may hold. The last is a file system's own.
-const DISK_FILES: [&str; 6] = [LOCK_FILE, "superblock", "wal", "wal2", "data", "lost+found"];
-
 /// What is known of a node's disks beside what the shard says. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Inventory {
     disks: Arc<Mutex<BTreeMap<DiskId, Held>>>,
+    unopened: Arc<Mutex<Vec<Unopened>>>,
+}
+
+/// A disk that could not be opened at the start.
+#[derive(Clone)]
+pub(crate) struct Unopened {
+    pub(crate) config: DiskConfig,
+    pub(crate) cause: String,
 }
 
 /// An open disk.
 struct Held {
+    config: DiskConfig,
+    /// Why the next start could not open it, although it may still serve.
+    fault: Option<String>,
     capacity_bytes: u64,
     open_took: Duration,
     /// Why the cluster does not know it, if so.
@@ -96,35 +107,43 @@ impl Inventory {
         self.held().remove(&disk);
     }
 
-    fn add(&self, disk: DiskId, capacity_bytes: u64, open_took: Duration, lock: Option<DirLock>) {
-        let held =
-            Held { capacity_bytes, open_took, unregistered: None, leaving: false, _lock: lock };
-        self.held().insert(disk, held);
+    /// Why the next start could not open a disk that is open now.
+    pub(crate) fn fault(&self, disk: DiskId) -> Option<String> {
+        self.held().get(&disk).and_then(|held| held.fault.clone())
     }
-}
 
-/// A disk that is this process' and not open yet.
-pub(crate) struct Prepared {
-    config: DiskConfig,
-    lock: Option<DirLock>,
-    /// It was formatted before; blank, it is not the one that is meant.
-    known: bool,
-}
+    fn set_fault(&self, disk: DiskId, fault: Option<String>) {
+        self.held().entry(disk).and_modify(|held| held.fault = fault);
+    }
 
-/// A disk that was added in an earlier life of this node. One that is away keeps no other
-/// from being opened, and what stands in its place is not formatted.
-pub(crate) fn prepare_known(config: DiskConfig) -> Option<Prepared> {
-    let path = config.path.clone();
-    let there = match path.exists() {
-        true => prepare(config).map_err(|error| error.to_string()),
-        false => Err("there is nothing".to_owned()),
-    };
-    match there {
-        Ok(prepared) => Some(Prepared { known: true, ..prepared }),
-        Err(error) => {
-            tracing::error!(path = %path.display(), error, "a disk that was added cannot be used");
-            None
-        }
+    fn set_capacity(&self, disk: DiskId, bytes: u64) {
+        self.held().entry(disk).and_modify(|held| held.capacity_bytes = bytes);
+    }
+
+    fn open_disks(&self) -> Vec<(DiskId, DiskConfig)> {
+        self.held().iter().map(|(disk, held)| (*disk, held.config.clone())).collect()
+    }
+
+    /// The disks that could not be opened at the start and have not come back.
+    pub(crate) fn unopened(&self) -> Vec<Unopened> {
+        self.lock_unopened().clone()
+    }
+
+    /// Stops waiting for the disk at `path`.
+    pub(crate) fn forget_unopened(&self, path: &Path) {
+        self.lock_unopened().retain(|disk| disk.config.path != path);
+    }
+
+    fn lock_unopened(&self) -> MutexGuard<'_, Vec<Unopened>> {
+        self.unopened.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add(&self, disk: DiskId, prepared: Prepared, capacity_bytes: u64, open_took: Duration) {
+        let Prepared { config, lock: _lock, .. } = prepared;
+        self.forget_unopened(&config.path);
+        let (fault, unregistered, leaving) = (None, None, false);
+        let held = Held { config, fault, capacity_bytes, open_took, unregistered, leaving, _lock };
+        self.held().insert(disk, held);
     }
 }
 
@@ -146,54 +165,19 @@ pub(crate) fn lay_out(prepared: &Prepared, store: &StoreConfig) -> Result<(), No
     }
 }
 
-/// Makes the disk's directory if it is to be one and is not there, and locks it.
-pub(crate) fn prepare(config: DiskConfig) -> Result<Prepared, NodeError> {
-    let path = config.path.clone();
-    let cannot = |source| NodeError::DiskOpen { path: path.clone(), source };
-    if !path.exists() {
-        if is_device_name(&path) {
-            let message = "there is no such device; check its name";
-            return Err(cannot(io::Error::new(io::ErrorKind::NotFound, message)));
-        }
-        crashsafe::create_dir(&path).map_err(cannot)?;
-    }
-    if !path.is_dir() {
-        return Ok(Prepared { config, lock: None, known: false });
-    }
-    // Whose it is comes before the lock: a foreign directory gets no lock file.
-    for entry in std::fs::read_dir(&path).map_err(cannot)? {
-        let name = entry.map_err(cannot)?.file_name();
-        if !is_ours(&name) {
-            return Err(NodeError::ForeignDisk { path });
-        }
-    }
-    let lock = DirLock::acquire(&path).map_err(cannot)?;
-    Ok(Prepared { config, lock: Some(lock), known: false })
-}
-
-/// Whether a disk's directory may hold a file of this name.
-fn is_ours(name: &OsStr) -> bool {
-    // The data goes on in another file where one cannot be long enough: `data.17592186040320`.
-    let part = name.to_str().and_then(|name| name.strip_prefix("data."));
-    DISK_FILES.iter().any(|ours| name == *ours)
-        || part.is_some_and(|start| start.parse::<u64>().is_ok())
-}
-
-/// Whether a path can only mean a device: a directory made there would be in memory.
-fn is_device_name(path: &Path) -> bool {
-    path.starts_with("/dev") && !path.starts_with("/dev/shm")
-}
-
 /// Bytes that there are for a disk, and how many of them are free.
 struct Extent {
     capacity_bytes: u64,
     free_bytes: u64,
+    /// The size of a device; `None` for a directory.
+    device_bytes: Option<u64>,
 }
 
 impl Extent {
     /// Of the file system that a directory is in, or of a device.
     fn of(config: &DiskConfig) -> io::Result<Self> {
-        let (size_bytes, free_bytes) = match config.path.is_dir() {
+        let is_directory = config.path.is_dir();
+        let (size_bytes, free_bytes) = match is_directory {
             true => size_and_free(&config.path)?,
             false => {
                 let bytes = std::fs::File::open(&config.path)?.seek(io::SeekFrom::End(0))?;
@@ -201,7 +185,8 @@ impl Extent {
             }
         };
         let most = config.capacity_bytes.unwrap_or(u64::MAX);
-        Ok(Self { capacity_bytes: size_bytes.min(most), free_bytes })
+        let device_bytes = (!is_directory).then_some(size_bytes);
+        Ok(Self { capacity_bytes: size_bytes.min(most), free_bytes, device_bytes })
     }
 
     /// The shape that the disk's log is to have.
@@ -222,11 +207,12 @@ fn shape_log(
     shelf: &mut Shelf,
     disk: &mut dyn Disk,
     store: &StoreConfig,
+    log_disk: Option<&LogDisk>,
     extent: &Extent,
 ) -> Result<(), ShelfError> {
     let (segment_bytes, segments) = shelf.log_shape();
     let held = LogShape { segment_bytes, segments };
-    let log_disk = store.log_disk.as_ref().filter(|log_disk| !log_disk.leave);
+    let log_disk = log_disk.filter(|log_disk| !log_disk.leave);
     let free_bytes = match log_disk {
         Some(log_disk) => size_and_free(&log_disk.path).map_or(0, |(_, free)| free),
         None => extent.free_bytes,
@@ -246,14 +232,19 @@ pub(crate) fn open(
     pool: &BufPool,
     inventory: &Inventory,
 ) -> Result<DiskParts, NodeError> {
-    let Prepared { config, lock, known } = prepared;
+    let config = &prepared.config;
     let path: PathBuf = config.path.clone();
     let open_failed = |source| NodeError::DiskOpen { path: path.clone(), source };
     let began = Instant::now();
-    let extent = Extent::of(&config).map_err(open_failed)?;
+    let extent = Extent::of(config).map_err(open_failed)?;
     let pools = [pool.clone()];
-    let log_disk = store.log_disk.as_ref().map(|log_disk| &*log_disk.path);
-    let disk = holdfast_io::open_disk_with_log(&path, log_disk, store.backend, &pools);
+    // Only a disk whose log is on the log disk fails without it.
+    let log_disk = prepare::log_disk(store).unwrap_or_else(|error| {
+        tracing::warn!(path = %path.display(), %error, "opening a disk without the log disk");
+        None
+    });
+    let log_path = log_disk.map(|log_disk| &*log_disk.path);
+    let disk = holdfast_io::open_disk_with_log(&path, log_path, store.backend, &pools);
     let mut disk = disk.map_err(open_failed)?;
     // A directory was locked when it was prepared, a device just now.
     let locked_ms = BootClock::default().now_ms();
@@ -273,16 +264,22 @@ pub(crate) fn open(
     };
     let unusable = |source| NodeError::Disk { path: path.clone(), source };
     let opened = match Shelf::open(&mut *disk, pool.clone(), options()) {
-        Err(ShelfError::NotFormatted) if !known => {
+        Err(ShelfError::NotFormatted) if prepared.may_format => {
             let log = extent.log(store);
-            formatting::format(&mut *disk, &config, log, &store.overwrite).map_err(unusable)?;
+            formatting::format(&mut *disk, config, log, &store.overwrite).map_err(unusable)?;
             Shelf::open(&mut *disk, pool.clone(), options())
         }
         other => other,
     };
     let (mut shelf, recovery) = opened.map_err(unusable)?;
+    if inventory.facts(shelf.disk_id()).is_some() {
+        return Err(NodeError::DuplicateDisk { path, disk: shelf.disk_id() });
+    }
+    if let Some(device_bytes) = extent.device_bytes {
+        shelf.enlarge(device_bytes, config.capacity_bytes);
+    }
     // A disk that is full, too, has to open.
-    if let Err(error) = shape_log(&mut shelf, &mut *disk, store, &extent) {
+    if let Err(error) = shape_log(&mut shelf, &mut *disk, store, log_disk, &extent) {
         tracing::warn!(path = %path.display(), %error, "the write-ahead log keeps its size");
     }
     let took = began.elapsed();
@@ -301,7 +298,7 @@ pub(crate) fn open(
     if let Some(warning) = disk.warning() {
         tracing::warn!(disk = %shelf.disk_id(), path = %path.display(), "{warning}");
     }
-    inventory.add(shelf.disk_id(), extent.capacity_bytes, took, lock);
+    inventory.add(shelf.disk_id(), prepared, extent.capacity_bytes, took);
     Ok(DiskParts { label: path.display().to_string(), disk, shelf, recovery, locked_ms })
 }
 
@@ -321,27 +318,38 @@ pub(crate) struct ShardSettings {
     pub(crate) proposals: tokio::sync::mpsc::Sender<holdfast_engine::runtime::SetProposal>,
 }
 
-/// Opens all disks on the shard's thread.
+/// Opens all disks on the shard's thread. A disk that does not open is recorded in `inventory`, and
+/// the node starts without it. With `needs_disk`, at least one disk must open.
 pub(crate) fn open_all(
-    prepared: Vec<Prepared>,
+    candidates: Vec<Candidate>,
+    needs_disk: bool,
     store: &StoreConfig,
     settings: ShardSettings,
     inventory: &Inventory,
 ) -> Result<ShardParts, NodeError> {
     let share = limits::memory().map(|limit| (limit.bytes / ARENA_SHARE) as usize);
     let pool = BufPool::new(share.unwrap_or(ARENA_BYTES).min(ARENA_BYTES));
-    let mut disks = Vec::new();
-    for disk in prepared {
-        let known = disk.known;
-        // Another cluster's disk would be opened as it is.
-        if !known && !store.overwrite.is_empty() {
-            lay_out(&disk, store)?;
-        }
-        match open(disk, store, &pool, inventory) {
+    let (mut disks, mut failed) = (Vec::new(), Vec::new());
+    for Candidate { config, prepared, is_required } in candidates {
+        let opened = prepared.and_then(|prepared| {
+            // Another cluster's disk would be opened as it is.
+            if prepared.may_format && !store.overwrite.is_empty() {
+                lay_out(&prepared, store)?;
+            }
+            open(prepared, store, &pool, inventory)
+        });
+        match opened {
             Ok(disk) => disks.push(disk),
-            Err(error) if known => tracing::error!(%error, "a disk that was added cannot be used"),
-            Err(error) => return Err(error),
+            Err(error) if is_required => return Err(error),
+            Err(error) => failed.push((config, error)),
         }
+    }
+    for (config, error) in failed {
+        if needs_disk && disks.is_empty() {
+            return Err(error);
+        }
+        tracing::error!(%error, "the node starts without a disk, and opens it when it is back");
+        inventory.lock_unopened().push(Unopened { config, cause: error.to_string() });
     }
     let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } = settings;
     Ok(ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals })
@@ -352,18 +360,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_that_is_not_there_becomes_no_directory() {
-        let path = PathBuf::from("/dev/holdfast-no-such-device");
-        let config = DiskConfig { path: path.clone(), capacity_bytes: None };
-        let Err(error) = prepare(config) else { panic!("prepared") };
-        assert!(error.to_string().contains("no such device"), "{error}");
-        assert!(!path.exists());
-    }
-
-    #[test]
     fn a_disk_that_was_closed_is_not_registered_by_who_saw_it_open() {
         let (inventory, disk) = (Inventory::default(), DiskId::from_u128(1));
-        inventory.add(disk, 0, Duration::ZERO, None);
+        let config = DiskConfig { path: PathBuf::new(), capacity_bytes: None };
+        inventory.add(disk, Prepared { config, lock: None, may_format: false }, 0, Duration::ZERO);
         assert!(!inventory.is_leaving(disk));
         inventory.remove(disk);
         inventory.set_leaving(disk, false);

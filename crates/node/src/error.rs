@@ -11,7 +11,7 @@ use std::{io, path::PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// Permission, read-only file system and the like.
-    #[error("cannot use the data directory {}: {source}; choose another with --data-dir, or make it writable", path.display())]
+    #[error("cannot use the data directory {}: {source}; check the path (--data-dir), and that it is mounted and writable", path.display())]
     DirectoryAccess {
         /// The directory.
         path: PathBuf,
@@ -25,6 +25,20 @@ pub enum NodeError {
     #[error("{} holds other files and is no holdfast data directory; choose an empty or new one with --data-dir", path.display())]
     Foreign {
         /// The directory.
+        path: PathBuf,
+    },
+    /// The directory holds a node's metadata, but no readable marker.
+    #[error("{} holds a node's data, but its file `holdfast` is missing or damaged; restore that file with the line `holdfast data format {}` and, below it, the node's id from its log or from `holdfast node list`", path.display(), crate::FORMAT_VERSION)]
+    MarkerLost {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The path of a new data directory, disk or log disk has a control character.
+    #[error(
+        "the path {path:?} contains a control character; remove it (a script with Windows line endings adds \\r)"
+    )]
+    ControlCharacter {
+        /// The absolute path.
         path: PathBuf,
     },
     /// A later version wrote it.
@@ -148,16 +162,36 @@ pub enum NodeError {
     },
     /// There was another, which may come back.
     #[error(
-        "{} is blank, and disk {disk} of this node was there; give the path where that is now (--disk), or take its line out of {} if it is gone for good",
-        path.display(), list.display()
+        "{} is blank, and disk {disk} of this node was there; mount or reconnect that disk, or give its new path (--disk); `holdfast disk add` formats a replacement",
+        path.display()
     )]
     BlankDisk {
         /// The directory or device.
         path: PathBuf,
         /// What was there.
         disk: DiskId,
-        /// The file that says so.
-        list: PathBuf,
+    },
+    /// The node had a disk at this path, which now holds no Holdfast superblock.
+    #[error("the disk that was at {} is no longer there; mount or reconnect it, or give its new path (--disk); `holdfast disk add` formats a replacement", path.display())]
+    DiskMissing {
+        /// The directory or device.
+        path: PathBuf,
+    },
+    /// Two paths lead to the same disk, or to a disk and its clone.
+    #[error("{} holds disk {disk}, which this node already uses under another path; name each disk once, and no copy of it", path.display())]
+    DuplicateDisk {
+        /// The second path.
+        path: PathBuf,
+        /// The disk.
+        disk: DiskId,
+    },
+    /// The directory for the write-ahead logs cannot be read.
+    #[error("cannot use {} for the log: {source}; mount or create that directory (--wal-disk)", path.display())]
+    LogDisk {
+        /// The directory.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
     },
     /// The disk's store cannot be used.
     #[error("cannot use the disk {}: {source}{}", path.display(), remedy(source))]

@@ -47,8 +47,8 @@ pub(crate) struct Events {
 impl Events {
     /// Reads what earlier processes have seen; lines that cannot be understood are left out.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
-        let text = match std::fs::read_to_string(&file) {
-            Ok(text) => text,
+        let text = match std::fs::read(&file) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };

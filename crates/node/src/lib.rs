@@ -78,6 +78,7 @@ pub use config::{
     TimingConfig, VolumeConfig,
 };
 pub use data_dir::{DataDir, FORMAT_VERSION, MARKER, check_mounted};
+pub use disks::check_path;
 pub use error::NodeError;
 pub use mounts::NotMounted;
 pub use node::run;

@@ -55,6 +55,8 @@ pub(crate) struct Inner {
     pub(crate) misfits: Misfits,
     pub(crate) attachments: Attachments,
     pub(crate) disks: Inventory,
+    /// Why the next start would not find the data directory as it is now.
+    pub(crate) data_dir_fault: std::sync::Mutex<Option<String>>,
     pub(crate) added: AddedDisks,
     pub(crate) opened: OpenedDisks,
     pub(crate) scrubs: Scrubs,

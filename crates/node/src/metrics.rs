@@ -22,6 +22,7 @@ struct Sources {
     me: NodeId,
     shard: ShardStatus,
     spaces: Vec<LocalSpace>,
+    disks: crate::disks::Inventory,
     meta: MetaStatus,
     catalogue: Arc<Catalogue>,
 }
@@ -32,6 +33,7 @@ pub(crate) async fn page(member: &Member) -> Result<String, String> {
         me: member.me.id,
         shard: member.shard.status().await.map_err(|gone| gone.to_string())?,
         spaces: space::of_disks(member).await?,
+        disks: member.disks.clone(),
         meta: member.meta.status(),
         catalogue: member.catalogue(),
     };
@@ -209,7 +211,7 @@ impl Sources {
         let size = |disk: &DiskStatus| {
             space(disk).map_or(0.0, |space| (space.used_bytes + space.free_bytes) as f64)
         };
-        let each: [(&str, Kind, &str, Value<'_>); 9] = [
+        let each: [(&str, Kind, &str, Value<'_>); 8] = [
             (
                 "holdfast_disk_size_bytes",
                 Kind::Gauge,
@@ -252,18 +254,25 @@ impl Sources {
                 "Operations that have failed on a disk.",
                 &|disk| disk.work.errors as f64,
             ),
-            (
-                "holdfast_disk_failed",
-                Kind::Gauge,
-                "1 if a disk is out of service, else 0.",
-                &|disk| f64::from(u8::from(disk.failure.is_some())),
-            ),
         ];
         for (metric, kind, help, value) in each {
             let mut family = page.family(metric, kind, help);
             for disk in &self.shard.disks {
                 let labels = [("disk", &*disk.disk.to_string()), ("path", &*disk.label)];
                 family.add(&labels, value(disk));
+            }
+        }
+        let help =
+            "1 if a disk is out of service, is missing or would not survive a restart, else 0.";
+        let mut family = page.family("holdfast_disk_failed", Kind::Gauge, help);
+        for disk in &self.shard.disks {
+            let failed = disk.failure.is_some() || self.disks.fault(disk.disk).is_some();
+            family
+                .add(&[("disk", &disk.disk.to_string()), ("path", &disk.label)], u8::from(failed));
+        }
+        for disk in self.catalogue.disks().filter(|disk| disk.node == self.me) {
+            if !self.shard.disks.iter().any(|open| open.disk == disk.id) {
+                family.add(&[("disk", &disk.id.to_string()), ("path", &disk.path)], 1);
             }
         }
     }

@@ -2,14 +2,14 @@
 
 use crate::quick_start::others_disk;
 use crate::{
-    Config, DataDir, DiskConfig, NodeError, Ready,
+    Config, DataDir, NodeError, Ready,
     added::{self, AddedDisks},
     admission::Connections,
     attachments::Attachments,
     capacity::Capacity,
     caretaker::{self, Caretaker},
     clients::Clients,
-    copies,
+    copies, data_dir,
     disks::{self, Inventory, ShardSettings},
     events::{self, Events},
     exports::ExportList,
@@ -144,24 +144,10 @@ impl Running {
         }
         let cannot = |source| NodeError::DirectoryAccess { path: config.data_dir.clone(), source };
         let opened = OpenedDisks::load(data.join(opened::FILE)).map_err(cannot)?;
-        let prepare =
-            |disk: DiskConfig| opened.check(&disk.path).and_then(|()| disks::prepare(disk));
-        let prepared = config.disks().into_iter().map(prepare);
+        let added = AddedDisks::load(data.join(added::FILE)).map_err(cannot)?;
         let capacity = Capacity::of_this_process(config.client_bytes);
         tracing::info!("{capacity}");
-        let mut prepared = prepared.collect::<Result<Vec<_>, _>>()?;
-        let added = AddedDisks::load(data.join(added::FILE)).map_err(cannot)?;
-        // One that is given now is not opened twice.
-        let given = |disk: &DiskConfig| config.disks().iter().any(|other| other.path == disk.path);
-        let further = added.disks().into_iter().filter(|disk| !given(disk));
-        let is_there = |disk: &DiskConfig| match opened.check(&disk.path) {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::error!(%error, "a disk that was added cannot be used");
-                false
-            }
-        };
-        prepared.extend(further.filter(is_there).filter_map(disks::prepare_known));
+        let prepared = disks::prepare_all(config, (&added, &opened), !data.has_metadata()?)?;
         data.renew_if_forgetful()?;
 
         let inventory = Inventory::default();
@@ -174,7 +160,9 @@ impl Running {
             proposals: propose,
         };
         let (store, known) = (config.store.clone(), inventory.clone());
-        let build = move || disks::open_all(prepared, &store, settings, &known);
+        // A quick start exists only to serve its volume from this node.
+        let needs_disk = config.volume.is_some();
+        let build = move || disks::open_all(prepared, needs_disk, &store, settings, &known);
         let shard = Shard::spawn("shard-0", build).await.map_err(|error| match error {
             SpawnError::Thread(source) => {
                 NodeError::System { what: "cannot start a thread", source }
@@ -238,6 +226,7 @@ impl Running {
             misfits: Misfits::default(),
             attachments: Attachments::default(),
             disks: inventory,
+            data_dir_fault: std::sync::Mutex::default(),
             added,
             opened,
             scrubs: Scrubs::load(data.join(scrub::FILE)).map_err(cannot)?,
@@ -337,6 +326,8 @@ impl Running {
         self.reconciling.spawn(reconciler.run());
         self.beside(Caretaker::new(self.member.clone()).run());
         self.beside(scrub::run(self.member.clone(), config.timing.scrub));
+        self.beside(disks::monitor::run(self.member.clone(), config.store.clone()));
+        self.beside(data_dir::monitor::run(self.member.clone(), &self.data));
         self.beside(voters::run(self.member.clone()));
         self.beside(copies::run(self.member.clone(), copies::dir(&self.data)));
         let meta = self.member.meta.clone();

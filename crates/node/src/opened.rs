@@ -4,8 +4,8 @@
 //! The file `opened` in the data directory: its version, then a line for each disk with its id
 //! and its absolute path.
 
-use crate::{NodeError, mounts};
-use holdfast_io::{crashsafe, text};
+use crate::{NodeError, added::read_list, data_dir::monitor::restore_file, mounts};
+use holdfast_io::crashsafe;
 use holdfast_types::DiskId;
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ pub(crate) struct OpenedDisks {
 impl OpenedDisks {
     /// Reads the list; none is an empty one, and so is that of a later version.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match text::read(&file, text::SMALL_BYTES_MAX) {
+        let held = match read_list(&file, FIRST_LINE) {
             Ok(text) => parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(error),
@@ -47,7 +47,7 @@ impl OpenedDisks {
             return Err(NodeError::NotMounted { path, missing });
         }
         match self.at(&path) {
-            Some(disk) => Err(NodeError::BlankDisk { path, disk, list: self.file.to_path_buf() }),
+            Some(disk) => Err(NodeError::BlankDisk { path, disk }),
             None => Ok(()),
         }
     }
@@ -58,7 +58,7 @@ impl OpenedDisks {
     }
 
     /// The disk that was there last.
-    fn at(&self, path: &Path) -> Option<DiskId> {
+    pub(crate) fn at(&self, path: &Path) -> Option<DiskId> {
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.get(&absolute(path).ok()?).copied()
     }
@@ -88,14 +88,18 @@ impl OpenedDisks {
         })
     }
 
+    /// Writes the list again if its file was deleted. Returns whether it did. Blocks.
+    pub(crate) fn restore(&self) -> io::Result<bool> {
+        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(!held.is_empty() && restore_file(&self.file, text_of(&held).as_bytes())?)
+    }
+
     fn change(&self, change: impl FnOnce(&mut BTreeMap<PathBuf, DiskId>)) -> io::Result<()> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let mut new = held.clone();
         change(&mut new);
         if new != *held {
-            let lines = new.iter().map(|(path, disk)| format!("{disk} {}\n", path.display()));
-            let text = format!("{FIRST_LINE}\n{}", lines.collect::<String>());
-            crashsafe::atomic_write(&self.file, text.as_bytes())?;
+            crashsafe::atomic_write(&self.file, text_of(&new).as_bytes())?;
             *held = new;
         }
         Ok(())
@@ -119,8 +123,13 @@ fn is_blank(path: &Path) -> bool {
     read.is_ok() && beginning.iter().all(|&byte| byte == 0)
 }
 
+fn text_of(disks: &BTreeMap<PathBuf, DiskId>) -> String {
+    let lines = disks.iter().map(|(path, disk)| format!("{disk} {}\n", path.display()));
+    format!("{FIRST_LINE}\n{}", lines.collect::<String>())
+}
+
 fn parse(text: &str) -> BTreeMap<PathBuf, DiskId> {
-    let mut lines = text.lines();
+    let mut lines = text.split('\n');
     if lines.next() != Some(FIRST_LINE) {
         return BTreeMap::new();
     }

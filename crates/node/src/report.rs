@@ -18,7 +18,7 @@ use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Lineage;
 use holdfast_replica::{Progress, ReadError, SlotDigest, VolumeReport};
 use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::PoisonError};
 
 /// Answers a question about this node.
 pub(crate) async fn answer(member: &Member, question: Ask) -> Answer {
@@ -38,7 +38,10 @@ pub(crate) async fn answer(member: &Member, question: Ask) -> Answer {
         Ask::Readers => Ok(Answer::Done),
         Ask::Strays => strays(member).await.map(Answer::Strays),
         Ask::Clock => Ok(Answer::Clock(holdfast_trust::now_s())),
-        Ask::Ailing => Ok(Answer::Ailing(member.meta.status().failed)),
+        Ask::Ailing => {
+            let fault = member.data_dir_fault.lock().unwrap_or_else(PoisonError::into_inner);
+            Ok(Answer::Ailing(fault.clone().or(member.meta.status().failed)))
+        }
         Ask::Portal => Ok(Answer::Portal(member.portals.own.address.clone())),
         Ask::Space => space::of_disks(member).await.map(Answer::Space),
         Ask::CatchUp => security::catch_up(member).await.map(|()| Answer::Done),
@@ -174,7 +177,11 @@ fn local_disk(member: &Member, disk: &DiskStatus) -> LocalDisk {
         backend: disk.backend.clone(),
         free_bytes: disk.credits.slots.saturating_mul(SLOT_BYTES as u64),
         wal_free_bytes: disk.credits.wal_bytes,
-        failure: disk.failure.clone().or_else(|| member.disks.unregistered(disk.disk)),
+        failure: disk
+            .failure
+            .clone()
+            .or_else(|| member.disks.fault(disk.disk))
+            .or_else(|| member.disks.unregistered(disk.disk)),
         recovery: RecoveryStatus {
             records: disk.recovery.records,
             wal_bytes: disk.recovery.wal_bytes,

@@ -80,8 +80,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Scrubs {
     /// Reads what earlier processes have done; what cannot be understood is nothing.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match std::fs::read_to_string(&file) {
-            Ok(text) => parse(&text),
+        let held = match std::fs::read(&file) {
+            Ok(bytes) => parse(&String::from_utf8_lossy(&bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(error),
         };

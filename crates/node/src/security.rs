@@ -128,6 +128,15 @@ impl Security {
         Ok(outcome)
     }
 
+    /// Writes the keys of a secure node again if their file was deleted. Returns whether it did.
+    /// Blocks.
+    pub(crate) fn restore(&self) -> io::Result<bool> {
+        match self.stored.blocking_lock().as_ref().filter(|wallet| wallet.roll().is_secure()) {
+            Some(wallet) => crate::data_dir::monitor::restore_file(&self.file, &wallet.to_bytes()),
+            None => Ok(false),
+        }
+    }
+
     /// Name and grant of a token that has come from that address.
     pub(crate) fn take_token(
         &self,

@@ -47,9 +47,9 @@ pub(crate) async fn of_disks(member: &Member) -> Result<Vec<LocalSpace>, String>
 
 /// Bytes that the file system of a disk has; a device has what it has.
 async fn free_below(path: PathBuf) -> u64 {
-    let asked = tokio::task::spawn_blocking(move || match path.is_dir() {
-        true => size_and_free(&path).map_or(0, |(_, free)| free),
-        false => u64::MAX,
+    let asked = tokio::task::spawn_blocking(move || match path.metadata() {
+        Ok(found) if !found.is_dir() => u64::MAX,
+        _ => size_and_free(&path).map_or(0, |(_, free)| free),
     });
     match timeout(FILE_SYSTEM_MAX, asked).await {
         Ok(Ok(free)) => free,

@@ -12,6 +12,7 @@ mod ids;
 pub mod mutant;
 mod range;
 pub mod reservations;
+pub mod text;
 
 pub use checksum::{block_crc, bound_crc, unbind_crc};
 pub use counters::{AttachmentNo, Epoch, EpochSpan, Generation, Lsn};

@@ -194,7 +194,7 @@ impl Outlet for Hands<'_> {
                 disk = %device.id,
                 path = %device.label,
                 %error,
-                "the disk has failed; its replicas are lost to their volumes. Replace it; nothing is written to it any more"
+                "the disk has failed and its replicas are out of service; fix the cause and restart the node, or add another disk"
             );
             self.inner.announce();
         }

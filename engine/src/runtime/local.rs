@@ -4,7 +4,7 @@ use super::{
     DiskChangeError, DiskParts, ReplicaError, SHUTDOWN_DRAIN_MAX, Shard, ShardGone, devices::Device,
 };
 use crate::shard::{Agenda, ShardCore};
-use holdfast_io::{BufPool, DiskWake};
+use holdfast_io::{BackingFile, BufPool, DiskWake};
 use holdfast_replica::{Event, NewVolume, ReadError, SlotDigest, Tag};
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
 use std::{convert::Infallible, io, rc::Rc, sync::Arc};
@@ -200,6 +200,27 @@ impl Shard {
         let place = core.add_disk(shelf, inner.clock.now_ms());
         inner.devices.borrow_mut().put(place, device);
         Ok(id)
+    }
+
+    /// Lists the files that the next start needs to open a disk. Returns `None` if the disk is not
+    /// here or has failed.
+    #[must_use]
+    pub fn backing(&self, disk: DiskId) -> Option<Vec<BackingFile>> {
+        let (core, devices) = (self.inner.core.borrow(), self.inner.devices.borrow());
+        let (place, device) = devices.iter().find(|(_, device)| device.id == disk)?;
+        let shelf = core.shelf(place).filter(|shelf| shelf.failure().is_none())?;
+        Some(shelf.backing(&*device.disk))
+    }
+
+    /// See [`holdfast_replica::Shelf::enlarge`].
+    pub fn enlarge_disk(&self, disk: DiskId, device_bytes: u64, capacity_bytes: Option<u64>) {
+        let mut core = self.inner.core.borrow_mut();
+        core.change_disk(disk, |shelf| shelf.enlarge(device_bytes, capacity_bytes));
+    }
+
+    /// See [`holdfast_replica::Shelf::mark_failed`].
+    pub fn fail_disk(&self, disk: DiskId, cause: String) {
+        self.inner.core.borrow_mut().change_disk(disk, |shelf| shelf.mark_failed(cause));
     }
 
     /// See [`super::ShardHandle::remove_disk`].

@@ -28,6 +28,14 @@ impl ShardCore {
         Some((place, shelf))
     }
 
+    /// Changes a disk that is here, and schedules a turn for the consequences.
+    pub fn change_disk(&mut self, disk: DiskId, change: impl FnOnce(&mut Shelf)) {
+        if let Some(shelf) = self.places.by_id(disk) {
+            change(shelf);
+            self.touch();
+        }
+    }
+
     /// Calls a shelf that will answer.
     fn call(
         &mut self,

@@ -89,7 +89,7 @@ use self::{
     round::Round, storage::Storage,
 };
 use crate::store::{Store, StoreOptions};
-use holdfast_io::{BufPool, Disk, DiskError, signature::Leave};
+use holdfast_io::{BackingFile, BufPool, Disk, DiskError, signature::Leave};
 use holdfast_types::{BlockRange, DiskId, Epoch, HistoryId, Lsn, ReplicaId, VolumeId};
 use holdfast_wal::Config;
 use holdfast_wire::{Append, Credits, Fence, Record, Truncate};
@@ -155,6 +155,26 @@ impl Shelf {
     pub fn shape_log(&mut self, disk: &mut dyn Disk, wanted: &WantedLog) -> Result<(), ShelfError> {
         let used = self.journal.wal.ring();
         self.new_log.shape(disk, wanted, used, &mut self.storage.store, &mut self.out)
+    }
+
+    /// Extends the data area of a device that now has `device_bytes`, up to `capacity_bytes`. The
+    /// new space is usable after the next checkpoint, which starts within about a second.
+    pub fn enlarge(&mut self, device_bytes: u64, capacity_bytes: Option<u64>) {
+        if self.storage.store.enlarge(device_bytes, capacity_bytes) {
+            self.controls.memos.changed(self.clock.now_ms());
+        }
+    }
+
+    /// Lists the files that the next start needs to open this disk.
+    #[must_use]
+    pub fn backing(&self, disk: &dyn Disk) -> Vec<BackingFile> {
+        self.storage.store.backing(disk)
+    }
+
+    /// Takes the disk out of service for a fault that no operation reported.
+    pub fn mark_failed(&mut self, message: String) {
+        let (file, kind) = (String::new(), holdfast_io::DiskErrorKind::Io);
+        self.fail(DiskError { op: "check", file, offset: 0, len: 0, kind, message });
     }
 
     /// How much of a new log is laid out, and its size, in bytes.

@@ -108,6 +108,7 @@ impl Storage {
             self.store.want_growth();
         }
         self.store.can_grow()
+            || self.store.is_enlarging()
             || self.store.is_removing()
             || (freeing && checkpoints < RESERVE_CHECKPOINTS)
     }

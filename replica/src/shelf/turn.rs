@@ -344,7 +344,7 @@ impl Shelf {
 
     /// The first failed write or sync is the last: nothing more is logged,
     /// applied or promised. Reads go on as far as the device lets them.
-    fn fail(&mut self, error: DiskError) {
+    pub(super) fn fail(&mut self, error: DiskError) {
         if !self.health.latch(&error) {
             return;
         }

@@ -157,7 +157,8 @@ impl Store {
         superblock.log = place;
         (superblock.wal_base, superblock.config) = (base, config);
         (superblock.stream, superblock.indexed) = (stream, indexed);
-        superblock.slots = self.slots.count();
+        superblock.slots = self.slots_to_record();
+        superblock.slot_capacity = superblock.slot_capacity.max(superblock.slots);
         self.checkpoint = Some(Checkpoint {
             superblock,
             stage: Stage::Pages,
@@ -390,6 +391,7 @@ impl Store {
         let Some(mut done) = self.checkpoint.take() else { unreachable!("seen above") };
         // Step 5.
         self.superblock = done.superblock;
+        self.adopt_recorded_slots();
         self.map_dirty = 0;
         self.cache.all_clean();
         for index in done.gone.drain(..) {

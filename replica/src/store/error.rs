@@ -39,8 +39,8 @@ pub enum StoreError {
     Damaged(String),
     /// The log lies on a disk of its own, which is not there.
     #[error(
-        "its log {0} is on another disk; mount that and give it with --wal-disk, or, if it is gone, give this disk up: \
-         without its log it lacks what was acknowledged last"
+        "its log {0} is on another disk and holds the latest acknowledged writes; mount that disk and name it with \
+         --wal-disk"
     )]
     LogAway(String),
     /// Impossible options.

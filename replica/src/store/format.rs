@@ -156,9 +156,7 @@ fn plan(
         let wal_base = AREA_ALIGN;
         let data_base = wal_base + log_bytes.next_multiple_of(AREA_ALIGN);
         let available = disk.len(superblock).map_err(StoreError::io("cannot size the device"))?;
-        // No slot is where others look before a device's end: what a volume holds there, a
-        // guest's RAID or pool, would be taken for this machine's own.
-        let slots = (Ends::tail_at(available).saturating_sub(data_base) / slot).min(asked);
+        let slots = device_slots(available, data_base, capacity_bytes);
         if slots < SLOTS_MIN {
             let needed = data_base + SLOTS_MIN * slot + TAIL_BYTES;
             return Err(StoreError::TooSmall { available, needed });
@@ -182,6 +180,14 @@ fn plan(
         });
     }
     Ok(Plan { wal_base: 0, data_base: 0, slots, slot_capacity: asked })
+}
+
+/// Returns how many slots fit on a device whose data area starts at `data_base`.
+pub(super) fn device_slots(device_bytes: u64, data_base: u64, capacity_bytes: Option<u64>) -> u64 {
+    // No slot is where others look before a device's end: what a volume holds there, a
+    // guest's RAID or pool, would be taken for this machine's own.
+    let bytes = Ends::tail_at(device_bytes).saturating_sub(data_base);
+    bytes.min(capacity_bytes.unwrap_or(u64::MAX)) / SLOT_BYTES as u64
 }
 
 /// Creates a file, or opens the one that an interrupted format left.

@@ -16,6 +16,7 @@ mod cache;
 mod checkpoint;
 mod codec;
 mod error;
+mod extent;
 mod format;
 mod fsck;
 mod give_back;
@@ -40,6 +41,7 @@ mod volume;
 mod tests;
 
 pub use error::StoreError;
+pub use extent::disk_ids_at;
 pub use fsck::{Fault, FsckOptions, FsckReport, VolumeSummary, fsck};
 pub(crate) use leaf::{LeafForm, LeafNo, MAP_SLOTS_MAX};
 pub(crate) use map::Lookup;
@@ -197,6 +199,8 @@ pub(crate) struct Store {
     /// Pages to become free with the next checkpoint to begin.
     freed_pages: Vec<u64>,
     growth: Growth,
+    /// The slot count of an enlarged device; zero until it is enlarged.
+    enlarged_slots: u64,
     /// Free slots without space below. Their use is *held*.
     hollow: Hollow,
     giving_back: GivingBack,
@@ -270,6 +274,7 @@ impl Store {
             deferred: Vec::new(),
             freed_pages: Vec::new(),
             growth,
+            enlarged_slots: 0,
             hollow: Hollow::default(),
             giving_back: GivingBack::default(),
             removals,

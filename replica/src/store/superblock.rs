@@ -216,6 +216,12 @@ impl Superblock {
     }
 }
 
+/// Returns the disk id in a superblock copy without verifying the checksum. No checkpoint changes
+/// the magic or the id, so a read that races with one still finds them.
+pub(super) fn claimed_id(page: &[u8]) -> Option<DiskId> {
+    (page[..8] == MAGIC).then(|| DiskId::from_bytes(bytes_at(page, 16)))
+}
+
 /// The superblock that counts, of the two copies.
 pub(super) fn choose(a: Stored, b: Stored) -> Result<Superblock, StoreError> {
     match (a, b) {

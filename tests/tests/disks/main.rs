@@ -2,12 +2,30 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod availability;
 mod btrfs;
 mod client;
 mod given_back;
 mod limit;
+mod resized;
 
+use holdfast_tests::{cluster::COME_UP_MAX, command, fixture::Fixture, tools};
 use std::path::Path;
+use std::time::{Duration, Instant};
+
+fn eventually(what: &str, done: impl Fn() -> bool) {
+    let deadline = Instant::now() + COME_UP_MAX;
+    while !done() {
+        assert!(Instant::now() < deadline, "waited for {what}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn qemu_io(fixture: &Fixture, command: &str) {
+    let said = tools::succeed(&mut command!("qemu-io", "-f", "raw", "-c", command, fixture.unix()));
+    let said = said.unwrap();
+    assert!(!said.contains("failed"), "{said}");
+}
 
 /// Keeps the data of a failed run.
 fn in_scratch<T>(test: impl FnOnce(&Path) -> T) -> T {

@@ -72,7 +72,8 @@ pub struct NodeStatus {
     /// If not: for how long the node that was asked has heard nothing of it, at least.
     #[serde(default)]
     pub silent_ms: Option<u64>,
-    /// Why it takes no part in the metadata group at the moment, although it answers.
+    /// Why it takes no part in the metadata group at the moment, or would not after a restart,
+    /// although it answers.
     #[serde(default)]
     pub ailing: Option<String>,
     /// Its program's version, when it answered.

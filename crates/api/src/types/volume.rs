@@ -139,7 +139,8 @@ pub struct ReplicaStatus {
     /// It exists on its disk, as far as the catalogue knows.
     pub ready: bool,
     /// What the engine says of it (`streaming`, `catching-up`, `down` …), or, when none
-    /// runs, its node: `idle`, `creating`, `lost`, `unreachable`.
+    /// runs, its node: `idle`, `creating`, `lost`, `unreachable`. A replica that is `at-risk` still
+    /// serves from a disk that would not survive a restart.
     pub state: String,
     /// Records that the engine has and it does not hold yet.
     pub lag: Option<u64>,

@@ -44,7 +44,8 @@ pub(crate) struct StoreArgs {
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=65536), env = "HOLDFAST_UNAPPLIED_MIB")]
     pub(crate) unapplied_mib: Option<u32>,
 
-    /// Most that data may take on a disk, such as 100GiB, when it is formatted [default: all]
+    /// Most that data may take on a disk, such as 100GiB. A directory keeps the value that it was
+    /// formatted with; a raw device grows up to the current value [default: all]
     #[arg(long, value_name = "SIZE", value_parser = size, env = "HOLDFAST_CAPACITY")]
     pub(crate) capacity: Option<u64>,
 }

@@ -13,7 +13,7 @@ use crate::{
     table::Table,
 };
 use holdfast_api::types::{AddDisk, ChangeTags, DiskFullness, DiskStatus, Reason, SetDiskLimits};
-use holdfast_types::DiskId;
+use holdfast_types::{DiskId, text::printable};
 use std::{path::absolute, process::ExitCode, slice};
 
 /// Asks, and shows the disks.
@@ -112,11 +112,8 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
     }
     let mut text = table.to_string();
     for disk in disks {
-        if let Some(failure) = &disk.failure {
-            text += &format!("{} on {}: {failure}\n", disk.path, disk.node);
-        }
-        if let Some(warning) = warning(disk) {
-            text += &format!("{} on {}: {warning}\n", disk.path, disk.node);
+        for note in disk.failure.clone().into_iter().chain(warning(disk)) {
+            text += &format!("{} on {}: {}\n", printable(&disk.path), disk.node, printable(&note));
         }
     }
     text

@@ -6,6 +6,7 @@ use crate::{
     print::print_more,
 };
 use holdfast_api::types::Event;
+use holdfast_types::text::printable;
 use std::{process::ExitCode, time::Duration};
 
 /// Between two questions for what is new.
@@ -47,7 +48,7 @@ const CLOCKS_MS: u64 = 10_000;
 
 fn line(event: &Event, output: Output) -> String {
     match output {
-        Output::Table => format!("{}  {:<12}  {}\n", event.at, event.node, event.what),
+        Output::Table => format!("{}  {:<12}  {}\n", event.at, event.node, printable(&event.what)),
         Output::Json => serde_json::to_string(event).unwrap_or_default() + "\n",
     }
 }

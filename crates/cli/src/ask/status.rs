@@ -6,6 +6,7 @@ use crate::{
     failure::Failure,
 };
 use holdfast_api::types::Status;
+use holdfast_types::text::printable;
 use std::{fmt::Write, process::ExitCode};
 
 /// Asks for everything and shows it.
@@ -50,7 +51,7 @@ fn table(status: &Status) -> String {
         let _ = writeln!(
             out,
             "{} on {}: last start read {} of log in {} ms, {} records: {}",
-            disk.path,
+            printable(&disk.path),
             disk.node,
             crate::size::show(recovery.wal_bytes),
             recovery.took_ms,

@@ -9,7 +9,7 @@
 //! for that.
 
 use super::{
-    FileId, OpenMode,
+    FileId, FileIdentity, OpenMode,
     directory::{Directory, explain, when_free, writes_in_place},
     filesystem::{Durability, FileSystem},
     parts::Next,
@@ -57,6 +57,9 @@ enum Place {
 pub(super) struct OpenFile {
     fd: OwnedFd,
     pub(super) name: String,
+    /// The path that it was opened by.
+    pub(super) path: PathBuf,
+    pub(super) identity: FileIdentity,
     pub(super) read_only: bool,
     on_log_disk: bool,
     /// What is overwritten in it takes space again.
@@ -65,9 +68,10 @@ pub(super) struct OpenFile {
 }
 
 impl OpenFile {
-    fn new(fd: OwnedFd, name: &str, read_only: bool) -> Self {
-        let name = name.to_owned();
-        Self { fd, name, read_only, on_log_disk: false, copies: false, next: None }
+    fn new(fd: OwnedFd, name: &str, path: PathBuf, read_only: bool) -> io::Result<Self> {
+        let (name, identity) = (name.to_owned(), FileIdentity::of(&fs::fstat(&fd)?));
+        let (on_log_disk, copies) = (false, false);
+        Ok(Self { fd, name, path, identity, read_only, on_log_disk, copies, next: None })
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -246,12 +250,12 @@ impl Root {
             }
             (Place::Device { fd, .. }, _) => {
                 let fd = fd.try_clone()?;
-                return Ok(self.add(OpenFile::new(fd, name, read_only)));
+                return Ok(self.add(OpenFile::new(fd, name, self.path.clone(), read_only)?));
             }
         };
         let fd = directory.open_file(name, mode)?;
         let copies = directory.file_system.copies && !read_only && !writes_in_place(&fd);
-        let file = OpenFile::new(fd, name, read_only);
+        let file = OpenFile::new(fd, name, directory.path.join(name), read_only)?;
         Ok(self.add(OpenFile { copies, on_log_disk, ..file }))
     }
 

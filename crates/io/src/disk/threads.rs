@@ -7,7 +7,7 @@
 #![allow(unsafe_code)]
 
 use super::{
-    Completion, Disk, FileId, IoQueue, OpenMode,
+    BackingFile, Completion, Disk, FileId, IoQueue, OpenMode,
     active::{Active, Call, Step},
     root::Root,
     table::Table,
@@ -243,6 +243,10 @@ impl Disk for ThreadsDisk {
 
     fn holes(&mut self, file: FileId) -> Option<Vec<Range<u64>>> {
         self.root.holes(file)
+    }
+
+    fn backing(&self, file: FileId, needed_bytes: u64) -> Vec<BackingFile> {
+        self.root.backing(file, needed_bytes)
     }
 
     fn warning(&self) -> Option<String> {

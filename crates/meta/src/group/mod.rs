@@ -142,6 +142,15 @@ impl MetaGroup {
         self.inner.read_status()
     }
 
+    /// Writes the open store back to its path if the file there was deleted or replaced. Returns
+    /// whether it did.
+    ///
+    /// # Errors
+    /// The next start would not find the store, and it cannot be written back.
+    pub async fn restore_store(&self) -> Result<bool, MetaError> {
+        Ok(self.inner.store.run(crate::store::Store::restore).await?)
+    }
+
     /// The catalogue as applied here, for a file that is `written` at that time (RFC 3339). `None` while
     /// this node knows none.
     #[must_use]

@@ -8,6 +8,7 @@
 
 use super::file::{Room, StoreFile};
 use super::{LOG, ONE, create, prepare, publish, value};
+use holdfast_io::{FileIdentity, crashsafe};
 use redb::{Database, DatabaseError, ReadableDatabase as _, ReadableTable as _};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -37,6 +38,8 @@ struct Inside {
     db: Option<Database>,
     /// How many there were before it.
     life: u64,
+    /// Identifies the file that `db` has open.
+    file: Option<FileIdentity>,
     closed: bool,
 }
 
@@ -58,7 +61,8 @@ pub(super) fn open(path: &Path, room: &Room) -> Result<Database, String> {
 
 impl Held {
     pub(super) fn new(db: Database, path: Option<PathBuf>, room: Room) -> Self {
-        let inside = Inside { db: Some(db), life: 0, closed: false };
+        let file = path.as_deref().and_then(|path| FileIdentity::at(path).ok());
+        let inside = Inside { db: Some(db), life: 0, file, closed: false };
         let inside = Arc::new(RwLock::new(inside));
         Self { path, room, inside, ails: Arc::default(), failed: Arc::default() }
     }
@@ -118,7 +122,23 @@ impl Held {
         (inside.db, inside.life) = (None, inside.life + 1);
         publish(&new, dir, path)?;
         inside.db = Some(open(path, &self.room)?);
+        inside.file = FileIdentity::at(path).ok();
         Ok(())
+    }
+
+    /// Writes the open database back to its path if the file there was deleted or replaced. Returns
+    /// whether it did.
+    pub(super) fn restore(&self) -> Result<bool, String> {
+        let inside = self.inside.read().unwrap_or_else(PoisonError::into_inner);
+        let (Some(path), Some(_)) = (&self.path, &inside.db) else { return Ok(false) };
+        if FileIdentity::at(path).ok() == inside.file {
+            // redb trusts the length of its file, so a truncated one is not read for a copy.
+            let is_empty = path.metadata().is_ok_and(|file| file.len() == 0);
+            return if is_empty { Err("the file was truncated".to_owned()) } else { Ok(false) };
+        }
+        drop(inside);
+        crashsafe::create_dir(path.parent().unwrap_or(path)).map_err(|error| error.to_string())?;
+        self.rewrite().map(|()| true)
     }
 
     /// Puts a new file in the place of database number `life`. Whether there is one.
@@ -134,6 +154,7 @@ impl Held {
         match copied(path, &self.room) {
             Ok(db) => {
                 (inside.db, inside.life) = (Some(db), life + 1);
+                inside.file = FileIdentity::at(path).ok();
                 self.ails.lock().unwrap_or_else(PoisonError::into_inner).take();
                 tracing::warn!(path = %path.display(), "the metadata store goes on in a new file");
                 true

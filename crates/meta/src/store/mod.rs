@@ -171,6 +171,11 @@ impl Store {
         }
     }
 
+    /// See [`Held::restore`].
+    pub(crate) fn restore(&self) -> Result<bool, StoreError> {
+        self.held.restore().map_err(|cause| self.error(cause))
+    }
+
     /// Which of this node's stores it is.
     pub(crate) fn incarnation(&self) -> Incarnation {
         self.incarnation

@@ -84,13 +84,18 @@ fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
-/// A label's value: backslash, quote and line feed are written with a backslash.
+/// A label's value: backslash, quote and line feed are written with a backslash. The format has no
+/// escape for other control characters, so they become text such as `\r`.
 fn escape(out: &mut String, value: &str) {
     for character in value.chars() {
         match character {
             '\\' => out.push_str("\\\\"),
             '"' => out.push_str("\\\""),
             '\n' => out.push_str("\\n"),
+            other if other.is_control() => {
+                out.push('\\');
+                out.extend(other.escape_default());
+            }
             other => out.push(other),
         }
     }

@@ -24,7 +24,9 @@ pub(super) fn of(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Healt
         reason += &format!("; {}", gone.join(", "));
     }
     let voters = replicas.iter().filter(|copy| copy.voter);
-    let there = |copy: &&ReplicaStatus| copy.holds_all() || comes(copy) || copy.state == "slow";
+    let there = |copy: &&ReplicaStatus| {
+        copy.holds_all() || comes(copy) || matches!(copy.state.as_str(), "slow" | "at-risk")
+    };
     let (of, left) = (voters.clone().count(), voters.filter(there).count());
     if left < of - of / 2 {
         // No engine can know what was committed: only people can say that the others are gone for good.
@@ -52,6 +54,7 @@ fn in_words(state: &str) -> &str {
     match state {
         "down" | "unreachable" => "away",
         "slow" => "too slow to count",
+        "at-risk" => "on a disk that would not survive a restart",
         "suspect" => "damaged and starts over",
         other => other,
     }

@@ -109,8 +109,13 @@ pub(super) async fn add_disk(
     let failed = |error: NodeError| {
         let remedy = match &error {
             // Says it itself.
-            NodeError::Disk { source: ShelfError::Occupied { .. }, .. } => "",
-            _ => "give another path, or an empty one",
+            NodeError::Disk { source: ShelfError::Occupied { .. }, .. }
+            | NodeError::DuplicateDisk { .. }
+            | NodeError::NotMounted { .. } => "",
+            NodeError::ControlCharacter { .. } => {
+                return ErrorBody::new(ErrorCode::Invalid, error.to_string(), "");
+            }
+            _ => "fix the cause, or give another path",
         };
         ErrorBody::new(ErrorCode::Conflict, error.to_string(), remedy)
     };
@@ -118,6 +123,10 @@ pub(super) async fn add_disk(
     if !path.is_absolute() {
         let message = format!("{} is not an absolute path", path.display());
         return Err(ErrorBody::new(ErrorCode::Invalid, message, "give one that begins with /"));
+    }
+    // The list of disks cannot hold a line feed, even for a disk that is already formatted.
+    if path.to_string_lossy().contains('\n') {
+        return Err(failed(NodeError::ControlCharacter { path }));
     }
     let brought = config.clone();
     if add.take_over {
@@ -137,9 +146,8 @@ pub(super) async fn add_disk(
     let overwrite = add.overwrite.iter().map(|text| text.parse()).collect::<Result<_, _>>();
     let overwrite = overwrite.map_err(|error| ErrorBody::new(ErrorCode::Invalid, error, ""))?;
     let laid_out = StoreConfig { overwrite, ..store.clone() };
-    let (added, opened) = (member.added.clone(), member.opened.clone());
+    let added = member.added.clone();
     let prepared = blocking(move || {
-        opened.check(&config.path)?;
         let prepared = disks::prepare(config.clone())?;
         disks::lay_out(&prepared, &laid_out)?;
         // From here on the next start opens it, whatever becomes of this one.
@@ -163,6 +171,10 @@ pub(super) async fn add_disk(
         }
     };
     tracing::info!(%disk, "disk added");
+    let (opened, at) = (member.opened.clone(), path.clone());
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || opened.note([(at, disk)])).await {
+        tracing::warn!(%disk, %error, "cannot record the disk's path");
+    }
     if let Err(refused) = bring::take_over(member, disk, &brought, add.take_over).await {
         forget(member, path).await;
         return Err(refused);
@@ -194,6 +206,7 @@ async fn blocking<T: Send + 'static>(
 
 /// Has the next start not open a disk that was added.
 async fn forget(member: &Member, path: PathBuf) {
+    member.disks.forget_unopened(&path);
     let (added, opened, disk) = (member.added.clone(), member.opened.clone(), path.clone());
     let forgotten = tokio::task::spawn_blocking(move || {
         added.remove(&disk)?;
@@ -215,7 +228,7 @@ fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBo
     Err(ErrorBody::new(
         ErrorCode::Conflict,
         format!("the disk still holds a replica of volume {name}"),
-        "delete that volume first, or leave the disk where it is; a disk that is to be given up with what it          holds is taken away first, and the node restarted without it",
+        "wait until that replica has moved to another disk; a failed disk can be removed after its node has restarted without it",
     ))
 }
 
@@ -282,7 +295,9 @@ async fn unregister_disk(member: &Member, disk: &Disk) -> Result<(), ErrorBody> 
     }
     .await;
     member.disks.set_leaving(disk.id, false);
-    if here && removed.is_ok() {
+    // A replacement may have taken the disk's path.
+    let is_replaced = member.opened.at(disk.path.as_ref()).is_some_and(|other| other != disk.id);
+    if here && removed.is_ok() && !is_replaced {
         forget(member, disk.path.clone().into()).await;
     }
     removed

@@ -3,6 +3,7 @@
 
 use super::{failure, health};
 use crate::{
+    disks::Unopened,
     member::Member,
     peer::{LocalEngine, LocalReplica, Report},
     portals, readers,
@@ -30,6 +31,8 @@ pub(super) struct View {
     meta: MetaStatus,
     reports: BTreeMap<NodeId, Result<Report, String>>,
     spaces: BTreeMap<DiskId, LocalSpace>,
+    /// The disks of this node that did not open.
+    unopened: Vec<Unopened>,
     fill_limits: FillLimits,
     /// Why nodes that answer take no part in the metadata group.
     ailing: BTreeMap<NodeId, String>,
@@ -72,6 +75,7 @@ impl View {
             meta: member.meta.status(),
             reports,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
+            unopened: member.disks.unopened(),
             fill_limits: member.rules.fill_limits,
             ailing,
             silent_ms,
@@ -205,7 +209,7 @@ impl View {
             wal_free_bytes: live.map(|live| live.wal_free_bytes),
             failure: match live {
                 Some(live) => live.failure.clone(),
-                None if missing => Some("its node does not have it".to_owned()),
+                None if missing => Some(self.why_missing(disk)),
                 None => None,
             },
             recovery: live.map(|live| live.recovery.clone()),
@@ -218,6 +222,15 @@ impl View {
             },
             limits: Some(self.limits(disk.id)),
             draining: self.catalogue.is_draining(disk.id),
+        }
+    }
+
+    /// Only the disk's own node knows the cause. It also records the cause as an event.
+    fn why_missing(&self, disk: &Disk) -> String {
+        let mut here = self.unopened.iter().filter(|_| disk.node == self.me.id);
+        match here.find(|unopened| unopened.config.path.as_os_str() == &*disk.path) {
+            Some(unopened) => unopened.cause.clone(),
+            None => "its node does not have it; see `holdfast events`".to_owned(),
         }
     }
 
@@ -362,8 +375,14 @@ impl View {
             Some((engine, member))
         });
         let answered = self.report(copy.node).is_some();
+        let mut disks = self.report(copy.node).into_iter().flat_map(|report| &report.disks);
+        let has_failed = disks.any(|disk| disk.disk == copy.disk && disk.failure.is_some());
         let state = match (seen, held) {
             (_, None) if answered && copy.ready => "lost".to_owned(),
+            (Some((_, member)), _) if has_failed && member.state == "streaming" => {
+                "at-risk".to_owned()
+            }
+            (None, Some(_)) if has_failed => "lost".to_owned(),
             (Some((_, member)), _) => member.state.clone(),
             (None, Some(held)) if held.suspect => "suspect".to_owned(),
             (None, Some(_)) => match volume.phase {
