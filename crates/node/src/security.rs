@@ -3,6 +3,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod clients;
+pub(crate) mod clocks;
 pub(crate) mod enrol;
 pub(crate) mod exposure;
 pub(crate) mod key_holders;
@@ -42,6 +43,7 @@ pub(crate) struct Security {
     pub(crate) audit: Audit,
     pub(crate) exposure: Exposure,
     certified: Certified,
+    steady: clocks::SteadyClock,
     keyring: Keyring,
     tries: Mutex<Tries>,
     file: PathBuf,
@@ -94,6 +96,7 @@ impl Security {
             audit: Audit::new(data.join(audit::DIR), me.name.clone()),
             exposure,
             certified: Certified::default(),
+            steady: clocks::SteadyClock::start(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
             tries: Mutex::default(),
             file: data.join(FILE),
@@ -123,6 +126,15 @@ impl Security {
             *stored = Some(wallet);
         }
         Ok(outcome)
+    }
+
+    /// Writes the keys of a secure node again if their file was deleted. Returns whether it did.
+    /// Blocks.
+    pub(crate) fn restore(&self) -> io::Result<bool> {
+        match self.stored.blocking_lock().as_ref().filter(|wallet| wallet.roll().is_secure()) {
+            Some(wallet) => crate::data_dir::monitor::restore_file(&self.file, &wallet.to_bytes()),
+            None => Ok(false),
+        }
     }
 
     /// Name and grant of a token that has come from that address.

@@ -4,8 +4,8 @@
 //! A new replica is only a learner until `sets` promotes it, and a dropped one is not a voter.
 //! Safety therefore does not depend on when the engine learns of a change.
 
-use super::{MemberId, MemberSet, Members, ReplicaSet, member::Member};
-use holdfast_types::Generation;
+use super::{MEMBERS_MAX, MemberId, MemberSet, Members, ReplicaSet, member::Member};
+use holdfast_types::{Generation, NodeId};
 use std::time::Instant;
 
 /// The target for the replica set.
@@ -18,6 +18,30 @@ pub struct Aim {
     pub min_replicas: u8,
     /// Members to remove as soon as there are enough others.
     pub leaving: MemberSet,
+    /// Members that share a node. At most one of them votes in any set.
+    pub colocated: Colocated,
+}
+
+/// For each member, the other members on its node. A node holds two replicas of a volume only while one
+/// moves between its disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Colocated([MemberSet; MEMBERS_MAX as usize]);
+
+impl Colocated {
+    /// Groups members by their node.
+    #[must_use]
+    pub fn of(members: impl Iterator<Item = (MemberId, NodeId)> + Clone) -> Self {
+        let mut colocated = Self::default();
+        for (id, node) in members.clone() {
+            let others = members.clone().filter(|(other, on)| *other != id && *on == node);
+            colocated.0[usize::from(id.0)] = others.map(|(other, _)| other).collect();
+        }
+        colocated
+    }
+
+    pub(super) fn with(&self, member: MemberId) -> MemberSet {
+        self.0[usize::from(member.0)]
+    }
 }
 
 /// An update to the volume's replicas, derived from the catalogue.

@@ -23,8 +23,17 @@ impl ShardCore {
         let place = self.places.find(disk)?;
         let mut shelf = self.places.take(place)?;
         self.server.disown(&mut shelf, now_ms);
+        self.find_copies();
         self.touch();
         Some((place, shelf))
+    }
+
+    /// Changes a disk that is here, and schedules a turn for the consequences.
+    pub fn change_disk(&mut self, disk: DiskId, change: impl FnOnce(&mut Shelf)) {
+        if let Some(shelf) = self.places.by_id(disk) {
+            change(shelf);
+            self.touch();
+        }
     }
 
     /// Makes an asynchronous call to a disk store, and returns its tag.
@@ -96,8 +105,8 @@ impl ShardCore {
 
     /// Fails if a local engine uses the volume's replica on this disk. It may use other replicas.
     fn must_be_unused(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
-        let local = self.seats.of(volume).and_then(|seat| seat.local_spec());
-        match local.is_some_and(|spec| spec.disk == disk) {
+        let seat = self.seats.of(volume);
+        match seat.is_some_and(|seat| seat.local_specs().any(|spec| spec.disk == disk)) {
             true => Err(ReplicaError::Attached(volume)),
             false => Ok(()),
         }
@@ -254,12 +263,6 @@ impl ShardCore {
 
     /// Connects attached volumes to local replicas that have become available.
     pub(super) fn find_copies(&mut self) {
-        for seat in self.seats.iter_mut().filter(|seat| seat.place().is_none()) {
-            if let Some(spec) = seat.local_spec()
-                && let Some(place) = self.places.holding(seat.desk.volume(), spec.replica)
-            {
-                seat.found_copy(place);
-            }
-        }
+        self.seats.iter_mut().for_each(|seat| seat.find_copies(&self.places));
     }
 }

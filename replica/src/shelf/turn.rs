@@ -346,7 +346,7 @@ impl Shelf {
 
     /// Latches the first failed write or sync. Nothing more is logged, applied or promised, but
     /// reads continue as far as the device allows.
-    fn fail(&mut self, error: DiskError) {
+    pub(super) fn fail(&mut self, error: DiskError) {
         if !self.health.latch(&error) {
             return;
         }

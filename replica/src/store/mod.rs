@@ -14,6 +14,7 @@ mod cache;
 mod checkpoint;
 mod codec;
 mod error;
+mod extent;
 mod format;
 mod fsck;
 mod give_back;
@@ -38,6 +39,7 @@ mod volume;
 mod tests;
 
 pub use error::StoreError;
+pub use extent::disk_ids_at;
 pub use fsck::{Fault, FsckOptions, FsckReport, VolumeSummary, fsck};
 pub(crate) use leaf::{LeafForm, LeafNo, MAP_SLOTS_MAX};
 pub(crate) use map::Lookup;
@@ -193,6 +195,8 @@ pub(crate) struct Store {
     /// Pages that become free when the next checkpoint to start has completed.
     freed_pages: Vec<u64>,
     growth: Growth,
+    /// The slot count of an enlarged device; zero until it is enlarged.
+    enlarged_slots: u64,
     /// Unused slots whose backing space was punched out. They are marked as held.
     hollow: Hollow,
     giving_back: GivingBack,
@@ -266,6 +270,7 @@ impl Store {
             deferred: Vec::new(),
             freed_pages: Vec::new(),
             growth,
+            enlarged_slots: 0,
             hollow: Hollow::default(),
             giving_back: GivingBack::default(),
             removals,

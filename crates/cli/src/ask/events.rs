@@ -6,6 +6,7 @@ use crate::{
     print::print_more,
 };
 use holdfast_api::types::Event;
+use holdfast_types::text::printable;
 use std::{process::ExitCode, time::Duration};
 
 /// Between two questions for what is new.
@@ -31,7 +32,10 @@ pub(crate) async fn run(
         skipped = 0;
         // Others may have happened at the same time: those that are known are left out.
         seen.append(&mut events);
-        let since_ms = seen.last().map_or(0, |event| event.at_ms.saturating_sub(CLOCKS_MS));
+        // One event from a clock that was ahead must not hide all later ones.
+        let now_ms = holdfast_trust::now_s() * 1000;
+        let latest_ms = seen.iter().map(|event| event.at_ms.min(now_ms)).max().unwrap_or(0);
+        let since_ms = latest_ms.saturating_sub(CLOCKS_MS);
         seen.retain(|event| event.at_ms >= since_ms);
         tokio::time::sleep(ASK_EVERY).await;
         events = client.events(since_ms).await?;
@@ -44,7 +48,7 @@ const CLOCKS_MS: u64 = 10_000;
 
 fn line(event: &Event, output: Output) -> String {
     match output {
-        Output::Table => format!("{}  {:<12}  {}\n", event.at, event.node, event.what),
+        Output::Table => format!("{}  {:<12}  {}\n", event.at, event.node, printable(&event.what)),
         Output::Json => serde_json::to_string(event).unwrap_or_default() + "\n",
     }
 }

@@ -64,6 +64,12 @@ pub(crate) enum Ask {
     Unwraps { volume: VolumeId, wrapped: String },
     /// Does this node enforce [reader tags](crate::readers)? Earlier releases cannot decode the question.
     Readers,
+    /// What does your wall clock read? Earlier releases answer that they do not understand.
+    Clock,
+    /// Do you support draining disks and moves within a node? Likewise.
+    DiskMoves,
+    /// Remove this empty disk of yours. Likewise.
+    RemoveDisk { disk: DiskId },
 }
 
 /// An answer.
@@ -73,7 +79,7 @@ pub(crate) enum Answer {
     Report(Box<Report>),
     /// To [`Ask::Hold`]: where the replica stands.
     Held(LocalReplica),
-    /// To [`Ask::Release`], [`Ask::CatchUp`] and [`Ask::Unwraps`].
+    /// To [`Ask::Release`], [`Ask::CatchUp`], [`Ask::Unwraps`], [`Ask::DiskMoves`] and [`Ask::RemoveDisk`].
     Done,
     /// To [`Ask::Digest`]: slots with something present, in address order.
     Digest(Vec<SlotSum>),
@@ -103,6 +109,8 @@ pub(crate) enum Answer {
     Exposure(Vec<String>),
     /// To [`Ask::Audit`].
     Audit(Vec<AuditEntry>),
+    /// To [`Ask::Clock`]: seconds since 1970.
+    Clock(u64),
 }
 
 /// A replica of a volume that the catalogue does not know.

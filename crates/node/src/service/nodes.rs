@@ -4,11 +4,12 @@ use super::{bring, failure};
 use crate::{
     DiskConfig, NodeError, StoreConfig, disks,
     member::{Member, PROPOSE_MAX},
+    peer::Ask,
     security::{self, renewal},
 };
 use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_engine::runtime::{DiskChangeError, DiskStatus};
-use holdfast_meta::{Catalogue, Command, Duty};
+use holdfast_meta::{Catalogue, Command, Disk, Duty};
 use holdfast_replica::ShelfError;
 use holdfast_types::{DiskId, NodeId};
 use std::{path::PathBuf, time::Duration};
@@ -18,6 +19,9 @@ use tokio::{sync::watch, time::timeout};
 const JOIN_MAX: Duration = Duration::from_secs(30);
 /// Longest wait for an added disk to be in the catalogue.
 const REGISTER_MAX: Duration = Duration::from_secs(10);
+
+/// Longest wait for another node to remove its disk: one proposal and a checkpoint.
+const REMOVE_MAX: Duration = Duration::from_secs(20);
 
 /// Joins the cluster that `join.seed` is part of.
 pub(super) async fn join(
@@ -105,8 +109,13 @@ pub(super) async fn add_disk(
     let failed = |error: NodeError| {
         let remedy = match &error {
             // Says it itself.
-            NodeError::Disk { source: ShelfError::Occupied { .. }, .. } => "",
-            _ => "give another path, or an empty one",
+            NodeError::Disk { source: ShelfError::Occupied { .. }, .. }
+            | NodeError::DuplicateDisk { .. }
+            | NodeError::NotMounted { .. } => "",
+            NodeError::ControlCharacter { .. } => {
+                return ErrorBody::new(ErrorCode::Invalid, error.to_string(), "");
+            }
+            _ => "fix the cause, or give another path",
         };
         ErrorBody::new(ErrorCode::Conflict, error.to_string(), remedy)
     };
@@ -114,6 +123,10 @@ pub(super) async fn add_disk(
     if !path.is_absolute() {
         let message = format!("{} is not an absolute path", path.display());
         return Err(ErrorBody::new(ErrorCode::Invalid, message, "give one that begins with /"));
+    }
+    // The list of disks cannot hold a line feed, even for a disk that is already formatted.
+    if path.to_string_lossy().contains('\n') {
+        return Err(failed(NodeError::ControlCharacter { path }));
     }
     let brought = config.clone();
     if add.take_over {
@@ -133,9 +146,8 @@ pub(super) async fn add_disk(
     let overwrite = add.overwrite.iter().map(|text| text.parse()).collect::<Result<_, _>>();
     let overwrite = overwrite.map_err(|error| ErrorBody::new(ErrorCode::Invalid, error, ""))?;
     let laid_out = StoreConfig { overwrite, ..store.clone() };
-    let (added, opened) = (member.added.clone(), member.opened.clone());
+    let added = member.added.clone();
     let prepared = blocking(move || {
-        opened.check(&config.path)?;
         let prepared = disks::prepare(config.clone())?;
         disks::lay_out(&prepared, &laid_out)?;
         // From here on the next start opens it, whatever becomes of this one.
@@ -159,6 +171,10 @@ pub(super) async fn add_disk(
         }
     };
     tracing::info!(%disk, "disk added");
+    let (opened, at) = (member.opened.clone(), path.clone());
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || opened.note([(at, disk)])).await {
+        tracing::warn!(%disk, %error, "cannot record the disk's path");
+    }
     if let Err(refused) = bring::take_over(member, disk, &brought, add.take_over).await {
         forget(member, path).await;
         return Err(refused);
@@ -190,6 +206,7 @@ async fn blocking<T: Send + 'static>(
 
 /// Has the next start not open a disk that was added.
 async fn forget(member: &Member, path: PathBuf) {
+    member.disks.forget_unopened(&path);
     let (added, opened, disk) = (member.added.clone(), member.opened.clone(), path.clone());
     let forgotten = tokio::task::spawn_blocking(move || {
         added.remove(&disk)?;
@@ -211,7 +228,7 @@ fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBo
     Err(ErrorBody::new(
         ErrorCode::Conflict,
         format!("the disk still holds a replica of volume {name}"),
-        "delete that volume first, or leave the disk where it is; a disk that is to be given up with what it          holds is taken away first, and the node restarted without it",
+        "wait until that replica has moved to another disk; a failed disk can be removed after its node has restarted without it",
     ))
 }
 
@@ -225,7 +242,7 @@ pub(super) async fn remove_disk(member: &Member, text: &str) -> Result<(), Error
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
             format!("the disk holds a replica of volume {}", volume.name),
-            "delete that volume first, or leave the disk where it is",
+            format!("move its replicas away first (holdfast disk drain {})", disk.id),
         ));
     }
     let here = disk.node == member.me.id;
@@ -233,12 +250,28 @@ pub(super) async fn remove_disk(member: &Member, text: &str) -> Result<(), Error
     if !here
         && member.report(disk.node).await.is_ok_and(|r| r.disks.iter().any(|d| d.disk == disk.id))
     {
-        return Err(ErrorBody::new(
-            ErrorCode::Conflict,
-            format!("disk {text} is in use on another node"),
-            "ask that node (--api), or stop it first",
-        ));
+        let asked = member.ask(disk.node, Ask::RemoveDisk { disk: disk.id }, REMOVE_MAX).await;
+        asked.map_err(|cause| {
+            let message =
+                format!("disk {text} is in use on another node, which did not remove it: {cause}");
+            ErrorBody::new(ErrorCode::Conflict, message, "ask that node (--api), or stop it first")
+        })?;
+        // The caller's next request to this node should no longer list the disk.
+        let _ = member.meta.read_barrier(PROPOSE_MAX).await;
+        return Ok(());
     }
+    unregister_disk(member, &disk).await
+}
+
+/// Removes a disk of this node at the request of another node.
+pub(crate) async fn remove_own_disk(member: &Member, disk: DiskId) -> Result<(), ErrorBody> {
+    let known = member.catalogue().disk(disk).filter(|disk| disk.node == member.me.id).cloned();
+    unregister_disk(member, &known.ok_or_else(|| failure::no_disk(&disk.to_string()))?).await
+}
+
+/// Takes a disk out of the catalogue, and closes it if it is on this node.
+async fn unregister_disk(member: &Member, disk: &Disk) -> Result<(), ErrorBody> {
+    let (catalogue, here) = (member.catalogue(), disk.node == member.me.id);
     // The catalogue first: refused, or not answered, the disk stays open and in use. Its node
     // does not say meanwhile that it has it.
     member.disks.set_leaving(disk.id, true);
@@ -262,7 +295,9 @@ pub(super) async fn remove_disk(member: &Member, text: &str) -> Result<(), Error
     }
     .await;
     member.disks.set_leaving(disk.id, false);
-    if here && removed.is_ok() {
+    // A replacement may have taken the disk's path.
+    let is_replaced = member.opened.at(disk.path.as_ref()).is_some_and(|other| other != disk.id);
+    if here && removed.is_ok() && !is_replaced {
         forget(member, disk.path.clone().into()).await;
     }
     removed

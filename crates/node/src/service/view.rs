@@ -3,6 +3,7 @@
 
 use super::{failure, health};
 use crate::{
+    disks::Unopened,
     member::Member,
     peer::{LocalEngine, LocalReplica, Report},
     portals, readers,
@@ -30,6 +31,8 @@ pub(super) struct View {
     meta: MetaStatus,
     reports: BTreeMap<NodeId, Result<Report, String>>,
     spaces: BTreeMap<DiskId, LocalSpace>,
+    /// The disks of this node that did not open.
+    unopened: Vec<Unopened>,
     fill_limits: FillLimits,
     /// Why nodes that answer take no part in the metadata group.
     ailing: BTreeMap<NodeId, String>,
@@ -72,6 +75,7 @@ impl View {
             meta: member.meta.status(),
             reports,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
+            unopened: member.disks.unopened(),
             fill_limits: member.rules.fill_limits,
             ailing,
             silent_ms,
@@ -189,19 +193,23 @@ impl View {
         let live = report.and_then(|report| report.disks.iter().find(|live| live.disk == disk.id));
         let on_disk = |volume: &Volume| volume.set.all().filter(|m| m.disk == disk.id).count();
         let missing = report.is_some() && live.is_none();
+        // A disk that is failed or absent will never confirm a deletion.
+        let works = live.is_some_and(|live| live.failure.is_none());
+        let undeleted = self.catalogue.dropped().filter(|gone| works && gone.copy.disk == disk.id);
         DiskStatus {
             id: disk.id.to_string(),
             node: self.name(disk.node),
             path: disk.path.clone(),
             capacity_bytes: disk.capacity_bytes,
-            replicas: self.catalogue.volumes().map(on_disk).sum::<usize>() as u64,
+            replicas: (self.catalogue.volumes().map(on_disk).sum::<usize>() + undeleted.count())
+                as u64,
             backend: live.map(|live| live.backend.clone()),
             free_bytes: live.map(|live| live.free_bytes),
             available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
             wal_free_bytes: live.map(|live| live.wal_free_bytes),
             failure: match live {
                 Some(live) => live.failure.clone(),
-                None if missing => Some("its node does not have it".to_owned()),
+                None if missing => Some(self.why_missing(disk)),
                 None => None,
             },
             recovery: live.map(|live| live.recovery.clone()),
@@ -213,6 +221,16 @@ impl View {
                 Fullness::Full => DiskFullness::Full,
             },
             limits: Some(self.limits(disk.id)),
+            draining: self.catalogue.is_draining(disk.id),
+        }
+    }
+
+    /// Only the disk's own node knows the cause. It also records the cause as an event.
+    fn why_missing(&self, disk: &Disk) -> String {
+        let mut here = self.unopened.iter().filter(|_| disk.node == self.me.id);
+        match here.find(|unopened| unopened.config.path.as_os_str() == &*disk.path) {
+            Some(unopened) => unopened.cause.clone(),
+            None => "its node does not have it; see `holdfast events`".to_owned(),
         }
     }
 
@@ -357,8 +375,14 @@ impl View {
             Some((engine, member))
         });
         let answered = self.report(copy.node).is_some();
+        let mut disks = self.report(copy.node).into_iter().flat_map(|report| &report.disks);
+        let has_failed = disks.any(|disk| disk.disk == copy.disk && disk.failure.is_some());
         let state = match (seen, held) {
             (_, None) if answered && copy.ready => "lost".to_owned(),
+            (Some((_, member)), _) if has_failed && member.state == "streaming" => {
+                "at-risk".to_owned()
+            }
+            (None, Some(_)) if has_failed => "lost".to_owned(),
             (Some((_, member)), _) => member.state.clone(),
             (None, Some(held)) if held.suspect => "suspect".to_owned(),
             (None, Some(_)) => match volume.phase {

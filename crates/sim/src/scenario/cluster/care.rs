@@ -3,7 +3,7 @@
 
 use super::{
     What, World,
-    machine::{Machine, MachineState, Process},
+    machine::{Machine, MachineState},
     places::Places,
     shape::MS,
     watch::Held,
@@ -11,7 +11,7 @@ use super::{
 use crate::rng::SimRng;
 use holdfast_engine::core::{Link, StateName};
 use holdfast_meta::{
-    Catalogue, Command, Dropped, Duty, FillLimits, Member,
+    Catalogue, Command, Duty, FillLimits,
     caretaker::{Rules, Sight, plan},
 };
 use holdfast_types::{NodeId, ReplicaId};
@@ -26,6 +26,8 @@ const LOOK_NS: std::ops::Range<u64> = 200 * MS..600 * MS;
 const NEWS_MAX: usize = 4;
 /// How often a node is to be emptied, or not any more, among a hundred looks.
 const DRAIN_PERCENT: u32 = 8;
+/// The same for a disk; more often, since few clusters have several disks per node.
+const DISK_DRAIN_PERCENT: u32 = 30;
 /// What each disk has left, as far as the caretaker is told.
 const FREE_BYTES: u64 = 1 << 40;
 
@@ -70,6 +72,7 @@ impl World {
         }
         let mut rng = SimRng::nth(self.shape.drawn_storm_ns, "care", self.care.looks as usize);
         self.drain_one(&mut rng);
+        self.drain_disk();
         self.place_otherwise(&mut rng);
         let rules = Rules {
             replace_after_ms,
@@ -114,8 +117,24 @@ impl World {
         self.command(&Command::SetDuty { node: self.machines[node].id, duty });
     }
 
+    /// An operator drains a disk of a node that has several now and then, and cancels that.
+    fn drain_disk(&mut self) {
+        let rng = &mut SimRng::nth(self.shape.drawn_storm_ns, "drain", self.care.looks as usize);
+        let catalogue = self.metadata.catalogue();
+        let drained = catalogue.disks().map(|disk| disk.id).find(|id| catalogue.is_draining(*id));
+        let (disk, draining) = match drained {
+            Some(disk) if !self.storming || rng.percent(DISK_DRAIN_PERCENT) => (disk, false),
+            None if self.storming && self.shape.disks > 1 && rng.percent(DISK_DRAIN_PERCENT) => {
+                let (node, at) = (self.any_node(rng), rng.within(0..self.shape.disks as u64));
+                (self.drive_at((node, at as usize)).id, true)
+            }
+            _ => return,
+        };
+        self.command(&Command::DrainDisk { disk, draining });
+    }
+
     fn sight(&mut self) -> Sight {
-        let mut sight = Sight::default();
+        let mut sight = Sight { disk_moves: true, ..Sight::default() };
         let now_ns = self.now_ns();
         let mut held = BTreeSet::new();
         for machine in self.machines.iter().filter(|machine| machine.state == MachineState::Up) {
@@ -178,30 +197,26 @@ impl World {
     /// What the simulation knows of a volume follows its replicas.
     fn note_care(&mut self, command: &Command) {
         match command {
-            Command::AddReplica { volume, member, .. } => {
-                let (Some(index), Some(node)) =
-                    (self.volume_of(*volume), self.node_of(member.node))
+            Command::AddReplica { volume, member, .. }
+            | Command::MoveWithinNode { volume, member, .. } => {
+                let (Some(index), Some(site)) =
+                    (self.volume_of(*volume), self.site_of(member.node, member.disk))
                 else {
                     return;
                 };
                 self.counts.replicas_added += 1;
-                let mut drives = self.machines[node].drives.iter();
-                let at = drives.position(|drive| drive.id == member.disk).unwrap_or(0);
+                self.counts.moves_within_nodes +=
+                    u64::from(matches!(command, Command::MoveWithinNode { .. }));
                 let volume = &mut self.volumes[index];
-                volume.replicas.insert(node, member.replica);
-                volume.drives.insert(node, at);
-                volume.held.insert(node, Held::default());
+                volume.replicas.insert(site, member.replica);
+                volume.held.insert(site, Held::default());
             }
             Command::DropReplica { volume, replica, .. } => {
                 let Some(index) = self.volume_of(*volume) else { return };
                 self.counts.replicas_dropped += 1;
                 let volume = &mut self.volumes[index];
-                let at = volume.replicas.iter().find(|(_, held)| *held == replica);
-                if let Some(node) = at.map(|(node, _)| *node) {
-                    volume.replicas.remove(&node);
-                    volume.drives.remove(&node);
-                    volume.held.remove(&node);
-                }
+                volume.replicas.retain(|_, held| held != replica);
+                volume.held.retain(|site, _| volume.replicas.contains_key(site));
             }
             Command::MoveReplica { .. } => self.counts.replicas_moved += 1,
             Command::HandOver { volume, .. } => {
@@ -210,57 +225,6 @@ impl World {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// What damage has brought back here, by the node's view and then by a read that cannot be old.
-    fn revenants(&self, node: usize, process: &Process) -> Vec<Dropped> {
-        let mut found = Vec::new();
-        if !self.reaches_metadata(node) || self.metadata.is_away() {
-            return found;
-        }
-        for (_, shelf) in process.core.shelves() {
-            found.extend(shelf.volumes().into_iter().filter_map(|held| {
-                let by = |catalogue: &Catalogue| {
-                    catalogue.revenant(shelf.disk_id(), (held.volume, held.replica), held.suspect)
-                };
-                by(&process.view).and_then(|_| by(self.metadata.catalogue()))
-            }));
-        }
-        found
-    }
-
-    /// Deletes replicas here that left their volumes.
-    pub(super) fn remove_dropped(&mut self, node: usize, process: &mut Process, me: NodeId) {
-        let view = Rc::clone(&process.view);
-        let here = |copy: &Member| copy.node == me;
-        let revenants = self.revenants(node, process);
-        for dropped in view.dropped().chain(&revenants).filter(|dropped| here(&dropped.copy)) {
-            let (volume, replica) = (dropped.volume, dropped.copy.replica);
-            let disk = dropped.copy.disk;
-            let shelf = process.core.shelves().find(|(_, shelf)| shelf.disk_id() == disk);
-            let Some((_, shelf)) = shelf.filter(|(_, shelf)| shelf.failure().is_none()) else {
-                continue;
-            };
-            let held = shelf.volume_report(volume).filter(|held| held.replica == replica);
-            let now_ms = self.time_at(node).boot_ms;
-            match held {
-                // Refused while an engine here has it, or it has begun already: tried again.
-                Some(held) if held.suspect => {
-                    self.backups.note_deleted(replica);
-                    drop(process.core.abandon_replica(disk, volume, replica));
-                }
-                Some(_) => {
-                    self.backups.note_deleted(replica);
-                    drop(process.core.delete_replica(disk, volume, now_ms));
-                }
-                None => {
-                    let command = Command::ReplicaGone { volume, replica };
-                    if !process.pending.values().any(|pending| pending.command == command) {
-                        self.ask(node, process, command, None);
-                    }
-                }
-            }
         }
     }
 }
