@@ -13,7 +13,7 @@
 //! - [`fixture`]: a daemon with a directory of its own;
 //! - [`forgetful`]: a file system that forgets what was not synced;
 //! - [`iscsi`]: libiscsi's conformance tests;
-//! - [`liar`]: an NBD server that lies on request, to prove that the verifier
+//! - [`faulty_server`]: an NBD server that lies on request, to prove that the verifier
 //!   notices;
 //! - [`loop_device`]: raw block devices; [`small_disk`]: file systems that fill up;
 //! - [`vault`]: a small server with the API of Vault;
@@ -24,10 +24,10 @@ pub mod cluster;
 pub mod daemon;
 pub mod device;
 pub mod error;
+pub mod faulty_server;
 pub mod fixture;
 pub mod forgetful;
 pub mod iscsi;
-pub mod liar;
 pub mod loop_device;
 pub mod nbd;
 pub mod netns;

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use holdfast_tests::liar::{Liar, Lie};
+use holdfast_tests::faulty_server::{Liar, Lie};
 use holdfast_tests::nbd::Endpoint;
 use holdfast_tests::verify::client::Target;
 use holdfast_tests::verify::{self, Load, Plan, Report, Server};

@@ -5,7 +5,7 @@ use clap::{Parser, ValueEnum};
 use holdfast_tests::chaos::{self, Campaign};
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::daemon::{DaemonServer, Options};
-use holdfast_tests::verify::blows::{self, Blow};
+use holdfast_tests::verify::faults::{self, Blow};
 use holdfast_tests::verify::{self, Load, Plan, Report};
 use rand::SeedableRng;
 use rand::seq::IndexedRandom;
@@ -193,7 +193,7 @@ fn run_cluster(args: &Args, load: Load, dir: TempDir) -> Result<(), String> {
         let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
         let mut next = || Blow::ALL.choose(&mut rng).copied();
         let blows: Vec<Blow> = (0..args.rounds).filter_map(|_| next()).collect();
-        let fought = blows::run_alone(&cluster, load, &blows);
+        let fought = faults::run_alone(&cluster, load, &blows);
         let (report, _) = fought.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))
     });
@@ -210,7 +210,7 @@ fn run_upkeep(args: &Args, upkeep: Upkeep, load: Load, dir: TempDir) -> Result<(
     let setup = Setup::five_that_heal_soon().with(&args.daemon_args);
     let outcome = Cluster::with_volume(dir.path(), setup, args.volume_mib << 20);
     let outcome = outcome.map(Arc::new).map_err(|error| error.to_string()).and_then(|cluster| {
-        let fought = blows::repeat_alone(&cluster, load, blow, every, whole);
+        let fought = faults::repeat_alone(&cluster, load, blow, every, whole);
         let (report, seen) = fought.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         println!("{} nodes worked on", seen.len());
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))

@@ -7,12 +7,12 @@
 //! - [`workload`]: random operations;
 //! - [`client`]: connections that carry the workload and check its answers;
 //! - [`rounds`]: starts a server, kills it, starts it again, many times;
-//! - [`blows`]: what can happen to a cluster, done to one;
+//! - [`faults`]: what can happen to a cluster, done to one;
 //! - `upkeep`: what people do to one over the years;
 //! - [`report`]: what was done and what was found.
 
-pub mod blows;
 pub mod client;
+pub mod faults;
 pub mod history;
 pub mod pattern;
 pub mod report;

@@ -5,7 +5,7 @@ use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
 use holdfast_tests::nbd::{Connection, Request, wire};
 use holdfast_tests::verify::Load;
-use holdfast_tests::verify::blows::{self, Blow, OPERATIONS_MIN};
+use holdfast_tests::verify::faults::{self, Blow, OPERATIONS_MIN};
 use serde_json::Value;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +49,7 @@ fn write(cluster: &Cluster, mib: u64) {
 fn a_replica_whose_node_is_gone_is_built_anew_elsewhere() {
     on_cluster(quick(4), |cluster, dir| {
         let blows = [Blow::ReplaceReplica, Blow::ReplaceReplica];
-        let outcome = blows::run_alone(cluster, Load { seed: 15, ..Load::default() }, &blows);
+        let outcome = faults::run_alone(cluster, Load { seed: 15, ..Load::default() }, &blows);
         let (report, seen) = outcome
             .unwrap_or_else(|error| panic!("{error}\nin {}\n{}", dir.display(), cluster.logs()));
         let verdict = report.verdict(OPERATIONS_MIN * blows.len() as u64);
@@ -206,7 +206,7 @@ fn a_volume_gets_more_replicas_and_fewer_while_it_is_used() {
 fn nodes_and_disks_are_replaced_and_restarted_in_turn() {
     on_cluster(Setup::five_that_heal_soon(), |cluster, dir| {
         let work = [Blow::ReplaceNode, Blow::ExchangeDisk, Blow::Service];
-        let outcome = blows::run_alone(cluster, Load { seed: 17, ..Load::default() }, &work);
+        let outcome = faults::run_alone(cluster, Load { seed: 17, ..Load::default() }, &work);
         let (report, seen) = outcome
             .unwrap_or_else(|error| panic!("{error}\nin {}\n{}", dir.display(), cluster.logs()));
         let verdict = report.verdict(OPERATIONS_MIN * work.len() as u64);

@@ -4,13 +4,13 @@
 use crate::on_cluster;
 use holdfast_tests::cluster::Setup;
 use holdfast_tests::verify::Load;
-use holdfast_tests::verify::blows::{self, Blow, OPERATIONS_MIN};
+use holdfast_tests::verify::faults::{self, Blow, OPERATIONS_MIN};
 use std::time::Duration;
 
 fn overlap(load: Load) {
     on_cluster(Setup::three(), |cluster, dir| {
         let blows = [Blow::KillReplica, Blow::KillEngine];
-        let (report, _) = blows::run_alone(cluster, load, &blows)
+        let (report, _) = faults::run_alone(cluster, load, &blows)
             .unwrap_or_else(|error| panic!("{error}\nin {}", dir.display()));
         println!("{report}");
         let verdict = report.verdict(OPERATIONS_MIN * blows.len() as u64);

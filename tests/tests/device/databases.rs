@@ -1,9 +1,9 @@
 //! Databases on devices: no client hears of an error whatever [`blows`] do, and after a crash another node has
 //! every transaction that was acknowledged.
 
-use crate::blows::{self, OWN, SMALL, Scene};
 use crate::client::{Database, Kind, Process, Progress, as_user};
 use crate::kinds::{MARIADB, POSTGRES, REDIS, SQLITE, pgbench, postgres};
+use crate::node_faults::{self, OWN, SMALL, Scene};
 use crate::{in_scratch, started, until, volume};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::device::{Device, KernelLog};
@@ -74,7 +74,7 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
         go_on();
         scene.recover();
         progress.iter().for_each(|one| one.longest_ms.store(0, SeqCst));
-        for (what, deal) in blows::ALL {
+        for (what, deal) in node_faults::ALL {
             let began = Instant::now();
             deal(&scene);
             go_on();

@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod blows;
 mod client;
 mod commands;
 mod databases;
 mod faults;
 mod kinds;
 mod late;
+mod node_faults;
 mod service;
 mod takeover;
 

@@ -4,9 +4,9 @@
 
 mod api;
 mod audit;
+mod cleanup_and_files;
 mod clocks;
 mod encrypted;
-mod habits;
 mod limits;
 mod members;
 mod nbd;

@@ -3,12 +3,12 @@
 use crate::on_cluster;
 use holdfast_tests::cluster::Setup;
 use holdfast_tests::verify::Load;
-use holdfast_tests::verify::blows::{self, Blow, OPERATIONS_MIN, Seen};
+use holdfast_tests::verify::faults::{self, Blow, OPERATIONS_MIN, Seen};
 
 fn survive(seed: u64, these: &[Blow]) -> Vec<Seen> {
     on_cluster(Setup::three(), |cluster, dir| {
         let load = Load { seed, ..Load::default() };
-        let outcome = blows::run_alone(cluster, load, these);
+        let outcome = faults::run_alone(cluster, load, these);
         let (report, seen) = outcome
             .unwrap_or_else(|error| panic!("{error}\nin {}\n{}", dir.display(), cluster.logs()));
         println!("{report}");
