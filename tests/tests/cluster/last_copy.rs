@@ -70,7 +70,7 @@ fn a_forgotten_replica_with_a_damaged_log_is_kept_after_a_cluster_recovery() {
     on_cluster(setup(), |cluster, dir| {
         let (disk, saved) = (cluster.dir(2).join("disk"), dir.join("saved"));
         supersede(cluster, |node| cluster.kill(node).unwrap());
-        crate::revenant::copy(&disk, &saved);
+        crate::returned_replica::copy(&disk, &saved);
         cluster.start(2).unwrap();
         let deleted = |_: &Value| cluster.log(2).contains("replica deleted");
         cluster.wait(2, &SHOW, COME_UP_MAX, "a deleted replica", deleted).unwrap();

@@ -1,4 +1,4 @@
-//! Databases on devices: no client hears of an error whatever [`blows`] do, and after a crash another node has
+//! Databases on devices: no client hears of an error whatever [`node_faults`] do, and after a crash another node has
 //! every transaction that was acknowledged.
 
 use crate::client::{Database, Kind, Process, Progress, as_user};
