@@ -13,6 +13,7 @@ const LOAD: Load = Load {
     discard: true,
     hang: Duration::from_secs(30),
     moves: false,
+    identifies: false,
     area: 4 << 20,
     single_blocks: false,
     rest: Duration::ZERO,
