@@ -46,7 +46,7 @@ pub enum AttachError {
         blocks: u64,
     },
     /// A list of members that makes no set.
-    #[error("the members of volume {volume} make no replica set: {why}")]
+    #[error("the members of volume {volume} are not a valid replica set: {why}")]
     Members {
         /// The volume.
         volume: VolumeId,
@@ -57,7 +57,7 @@ pub enum AttachError {
     #[error("the shard already serves {0} volumes; use another shard")]
     TooMany(usize),
     /// The engine cannot have a salt.
-    #[error("the kernel gives no random numbers; allow the system call getrandom")]
+    #[error("cannot get random bytes from the kernel; allow the system call getrandom")]
     NoRandomness,
     /// The engine stopped before it served.
     #[error("volume {volume} cannot be served: {reason}")]
@@ -123,7 +123,7 @@ pub enum ResizeError {
         blocks: u64,
     },
     /// The engine stopped before the new size was committed; the next one commits it.
-    #[error("volume {volume} stopped before it had grown: {reason}")]
+    #[error("volume {volume} stopped before the resize completed: {reason}")]
     Stopped {
         /// The volume.
         volume: VolumeId,

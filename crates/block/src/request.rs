@@ -189,7 +189,7 @@ pub enum Reply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
     /// Misaligned, or beyond the end.
-    #[error("the request is misaligned or leaves the volume")]
+    #[error("the request is misaligned or out of range")]
     Invalid,
     /// The volume or attachment is read-only.
     #[error("the volume is read-only")]
@@ -210,14 +210,14 @@ pub enum BlockError {
     #[error("not supported")]
     Unsupported,
     /// The current contents differ from what a compare-and-write expected. Nothing was written.
-    #[error("the data at byte {at} of the request is not what it was compared with")]
+    #[error("miscompare at byte {at} of the request")]
     Miscompare {
         /// The offset of the first differing byte, relative to the start of the request.
         at: u32,
     },
     /// The reply to a compare-and-write was lost, so its outcome is unknown. It cannot be retried
     /// automatically, because it is not idempotent.
-    #[error("the answer was lost; the request may have been carried out")]
+    #[error("the reply was lost; the request may have been executed")]
     Uncertain,
     /// The client has a newer connection than the one that sent [`Op::Identify`].
     #[error("a newer connection of the same client has replaced this one")]

@@ -50,7 +50,8 @@ impl Usage {
             Some(AccessType::Block(_)) => None,
             Some(AccessType::Mount(_)) if shared && !read_only => {
                 return Err(Status::invalid_argument(
-                    "no file system is written by several nodes at once: ask for ReadWriteOnce, or for a volume of mode Block",
+                    "a file system cannot be written by several nodes at once; use ReadWriteOnce, \
+                     or volumeMode Block",
                 ));
             }
             Some(AccessType::Mount(mount)) => {
@@ -60,7 +61,7 @@ impl Usage {
                     "btrfs" => Fs::Btrfs,
                     other => {
                         return Err(Status::invalid_argument(format!(
-                            "there are no volumes with file system {other:?}, only with ext4, xfs and btrfs"
+                            "file system {other:?} is not supported; use ext4, xfs or btrfs"
                         )));
                     }
                 };

@@ -122,11 +122,13 @@ fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, Status> {
 }
 
 fn refused(name: &str, value: &str, wanted: &str) -> Status {
-    Status::invalid_argument(format!("parameter {name} is {value:?}, and not {wanted}"))
+    Status::invalid_argument(format!(
+        "parameter {name} has the invalid value {value:?}; expected {wanted}"
+    ))
 }
 
 fn unknown(name: &str, known: &str) -> Status {
-    Status::invalid_argument(format!("there is no parameter {name:?}, only {known}"))
+    Status::invalid_argument(format!("unknown parameter {name:?}; valid parameters are {known}"))
 }
 
 #[cfg(test)]

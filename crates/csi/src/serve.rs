@@ -38,7 +38,7 @@ pub struct Config {
 /// The socket cannot be had.
 pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<()> {
     let listener = listen(&config).await?;
-    tracing::info!(socket = %config.socket.display(), "the driver serves");
+    tracing::info!(socket = %config.socket.display(), "the CSI driver is listening");
     let Config { client, controls, mounts, needs_keeper, gone_after, socket } = config;
     if mounts && !needs_keeper {
         std::thread::spawn(holdfast_device::take_up);
@@ -64,7 +64,10 @@ async fn listen(config: &Config) -> io::Result<UnixListener> {
     }
     if fs::symlink_metadata(socket).is_ok_and(|there| there.file_type().is_socket()) {
         if UnixStream::connect(socket).await.is_ok() {
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process serves there"));
+            return Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                "another process is listening on this socket",
+            ));
         }
         fs::remove_file(socket)?;
     }

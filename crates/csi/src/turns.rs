@@ -30,7 +30,7 @@ impl Turns {
     ) -> Result<T, Status> {
         if !self.held().insert(volume.to_owned()) {
             return Err(Status::aborted(format!(
-                "something else is being done to volume {volume}"
+                "another operation is in progress on volume {volume}"
             )));
         }
         let turn = Turn { turns: self.clone(), volume: volume.to_owned() };

@@ -75,7 +75,9 @@ pub fn attach(order: &Order) -> Result<Attached, Error> {
     }
     start(order)?;
     let device = registry::find(volume);
-    let device = device.ok_or_else(|| Error::Helper("the device went at once".to_owned()))?;
+    let device = device.ok_or_else(|| {
+        Error::Helper("the device disappeared immediately after it was created".to_owned())
+    })?;
     Ok(Attached { device, is_new: true })
 }
 
@@ -93,8 +95,12 @@ pub fn take_up() -> ! {
                     .map_or(Ok(()), |it| start(&it.record.order))
             });
             match taken {
-                Ok(()) => tracing::info!(volume, "its device is taken up"),
-                Err(error) => tracing::warn!(volume, %error, "its device is not taken up yet"),
+                Ok(()) => {
+                    tracing::info!(volume, "restarted the helper process of the volume's device")
+                }
+                Err(error) => {
+                    tracing::warn!(volume, %error, "cannot restart the helper process of the volume's device yet")
+                }
             }
         }
         sleep(TAKE_UP_AGAIN);
@@ -122,7 +128,10 @@ fn grow(device: &Listed, size_bytes: u64) -> Result<(), Error> {
     let until = Instant::now() + GROW_MAX;
     while is_smaller() {
         if Instant::now() > until {
-            return Err(Error::Helper("the volume has grown, and its device does not".to_owned()));
+            return Err(Error::Helper(
+                "the volume was expanded, but its device did not take the new size in time"
+                    .to_owned(),
+            ));
         }
         sleep(LOOK_EVERY);
     }
@@ -132,7 +141,7 @@ fn grow(device: &Listed, size_bytes: u64) -> Result<(), Error> {
 /// Starts a helper as a child of this process, which has to be `holdfast`.
 pub(crate) fn spawn(order: &Order) -> Result<(), Error> {
     let volume = &order.source.volume;
-    let cannot = || Error::system("start the process of the device");
+    let cannot = || Error::system("start the device's helper process");
     let mut command = Command::new(THIS_PROGRAM);
     command
         .arg0("holdfast")
@@ -164,7 +173,7 @@ pub(crate) fn spawn(order: &Order) -> Result<(), Error> {
                 registry::forget(volume);
             }
             Err(Error::Helper(match why {
-                "" => format!("the process of the device ended ({ended})"),
+                "" => format!("the device's helper process exited ({ended})"),
                 why => why.to_owned(),
             }))
         }

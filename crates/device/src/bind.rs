@@ -18,7 +18,8 @@ use std::{
 /// # Errors
 /// Something else is there.
 pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> {
-    let cannot = || Error::system(format!("show {} at {}", source.display(), target.display()));
+    let cannot =
+        || Error::system(format!("bind-mount {} at {}", source.display(), target.display()));
     remove(&beside(target))?;
     if is_same(source, target).map_err(cannot())? {
         return Ok(());
@@ -68,7 +69,7 @@ pub fn unbind(target: &Path) -> Result<(), Error> {
 }
 
 fn remove(target: &Path) -> Result<(), Error> {
-    let cannot = || Error::system(format!("take away {}", target.display()));
+    let cannot = || Error::system(format!("unmount and remove {}", target.display()));
     while mounted::on(target).is_some() {
         unmount(target, UnmountFlags::empty()).map_err(io::Error::from).map_err(cannot())?;
     }

@@ -29,12 +29,15 @@ pub(crate) async fn start_tls(stream: &mut Stream, dir: &Path) -> Result<(), Str
     stream.read_exact(&mut heard).await.map_err(|error| error.to_string())?;
     if !Greeting::grants_tls(&heard) {
         return Err(
-            "it offers no TLS: a cluster that is not secure needs no certificates".to_owned()
+            "the server does not offer TLS; omit the certificates if the cluster is not secure"
+                .to_owned(),
         );
     }
     let name = ServerName::try_from(NODE_NAME).map_err(|error| error.to_string())?;
     let connected = stream.connect_tls(config, name).await;
-    connected.map_err(|error| format!("no TLS with the certificates in {}: {error}", dir.display()))
+    connected.map_err(|error| {
+        format!("cannot establish TLS with the certificates in {}: {error}", dir.display())
+    })
 }
 
 fn config(dir: &Path) -> Result<Arc<ClientConfig>, String> {
@@ -56,7 +59,11 @@ fn read<T: PemObject>(dir: &Path, file: &str) -> Result<Vec<T>, String> {
     match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
         Ok(all) if !all.is_empty() => Ok(all),
         // The parser's errors quote the file.
-        _ => Err(unusable(dir, file, "it does not hold what its name says, as PEM")),
+        _ => Err(unusable(
+            dir,
+            file,
+            "the file does not contain the expected PEM certificate or key",
+        )),
     }
 }
 
@@ -117,7 +124,7 @@ mod tests {
         for (device, node, told) in [
             (Some(&ours), Some(&ours), "inside, for db@7"),
             (Some(&ours), Some(&other), "invalid peer certificate"),
-            (Some(&ours), None, "it offers no TLS"),
+            (Some(&ours), None, "the server does not offer TLS"),
             (None, Some(&ours), "TLS is required"),
             (Some(&empty), Some(&ours), "ca-cert.pem: No such file"),
         ] {

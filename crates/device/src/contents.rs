@@ -29,7 +29,7 @@ pub(crate) enum Contents {
 pub(crate) async fn of(device: &Listed) -> Result<Contents, Error> {
     let source = &device.record.order.source;
     let from = if device.plain.is_some() { luks::HEADER_BYTES } else { 0 };
-    let failed = || Error::system(format!("see what volume {} holds", source.volume));
+    let failed = || Error::system(format!("probe the contents of volume {}", source.volume));
     if is_empty(source, from).await.map_err(io::Error::other).map_err(failed())? {
         return Ok(Contents::Nothing);
     }
@@ -87,7 +87,7 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
                     at += extents.iter().map(|extent| extent.len).sum::<u64>();
                 }
                 Some(Err(error)) => return Err(format!("{error} {}", last.borrow())),
-                _ => return Err("it was not told".to_owned()),
+                _ => return Err("the block status request returned no usable result".to_owned()),
             }
         }
         Ok(true)

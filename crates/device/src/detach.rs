@@ -57,7 +57,7 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
         && device.helper_lives
         && !force
     {
-        let why = format!("it waits for its volume: {why}");
+        let why = format!("its I/O is waiting for the volume: {why}");
         return Err(Error::InUse { device: device.name, why });
     }
     clear(&device, force)?;
@@ -78,7 +78,7 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
             Ok(false) => return clear(&with_new_helper(device)?, false),
             Err(NoLink::Over(_)) => true,
             Err(NoLink::Away(why)) => {
-                return Err(in_use(&format!("it waits for its volume: {why}")));
+                return Err(in_use(&format!("its I/O is waiting for the volume: {why}")));
             }
         },
     };
@@ -102,7 +102,7 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
     let flags = OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC;
     if !force && open(&record.device, flags, Mode::empty()).is_err_and(|error| error == Errno::BUSY)
     {
-        return Err(in_use("something else is made of it"));
+        return Err(in_use("another mount, a volume group or swap is using it"));
     }
     tell(device, Signal::TERM);
     let until = Instant::now() + END_MAX;
@@ -110,10 +110,12 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
     while registry::lives(volume) {
         if Instant::now() > until {
             if !force {
-                return Err(in_use("a process has it open; it goes when that closes it"));
+                return Err(in_use(
+                    "a process has it open; it will be removed when that process closes it",
+                ));
             }
             if Instant::now() > until + END_MAX {
-                return Err(in_use("its process does not end"));
+                return Err(in_use("its helper process does not exit"));
             }
             tell(device, Signal::KILL);
         }
@@ -130,7 +132,8 @@ fn with_new_helper(device: &Listed) -> Result<Listed, Error> {
     let order = &device.record.order;
     start(order)?;
     let taken_up = registry::find(&order.source.volume).filter(|device| device.helper_lives);
-    taken_up.ok_or_else(|| Error::Helper("the process of the device ended at once".to_owned()))
+    taken_up
+        .ok_or_else(|| Error::Helper("the device's helper process exited immediately".to_owned()))
 }
 
 fn end_without_helper(device: &Listed) {
@@ -141,7 +144,7 @@ fn end_without_helper(device: &Listed) {
     };
     // It may be another's by now, or nobody's.
     if let Err(error) = gone {
-        tracing::debug!(%error, "nothing is left of {}", path.display());
+        tracing::debug!(%error, "cannot remove {}; it may be gone already", path.display());
     }
 }
 
@@ -176,7 +179,7 @@ pub(crate) fn tell(device: &Listed, told: Signal) {
     if let Err(error) =
         keeper::ask(&Request::Tell { volume: volume.clone(), signal: told.as_raw() })
     {
-        tracing::debug!(volume, %error, "its process was not told");
+        tracing::debug!(volume, %error, "cannot signal the device's helper process");
     }
 }
 

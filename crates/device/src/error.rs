@@ -7,8 +7,8 @@ use std::{io, path::PathBuf};
 pub enum Error {
     /// Only root may make devices and mount them.
     #[error(
-        "a block device needs root, because the kernel lets nobody else make devices and mount them; \
-         use sudo, or use the volume without a device: `holdfast volume show` has its address for fio, QEMU and other NBD clients"
+        "creating and mounting a block device needs root; use sudo, or use the volume without a \
+         device: `holdfast volume show` prints its address for fio, QEMU and other NBD clients"
     )]
     NeedsRoot,
     /// The system refused something.
@@ -26,14 +26,15 @@ pub enum Error {
     #[error("{0}")]
     Helper(String),
     /// The node has no address for it.
-    #[error("node {0} serves NBD nowhere that this machine can reach; see its --nbd")]
+    #[error("node {0} has no NBD address that this machine can reach; check its --nbd option")]
     NoListener(String),
     /// Another volume has the name.
     #[error("/dev/holdfast/{0} is another cluster's volume of that name; detach it first")]
     OtherVolume(String),
     /// What the volume holds is no file system, and it is not formatted.
     #[error(
-        "volume {volume} holds {found}, which cannot be mounted, and nothing that holds data is formatted; `blkdiscard {device}` empties it for good"
+        "volume {volume} holds {found}, which cannot be mounted, and Holdfast never formats a \
+         volume that holds data; `blkdiscard {device}` erases it permanently"
     )]
     NotEmpty {
         /// The volume.
@@ -45,7 +46,7 @@ pub enum Error {
     },
     /// It is to be unlocked, and has no lock.
     #[error(
-        "volume {0} is not encrypted, and only an empty one that can be written is given a key"
+        "volume {0} is not encrypted, and only an empty, writable volume can be formatted with LUKS"
     )]
     NotEncrypted(String),
     /// Something else is mounted there.
@@ -58,7 +59,7 @@ pub enum Error {
     },
     /// Somebody uses the device.
     #[error(
-        "{device} is in use ({why}); stop what uses it, or give up what it has not written yet with --force"
+        "{device} is in use ({why}); stop what uses it, or use --force, which discards unwritten data"
     )]
     InUse {
         /// The device.

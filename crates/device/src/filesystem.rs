@@ -84,7 +84,7 @@ pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> 
             mkfs::make(mount.fs, &mount.make_options, path)?;
             Some(mount.fs)
         }
-        Contents::Unknown => return Err(not_empty("data that is no file system".to_owned())),
+        Contents::Unknown => return Err(not_empty("data that is not a file system".to_owned())),
         Contents::Known(found) => match &found[..] {
             [Found { usage: Usage::FileSystem, name, .. }] => {
                 // It may be mounted elsewhere already, and is well then.
@@ -129,7 +129,9 @@ fn without_log(kind: &str) -> &'static str {
 /// Nothing is mounted there, or it cannot grow.
 pub fn grow(device: &Listed, dir: &Path) -> Result<(), Error> {
     let there = mounted::on(dir).ok_or_else(|| {
-        Error::system(format!("grow what is on {}", dir.display()))(io::ErrorKind::NotFound.into())
+        Error::system(format!("grow the file system on {}", dir.display()))(
+            io::ErrorKind::NotFound.into(),
+        )
     })?;
     let mut command = match there.kind.as_str() {
         "xfs" => Command::new("xfs_growfs"),

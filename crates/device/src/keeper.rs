@@ -56,7 +56,7 @@ pub(crate) fn ask(request: &Request) -> Result<(), Error> {
         stream.shutdown(Shutdown::Write)?;
         Ok(serde_json::from_reader::<_, Result<(), String>>(&stream)?)
     });
-    answer.map_err(Error::system("ask the keeper of devices"))?.map_err(Error::Helper)
+    answer.map_err(Error::system("contact the device supervisor"))?.map_err(Error::Helper)
 }
 
 /// Is the keeper, until the process ends.
@@ -67,7 +67,8 @@ pub fn run() -> Result<Infallible, Error> {
     needs_root()?;
     let cannot = || Error::system("keep devices");
     let lock = Lock::helper(NAME).map_err(cannot())?;
-    let _lock = lock.ok_or_else(|| Error::Helper("another process keeps devices".to_owned()))?;
+    let _lock = lock
+        .ok_or_else(|| Error::Helper("another device supervisor is already running".to_owned()))?;
     let listener = listen().map_err(cannot())?;
     thread::spawn(take_up);
     loop {
@@ -75,7 +76,7 @@ pub fn run() -> Result<Infallible, Error> {
         // Who asks has a volume's turn: there are no more of these than volumes.
         thread::spawn(move || {
             if let Err(error) = answer(&stream) {
-                tracing::warn!(%error, "a request was not answered");
+                tracing::warn!(%error, "the device supervisor could not answer a request");
             }
         });
     }
@@ -97,7 +98,7 @@ fn answer(stream: &UnixStream) -> io::Result<()> {
         Request::Start(order) => spawn(&order).map_err(|error| error.to_string()),
         Request::Tell { volume, signal: number } => Signal::from_named_raw(number)
             .map(|told| signal(&volume, told))
-            .ok_or_else(|| format!("there is no signal {number}")),
+            .ok_or_else(|| format!("invalid signal number {number}")),
     };
     Ok(serde_json::to_writer(stream, &done)?)
 }

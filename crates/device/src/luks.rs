@@ -64,7 +64,7 @@ pub async fn unlock(device: Listed, passphrase: &[u8], read_only: bool) -> Resul
     open.args(read_only.then_some("--readonly")).arg(path).arg(mapping(&device.record));
     feed(&mut open, passphrase, &[0])?;
     let unlocked = registry::find(&order.source.volume).filter(|device| device.plain.is_some());
-    unlocked.ok_or_else(|| Error::Program("cryptsetup made no device".to_owned()))
+    unlocked.ok_or_else(|| Error::Program("cryptsetup did not create a device".to_owned()))
 }
 
 /// Has the plain text be as large as the volume allows.

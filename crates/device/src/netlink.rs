@@ -93,7 +93,7 @@ impl Nbd {
         let group = find(&said, controller::GROUPS)
             .and_then(|groups| attributes(groups).next())
             .and_then(|(_, group)| find(group, controller::GROUP_ID)?.try_into().ok());
-        let odd = || io::Error::other("the kernel describes NBD in a way that is not known");
+        let odd = || io::Error::other("the kernel's NBD netlink interface has an unknown format");
         nbd.family = u16::from_ne_bytes(family.ok_or_else(odd)?);
         nbd.group = u32::from_ne_bytes(group.ok_or_else(odd)?);
         Ok(nbd)
@@ -111,7 +111,9 @@ impl Nbd {
         ask.put_socket(socket);
         let said = self.ask(ask)?;
         let index = find(&said, attribute::INDEX).and_then(|index| index.try_into().ok());
-        index.map(u32::from_ne_bytes).ok_or_else(|| io::Error::other("the kernel names no device"))
+        index
+            .map(u32::from_ne_bytes)
+            .ok_or_else(|| io::Error::other("the kernel's reply contains no device index"))
     }
 
     /// Gives a device a new connection in place of one that is dead.

@@ -96,12 +96,12 @@ impl Source {
         let mut stream = match timeout(CONNECT_MAX, connecting).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(NoLink::Away(error.to_string())),
-            Err(_) => return Err(away("no connection within 5 s".to_owned())),
+            Err(_) => return Err(away("the connection attempt timed out after 5 s".to_owned())),
         };
         match timeout(GREETING_MAX, self.greet(&mut stream, mode)).await {
             Ok(Ok(agreed)) => Ok((stream, agreed?)),
             Ok(Err(error)) => Err(away(error)),
-            Err(_) => Err(away("no answer within 15 s".to_owned())),
+            Err(_) => Err(away("the server did not reply within 15 s".to_owned())),
         }
     }
 
@@ -123,7 +123,9 @@ impl Source {
         loop {
             match greeting.step()? {
                 Some(Ok(agreed)) if agreed.leftover.is_empty() => return Ok(Ok(agreed)),
-                Some(Ok(_)) => return Err("it answered before it was asked".to_owned()),
+                Some(Ok(_)) => {
+                    return Err("the server sent unexpected data after the handshake".to_owned());
+                }
                 Some(Err(refusal)) => {
                     let over = refusal.kind == option_reply::ERR_UNKNOWN
                         && refusal.reason.starts_with(&self.end());
@@ -135,7 +137,7 @@ impl Source {
                 None => {}
             }
             match stream.read(&mut heard).await {
-                Ok(0) => return Err("it closed the connection".to_owned()),
+                Ok(0) => return Err("the server closed the connection".to_owned()),
                 Ok(bytes) => greeting.received(&heard[..bytes]),
                 Err(error) => return Err(error.to_string()),
             }

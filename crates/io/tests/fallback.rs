@@ -109,7 +109,7 @@ fn where_io_uring_is_refused_threads_do_the_work() {
             use_it(&mut bench);
             let pool = BufPool::new(1 << 20);
             let error = open_disk(dir.path(), BackendChoice::Uring, &[pool]).err().unwrap();
-            assert!(error.to_string().contains("io_uring was asked for"), "{error}");
+            assert!(error.to_string().contains("io_uring was requested"), "{error}");
         });
         thread.join().unwrap();
     }

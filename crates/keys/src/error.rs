@@ -18,7 +18,7 @@ pub enum KeyError {
     },
     /// No source has the key that wrapped this one.
     #[error(
-        "the volume's key is wrapped by {wanted}, which this node lacks; add it to what --wrapping-key names"
+        "the volume's key is wrapped by {wanted}, which this node lacks; add that key to --wrapping-key"
     )]
     Missing {
         /// As [`crate::wrapped_by`] names it.
@@ -26,13 +26,13 @@ pub enum KeyError {
     },
     /// The wrapping key is the right one, and what it is to unwrap is not.
     #[error(
-        "the wrapped key was changed or is another volume's; take it from an export of the catalogue"
+        "the wrapped key was modified or belongs to another volume; restore it from an export of the catalogue"
     )]
     Changed,
     /// The text is no wrapped key of a version known here.
     #[error("the wrapped key is damaged or of a newer version; upgrade this node")]
     Form,
     /// The kernel gave no random bytes.
-    #[error("the kernel gives no random bytes; allow the system call getrandom")]
+    #[error("cannot get random bytes from the kernel; allow the system call getrandom")]
     Random,
 }

@@ -35,7 +35,7 @@ fn read_now(path: &Path) -> io::Result<Zeroizing<String>> {
     // A pipe would block, and could not be read a second time.
     let found = fs::metadata(path)?;
     if !found.is_file() || found.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is no regular file of at most 1 MiB"));
+        return Err(io::Error::other("it is not a regular file of at most 1 MiB"));
     }
     text::read(path, FILE_BYTES_MAX)
 }

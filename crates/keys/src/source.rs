@@ -42,7 +42,10 @@ impl FromStr for Source {
     fn from_str(text: &str) -> Result<Self, String> {
         let place = match text.split_once(':') {
             Some((_, rest)) if rest.lines().any(|line| local::decode(line.trim()).is_some()) => {
-                return Err("this is a key itself; name the file or variable that holds it".into());
+                return Err(
+                    "the value looks like a key itself; specify the file or variable that holds it"
+                        .into(),
+                );
             }
             Some(("file", path)) if !path.is_empty() => Place::Local(Local::File(path.into())),
             Some(("env", name)) if is_variable(name) => Place::Local(Local::Variable(name.into())),

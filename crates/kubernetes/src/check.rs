@@ -38,7 +38,10 @@ impl Check {
             node.role == NodeRole::Voter && (!node.online || node.ailing.is_some())
         };
         if let (Self::Healthy, Some(voter)) = (self, status.nodes.iter().find(is_missed)) {
-            return Some(format!("node {} does not vote; see `holdfast node list`", voter.name));
+            return Some(format!(
+                "voter {} is offline or has a metadata fault; see `holdfast node list`",
+                voter.name
+            ));
         }
         let hinders = |volume: &&VolumeStatus| match self {
             Self::Level => {
@@ -50,7 +53,7 @@ impl Check {
         let living = status.volumes.iter().filter(|volume| volume.phase == VolumePhase::Active);
         let names: Vec<&str> = living.filter(hinders).map(|volume| volume.name.as_str()).collect();
         let what = match self {
-            Self::Level => "volumes whose replica here is not level yet",
+            Self::Level => "volumes whose replica on this node is not in sync yet",
             Self::Healthy => "volumes that lack a replica",
             Self::Empty => "volumes that have to be deleted first",
         };

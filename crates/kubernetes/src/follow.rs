@@ -77,7 +77,7 @@ impl<T: Clone + PartialEq> Followed<T> {
     where
         K: Resource + Clone + DeserializeOwned + Debug,
     {
-        let broke = |error: &kube::Error| tracing::debug!(%error, "a watch broke");
+        let broke = |error: &kube::Error| tracing::debug!(%error, "a Kubernetes watch failed");
         let events = api.watch(&WatchParams::default().timeout(WATCH_S), &version).await;
         let mut events = pin!(events.inspect_err(broke).ok()?);
         while let Some(event) = events.next().await {

@@ -41,7 +41,7 @@ impl Guards {
         if now != Some(wanted) {
             let scale = Patch::Merge(json!({"spec": {"replicas": wanted}}));
             guards.patch_scale(&self.deployment, &PatchParams::default(), &scale).await?;
-            tracing::info!(guards = wanted, "as many as there are nodes");
+            tracing::info!(guards = wanted, "scaled the guard deployment to the number of nodes");
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ pub async fn control(lost: Option<Lost>, guards: Option<Guards>) -> Result<Infal
     tokio::select! {
         Some(never) = async { Some(lost?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(guards?.run(&kube).await) } => Ok(never),
-        else => Err(Error::Other("there is nothing to do; see --lost-nodes and --guards".to_owned())),
+        else => Err(Error::Other("no task was specified; use --lost-nodes or --guards".to_owned())),
     }
 }
 
@@ -62,7 +62,7 @@ async fn persist<T>(pause: Duration, mut round: impl AsyncFnMut() -> Result<T, E
         let cause = match timeout(ROUND_MAX, round()).await {
             Ok(Ok(done)) => return done,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "the request timed out".to_owned(),
         };
         if cause != last {
             tracing::warn!(cause, "trying again");

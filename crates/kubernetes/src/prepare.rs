@@ -132,7 +132,7 @@ fn devices(patterns: &[String]) -> Result<Vec<String>, String> {
         }
     }
     if found.is_empty() && !patterns.is_empty() {
-        return Err(format!("no block device of this machine fits {}", patterns.join(" or ")));
+        return Err(format!("no block device on this machine matches {}", patterns.join(" or ")));
     }
     Ok(found.into_values().collect())
 }

@@ -296,7 +296,8 @@ impl Gate {
         match self.identify(stream)? {
             node if node == claimed => Ok(()),
             node => Err(Refusal(format!(
-                "the certificate is that of node {node}, and is shown under the name of node {claimed}; each node has a key of its own, and a new one joins with a token"
+                "the certificate belongs to node {node}, but the peer claims to be node \
+                 {claimed}; each node needs its own key, and a new node joins with a token"
             ))),
         }
     }
@@ -306,9 +307,10 @@ impl Gate {
         let mut state = self.state();
         match (connection.keys, connection.counts(state.wallet.roll())) {
             (None, counts) if state.closed || !counts => Err(NOT_PLAIN.to_owned()),
-            (Some((_, key)), false) => {
-                Err(format!("the certificate's key {key} is not that of node {}", connection.peer))
-            }
+            (Some((_, key)), false) => Err(format!(
+                "the certificate's key {key} does not belong to node {}",
+                connection.peer
+            )),
             _ => {
                 state.open.add(connection);
                 Ok(())
@@ -317,12 +319,12 @@ impl Gate {
     }
 
     fn refuse(&self, peer: &str, cause: &str) -> GreetingError {
-        self.say("another node is refused", peer, cause);
+        self.say("refused a connection with another node", peer, cause);
         GreetingError::Refused(cause.to_owned())
     }
 
     fn was_refused(&self, peer: &str, cause: String) -> GreetingError {
-        self.say("another node refuses this one", peer, &cause);
+        self.say("another node refused this node's connection", peer, &cause);
         GreetingError::Refused(cause)
     }
 

@@ -71,7 +71,7 @@ pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<()
         // Who is in no cluster may ask to join one; everything else is between members.
         (Some(_), Some(_)) => Ok(()),
         _ if hello.purpose == Purpose::Meta => Ok(()),
-        (None, _) => Err("a node joins the cluster first".to_owned()),
+        (None, _) => Err("the connecting node must join the cluster first".to_owned()),
         (Some(_), None) => Err("this node has not joined a cluster yet; try again".to_owned()),
     }
 }

@@ -104,7 +104,8 @@ impl Link {
             return self.kill(error.to_string());
         }
         if queue.bytes() > self.outgoing.queue_bytes_max {
-            return self.kill(format!("it is too slow: {} bytes wait for it", queue.bytes()));
+            return self
+                .kill(format!("the peer is too slow: {} bytes are queued for it", queue.bytes()));
         }
         if !self.listed.replace(true) {
             self.outgoing.links.borrow_mut().push(self.clone());
@@ -134,7 +135,9 @@ impl Link {
             self.moved_ms.set(now_ms);
         } else if now_ms.saturating_sub(self.moved_ms.get()) > SEND_STALL_MS {
             let bytes = self.queue.borrow().bytes();
-            self.kill(format!("it took nothing for {SEND_STALL_MS} ms; {bytes} bytes wait for it"));
+            self.kill(format!(
+                "the peer accepted no data for {SEND_STALL_MS} ms; {bytes} bytes are queued for it"
+            ));
         }
     }
 

@@ -45,7 +45,7 @@ pub enum Rejected {
     #[error("{0}")]
     Geometry(String),
     /// Another engine was granted an epoch meanwhile.
-    #[error("epoch {held} is in force, not {expected}; read the catalogue again")]
+    #[error("precondition failed: epoch is {held}, expected {expected}; read the catalogue again")]
     EpochMoved {
         /// In force.
         held: Epoch,
@@ -56,7 +56,7 @@ pub enum Rejected {
     #[error("the volume is attached on node {0}; detach it first")]
     Attached(NodeId),
     /// The members make no replica set.
-    #[error("no replica set: {0}")]
+    #[error("invalid replica set: {0}")]
     Members(String),
     /// The cluster has an id already.
     #[error("this is cluster {0}; a cluster's id never changes")]
@@ -65,7 +65,9 @@ pub enum Rejected {
     #[error("there is no node {0}; see `holdfast node list`")]
     NoNode(NodeId),
     /// Another node, at another address, has the name.
-    #[error("node {holder} is called {name}; give this node another name, or remove the other one")]
+    #[error(
+        "node {holder} already has the name {name}; give this node another name, or remove the other one"
+    )]
     NodeNameTaken {
         /// The name.
         name: String,
@@ -88,7 +90,8 @@ pub enum Rejected {
     },
     /// What is to be removed holds replicas.
     #[error(
-        "it holds replicas of {0}; delete these volumes first, or, when it is gone for good, wait until they are served without it (holdfast volume show)"
+        "it holds replicas of {0}; delete these volumes first or, if it is permanently lost, wait \
+         until they are served without it (holdfast volume show)"
     )]
     HoldsReplicas(String),
     /// The node serves a volume.
@@ -106,14 +109,14 @@ pub enum Rejected {
     #[error("volume {0} is being deleted")]
     Deleting(VolumeId),
     /// The volume was not given up.
-    #[error("volume {0} is in use; its replicas are not given up")]
+    #[error("volume {0} is in use; its replicas cannot be released")]
     InUse(VolumeId),
     /// The asking node is not the one that shall serve the volume.
     #[error("the volume is attached {}", match .0 { Some(node) => format!("on node {node}"), None => "nowhere".to_owned() })]
     NotAttached(Option<NodeId>),
     /// The replica set changed meanwhile.
     #[error(
-        "generation {held} of the replica set is in force, not {expected}; read the catalogue again"
+        "precondition failed: replica set generation is {held}, expected {expected}; read the catalogue again"
     )]
     GenerationMoved {
         /// In force.
@@ -122,14 +125,15 @@ pub enum Rejected {
         expected: Generation,
     },
     /// Volumes only grow.
-    #[error("the volume has {held_bytes} bytes; a volume never shrinks")]
+    #[error("the volume already has {held_bytes} bytes; a volume cannot shrink")]
     Shrinks {
         /// Its size.
         held_bytes: u64,
     },
     /// Not enough nodes with a disk.
     #[error(
-        "{wanted} replicas need {wanted} nodes with a disk, there are {have}; add nodes or ask for fewer replicas"
+        "{wanted} replicas need {wanted} nodes with a disk, but the cluster has {have}; add nodes \
+         or ask for fewer replicas"
     )]
     TooFewNodes {
         /// How many could be used.
@@ -139,19 +143,20 @@ pub enum Rejected {
     },
     /// The node was taken out of the cluster.
     #[error(
-        "node {0} was removed from the cluster; to come back it needs an empty data directory, and so a new id"
+        "node {0} was removed from the cluster; to rejoin, it needs an empty data directory, \
+         which gives it a new id"
     )]
     Removed(NodeId),
     /// A list of the catalogue is full.
-    #[error("the catalogue has {0} at most")]
+    #[error("the catalogue is limited to {0}")]
     Full(String),
     /// The volume's reservations do not allow it.
     #[error("{0}")]
     Reservation(Refused),
     /// The volume is in doubt ([`Doubt`](crate::Doubt)).
     #[error(
-        "the catalogue was brought back and may be older than the volume: so far {heard} of its {of} replicas \
-         were asked, and a majority is needed"
+        "the catalogue was recovered and may be older than the volume: {heard} of its {of} \
+         replicas have been checked so far, and a majority is needed"
     )]
     InDoubt {
         /// So many members have said what they remember.
@@ -163,7 +168,7 @@ pub enum Rejected {
     #[error("{0}")]
     NoPlace(String),
     /// The volume was taken over meanwhile, or never had that attachment.
-    #[error("the volume is attached by attachment {held}, not {expected}")]
+    #[error("precondition failed: attachment number is {held}, expected {expected}")]
     AttachmentMoved {
         /// That which it has.
         held: AttachmentNo,
@@ -175,7 +180,7 @@ pub enum Rejected {
     Security(String),
     /// The node's key is not listed.
     #[error(
-        "the cluster is secure, or becomes so; a node joins it with a token (--join-token-file)"
+        "the cluster is secure or is being secured; a node needs a token to join it (--join-token-file)"
     )]
     NoKey,
 }

@@ -22,10 +22,10 @@ const CHECKSUM: &str = "checksum";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
     /// Something else.
-    #[error("it is no export of a catalogue")]
+    #[error("the file is not a catalogue export")]
     Foreign,
     /// Written by a later release.
-    #[error("its form {0} is newer than {VERSION}; use the release that wrote it")]
+    #[error("its format version {0} is newer than {VERSION}; use the release that wrote it")]
     Newer(u64),
     /// Cut short, or changed since it was written.
     #[error("it is damaged or was changed: {0}")]
@@ -149,7 +149,8 @@ impl Export {
         }
         let Read { head, catalogue } =
             serde_json::from_value(value).map_err(|error| damaged(&error))?;
-        let bytes = unhex(&catalogue).ok_or_else(|| damaged(&"its catalogue is no hex"))?;
+        let bytes =
+            unhex(&catalogue).ok_or_else(|| damaged(&"its catalogue is not valid hexadecimal"))?;
         let state = snapshot::decode(&bytes).map_err(|error| damaged(&error))?;
         let Head { cluster, written, node, lineage, log_index, .. } = head;
         Ok(Self { cluster, written, node, lineage, log_index, state })

@@ -14,7 +14,8 @@ pub struct VolumeName(String);
 /// A name that no volume can have. Says which rule it breaks, and the nearest name that breaks none.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no volume name, {why}: use 1 to 63 of a-z, 0-9 and '-', beginning with a letter or digit{near}",
+    "{0:?} is not a valid volume name {why}: use 1 to 63 of a-z, 0-9 and '-', beginning with a \
+     letter or digit{near}",
     why = why(.0),
     near = nearest(.0)
 )]
@@ -24,10 +25,10 @@ pub struct BadName(String);
 fn why(name: &str) -> String {
     let known = |c: &char| c.is_ascii_lowercase() || c.is_ascii_digit() || *c == '-';
     match name.chars().find(|c| !known(c)) {
-        Some(other) => format!("for it has {other:?}"),
-        None if name.is_empty() => "for it is empty".to_owned(),
-        None if name.len() > NAME_BYTES_MAX => format!("for it has {} characters", name.len()),
-        None => "for it begins with '-'".to_owned(),
+        Some(other) => format!("because it has {other:?}"),
+        None if name.is_empty() => "because it is empty".to_owned(),
+        None if name.len() > NAME_BYTES_MAX => format!("because it has {} characters", name.len()),
+        None => "because it begins with '-'".to_owned(),
     }
 }
 
@@ -39,7 +40,7 @@ fn nearest(name: &str) -> String {
     let near = near.trim_matches('-');
     let near = near[..near.len().min(NAME_BYTES_MAX)].trim_end_matches('-');
     match near.parse::<VolumeName>() {
-        Ok(near) => format!("; {near} would do"),
+        Ok(near) => format!("; try {near}"),
         Err(_) => String::new(),
     }
 }
@@ -102,11 +103,11 @@ mod tests {
     #[test]
     fn a_refusal_names_the_rule_and_a_name_that_keeps_it() {
         let too_long = format!("{}-{}", "a".repeat(62), "b".repeat(9));
-        let cut = format!("; {} would do", "a".repeat(62));
+        let cut = format!("; try {}", "a".repeat(62));
         for (bad, rule, near) in [
-            ("DB_Main.0", "has 'D'", "; db-main-0 would do"),
-            ("pg_data", "has '_'", "; pg-data would do"),
-            ("-a", "begins with '-'", "; a would do"),
+            ("DB_Main.0", "has 'D'", "; try db-main-0"),
+            ("pg_data", "has '_'", "; try pg-data"),
+            ("-a", "begins with '-'", "; try a"),
             (too_long.as_str(), "has 72 characters", cut.as_str()),
             ("", "is empty", "letter or digit"),
             ("ä", "has 'ä'", "letter or digit"),

@@ -98,8 +98,9 @@ fn check(
         let more = if named.len() > NAMED_MAX { " …" } else { "" };
         let named = named[..named.len().min(NAMED_MAX)].join(", ");
         return Err(Rejected::NoPlace(format!(
-            "{wanted} replicas in zones of their own need {wanted} zones with a disk{tagged}, there are {} ({named}{more}); \
-             start nodes in other zones (--zone), ask for fewer replicas, or let zones be soft",
+            "{wanted} replicas in separate zones need {wanted} zones with a disk{tagged}, but the \
+             cluster has {} ({named}{more}); start nodes in other zones (--zone), ask for fewer \
+             replicas, or use soft zones",
             zones.len()
         )));
     }
@@ -110,8 +111,9 @@ fn check(
         return Err(Rejected::TooFewNodes { have, wanted });
     }
     Err(Rejected::NoPlace(format!(
-        "{wanted} replicas need {wanted} nodes with a disk{tagged}, there are {have}; tag others (holdfast disk tag, \
-         holdfast node tag), or ask for fewer replicas or other tags"
+        "{wanted} replicas need {wanted} nodes with a disk{tagged}, but the cluster has {have}; \
+         tag others (holdfast disk tag, holdfast node tag), or ask for fewer replicas or other \
+         tags"
     )))
 }
 
@@ -171,7 +173,7 @@ pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
     let full = full.filter(|disk| !open(disk)).count();
     Some(match full {
         0 => refused.to_string(),
-        full => format!("{refused}; {full} disks are too full to take one"),
+        full => format!("{refused}; {full} disks are too full for a new replica"),
     })
 }
 

@@ -19,7 +19,8 @@ pub type Tags = BTreeSet<Tag>;
 /// A word that is no tag.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{word:?} is no tag: use 1 to 63 of a-z, A-Z, 0-9, '-', '_' and '.', beginning with a letter or digit, and not \"none\""
+    "{word:?} is not a valid tag: use 1 to 63 of a-z, A-Z, 0-9, '-', '_' and '.', beginning with \
+     a letter or digit, and not \"none\""
 )]
 pub struct BadTag {
     /// What was given, cut where it is too long to be shown.
@@ -90,7 +91,7 @@ mod tests {
         let too_long = "a".repeat(10_000);
         for bad in ["", "none", "-a", ".", "a b", "a,b", "a\u{1b}[31m", "ä", too_long.as_str()] {
             let refused = bad.parse::<Tag>().unwrap_err().to_string();
-            assert!(refused.contains("is no tag") && refused.len() < 250, "{refused}");
+            assert!(refused.contains("is not a valid tag") && refused.len() < 250, "{refused}");
             assert!(!refused.contains('\u{1b}'), "{refused}");
         }
     }

@@ -77,7 +77,10 @@ impl Grants {
         let plain = |c: char| c.is_ascii_alphanumeric();
         let fits = name.starts_with(plain) && name.chars().all(|c| plain(c) || "-_.@".contains(c));
         (fits && name.len() <= NAME_BYTES_MAX).then_some(()).ok_or_else(|| {
-            Refusal::new("a name has 1 to 63 of a-z, A-Z, 0-9, '-', '_', '.' and '@', and begins with a letter or digit")
+            Refusal::new(
+                "a name must have 1 to 63 of a-z, A-Z, 0-9, '-', '_', '.' and '@', and begin with \
+                 a letter or digit",
+            )
         })
     }
 
@@ -103,15 +106,17 @@ impl Grants {
         let stays = |held: &Grant| held.until_s.saturating_add(EXPIRED_KEPT_S) >= grant.made_s;
         if self.0.get(name).is_some_and(|held| held != grant && held.until_s > grant.made_s) {
             return Err(Refusal(format!(
-                "a token or client is called {name}; revoke it, or choose another name"
+                "a token or client named {name} already exists; revoke it, or choose another name"
             )));
         }
         if self.0.values().filter(|held| stays(held)).count() >= GRANTS_MAX {
-            return Err(Refusal(format!("there are {GRANTS_MAX} tokens and clients; revoke some")));
+            return Err(Refusal(format!(
+                "the limit of {GRANTS_MAX} tokens and clients has been reached; revoke some"
+            )));
         }
         if matches!(&grant.right, Right::Open { volumes, .. } if !(1..=VOLUMES_MAX).contains(&volumes.len()))
         {
-            return Err(Refusal(format!("a client has 1 to {VOLUMES_MAX} volumes")));
+            return Err(Refusal(format!("a client must have 1 to {VOLUMES_MAX} volumes")));
         }
         self.0.retain(|_, held| stays(held));
         self.0.insert(name.to_owned(), grant.clone());

@@ -217,7 +217,10 @@ impl Roll {
         check_issuer(chain, &authorities, now_s)?;
         let key = key_of(chain)?;
         self.owner(key).ok_or_else(|| {
-            Refusal(format!("the certificate's key {key} is not listed: its node was removed, has another key by now, or has only just joined"))
+            Refusal(format!(
+                "the certificate's key {key} is not listed in the trust store: its node was \
+                 removed, has changed its key, or has only just joined"
+            ))
         })
     }
 
@@ -230,11 +233,12 @@ impl Roll {
             return Ok(());
         }
         if !self.is_secure() || self.renewal.is_some() {
-            return Err(Refusal::new("the cluster's keys are changing; try again"));
+            return Err(Refusal::new("a key rotation is in progress; try again"));
         }
         if self.key(node).is_some() || self.owner(key).is_some() {
             return Err(Refusal(format!(
-                "node {node} has another key; a node that has lost its key is removed, and joins with an empty data directory"
+                "node {node} is registered with a different key; if it has lost its key, remove \
+                 it and let it rejoin with an empty data directory"
             )));
         }
         self.nodes.insert(node, key);
@@ -257,7 +261,9 @@ impl Roll {
                 if !nodes.contains(&maker)
                     || authority.root.len().max(authority.bridge.len()) > CERTIFICATE_BYTES_MAX
                 {
-                    return Err(Refusal::new("this is no authority that a node has made"));
+                    return Err(Refusal::new(
+                        "the certificate authority is too large or was not created by a node of this cluster",
+                    ));
                 }
                 let nodes = nodes.into_iter().map(|node| (node, None)).collect();
                 self.renewal = Some(Renewal { authority: authority.clone(), maker, nodes });

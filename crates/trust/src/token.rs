@@ -26,7 +26,7 @@ impl Token {
     pub fn generate(authority: Fingerprint) -> Result<Self, Refusal> {
         let mut token = Self { authority, secret: [0; 32] };
         let drawn = SystemRandom::new().fill(&mut token.secret);
-        drawn.map(|()| token).map_err(|_| Refusal::new("the system gives no random numbers"))
+        drawn.map(|()| token).map_err(|_| Refusal::new("cannot get random bytes from the system"))
     }
 
     /// Whose nodes may see it.
@@ -61,7 +61,8 @@ impl FromStr for Token {
                 Ok(Self { authority: Fingerprint(*authority), secret: *secret })
             }
             _ => Err(Refusal(format!(
-                "this is no token: `holdfast token create` prints one, 90 characters that begin with {PREFIX}"
+                "this is not a valid token: `holdfast token create` prints one, 90 characters \
+                 that begin with {PREFIX}"
             ))),
         }
     }

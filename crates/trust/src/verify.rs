@@ -27,7 +27,7 @@ pub fn key_of(chain: &[CertificateDer<'_>]) -> Result<Fingerprint, Refusal> {
 }
 
 fn first<'a>(chain: &'a [CertificateDer<'a>]) -> Result<EndEntityCert<'a>, Refusal> {
-    let first = chain.first().ok_or_else(|| Refusal::new("no certificate was shown"))?;
+    let first = chain.first().ok_or_else(|| Refusal::new("the peer presented no certificate"))?;
     first.try_into().map_err(|error| Refusal(format!("the certificate cannot be read: {error}")))
 }
 
@@ -52,23 +52,27 @@ pub fn check_issuer(
         (UnixTime::since_unix_epoch(Duration::from_secs(now_s)), KeyUsage::server_auth());
     let clocks = |what: &str, bound: UnixTime| {
         let hours = (bound.as_secs().abs_diff(now_s).saturating_add(SKEW_MAX_S + 1800)) / 3600;
-        format!("the certificate {what}: the two clocks differ by about {hours} h; set them right")
+        format!(
+            "the certificate {what}: the two clocks differ by about {hours} h; synchronise them"
+        )
     };
     let verified = own.verify_for_usage(ALGORITHMS.all, &anchors, others, now, usage, None, None);
     verified.map(drop).map_err(|error| {
         Refusal(match error {
             _ if others.is_empty() => {
-                "the certificate is of a node that is in no secure cluster".to_owned()
+                "the certificate belongs to a node that is not in a secure cluster".to_owned()
             }
             _ if anchors.is_empty() => {
-                "the certificate is of another cluster, or of an authority that is not known here"
+                "the certificate belongs to another cluster, or was issued by an unknown authority"
                     .to_owned()
             }
             webpki::Error::CertExpired { not_after, .. } => clocks("has expired", not_after),
             webpki::Error::CertNotValidYet { not_before, .. } => {
                 clocks("is not valid yet", not_before)
             }
-            error => format!("the certificate is none of a node of this cluster: {error}"),
+            error => {
+                format!("the certificate is not a valid node certificate of this cluster: {error}")
+            }
         })
     })
 }

@@ -11,10 +11,10 @@ pub enum AppendError {
     #[error("the log is full until a checkpoint frees space")]
     Full,
     /// The log is damaged below its durable mark. It can be read but not appended to.
-    #[error("the log is damaged and takes no more entries")]
+    #[error("the log is damaged and accepts no more entries")]
     Damaged,
     /// A write failed earlier; [`crate::Wal::failure`] says which.
-    #[error("a write to the log failed earlier; it takes no more entries")]
+    #[error("an earlier write to the log failed; it accepts no more entries")]
     Failed,
 }
 
@@ -38,7 +38,7 @@ pub enum RecoverError {
         supported: u32,
     },
     /// The ring is full, including the space reserved for restarts.
-    #[error("the log is full to the last block: too many restarts without a checkpoint")]
+    #[error("the log is completely full: too many restarts without a checkpoint")]
     NoRoom,
 }
 

@@ -23,14 +23,14 @@ impl<'a> Reader<'a> {
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], Wrong> {
         let Some((taken, rest)) = self.rest.split_first_chunk::<N>() else {
-            return Err("it is cut short".to_owned());
+            return Err("it is truncated".to_owned());
         };
         self.rest = rest;
         Ok(*taken)
     }
 
     pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], Wrong> {
-        self.rest.split_off(..count).ok_or_else(|| "it is cut short".to_owned())
+        self.rest.split_off(..count).ok_or_else(|| "it is truncated".to_owned())
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, Wrong> {

@@ -104,7 +104,7 @@ pub(crate) fn check(frame: &Frame) -> Result<(), Wrong> {
 fn spans(epochs: &[EpochSpan], counter: &mut impl FnMut(u64)) -> Result<(), Wrong> {
     for pair in epochs.windows(2) {
         if pair[0].epoch >= pair[1].epoch || pair[0].first >= pair[1].first {
-            return Err("an epoch history that does not ascend".to_owned());
+            return Err("an epoch history that is not in ascending order".to_owned());
         }
     }
     if let Some(last) = epochs.last() {

@@ -34,7 +34,7 @@ pub struct Source {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CatchUpError {
     /// No source could be reached, or all failed.
-    #[error("no source: {0}")]
+    #[error("no usable catch-up source: {0}")]
     NoSource(String),
     /// The disk has no room for what is missing.
     #[error("the disk is full")]

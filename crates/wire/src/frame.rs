@@ -231,15 +231,15 @@ pub enum Frame {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Not this protocol at all.
-    #[error("what came is not Holdfast's protocol between nodes; check the address")]
+    #[error("the peer does not speak Holdfast's node protocol; check the address")]
     Magic,
     /// Another version of it.
     #[error(
-        "frames of version {0} came, this node knows {FRAME_VERSION}; run the same release on every node"
+        "received frame version {0}, but this node supports {FRAME_VERSION}; run the same release on every node"
     )]
     Version(u8),
     /// A kind that does not exist, or has no place on this connection.
-    #[error("a frame of kind {0} has no place here")]
+    #[error("unexpected frame of kind {0}")]
     Kind(u8),
     /// Longer than the kind may be.
     #[error(

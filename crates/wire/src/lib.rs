@@ -162,7 +162,7 @@ pub enum Refusal {
     #[error("the disk has failed")]
     DiskFailed,
     /// The append exceeds the replica's credits. None of it was logged.
-    #[error("the replica's log is full; it takes records again when it has applied some")]
+    #[error("the replica's log is full; it will accept records again after applying some")]
     Full,
     /// The read needs records that this replica does not hold.
     #[error("replica lags behind LSN {wanted}")]

@@ -293,7 +293,9 @@ pub(crate) fn take(
                     let result = Ok(ReadSegments { data: take_segments(read, payload)?, stamps });
                     Frame::FromReplica(FromReplica::ReadDone { tag, result })
                 }
-                (true, true) => return Err("a failure with stamps".to_owned()),
+                (true, true) => {
+                    return Err("an error reply with block authentication metadata".to_owned());
+                }
                 (true, false) => {
                     let result = Err(value(reader.rest())?);
                     return Ok(Frame::FromReplica(FromReplica::ReadDone { tag, result }));
@@ -332,7 +334,7 @@ fn flag(reader: &mut Reader<'_>) -> Result<bool, Wrong> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        other => Err(format!("neither yes nor no: {other}")),
+        other => Err(format!("invalid boolean value {other}")),
     }
 }
 
@@ -340,7 +342,7 @@ fn flag(reader: &mut Reader<'_>) -> Result<bool, Wrong> {
 fn stamped_flag(reader: &mut Reader<'_>) -> Result<(bool, bool), Wrong> {
     match reader.u8()? {
         flags @ 0..=3 => Ok((flags & 1 != 0, flags & STAMPED != 0)),
-        other => Err(format!("neither yes nor no: {other}")),
+        other => Err(format!("invalid boolean value {other}")),
     }
 }
 

@@ -102,7 +102,7 @@ impl Stamps {
             let run = reader.u16()?;
             let blocks = usize::from(run & !HOLES);
             if !(1..=count - stamps.len()).contains(&blocks) {
-                return Err(format!("a run of {blocks} stamps"));
+                return Err(format!("authentication metadata for {blocks} blocks"));
             }
             match run & HOLES {
                 0 => stamps.extend(Stamp::all_in(reader.bytes(blocks * STAMP_BYTES)?)),

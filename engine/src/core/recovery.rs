@@ -106,7 +106,8 @@ impl Recovery<'_> {
         if best.last_lsn < best.fetched_lsn || best.last_lsn < self.log.commit() {
             let held = best.fetched_lsn.max(self.log.commit());
             let last = best.last_lsn;
-            let detail = format!("the best log ends at LSN {last}, but {held} was committed");
+            let detail =
+                format!("the most up-to-date log ends at LSN {last}, but LSN {held} was committed");
             return Err(StopReason::Contradiction { member: id, detail });
         }
         self.log.adopt(best);
@@ -153,7 +154,7 @@ impl Recovery<'_> {
         };
         if common < promise.applied_lsn {
             let detail = format!(
-                "it applied LSN {}, but the best log parts from it after {common}",
+                "it applied LSN {}, but the most up-to-date log diverges from it after {common}",
                 promise.applied_lsn
             );
             return Err(StopReason::Contradiction { member: id, detail });

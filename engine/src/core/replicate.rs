@@ -34,7 +34,8 @@ impl Committer<'_> {
         }
         if ack.durable_lsn >= member.next {
             let (durable, sent) = (ack.durable_lsn, member.sent());
-            let detail = format!("it confirms LSN {durable}, but was sent up to {sent}");
+            let detail =
+                format!("it acknowledged LSN {durable}, but was only sent records up to {sent}");
             return Err(StopReason::Contradiction { member: id, detail });
         }
         if ack.durable_lsn > member.matched {

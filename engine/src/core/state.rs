@@ -165,7 +165,7 @@ pub enum StopReason {
     },
     /// The replica set was changed without this engine.
     #[error(
-        "the replica set was changed to generation {generation} by someone else; attach again to go on with it"
+        "the replica set was changed to generation {generation} outside this engine; attach again to use it"
     )]
     SetChanged {
         /// The generation of the current replica set.
@@ -173,7 +173,8 @@ pub enum StopReason {
     },
     /// A member contradicts an invariant.
     #[error(
-        "member {member} contradicts the committed log: {detail}; do not write to this volume before it was examined"
+        "member {member} contradicts the committed log: {detail}; do not write to this volume \
+         until it has been examined"
     )]
     Contradiction {
         /// The member.

@@ -89,14 +89,14 @@ impl Device {
     fn describe(&self, shelf: &Shelf) -> String {
         let mut words = self.disk.describe();
         if let Some(error) = shelf.lacks_space() {
-            words += &format!(", FULL, writes wait: {error}");
+            words += &format!(", FULL, writes are blocked: {error}");
         }
         if shelf.log_is_apart() {
             words += ", log on another disk";
         }
         if let Some((done, all)) = shelf.new_log_progress() {
             let (done, all) = (done >> 20, all >> 20);
-            words += &format!(", {done} of {all} MiB of a new log laid out");
+            words += &format!(", {done} of {all} MiB of a new log initialised");
         }
         words
     }
@@ -110,10 +110,13 @@ impl Device {
         match error {
             Some(error) => tracing::warn!(
                 disk = %self.id, path = %self.label, %error,
-                "a write found no space: make room on the file system or device below; it is \
-                 tried again until there is some, and new writes are refused"
+                "a write failed because the disk is out of space; free space on the underlying \
+                 file system or device. The write is retried until then, and new writes are \
+                 refused"
             ),
-            None => tracing::info!(disk = %self.id, path = %self.label, "the disk has room again"),
+            None => {
+                tracing::info!(disk = %self.id, path = %self.label, "the disk has free space again")
+            }
         }
     }
 }

@@ -229,7 +229,10 @@ impl Inner {
             TurnEnd::Quiet => {}
             TurnEnd::More => self.agenda.wake(),
             TurnEnd::BrokenOff => {
-                tracing::error!(shard = %self.name, "a turn had no end; please report this");
+                tracing::error!(
+                    shard = %self.name,
+                    "shard loop exceeded its iteration limit (possible livelock); this is a bug"
+                );
                 self.agenda.wake();
             }
         }

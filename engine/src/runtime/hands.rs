@@ -132,7 +132,7 @@ impl Outlet for Hands<'_> {
 
     fn mends(&mut self, seat: SeatNo, block: BlockNo) {
         if let Some(attached) = self.inner.attached.borrow().get(&seat) {
-            tracing::warn!(volume = %attached.id(), block = block.get(), "a replica had a bad copy of a block; it is written anew from another one");
+            tracing::warn!(volume = %attached.id(), block = block.get(), "a replica had a corrupt copy of a block; repairing it from another replica");
         }
     }
 
@@ -141,11 +141,13 @@ impl Outlet for Hands<'_> {
         match member {
             Some(MemberSpec { replica, node, .. }) => tracing::error!(
                 %volume, block, %replica, %node,
-                "a copy of an encrypted block matches its checksum and is not what was written; find out who can write to that node's disks"
+                "a copy of an encrypted block matches its checksum but fails authentication \
+                 (possible tampering); find out who can write to that node's disks"
             ),
             None => tracing::error!(
                 %volume, block,
-                "replicas hold different copies of an encrypted block, and nothing says which is right; remove the replica that was tampered with, or write the block"
+                "replicas hold different copies of an encrypted block, and the correct one cannot \
+                 be determined; remove the replica that was tampered with, or overwrite the block"
             ),
         }
     }

@@ -131,7 +131,7 @@ impl Inner {
     ) -> Result<(), (Stream, String)> {
         let inbound = &self.inbound;
         if inbound.conns.borrow().len() >= INBOUND_MAX {
-            return Err((stream, "this node has as many connections as it can".to_owned()));
+            return Err((stream, "this node has reached its connection limit".to_owned()));
         }
         let conn = ConnId(inbound.last_conn.replace(inbound.last_conn.get() + 1));
         let is_stream = kinds == Kinds::TO_REPLICA;
@@ -161,7 +161,7 @@ impl Inner {
                     Ok(())
                 })
                 .await;
-            tracing::debug!(%volume, %replica, peer = %from, why, "a connection of another node ended");
+            tracing::debug!(%volume, %replica, peer = %from, why, "a connection from another node ended");
             inner.inbound.conns.borrow_mut().remove(&conn);
             inner.core.borrow_mut().arrived(Arrival::Closed(conn));
         });

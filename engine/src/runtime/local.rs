@@ -252,7 +252,8 @@ impl Shard {
             }
         }
         if !self.drained(Some(disk)).await {
-            tracing::warn!(%disk, "taken away before its log is applied; opening it again will do it");
+            tracing::warn!(%disk, "removing the disk before its log is fully applied; the log will be replayed when \
+                 the disk is next opened");
         }
         let removed = inner.core.borrow_mut().remove_disk(disk, inner.clock.now_ms());
         let Some((place, _)) = removed else { return Err(DiskChangeError::NoDisk(disk)) };

@@ -70,7 +70,7 @@ impl Peers {
     ) -> Result<(String, Hello), GreetingError> {
         let refused = |why: &str| GreetingError::Refused(why.to_owned());
         let cluster =
-            self.cluster.get().ok_or_else(|| refused("this node is in no cluster yet"))?;
+            self.cluster.get().ok_or_else(|| refused("this node has not joined a cluster yet"))?;
         let known = self.known.borrow();
         let peer = known.get(&node).ok_or_else(|| refused("no address of the node is known"))?;
         let hello = Hello {
@@ -180,7 +180,7 @@ impl Inner {
                 outcome = inner.grant_once(&mut stream, from, &mut bytes).await;
             }
             if let Err(error) = outcome {
-                tracing::debug!(peer = %from, %error, "it renews no more");
+                tracing::debug!(peer = %from, %error, "the peer stopped renewing its leases");
             }
         });
         let mut holders = self.peers.holders.borrow_mut();

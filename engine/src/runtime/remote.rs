@@ -37,7 +37,7 @@ impl Remote {
     pub(super) fn part(&self) {
         self.parted.set(true);
         if let Some(link) = &*self.link.borrow() {
-            link.kill("the replica is no part of the volume any more".to_owned());
+            link.kill("the replica no longer belongs to the volume".to_owned());
         }
     }
 

@@ -15,7 +15,7 @@ pub(super) async fn ask(
 ) {
     let mut backoff = Backoff::default();
     let volume = attached.id();
-    tracing::info!(%volume, %generation, ?members, "proposing another replica set");
+    tracing::info!(%volume, %generation, ?members, "proposing a replica set change");
     while !attached.is_stopped() {
         let (answer, answered) = oneshot::channel();
         let (epoch, members) = (attached.epoch, members.clone());

@@ -71,7 +71,7 @@ impl Shard {
         match answer.await {
             Ok(Ok(())) => Ok(ShardHandle::new(calls, end, changes)),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(SpawnError::Thread(io::Error::other("the thread ended while starting"))),
+            Err(_) => Err(SpawnError::Thread(io::Error::other("the thread exited during startup"))),
         }
     }
 
@@ -293,14 +293,14 @@ impl Shard {
             let shard = self.clone();
             detaching.spawn_local(async move {
                 if let Err(error) = shard.detach(id).await {
-                    tracing::debug!(volume = %id, %error, "detached by someone else meanwhile");
+                    tracing::debug!(volume = %id, %error, "the volume was detached concurrently");
                 }
             });
         }
         while detaching.join_next().await.is_some() {}
         self.inner.core.borrow_mut().drain(None);
         if !self.drained(None).await {
-            tracing::warn!(shard = %self.inner.name, "stopping before the log is applied; the next start will do it");
+            tracing::warn!(shard = %self.inner.name, "stopping before the log is fully applied; it will be replayed at the next start");
         }
     }
 

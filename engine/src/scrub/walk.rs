@@ -188,7 +188,7 @@ impl Walk {
             }
             (Answer::Corrupt(block), true) => replica.read_around(block),
             (Answer::Failed(why), _) => replica.error = Some(why),
-            _ => replica.error = Some("its node answered something else".to_owned()),
+            _ => replica.error = Some("its node sent an unexpected reply".to_owned()),
         }
     }
 
@@ -238,9 +238,7 @@ impl Replica {
             return Some("it is still catching up".to_owned());
         }
         (commit < at).then(|| {
-            format!(
-                "it has not kept up: it holds records up to LSN {last} and knows of commits up to {commit}"
-            )
+            format!("it is lagging: its last LSN is {last} and its commit LSN is {commit}")
         })
     }
 

@@ -309,10 +309,10 @@ fn leaving(members: &[MemberSpec]) -> MemberSet {
 
 fn check(members: &[MemberSpec]) -> Result<(), &'static str> {
     if members.len() > usize::from(MEMBERS_MAX) {
-        return Err("there are too many");
+        return Err("there are too many members");
     }
     if !members.iter().any(|member| member.voter) {
-        return Err("none of them counts");
+        return Err("no member is a voter");
     }
     for (at, member) in members.iter().enumerate() {
         let before = &members[..at];
@@ -321,7 +321,7 @@ fn check(members: &[MemberSpec]) -> Result<(), &'static str> {
             other.replica == member.replica || other.node == member.node && !may_share
         };
         if before.iter().any(clashes) {
-            return Err("two are the same, share a disk, or vote on the same node");
+            return Err("two members are identical, share a disk, or vote on the same node");
         }
     }
     Ok(())

@@ -45,7 +45,9 @@ impl MemberStream {
     pub(super) fn defect(&self, now_ms: u64) -> Option<String> {
         let since_ms = self.fenced_ms?;
         let late = now_ms.saturating_sub(since_ms) > FENCE_ANSWER_MAX_MS;
-        late.then(|| format!("it answered no fence for {FENCE_ANSWER_MAX_MS} ms"))
+        late.then(|| {
+            format!("the replica did not answer a fence request within {FENCE_ANSWER_MAX_MS} ms")
+        })
     }
 
     /// Validates a reply and converts it to an engine event. On error, the caller must close the
@@ -56,7 +58,7 @@ impl MemberStream {
         (member, spec): (MemberId, &MemberSpec),
         message: FromReplica,
     ) -> Result<Event, String> {
-        let another = || "it answered for another volume".to_owned();
+        let another = || "the replica replied for a different volume".to_owned();
         Ok(match message {
             FromReplica::Promised(result) => {
                 self.fenced_ms = None;
@@ -76,7 +78,9 @@ impl MemberStream {
                 {
                     let bytes: usize = segments.iter().map(|segment| segment.len()).sum();
                     if bytes as u64 != blocks * BLOCK_BYTES as u64 {
-                        return Err(format!("it answered {bytes} bytes for {blocks} blocks"));
+                        return Err(format!(
+                            "the replica returned {bytes} bytes for {blocks} blocks"
+                        ));
                     }
                 }
                 let result = result.map_err(|failure| read_error(spec, failure));
@@ -88,7 +92,9 @@ impl MemberStream {
                     let covered: u64 = runs.iter().map(|(run, _)| run).sum();
                     if covered > blocks || runs.iter().any(|(run, _)| *run == 0) || runs.is_empty()
                     {
-                        return Err(format!("it answered {covered} blocks for {blocks}"));
+                        return Err(format!(
+                            "the replica returned {covered} blocks, expected {blocks}"
+                        ));
                     }
                 }
                 let result = result.map_err(|failure| read_error(spec, failure));
@@ -105,7 +111,9 @@ impl MemberStream {
     }
 
     fn answered(&mut self, tag: StreamTag) -> Result<u64, String> {
-        self.questions.remove(&tag.0).ok_or_else(|| "it answered what was not asked".to_owned())
+        self.questions
+            .remove(&tag.0)
+            .ok_or_else(|| "the reply does not match any request".to_owned())
     }
 }
 

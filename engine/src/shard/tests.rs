@@ -188,11 +188,11 @@ fn a_stream_is_cut_when_its_node_is_silent_or_answers_no_fence() {
             break;
         }
         if let [(member, why)] = &rig.hands.cut[..] {
-            assert!(*member == MemberId(1) && why.contains("its node answered nothing"), "{why}");
+            assert!(*member == MemberId(1) && why.contains("node has not responded"), "{why}");
         }
     }
     let [.., (member, why)] = &rig.hands.cut[..] else { panic!("nothing is cut") };
-    assert!(*member == MemberId(0) && why.contains("answered no fence"), "{member} {why}");
+    assert!(*member == MemberId(0) && why.contains("did not answer a fence"), "{member} {why}");
 }
 
 #[test]

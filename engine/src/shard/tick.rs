@@ -26,7 +26,10 @@ impl ShardCore {
             }
             for (member, node, stream) in seat.streams() {
                 let why = match self.is_silent(node, stream.opened_ms(), now_ms) {
-                    true => Some(format!("its node answered nothing for {} ms", self.silent_ms())),
+                    true => Some(format!(
+                        "the replica's node has not responded for {} ms",
+                        self.silent_ms()
+                    )),
                     false => stream.defect(now_ms),
                 };
                 if let Some(why) = why {

@@ -31,7 +31,7 @@ pub enum Closed {
     Vanished,
     /// The client held memory that other connections were waiting for, and neither read its replies
     /// nor sent the rest of a request.
-    #[error("the client moved nothing for {} s while others waited for the memory that it kept", STALLED_MAX.as_secs())]
+    #[error("the client stalled for {} s while holding buffer memory that other clients were waiting for", STALLED_MAX.as_secs())]
     Stalled,
     /// The volume closed the session, or it was fenced before another connection's write.
     #[error("the session was closed by the volume")]

@@ -94,7 +94,7 @@ impl Chap {
                 let Some(offered) = find("AuthMethod") else { return Ok(None) };
                 if !offered.split(',').any(|method| method == "CHAP") {
                     said.push("AuthMethod", "Reject");
-                    return Err(Refused("it has to authenticate itself with CHAP"));
+                    return Err(Refused("CHAP authentication is required"));
                 }
                 said.push("AuthMethod", "CHAP");
                 self.step = Step::Algorithm;
@@ -104,7 +104,7 @@ impl Chap {
                 let offered: Vec<u32> = offered.split(',').filter_map(number).collect();
                 let mut known = ALGORITHMS.iter().filter(|(number, _)| offered.contains(number));
                 let Some((number, algorithm)) = known.next() else {
-                    return Err(Refused("it knows neither MD5 nor SHA-256 for CHAP"));
+                    return Err(Refused("it supports neither MD5 nor SHA-256 for CHAP"));
                 };
                 said.push("CHAP_A", &number.to_string());
                 said.push("CHAP_I", &self.id.to_string());
@@ -149,12 +149,12 @@ impl Chap {
         said: &mut Text,
     ) -> Result<(), Refused> {
         let Some((name, secret)) = self.credentials.target() else {
-            return Err(Refused("it asks for the target's secret, and there is none"));
+            return Err(Refused("it requested mutual CHAP, but no target secret is configured"));
         };
         let id = number(id).and_then(|id| u8::try_from(id).ok());
         let challenge = binary(challenge).filter(|bytes| bytes.len() <= CHALLENGE_BYTES_MAX);
         let (Some(id), Some(challenge)) = (id, challenge) else {
-            return Err(Refused("its challenge cannot be read"));
+            return Err(Refused("its CHAP challenge is malformed"));
         };
         if challenge == self.challenge {
             return Err(Refused("it sent the target's own challenge back"));

@@ -85,7 +85,7 @@ impl Session {
             request::SNACK => self.reject(header, SNACK),
             request::LOGIN => {
                 self.reject(header, PROTOCOL);
-                return Err(End::Violation("a login within a session"));
+                return Err(End::Violation("a login request in an established session"));
             }
             _ => self.reject(header, UNSUPPORTED),
         }

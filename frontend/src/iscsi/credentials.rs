@@ -64,29 +64,31 @@ impl Credentials {
                 _ => return Err(wrong("write `initiator NAME SECRET` or `target NAME SECRET`")),
             };
             if secret.len() < SECRET_BYTES_MIN {
-                return Err(wrong("the secret is too short; take 12 random characters or more"));
+                return Err(wrong("the secret is too short; use at least 12 random characters"));
             }
             if name.len() > BYTES_MAX || secret.len() > BYTES_MAX {
-                return Err(wrong("name and secret have 255 bytes at most"));
+                return Err(wrong("the name and the secret must not exceed 255 bytes each"));
             }
             let secret = Secret(secret);
             let is_second = match kind {
                 "initiator" => all.initiators.insert(name, secret).is_some(),
                 "target" => all.target.replace((name, secret)).is_some(),
-                _ => return Err(wrong("a line begins with `initiator` or `target`")),
+                _ => return Err(wrong("a line must begin with `initiator` or `target`")),
             };
             if is_second {
-                return Err(wrong("each initiator has one line, and so has the target"));
+                return Err(wrong(
+                    "duplicate entry: each initiator and the target may have only one line",
+                ));
             }
         }
         let shared = |(_, own): &(String, Secret)| all.initiators.values().any(|one| one == own);
         if all.initiators.is_empty() {
-            let what = "there is no initiator, so that nobody could log in";
+            let what = "no initiator is listed, so no login could succeed";
             return Err(BadCredentials { line: lines, what });
         }
         if all.target.as_ref().is_some_and(shared) {
             // Whoever asks could hand the answer on as its own.
-            let what = "the target's secret has to be another than an initiator's";
+            let what = "the target's secret must differ from every initiator's secret";
             return Err(BadCredentials { line: lines, what });
         }
         Ok(all)
@@ -120,10 +122,10 @@ mod tests {
             ("initiator a secretsecret1\ninitiator a secretsecret2", 2, "one line"),
             ("initiator a short", 1, "too short"),
             ("initiator a b secretsecret1", 1, "NAME SECRET"),
-            ("user a secretsecret1", 1, "begins with"),
-            ("initiator a secretsecret1\ntarget t secretsecret1", 2, "another"),
+            ("user a secretsecret1", 1, "must begin with"),
+            ("initiator a secretsecret1\ntarget t secretsecret1", 2, "must differ"),
             ("target a secretsecret1\ntarget t secretsecret2", 2, "one line"),
-            ("# nothing\n", 1, "nobody"),
+            ("# nothing\n", 1, "no initiator"),
         ] {
             let error = Credentials::parse(text).unwrap_err();
             assert!(error.line == line && error.what.contains(says), "{text}: {error}");

@@ -229,11 +229,14 @@ impl Login {
         let stage = self.check(header, targets)?;
         self.partial.extend_from_slice(data);
         if self.partial.len() > TEXT_BYTES_MAX {
-            return Err(Refusal::new(Failure::Initiator, "it has too much to say"));
+            return Err(Refusal::new(Failure::Initiator, "the login text is too long"));
         }
         if header.has(flag::CONTINUE) {
             if header.has(flag::FINAL) {
-                return Err(Refusal::new(Failure::Initiator, "text that goes on and does not"));
+                return Err(Refusal::new(
+                    Failure::Initiator,
+                    "the continue and transit flags are both set",
+                ));
             }
             return Ok(Step::Respond(self.reply(header, stage, None)));
         }
@@ -244,7 +247,7 @@ impl Login {
         }
         let next = Stage::of(header.flags());
         let Some(next) = next.filter(|next| *next as u8 > stage as u8) else {
-            return Err(Refusal::new(Failure::Initiator, "a stage that does not come next"));
+            return Err(Refusal::new(Failure::Initiator, "invalid login stage transition"));
         };
         if next != Stage::Full {
             self.stage = Some(next);
@@ -271,15 +274,18 @@ impl Login {
         }
         let Some(stage) = Stage::of(header.flags() >> 2).filter(|stage| *stage != Stage::Full)
         else {
-            return Err(Refusal::new(Failure::Initiator, "a stage that does not exist"));
+            return Err(Refusal::new(Failure::Initiator, "invalid login stage"));
         };
         match self.stage {
             None => self.begin(header, targets)?,
             Some(_) if header.array(at::ISID) != self.identity.isid => {
-                return Err(Refusal::new(Failure::Initiator, "another session's name"));
+                return Err(Refusal::new(Failure::Initiator, "the ISID changed during login"));
             }
             Some(now) if now != stage => {
-                return Err(Refusal::new(Failure::OutOfPlace, "a stage that it is not in"));
+                return Err(Refusal::new(
+                    Failure::OutOfPlace,
+                    "the request is not for the current login stage",
+                ));
             }
             Some(_) => {}
         }
@@ -298,7 +304,7 @@ impl Login {
         self.stat_sn = Serial(header.u32(at::EXP_STAT_SN));
         let lowest_version = header.u8(3);
         if lowest_version > 0 {
-            return Err(Refusal::new(Failure::Version, "it knows only later versions of iSCSI"));
+            return Err(Refusal::new(Failure::Version, "it supports only later versions of iSCSI"));
         }
         if header.u16(at::TSIH) != 0 {
             let reason = "it wants to add a connection to a session, which has one";
@@ -319,7 +325,7 @@ impl Login {
         let bad = |reason: &'static str| Refusal::new(Failure::Initiator, reason);
         let pairs = pairs(text).map_err(|malformed| bad(malformed.0))?;
         if pairs.len() > PAIRS_MAX {
-            return Err(bad("it has too many keys"));
+            return Err(bad("it sent too many login keys"));
         }
         let is_first = self.identity.initiator.is_empty();
         if is_first {
@@ -339,7 +345,7 @@ impl Login {
                 if let Some((_, offered)) = pairs.iter().find(|(key, _)| *key == "AuthMethod") {
                     if !offered.split(',').any(|method| method == "None") {
                         let reason =
-                            "it wants to authenticate itself, and there are no secrets here";
+                            "it requires authentication, but no CHAP secrets are configured";
                         return Err(Refusal::new(Failure::Authentication, reason));
                     }
                     self.said.push("AuthMethod", "None");
@@ -364,18 +370,18 @@ impl Login {
         let find = |key: &str| pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         let fits = |name: &&str| !name.is_empty() && name.len() <= NAME_BYTES_MAX;
         let Some(initiator) = find("InitiatorName").filter(fits) else {
-            return Err(Refusal::new(Failure::Missing, "it does not say its name"));
+            return Err(Refusal::new(Failure::Missing, "InitiatorName is missing"));
         };
         // Names differ in more than the size of letters (§4.2.7.2).
         self.identity.initiator = initiator.to_lowercase();
         self.discovery = match find("SessionType") {
             None | Some("Normal") => false,
             Some("Discovery") => true,
-            Some(_) => return Err(Refusal::new(Failure::SessionType, "no such type of session")),
+            Some(_) => return Err(Refusal::new(Failure::SessionType, "invalid SessionType")),
         };
         self.target = find("TargetName").filter(fits).map(str::to_lowercase);
         if self.target.is_none() && !self.discovery {
-            return Err(Refusal::new(Failure::Missing, "it does not name a target"));
+            return Err(Refusal::new(Failure::Missing, "TargetName is missing"));
         }
         Ok(())
     }
@@ -389,7 +395,7 @@ impl Login {
             _ => {}
         }
         if self.seen.iter().any(|seen| seen == key) {
-            return Err(Refusal::new(Failure::Initiator, "a key that was negotiated before"));
+            return Err(Refusal::new(Failure::Initiator, "a key was negotiated twice"));
         }
         self.seen.push(key.to_owned());
         match self.parameters.propose(key, value, self.discovery) {
@@ -434,7 +440,8 @@ impl Login {
             Some(Some(portal)) => {
                 self.said = Text::default();
                 self.said.push("TargetAddress", &portal.address);
-                let reason = format!("it was sent to {}, where {name} is served", portal.address);
+                let reason =
+                    format!("it was redirected to {}, where {name} is served", portal.address);
                 Refusal::new(Failure::Moved, reason)
             }
         }

@@ -37,7 +37,7 @@ pub enum LoginEnd {
     #[error("the initiator closed the connection during its login")]
     Closed,
     /// The login took too long.
-    #[error("the login took too long")]
+    #[error("the login timed out")]
     TimedOut,
     /// It was told that it may not.
     #[error("initiator {initiator} is refused: {refusal}")]
@@ -48,7 +48,7 @@ pub enum LoginEnd {
         refusal: Refusal,
     },
     /// The initiator broke the protocol.
-    #[error("the initiator broke the protocol: {0}")]
+    #[error("protocol violation by the initiator: {0}")]
     Violation(&'static str),
     /// The connection failed.
     #[error("the connection failed during the login")]
@@ -245,7 +245,7 @@ fn emit(output: &mut Vec<u8>, header: &Header, data: &[u8]) {
 fn unit(input: &[u8]) -> Result<Option<(Header, std::ops::Range<usize>)>, &'static str> {
     let Some(header) = Header::parse(input) else { return Ok(None) };
     if header.data_bytes() > TEXT_BYTES_MAX {
-        return Err("a request that is too long for a login");
+        return Err("a login request is too long");
     }
     let from = BHS_BYTES + header.additional_bytes();
     let to = from + header.data_bytes();
@@ -308,7 +308,11 @@ impl Discovery {
                 self.say(plain(response::LOGOUT), &[], output);
                 return Err(LoginEnd::Discovered);
             }
-            _ => return Err(LoginEnd::Violation("a request that a discovery session has not")),
+            _ => {
+                return Err(LoginEnd::Violation(
+                    "a request that is not allowed in a discovery session",
+                ));
+            }
         }
         Ok(())
     }

@@ -73,7 +73,7 @@ impl Answer {
 
 /// A value that its key cannot have: the login fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key has a value that it cannot have")]
+#[error("a key has an invalid value")]
 pub struct BadValue;
 
 impl Parameters {

@@ -47,10 +47,10 @@ pub enum End {
     #[error("the connection was lost")]
     Lost,
     /// It logged in anew.
-    #[error("the initiator has a new session")]
+    #[error("the initiator replaced this session with a new one")]
     Replaced,
     /// It does not answer.
-    #[error("the initiator answered nothing for {} s", PING_EVERY.as_secs())]
+    #[error("the initiator has not responded for {} s", PING_EVERY.as_secs())]
     Silent,
     /// The server is stopping.
     #[error("the server is stopping")]
@@ -59,7 +59,7 @@ pub enum End {
     #[error(transparent)]
     Closed(#[from] Closed),
     /// The initiator broke the protocol in a way that ends a session.
-    #[error("the initiator broke the protocol: {0}")]
+    #[error("protocol violation by the initiator: {0}")]
     Violation(&'static str),
 }
 
@@ -400,10 +400,10 @@ impl Session {
                 break;
             }
             let header = self.receiving.header(&mut self.inbox);
-            let header = header.map_err(|_| End::Violation("a header with a wrong digest"))?;
+            let header = header.map_err(|_| End::Violation("header digest mismatch"))?;
             let Some(header) = header else { break };
             if header.data_bytes() > super::parameters::RECEIVE_BYTES_MAX as usize {
-                return Err(End::Violation("more data than a unit may have"));
+                return Err(End::Violation("a PDU's data segment exceeds the maximum length"));
             }
             let place = self.place(&header);
             self.receiving.begin(header, place);
@@ -454,7 +454,7 @@ impl Session {
             return Ok(());
         }
         if !is_intact {
-            return Err(End::Violation("a request whose data has a wrong digest"));
+            return Err(End::Violation("data digest mismatch"));
         }
         let data = match place {
             Place::Task(tag, filling) => {

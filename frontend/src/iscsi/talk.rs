@@ -37,7 +37,7 @@ impl Talk {
         }
         self.heard.extend_from_slice(data);
         if self.heard.len() > TEXT_BYTES_MAX {
-            return Err(Malformed("more text than a request can have"));
+            return Err(Malformed("the text request is too long"));
         }
         if !header.has(flag::CONTINUE) {
             let heard = std::mem::take(&mut self.heard);

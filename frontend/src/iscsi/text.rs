@@ -18,10 +18,11 @@ pub fn pairs(text: &[u8]) -> Result<Vec<(&str, &str)>, Malformed> {
     let parts = text.split(|byte| *byte == 0).filter(|part| !part.is_empty());
     parts
         .map(|part| {
-            let part = std::str::from_utf8(part).map_err(|_| Malformed("text that is no UTF-8"))?;
-            let (key, value) = part.split_once('=').ok_or(Malformed("text without a value"))?;
+            let part =
+                std::str::from_utf8(part).map_err(|_| Malformed("text that is not valid UTF-8"))?;
+            let (key, value) = part.split_once('=').ok_or(Malformed("a key without a value"))?;
             if key.is_empty() || key.len() > KEY_BYTES_MAX {
-                return Err(Malformed("a key without a name, or with too long a one"));
+                return Err(Malformed("a key name is empty or too long"));
             }
             Ok((key, value))
         })

@@ -7,7 +7,7 @@ use holdfast_block::BlockError;
 /// comparison failed goes along.
 pub(super) fn explain(error: BlockError) -> (Errno, &'static str) {
     match error {
-        BlockError::Invalid => (Errno::Inval, "the request is misaligned or leaves the volume"),
+        BlockError::Invalid => (Errno::Inval, "the request is misaligned or out of range"),
         BlockError::ReadOnly => (Errno::Perm, "the volume is read-only"),
         BlockError::NoSpace => (Errno::NoSpc, "the disks that hold this volume are full"),
         BlockError::Io => (Errno::Io, "the data could not be read or written"),
@@ -15,10 +15,8 @@ pub(super) fn explain(error: BlockError) -> (Errno, &'static str) {
         BlockError::Stopped => (Errno::Shutdown, "the volume is no longer served here"),
         // ENOTSUP is reserved for fast zeroes, which are judged before.
         BlockError::Unsupported => (Errno::Inval, "not supported"),
-        BlockError::Miscompare { .. } => {
-            (Errno::IlSeq, "the data is not what it was compared with")
-        }
-        BlockError::Uncertain => (Errno::Io, "the request may have been carried out"),
+        BlockError::Miscompare { .. } => (Errno::IlSeq, "miscompare: the data does not match"),
+        BlockError::Uncertain => (Errno::Io, "the request may have been executed"),
         BlockError::Superseded => (Errno::Stale, refusal(Errno::Stale)),
     }
 }
@@ -29,7 +27,7 @@ pub(super) fn refusal(error: Errno) -> &'static str {
         Errno::Perm => "the export is read-only",
         Errno::NoSpc => "the request goes beyond the end of the export",
         Errno::Overflow => "the request is longer than the advertised maximum",
-        Errno::NotSup => "zeroes that keep their space are no faster than a write",
+        Errno::NotSup => "fast zeroing without a hole is not supported",
         Errno::Inval => "unknown command or flag, misaligned, too long, or out of range",
         Errno::Io | Errno::IlSeq => "input/output error",
         Errno::Shutdown => "the server is stopping",

@@ -139,7 +139,7 @@ impl Greeting {
                 continue;
             }
             let Some(option) = self.asked.front().copied() else {
-                return Err("the handshake goes on behind its end".to_owned());
+                return Err("the server sent unexpected data after the handshake".to_owned());
             };
             if self.input.len() < HEADER_BYTES {
                 return Ok(None);
@@ -170,7 +170,7 @@ impl Greeting {
     fn greet(&mut self) -> Result<(), String> {
         let words = (u64_at(&self.input, 0), u64_at(&self.input, 8), u16_at(&self.input, 16));
         if words != (INIT_MAGIC, OPTION_MAGIC, FLAGS) {
-            return Err(format!("the server greets with {words:x?}"));
+            return Err(format!("unexpected greeting from the server: {words:x?}"));
         }
         self.input.drain(..GREETING_BYTES);
         self.greeted = true;
@@ -211,7 +211,10 @@ impl Greeting {
     fn agree(&mut self) -> Result<Agreed, String> {
         let Said { size: Some(size_bytes), flags, sizes: Some(sizes), allocation } = self.said
         else {
-            return Err(format!("the export is said to be {:?}", self.said));
+            return Err(format!(
+                "the server's export information is incomplete or invalid: {:?}",
+                self.said
+            ));
         };
         let (least, preferred, most) = sizes;
         let fits = least.is_power_of_two()
@@ -220,7 +223,10 @@ impl Greeting {
             && preferred <= most
             && size_bytes.is_multiple_of(u64::from(least));
         if !fits || (self.mode == Mode::Simple && allocation) {
-            return Err(format!("the export is said to be {:?}", self.said));
+            return Err(format!(
+                "the server's export information is incomplete or invalid: {:?}",
+                self.said
+            ));
         }
         Ok(Agreed {
             size_bytes,

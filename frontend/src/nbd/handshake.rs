@@ -39,13 +39,13 @@ pub enum HandshakeEnd {
     #[error("the client closed the connection during the handshake")]
     Closed,
     /// [`Limits::handshake_timeout`](super::Limits) passed.
-    #[error("the handshake took too long")]
+    #[error("the handshake timed out")]
     TimedOut,
     /// `NBD_OPT_EXPORT_NAME` with a name that is not served; the option has no error reply.
     #[error("the client asked for the export {0:?}, which is not served here")]
     UnknownExport(String),
     /// `NBD_OPT_EXPORT_NAME` for what the client may not have; the option has no error reply.
-    #[error("the client could not be told why it is refused: {0}")]
+    #[error("the client was refused, and its option has no error reply: {0}")]
     Refused(String),
     /// The client had to begin with TLS, and asked for something else.
     #[error("the client did not use TLS, which is required")]
@@ -54,7 +54,7 @@ pub enum HandshakeEnd {
     #[error("the TLS handshake failed: {0}")]
     Tls(io::Error),
     /// The client broke the protocol.
-    #[error("the client broke the protocol: {0}")]
+    #[error("protocol violation by the client: {0}")]
     Violation(&'static str),
     /// The connection failed.
     #[error("the connection failed during the handshake")]

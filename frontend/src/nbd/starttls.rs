@@ -41,7 +41,7 @@ impl Tls {
             // Anybody on the way may have put them there, to be taken for the client's words.
             (_, option::STARTTLS) if has_more => {
                 return Some(Step::End(HandshakeEnd::Violation(
-                    "bytes in the clear behind NBD_OPT_STARTTLS",
+                    "plaintext data after NBD_OPT_STARTTLS",
                 )));
             }
             (_, option::STARTTLS) => {

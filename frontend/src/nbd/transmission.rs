@@ -72,7 +72,7 @@ pub enum End {
     #[error("the client has to identify itself on a new connection")]
     Unidentified,
     /// The client committed a protocol violation for which NBD has no error reply.
-    #[error("the client broke the protocol: {0}")]
+    #[error("protocol violation by the client: {0}")]
     Violation(&'static str),
 }
 

@@ -55,7 +55,7 @@ pub(super) enum What {
 pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Chunk, usize)>, Broken> {
     let Some((header, rest)) = bytes.split_at_checked(HEADER_BYTES) else { return Ok(None) };
     if u32::from_be_bytes(field(header, 0)) != EXTENDED_REPLY_MAGIC {
-        return Err(Broken("what it sent is no reply"));
+        return Err(Broken("the server sent a malformed reply"));
     }
     let flags = u16::from_be_bytes(field(header, 4));
     let kind = u16::from_be_bytes(field(header, 6));
@@ -63,14 +63,14 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Chunk, usize)>, Broken> {
     // Data is not a part of what is parsed here.
     let body_bytes = if kind == chunk::OFFSET_DATA { 8 } else { len };
     if body_bytes > BODY_BYTES_MAX || len < body_bytes {
-        return Err(Broken("it sent a reply of an impossible length"));
+        return Err(Broken("the server sent a reply with an invalid length"));
     }
     let Some((body, _)) = rest.split_at_checked(body_bytes as usize) else { return Ok(None) };
     let what = match kind {
         chunk::NONE if len == 0 => What::Done,
         chunk::OFFSET_DATA => {
             let data = u32::try_from(len - 8).ok().filter(|len| *len > 0);
-            let len = data.ok_or(Broken("it sent data of an impossible length"))?;
+            let len = data.ok_or(Broken("the server sent data with an invalid length"))?;
             What::Data { at: u64::from_be_bytes(field(body, 0)), len }
         }
         chunk::OFFSET_HOLE if len == 12 => What::Hole {
@@ -84,7 +84,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Chunk, usize)>, Broken> {
         chunk::ERROR_OFFSET if len >= 14 && u32::from_be_bytes(field(body, 0)) == DIFFERS => {
             What::Differs { at: u64::from_be_bytes(field(body, body.len() - 8)) }
         }
-        _ => return Err(Broken("it sent a reply of a kind that was not asked for")),
+        _ => return Err(Broken("the server sent an unexpected reply type")),
     };
     let cookie = u64::from_be_bytes(field(header, 8));
     let last = flags & chunk::FLAG_DONE != 0;
@@ -111,7 +111,7 @@ fn failure(errno: u32) -> Result<BlockError, Broken> {
         INVAL => Ok(BlockError::Invalid),
         NO_SPC => Ok(BlockError::NoSpace),
         // It was not carried out; whoever serves next does.
-        SHUTDOWN => Err(Broken("it serves the volume no longer")),
+        SHUTDOWN => Err(Broken("the server no longer serves the volume")),
         _ => Ok(BlockError::Io),
     }
 }

@@ -343,7 +343,7 @@ impl Core {
             let asked = |flight: &&Option<Flight>| flight.as_ref().is_some_and(|held| held.sent);
             let slot = usize::try_from(chunk.cookie).unwrap_or(usize::MAX);
             if self.flights.get(slot).filter(asked).is_none() {
-                return Err(Broken("it answered what nobody asked"));
+                return Err(Broken("the server answered a request that was not sent"));
             }
             match chunk.what {
                 // An engine of version 0.2 does not know the command. This node still fences.
@@ -354,11 +354,10 @@ impl Core {
                     continue;
                 }
                 What::Differs { at } => {
-                    let at = self
-                        .flight(slot)
-                        .job
-                        .place_of(at)
-                        .ok_or(Broken("it compared what nobody named"))?;
+                    let at =
+                        self.flight(slot).job.place_of(at).ok_or(Broken(
+                            "the server reported a miscompare outside the request",
+                        ))?;
                     self.answer(slot, Err(BlockError::Miscompare { at }));
                     continue;
                 }
@@ -390,10 +389,10 @@ impl Core {
     fn expect(&mut self, slot: Slot, at: u64, len: u32) -> Result<(), Broken> {
         let flight = self.flight(slot);
         let Job::Read { offset, len: wanted } = flight.job else {
-            return Err(Broken("it sent data that nobody asked for"));
+            return Err(Broken("the server sent data that was not requested"));
         };
         if at != offset + u64::from(flight.data_bytes) || len > wanted - flight.data_bytes {
-            return Err(Broken("it sent other data than was asked for"));
+            return Err(Broken("the server sent data that does not match the request"));
         }
         flight.data_bytes += len;
         Ok(())
@@ -410,7 +409,7 @@ impl Core {
                 Reply::Status(std::mem::take(&mut flight.extents))
             }
             Job::Read { .. } | Job::Status { .. } => {
-                return Err(Broken("it answered less than was asked for"));
+                return Err(Broken("the server's reply is incomplete"));
             }
             Job::Write { .. }
             | Job::Identify(_)

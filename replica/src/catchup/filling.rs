@@ -38,7 +38,7 @@ impl Puller {
                 self.employ(now_ms);
             }
             Ok(last) => {
-                let cause = format!("the log ends at {last} and not at {}", self.last);
+                let cause = format!("the log ends at {last}, expected {}", self.last);
                 self.fail_source(&cause, now_ms);
             }
             // Another call took this one's place; there will be another time.

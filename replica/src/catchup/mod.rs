@@ -238,7 +238,7 @@ impl Puller {
     pub(crate) fn start(&mut self, now_ms: u64) {
         self.progress.began_ms = Some(now_ms);
         if self.job.catch_up.sources.is_empty() {
-            return self.end(Err(CatchUpError::NoSource("none is complete".to_owned())));
+            return self.end(Err(CatchUpError::NoSource("no replica is complete".to_owned())));
         }
         self.connect(now_ms);
     }
@@ -277,7 +277,7 @@ impl Puller {
             return;
         }
         if !std::mem::take(&mut self.asked) {
-            return self.fail_source("it answered what was not asked", now_ms);
+            return self.fail_source("the reply does not match any request", now_ms);
         }
         self.deadline_ms = None;
         match (self.state, answer) {
@@ -289,7 +289,7 @@ impl Puller {
             (State::Recording, Answer::Records { records, prev_epoch, commit }) => {
                 self.take_records(records, prev_epoch, commit, now_ms);
             }
-            _ => self.fail_source("it answered another question", now_ms),
+            _ => self.fail_source("the reply is for a different request", now_ms),
         }
     }
 
@@ -303,7 +303,7 @@ impl Puller {
             State::Pausing => self.connect(now_ms),
             // Its engine has to say what is committed, which it does when it calls again.
             State::Settling | State::Draining => {
-                let cause = "the replica's own log is not committed to its end".to_owned();
+                let cause = "the end of the replica's own log is not committed yet".to_owned();
                 self.end(Err(CatchUpError::NoSource(cause)));
             }
             State::Connecting => self.fail_source("it could not be reached in time", now_ms),
@@ -345,7 +345,9 @@ impl Puller {
             return self.ask_records(now_ms);
         }
         if self.passes == PASSES_MAX {
-            let cause = format!("after {PASSES_MAX} passes the volume is written to as before");
+            let cause = format!(
+                "catch-up did not converge after {PASSES_MAX} passes because the volume is still being written"
+            );
             return self.end(Err(CatchUpError::NoSource(cause)));
         }
         self.passes += 1;

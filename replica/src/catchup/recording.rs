@@ -34,7 +34,7 @@ impl Puller {
             }
             self.empty_answers += 1;
             if self.empty_answers > EMPTY_ANSWERS_MAX {
-                return self.fail_source("it has more records, and shows none", now_ms);
+                return self.fail_source("it reports more records but returns none", now_ms);
             }
             // There are some, but the log begins above them by now.
             return self.open(now_ms);

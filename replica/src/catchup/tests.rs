@@ -334,7 +334,7 @@ fn time_runs_out_for_connections_and_answers_but_not_for_the_shelf() {
     }
     let mut settling = at(State::Settling);
     settling.tick(SETTLE_MS + 9);
-    assert!(wants(&mut settling)[1].starts_with("failed: no source"));
+    assert!(wants(&mut settling)[1].starts_with("failed: no usable catch-up source"));
     for state in [State::Jumping, State::Finishing] {
         let mut puller = at(state);
         puller.tick(u64::MAX);
@@ -384,7 +384,7 @@ fn what_was_gained_counts_and_rounds_without_gain_end_it() {
     }
     let _ = wants(&mut puller);
     puller.source_down(puller.lane, "gone", 0);
-    assert_eq!(wants(&mut puller), ["failed: no source: gone"]);
+    assert_eq!(wants(&mut puller), ["failed: no usable catch-up source: gone"]);
     let mut puller = at(State::Recording);
     for _ in 0..2 * ROUNDS_MAX {
         puller.source_down(puller.lane, "gone", 0);
@@ -410,7 +410,7 @@ fn passes_have_an_end() {
     puller.answer(puller.lane, opened(10_000), 8);
     let end = wants(&mut puller);
     assert!(
-        matches!(end.as_slice(), [hangup, end] if hangup == "hang up" && end.starts_with("failed: no source: after 32")),
+        matches!(end.as_slice(), [hangup, end] if hangup == "hang up" && end.starts_with("failed: no usable catch-up source: catch-up did not converge after 32")),
         "{end:?}"
     );
 }
@@ -442,8 +442,8 @@ fn a_source_that_goes_while_the_log_is_applied_does_not_make_that_last_for_ever(
     puller.tick(SETTLE_MS + 1);
     assert!(wants(&mut puller).is_empty());
     puller.tick(SETTLE_MS + 2);
-    let cause = "the replica's own log is not committed to its end";
-    assert_eq!(wants(&mut puller), [format!("failed: no source: {cause}")]);
+    let cause = "the end of the replica's own log is not committed yet";
+    assert_eq!(wants(&mut puller), [format!("failed: no usable catch-up source: {cause}")]);
 }
 
 #[test]

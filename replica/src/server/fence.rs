@@ -19,11 +19,21 @@ impl Server {
         let Some(stream) = self.stream(conn) else { return };
         let (volume, replica, from) = (stream.volume, stream.replica, stream.from);
         if fence.volume != volume || fence.node != from {
-            return self.violation(conn, "a fence for another replica or node", shelf, now_ms);
+            return self.violation(
+                conn,
+                "a fence request for another replica or node",
+                shelf,
+                now_ms,
+            );
         }
         let before = (stream.epoch, stream.session);
         if !stream.is(Phase::Greeted) && (fence.epoch, session) <= before {
-            return self.violation(conn, "a fence that is not newer than the last", shelf, now_ms);
+            return self.violation(
+                conn,
+                "a fence request that is not newer than the previous one",
+                shelf,
+                now_ms,
+            );
         }
         let report = shelf.volume_report(volume).filter(|report| report.replica == replica);
         let Some(report) = report else {
@@ -40,7 +50,12 @@ impl Server {
                 return self.send(conn, FromReplica::Promised(Err(refusal)));
             }
             if !self.replace_owner(Some(conn), fence.epoch, session, volume, shelf, now_ms) {
-                return self.violation(conn, "an older stream than the one in use", shelf, now_ms);
+                return self.violation(
+                    conn,
+                    "a fence request on a stream that is older than the active one",
+                    shelf,
+                    now_ms,
+                );
             }
             self.promise(volume, fence.epoch, from, shelf, now_ms);
             if report.promised < fence.epoch {
@@ -164,7 +179,7 @@ impl Server {
             let refused = FromReplica::Refused(old.session, Refusal::Fenced { promised: epoch });
             self.send(owner, refused);
         }
-        self.close_with(owner, "a newer stream has taken its place", shelf, now_ms);
+        self.close_with(owner, "a newer stream has replaced this one", shelf, now_ms);
         true
     }
 

@@ -41,13 +41,23 @@ impl Server {
             // What was on its way when the engine asked for a new promise.
             ToReplica::Commit(_) | ToReplica::Unreserve { .. } if !promised => {}
             _ if !promised => {
-                self.violation(conn, "something before it had its promise", shelf, now_ms);
+                self.violation(
+                    conn,
+                    "a request before the replica had promised its epoch",
+                    shelf,
+                    now_ms,
+                );
             }
             ToReplica::Append(append) => self.append(conn, append, shelf, now_ms),
             ToReplica::Commit(lsn) => shelf.advance_commit(volume, lsn),
             ToReplica::Truncate(truncate) => {
                 if truncate.volume != volume || truncate.epoch != epoch {
-                    return self.violation(conn, "a truncation of another log", shelf, now_ms);
+                    return self.violation(
+                        conn,
+                        "a truncate request for another volume or epoch",
+                        shelf,
+                        now_ms,
+                    );
                 }
                 // What comes in place of what goes has not come yet.
                 stream.received = stream.received.min(truncate.last);
@@ -59,7 +69,12 @@ impl Server {
                 let only_stamps = matches!(message, ToReplica::Stamps { .. });
                 let most = if only_stamps { STAMPS_MAX as u64 } else { ASK_BLOCKS_MAX };
                 if of != epoch || !is_askable(range, most) {
-                    return self.violation(conn, "a read that no engine sends", shelf, now_ms);
+                    return self.violation(
+                        conn,
+                        "a read request with an invalid epoch or range",
+                        shelf,
+                        now_ms,
+                    );
                 }
                 if !stream.has(range, || size_of(shelf, volume)) {
                     let result = Err(ReadFailure::Refused(Refusal::Behind { wanted: at }));
@@ -74,7 +89,12 @@ impl Server {
             }
             ToReplica::Status { tag, epoch: of, at, range } => {
                 if of != epoch || !is_askable(range, STATUS_BLOCKS_MAX) {
-                    return self.violation(conn, "a question that no engine asks", shelf, now_ms);
+                    return self.violation(
+                        conn,
+                        "a block status request with an invalid epoch or range",
+                        shelf,
+                        now_ms,
+                    );
                 }
                 if !stream.has(range, || size_of(shelf, volume)) {
                     let result = Err(ReadFailure::Refused(Refusal::Behind { wanted: at }));
@@ -87,7 +107,12 @@ impl Server {
             }
             ToReplica::Reserve { tag, range } => {
                 if !is_askable(range, ASK_BLOCKS_MAX) {
-                    return self.violation(conn, "a call for space for nothing", shelf, now_ms);
+                    return self.violation(
+                        conn,
+                        "a space reservation with an invalid range",
+                        shelf,
+                        now_ms,
+                    );
                 }
                 if !stream.has(range, || size_of(shelf, volume)) {
                     return self.send(conn, FromReplica::Reserved { tag, granted: false });
@@ -102,14 +127,24 @@ impl Server {
                 if !is_askable(range, ASK_BLOCKS_MAX)
                     || !stream.has(range, || size_of(shelf, volume))
                 {
-                    return self.violation(conn, "space back that it never had", shelf, now_ms);
+                    return self.violation(
+                        conn,
+                        "a space release with an invalid range",
+                        shelf,
+                        now_ms,
+                    );
                 }
                 let call = stream.asked.get(&Asked::Reserve(tag)).copied().flatten();
                 shelf.unreserve(call.unwrap_or(ANSWERED), volume, range);
             }
             ToReplica::CatchUp(catch_up) => {
                 if (catch_up.epoch, catch_up.session) != (epoch, session) {
-                    return self.violation(conn, "a catch-up of another stream", shelf, now_ms);
+                    return self.violation(
+                        conn,
+                        "a catch-up request for another stream",
+                        shelf,
+                        now_ms,
+                    );
                 }
                 let generation = stream.generation;
                 self.start_pull(Some(conn), volume, generation, catch_up, shelf, now_ms);
@@ -123,7 +158,7 @@ impl Server {
             || append.epoch != stream.epoch
             || append.session != stream.session
         {
-            return self.violation(conn, "records of another stream", shelf, now_ms);
+            return self.violation(conn, "records for another stream", shelf, now_ms);
         }
         stream.generation = append.generation;
         let mut spent = Credits::NONE;
@@ -144,11 +179,11 @@ impl Server {
     fn ask(&mut self, conn: ConnId, asked: Asked, shelf: &mut Shelf, now_ms: u64) -> bool {
         let Some(stream) = self.stream(conn) else { return false };
         if stream.asked.len() >= ASKED_MAX {
-            self.violation(conn, "more questions than an engine has", shelf, now_ms);
+            self.violation(conn, "too many outstanding requests", shelf, now_ms);
             return false;
         }
         if stream.asked.insert(asked, None).is_some() {
-            self.violation(conn, "a question under the number of an open one", shelf, now_ms);
+            self.violation(conn, "a request with the tag of an outstanding request", shelf, now_ms);
             return false;
         }
         true

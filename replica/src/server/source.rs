@@ -37,7 +37,7 @@ impl Server {
         let older = self.conns.iter().find(|(_, conn)| same(conn)).map(|(id, _)| *id);
         if let Some(older) = older {
             self.conns.remove(&older);
-            self.out.push(Output::Close(older, "a newer connection has taken its place".into()));
+            self.out.push(Output::Close(older, "a newer connection has replaced this one".into()));
         }
     }
 
@@ -53,7 +53,12 @@ impl Server {
         let volume = source.volume;
         assert_eq!(source.disk, shelf.disk_id(), "the connection is of another disk");
         if std::mem::replace(&mut source.asked, true) {
-            return self.violation(conn, "a question before the last was answered", shelf, now_ms);
+            return self.violation(
+                conn,
+                "a catch-up request before the previous one was answered",
+                shelf,
+                now_ms,
+            );
         }
         let blocks = shelf.volume_report(volume).map_or(0, |report| report.blocks);
         let makes_sense = match question {
@@ -64,7 +69,12 @@ impl Server {
             Question::Records { from } => from > Lsn::ZERO && from <= LSN_MAX,
         };
         if !makes_sense {
-            return self.violation(conn, "a question about no log or slot", shelf, now_ms);
+            return self.violation(
+                conn,
+                "a catch-up request with an invalid LSN or slot",
+                shelf,
+                now_ms,
+            );
         }
         let tag = self.calls.add(Call::Question { conn });
         match question {

@@ -217,7 +217,7 @@ pub enum ReadError {
         block: u64,
     },
     /// The version at the requested LSN has been overwritten by later records.
-    #[error("the replica has applied all up to LSN {applied}, which is above what was asked for")]
+    #[error("the replica has already applied LSN {applied}, which is beyond the requested LSN")]
     Overwritten {
         /// The highest LSN that is applied or being applied.
         applied: Lsn,
@@ -304,7 +304,7 @@ pub enum ShelfError {
     NoVolume(VolumeId),
     /// The replica cannot be reset until the current engine has fenced it.
     #[error(
-        "no engine of epoch {epoch} has asked the replica of volume {volume} since its disk was opened"
+        "no engine of epoch {epoch} has fenced the replica of volume {volume} since its disk was opened"
     )]
     Unheard {
         /// The volume.

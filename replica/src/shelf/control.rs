@@ -377,7 +377,7 @@ fn promise(replicas: &Replicas, at: VolIx, epoch: Epoch) -> Result<Promise, Refu
 }
 
 pub(super) fn damaged_log() -> ShelfError {
-    ShelfError::Damaged("its log is damaged and takes no entries".to_owned())
+    ShelfError::Damaged("its log is damaged and accepts no entries".to_owned())
 }
 
 /// The state of a replica that has never been written.

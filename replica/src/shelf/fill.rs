@@ -129,7 +129,7 @@ impl Filler<'_> {
             {
                 Some(fault) => Err(FillError::Malformed(fault)),
                 None if slots.len() > FILL_SLOTS_MAX => {
-                    Err(FillError::Malformed("more slots than an answer holds"))
+                    Err(FillError::Malformed("more slots than fit in one reply"))
                 }
                 None if self.fills.tasks.len() >= FILLS_MAX => Err(Refusal::Full.into()),
                 None => Ok(at),
@@ -167,7 +167,7 @@ impl Filler<'_> {
         }
         // What is fetched next would be newer than what the log is about to begin with.
         if self.jumps.is_jumping(at) {
-            return Err(FillError::Malformed("fetching goes on after its end"));
+            return Err(FillError::Malformed("more slots after the end of the transfer"));
         }
         Ok(at)
     }
@@ -414,12 +414,15 @@ fn fault_of(copy: &SlotCopy, applied: Lsn, encrypted: bool) -> Option<&'static s
     let whole = copy.data.iter().all(|data| data.len().is_multiple_of(BLOCK_BYTES));
     let SlotCopy { slot, lsn, crcs, .. } = copy;
     let faults = [
-        (slot.get() >= MAP_SLOTS_MAX, "a slot beyond any volume"),
-        (applied > LSN_MAX, "more records than there can be"),
+        (slot.get() >= MAP_SLOTS_MAX, "a slot number beyond the maximum volume size"),
+        (applied > LSN_MAX, "an applied LSN beyond the maximum"),
         (*lsn == Lsn::ZERO || *lsn > applied, "a slot that is newer than its source"),
-        (crcs.len() != blocks, "not one checksum a block"),
-        (!crcs.suit(encrypted), "stamps that do not suit the volume"),
-        (bytes != blocks * BLOCK_BYTES || !whole, "not the data of the blocks present"),
+        (crcs.len() != blocks, "the number of checksums differs from the number of blocks"),
+        (!crcs.suit(encrypted), "block authentication metadata that does not match the volume"),
+        (
+            bytes != blocks * BLOCK_BYTES || !whole,
+            "the data does not match the blocks marked present",
+        ),
     ];
     faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
 }

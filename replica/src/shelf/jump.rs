@@ -126,7 +126,7 @@ impl Filler<'_> {
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
         let log = &volume.log;
         if self.fills.is_filling(at) {
-            return Err(FillError::Malformed("the end before all slots are here"));
+            return Err(FillError::Malformed("the transfer ended before all slots were received"));
         }
         if log.last() != log.applied() {
             return Err(log.mismatch().into());
@@ -159,11 +159,11 @@ fn fault_of(opened: &Opened, log: &VolumeLog) -> Option<&'static str> {
         there.is_none_or(|there| log.applied() == Lsn::ZERO || there == log.applied_epoch());
     let faults = [
         (!ascending || !ends || !begins, "an epoch history out of order"),
-        (*applied_epoch == Epoch::ZERO, "records of no epoch"),
-        (!matches, "its history is another than ours"),
-        (*blocks < log.blocks(), "its volume is smaller than ours"),
-        (*blocks > BLOCKS_MAX, "its volume is larger than any"),
-        (*applied > LSN_MAX, "more records than there can be"),
+        (*applied_epoch == Epoch::ZERO, "records without an epoch"),
+        (!matches, "its epoch history differs from this replica's"),
+        (*blocks < log.blocks(), "its volume is smaller than this replica's"),
+        (*blocks > BLOCKS_MAX, "its volume exceeds the maximum size"),
+        (*applied > LSN_MAX, "an applied LSN beyond the maximum"),
     ];
     faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
 }

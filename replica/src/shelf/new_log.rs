@@ -206,10 +206,10 @@ impl NewLog {
         match (result, &mut self.target) {
             // The old log's space; its length stays.
             (Err(error), _) if is(Step::GiveBack) => {
-                tracing::debug!(%error, "the space of a log that is not used stays taken");
+                tracing::debug!(%error, "cannot release the space of an unused log");
             }
             (Err(error), new) if error.kind == DiskErrorKind::NoSpace => {
-                tracing::warn!(%error, "no room for a log of the size that was asked for");
+                tracing::warn!(%error, "not enough free space for a log of the requested size");
                 if let Some(Target { ring, .. }) = new.take() {
                     self.give_back_ring(&ring, out);
                 }
@@ -269,7 +269,7 @@ impl NewLog {
         journal.move_to(ring, start, flushes);
         self.give_back_ring(&old, out);
         let mib = ring.config.ring_bytes() >> 20;
-        tracing::info!(%disk, mib, "the write-ahead log has its new size");
+        tracing::info!(%disk, mib, "the write-ahead log was resized");
     }
 
     fn give_back_ring(&mut self, ring: &Ring, out: &mut Out) {

@@ -41,7 +41,7 @@ pub enum FillError {
     #[error("the disk is full")]
     Full,
     /// The source's reply is invalid.
-    #[error("the source's answer makes no sense: {0}")]
+    #[error("invalid reply from the catch-up source: {0}")]
     Malformed(&'static str),
     /// A page of the replica's own map cannot be read.
     #[error("the replica's map cannot be read: {0}")]

@@ -76,7 +76,8 @@ impl Controller<'_> {
                 None => Err(ShelfError::NoVolume(id)),
                 Some(volume) if !volume.suspect => Ok(()),
                 Some(volume) if volume.map_lost => Err(ShelfError::Damaged(
-                    "a part of the replica's map is lost: it is to be deleted".to_owned(),
+                    "a part of the replica's map is lost, so the replica must be deleted"
+                        .to_owned(),
                 )),
                 Some(volume) if epoch == Epoch::ZERO || volume.heard < epoch => {
                     Err(ShelfError::Unheard { volume: id, epoch })

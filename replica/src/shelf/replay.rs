@@ -102,7 +102,9 @@ impl<'a> Replay<'a> {
                         let is_stamped = !meta.stamps.is_empty();
                         let op = log_op(op, entry, &meta.stamps)?;
                         if op.stores_data() && is_stamped != replica.state.encrypted {
-                            return Err(format!("record {lsn} is not encrypted as its volume is"));
+                            return Err(format!(
+                                "the encryption of record {lsn} does not match its volume"
+                            ));
                         }
                         replica.records.insert(lsn, LogRecord { epoch, op, logged });
                     }
@@ -178,7 +180,7 @@ impl<'a> Replay<'a> {
             && !suspect
         {
             return Err(ShelfError::Damaged(format!(
-                "the log has entries of replica {stranger}, which is not here"
+                "the log has entries of replica {stranger}, which is not on this disk"
             )));
         }
         let mut replicas: Vec<_> = self.replicas.into_values().collect();
@@ -199,7 +201,7 @@ impl<'a> Replay<'a> {
                 let gap = *gap;
                 if !suspect {
                     return Err(ShelfError::Damaged(format!(
-                        "the log of volume {} lacks what is before record {gap}",
+                        "the log of volume {} has a gap before record {gap}",
                         replica.state.volume
                     )));
                 }

@@ -164,7 +164,8 @@ fn plan(
         }
         return Ok(Plan { wal_base, data_base, slots, slot_capacity: slots });
     }
-    let mut available = disk.available().map_err(StoreError::io("cannot tell the free space"))?;
+    let mut available =
+        disk.available().map_err(StoreError::io("cannot determine the free space"))?;
     for name in [SUPERBLOCK_FILE, WAL_FILES[0], DATA_FILE] {
         // What is taken already, by this format or one that was interrupted, will be used.
         if let Ok(file) = disk.open(name, OpenMode::ReadOnly) {

@@ -58,8 +58,8 @@ impl Store {
         let Some(holes) = disk.holes(self.files.data) else {
             tracing::info!(
                 disk = %self.disk_id(),
-                "the space of what is discarded or deleted stays with this disk: its file system \
-                 does not say where files have holes"
+                "space freed by discards and deletions is not returned to the file system, \
+                 because it does not report holes in files"
             );
             return;
         };
@@ -124,7 +124,9 @@ impl Store {
     pub(super) fn given_back(&mut self, result: Result<OpResult, DiskError>) {
         let Some(run) = self.giving_back.running.take() else { unreachable!("nothing was given") };
         let why = match result {
-            Ok(OpResult::Ignored) => "neither file system nor device takes it".to_owned(),
+            Ok(OpResult::Ignored) => {
+                "neither the file system nor the device supports discard".to_owned()
+            }
             Ok(_) => return self.hollow.add(run),
             // Nothing is lost with it, and a device that is broken says so to the next write.
             Err(error) => error.to_string(),
@@ -133,7 +135,7 @@ impl Store {
         self.giving_back.below = 0;
         self.slots.set_run(run, Use::Free);
         if !std::mem::replace(&mut self.giving_back.said, true) {
-            tracing::warn!(disk = %self.disk_id(), "free space is not given back: {why}");
+            tracing::warn!(disk = %self.disk_id(), "cannot return free space to the underlying storage: {why}");
         }
     }
 }

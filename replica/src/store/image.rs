@@ -342,7 +342,7 @@ impl Image {
         match disk.run(allocate) {
             Ok(_) => {}
             Err(error) if error.kind == DiskErrorKind::NoSpace => {
-                tracing::warn!("the data file's newest part has no space of its own: {error}");
+                tracing::warn!("cannot preallocate the newest part of the data file: {error}");
             }
             Err(error) => return Err(error.into()),
         }

@@ -198,7 +198,7 @@ impl Store {
             Ok(()) => self.free_leaf(key, page),
             Err(why) => {
                 // Nobody can say which slots it named: they stay taken until the disk is formatted anew.
-                tracing::warn!(volume = %id, "a part of the volume's space cannot be given back: {why}");
+                tracing::warn!(volume = %id, "cannot reclaim part of the volume's space: {why}");
                 self.free_leaf(key, &[0; PAGE_BYTES]);
             }
         }

@@ -65,7 +65,7 @@ pub(super) fn look(
             return granted(fingerprint).map(Some).ok_or(StoreError::AlreadyFormatted);
         }
         (Stored::Erased(fingerprint), _) | (_, Stored::Erased(fingerprint)) => {
-            let held = "the rest of what it held when overwriting it was interrupted".to_owned();
+            let held = "data left by an interrupted overwrite".to_owned();
             let refused = StoreError::Occupied { held, fingerprint };
             return granted(fingerprint).map(Some).ok_or(refused);
         }

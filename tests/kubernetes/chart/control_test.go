@@ -119,7 +119,7 @@ func TestOneClusterFormsAndOutlivesAllItsAddressesAndItsFounder(t *testing.T) {
 	r.start(founder, "node")
 	rig.Eventually(t, "it comes back empty, and forms no second cluster", func() error {
 		log, _ := os.ReadFile(founder.Processes["node"].Log)
-		return rig.Unless(strings.Contains(string(log), "forms none"), string(log))
+		return rig.Unless(strings.Contains(string(log), "does not form a cluster itself"), string(log))
 	})
 	r.stop(founder, "node")
 	var other *rig.Machine

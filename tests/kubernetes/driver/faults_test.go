@@ -63,7 +63,7 @@ func TestCallsThatComeLateChangeNothing(t *testing.T) {
 	over, err := m.Attach(ctx, v)
 	rig.Must(t, errors.Join(err, m.Detach(ctx, v, m)))
 	m.Mount(v)
-	refused(t, m.Stage(ctx, v, over), codes.FailedPrecondition, "by attachment")
+	refused(t, m.Stage(ctx, v, over), codes.FailedPrecondition, "under attachment")
 	remove := func() error {
 		_, err := m.Controller.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: v.ID})
 		return err

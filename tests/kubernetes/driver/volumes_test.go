@@ -81,12 +81,12 @@ func TestAccessModes(t *testing.T) {
 	one, other := c.Machines[0], c.Machines[1]
 	v := c.Create("db", 64*mib, rig.Files("ext4"), nil).As(csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER)
 	rig.Must(t, put(one.Mount(v)+"/file", "text"))
-	refused(t, one.Publish(ctx, v, "second", false), codes.FailedPrecondition, "for one pod")
-	refused(t, one.Unstage(ctx, v), codes.FailedPrecondition, "still shown")
+	refused(t, one.Publish(ctx, v, "second", false), codes.FailedPrecondition, "restricted to one pod")
+	refused(t, one.Unstage(ctx, v), codes.FailedPrecondition, "still published")
 	read := v.As(csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY)
 	for _, wanted := range []*rig.Volume{v, read} {
 		_, err := other.Attach(ctx, wanted)
-		refused(t, err, codes.FailedPrecondition, "node1, which is alive")
+		refused(t, err, codes.FailedPrecondition, "node1, which is still online")
 	}
 	one.Unmount(v)
 	for _, m := range c.Machines {
@@ -161,7 +161,7 @@ func TestNothingIsFormattedThatHoldsDataOrLacksItsKey(t *testing.T) {
 	rig.Must(t, err)
 	other := *v
 	other.Capability = rig.Files("ext4")
-	refused(t, m.Stage(t.Context(), &other, attached), codes.FailedPrecondition, "no file system")
+	refused(t, m.Stage(t.Context(), &other, attached), codes.FailedPrecondition, "not a file system")
 	other.Context = map[string]string{"encryption": "luks"}
 	refused(t, m.Stage(t.Context(), &other, attached), codes.InvalidArgument, "passphrase")
 	other.Secrets = map[string]string{"passphrase": "secret"}

@@ -186,14 +186,14 @@ fn sectors_larger_than_a_block_are_refused_with_a_remedy() {
         return;
     };
     let line = refused(&on(device.path(), &data));
-    assert!(line.contains("8192 bytes") && line.contains("give another disk"), "{line}");
+    assert!(line.contains("8192 bytes") && line.contains("use another disk"), "{line}");
     // A file system on it writes no less.
     let mut make = command!("mkfs.xfs", "-q", "-b", "size=8192", device.path());
     let mount = dir.path().join("mount");
     match tools::succeed(&mut make).and_then(|_| Mounted::new(device.path(), &mount)) {
         Ok(_mounted) => {
             let line = refused(&on(&mount.join("disk"), &data));
-            assert!(line.contains("8192 bytes") && line.contains("give another disk"), "{line}");
+            assert!(line.contains("8192 bytes") && line.contains("use another disk"), "{line}");
         }
         Err(error) => println!("no file system on such a device here: {error}"),
     }

@@ -74,7 +74,7 @@ fn names_as_programs_make_them() {
     assert_eq!(create(&fixture, of_kubernetes, "1MiB").code, 0);
     let long = "a".repeat(64);
     for (name, words) in [
-        ("DB_Main.0", "db-main-0 would do"),
+        ("DB_Main.0", "try db-main-0"),
         ("-x", "unexpected argument"),
         (long.as_str(), "64 characters"),
     ] {

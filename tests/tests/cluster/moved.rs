@@ -63,7 +63,8 @@ fn a_copy_of_a_running_node_ends_and_says_why() {
         let ended = second.wait(COME_UP_MAX).unwrap();
         let said = second.log();
         assert!(!ended.success(), "{said}");
-        let names_all = ["runs already", "copy of its data directory", copy.to_str().unwrap()];
+        let names_all =
+            ["is already running", "copy of its data directory", copy.to_str().unwrap()];
         assert!(names_all.iter().all(|words| said.contains(words)), "{said}");
         // The first one goes on as if nothing had been.
         assert!(!cluster.has_ended(1).unwrap());

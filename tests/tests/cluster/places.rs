@@ -55,7 +55,11 @@ fn replicas_are_where_tags_and_zones_want_them() {
     let show = ["volume", "show", VOLUME];
     assert_eq!(replicas(&cluster.json(0, &show).unwrap()), ["node1", "node2", "node3"]);
     let refused = cluster.try_cli(0, &["volume", "place", VOLUME, "--zones", "hard"]).unwrap();
-    assert!(refused.code == 1 && refused.err.contains("there are 2 (a, b)"), "{}", refused.err);
+    assert!(
+        refused.code == 1 && refused.err.contains("the cluster has 2 (a, b)"),
+        "{}",
+        refused.err
+    );
     cluster.attach(0).unwrap();
     cluster.cli(0, &["node", "tag", "node4", "ssd"]).unwrap();
     cluster.cli(0, &["volume", "place", VOLUME, "--zones", "hard"]).unwrap();

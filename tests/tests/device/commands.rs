@@ -32,7 +32,7 @@ fn devices_are_taken_up_again_and_nothing_is_formatted_that_holds_data() {
         let mount = cluster.root().join("mount");
         let mount = ["--mount", mount.to_str().unwrap()];
         let refused = device.attach_again(0, &mount).unwrap_err().to_string();
-        assert!(refused.contains("nothing that holds data is formatted"), "{refused}");
+        assert!(refused.contains("never formats a volume that holds data"), "{refused}");
         // What it recommends does.
         tools::succeed(Command::new("blkdiscard").arg(device.path())).unwrap();
         device.attach_again(0, &mount).unwrap();
@@ -110,7 +110,7 @@ fn who_is_not_root_is_told_what_needs_it() {
     }
     match tools::run(command.args(["device", "attach", "db"])) {
         Ok(said) => {
-            assert!(said.code == 1 && said.err.contains("needs root, because"), "{said:?}");
+            assert!(said.code == 1 && said.err.contains("a block device needs root"), "{said:?}");
         }
         // Its directory is closed to others.
         Err(error) => println!("skipped: {error}"),

@@ -109,7 +109,7 @@ fn bad_tokens_are_told_why_until_they_are_too_many() {
     rig.does("token revoke gone");
     refused(rig.with_token(&gone, "status"), "was revoked");
     refused(rig.with_token(&mistyped(&used), "status"), "unknown to this cluster");
-    refused(rig.with_token(&used[..50], "status"), "is no token");
+    refused(rig.with_token(&used[..50], "status"), "is not a valid token");
     soon("its end", || rig.with_token(&brief, "status").err.contains("brief expired"));
 
     assert!((0..10).any(|_| rig.with_token(&gone, "status").err.contains("too many tries")));

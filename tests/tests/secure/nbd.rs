@@ -77,7 +77,7 @@ fn wrong_expired_revoked_and_missing_certificates_are_told_so() {
     for (certificates, cause) in [
         (&foreign, "unknown to this cluster"),
         (&revoked, "was revoked"),
-        (&missing, "no certificate was shown"),
+        (&missing, "presented no certificate"),
         (&brief, "expired"),
     ] {
         refused(run(&mut qemu(&rig, certificates, "demo", "read 0 4k")), cause);

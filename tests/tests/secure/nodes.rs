@@ -88,7 +88,7 @@ fn a_node_with_the_keys_of_another_node_or_cluster_is_refused() {
         .unwrap();
     rig.does("cluster secure");
     let other = Rig::founded(Setup { first_address: 2, ..secure(1) });
-    for (owner, cause) in [(&rig, "under the name of node"), (&other, "of another cluster")] {
+    for (owner, cause) in [(&rig, "claims to be node"), (&other, "belongs to another cluster")] {
         rig.kill(1).unwrap();
         fs::copy(owner.dir(0).join("keys"), rig.dir(1).join("keys")).unwrap();
         rig.start(1).unwrap();
@@ -122,10 +122,10 @@ fn a_token_takes_no_name_that_is_in_use_and_opens_no_other_cluster() {
     let other = Rig::founded(Setup { first_address: 3, ..secure(2) });
     fs::copy(rig.join_token(), other.join_token()).unwrap();
     other.start(1).unwrap();
-    (0..2).for_each(|node| other.logs_soon(node, "of another cluster"));
+    (0..2).for_each(|node| other.logs_soon(node, "belongs to another cluster"));
     refused(
         other.with_token(&rig.does("token create --role admin"), "status"),
-        "of another cluster",
+        "belongs to another cluster",
     );
 }
 

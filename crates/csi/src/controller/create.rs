@@ -31,8 +31,11 @@ pub(super) struct Size {
 impl Size {
     pub(super) fn of(range: Option<&proto::CapacityRange>) -> Result<Self, Status> {
         let bytes = |bytes: i64| {
-            u64::try_from(bytes)
-                .map_err(|_| Status::invalid_argument(format!("a size is {bytes} bytes")))
+            u64::try_from(bytes).map_err(|_| {
+                Status::invalid_argument(format!(
+                    "invalid size of {bytes} bytes: a size must not be negative"
+                ))
+            })
         };
         let (least, most) = match range {
             Some(range) => (bytes(range.required_bytes)?, bytes(range.limit_bytes)?),
@@ -45,7 +48,7 @@ impl Size {
         };
         let size = Self { least, most };
         if least == 0 {
-            return Err(Status::out_of_range(format!("a volume has {UNIT} bytes or more")));
+            return Err(Status::out_of_range(format!("the minimum volume size is {UNIT} bytes")));
         }
         size.check(least).map(|()| size)
     }
@@ -54,7 +57,7 @@ impl Size {
     pub(super) fn check(self, bytes: u64) -> Result<(), Status> {
         match self.most {
             Some(most) if bytes > most => Err(Status::out_of_range(format!(
-                "{bytes} bytes are more than the limit of {most}"
+                "the size of {bytes} bytes exceeds the limit of {most}"
             ))),
             _ => Ok(()),
         }
@@ -76,7 +79,7 @@ impl Asked {
         let usages = Usage::of_all(&request.volume_capabilities)?;
         if request.volume_content_source.is_some() {
             return Err(Status::invalid_argument(
-                "volumes are made empty: there are no snapshots or clones yet",
+                "a volume content source is not supported: snapshots and clones are not implemented",
             ));
         }
         let mut size = Size::of(request.capacity_range.as_ref())?;
@@ -114,7 +117,7 @@ impl Controllers {
                 let differs = other_size.then_some("size").or(asked.parameters.differs(&there));
                 if let Some(what) = differs {
                     return Err(Status::already_exists(format!(
-                        "volume {name} is there with another {what}"
+                        "volume {name} already exists with a different {what}"
                     )));
                 }
                 there

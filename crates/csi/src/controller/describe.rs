@@ -55,14 +55,16 @@ impl Page {
             ("", _) => None,
             (_, Some(name)) => Some(name.to_owned()),
             _ => {
-                return Err(Status::aborted(format!("no list goes on with {token:?}; begin anew")));
+                return Err(Status::aborted(format!(
+                    "invalid starting token {token:?}; restart the listing"
+                )));
             }
         };
         let most = match usize::try_from(max_entries) {
             Ok(0) => usize::MAX,
             Ok(most) => most,
             Err(_) => {
-                return Err(Status::invalid_argument("a list has no fewer entries than none"));
+                return Err(Status::invalid_argument("max_entries must not be negative"));
             }
         };
         Ok(Self { after, most })

@@ -338,5 +338,5 @@ impl Controller for Controllers {
 }
 
 fn no_snapshots() -> Status {
-    Status::unimplemented("there are no snapshots yet")
+    Status::unimplemented("snapshots are not supported")
 }

@@ -69,7 +69,7 @@ impl Controllers {
         let attached = given.map_err(|error| of_api(&error))?.volume.attached;
         match attached.as_ref().and_then(|attached| attached.users.get(node)) {
             Some(number) => Ok([(ATTACHMENT.to_owned(), number.to_string())].into()),
-            None => Err(Status::aborted("the volume was taken away meanwhile")),
+            None => Err(Status::aborted("the volume was detached while it was being published")),
         }
     }
 
@@ -83,7 +83,7 @@ impl Controllers {
         }
         if has_it {
             return Err(Status::already_exists(format!(
-                "node {} has volume {name} in another mode",
+                "volume {name} is already published to node {} in a different mode",
                 asked.node
             )));
         }
@@ -91,11 +91,11 @@ impl Controllers {
             let why = match self.client.silence_of(user).await.map_err(|error| of_api(&error))? {
                 Some(silence) if silence >= self.gone_after => continue,
                 Some(silence) => format!(
-                    "has been silent for only {} of {} s",
+                    "has been unreachable for only {} s of the {} s required for failover",
                     silence.as_secs(),
                     self.gone_after.as_secs()
                 ),
-                None => "is alive; it is free when that gives it back".to_owned(),
+                None => "is still online; the volume must be unpublished there first".to_owned(),
             };
             return Err(Status::failed_precondition(format!(
                 "volume {name} is attached to node {user}, which {why}"
@@ -103,7 +103,11 @@ impl Controllers {
         }
         for user in now.users.keys() {
             self.unpublish(&VolumeHandle::of(volume), user).await?;
-            tracing::warn!(volume = name, node = user, "taken from a node that is gone");
+            tracing::warn!(
+                volume = name,
+                node = user,
+                "unpublished the volume from an unreachable node"
+            );
         }
         Ok(())
     }

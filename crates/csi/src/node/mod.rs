@@ -202,7 +202,9 @@ impl Node for Nodes {
         &self,
         _: Request<proto::NodeGetStorageHealthRequest>,
     ) -> Result<Response<proto::NodeGetStorageHealthResponse>, Status> {
-        Err(Status::unimplemented("ask the nodes themselves: `holdfast status`, or their metrics"))
+        Err(Status::unimplemented(
+            "storage health is not reported through CSI; use `holdfast status` or the nodes' metrics",
+        ))
     }
 }
 

@@ -66,7 +66,7 @@ fn show(volume: &VolumeHandle, asked: &Asked) -> Result<(), Status> {
         others.first().filter(|_| asked.usage.alone && !others.contains(&asked.target))
     {
         return Err(Status::failed_precondition(format!(
-            "volume {} is for one pod, which has it at {}",
+            "volume {} is restricted to one pod and is already published at {}",
             volume.name,
             other.display()
         )));

@@ -39,7 +39,7 @@ impl Asked {
         let usage = Usage::of(request.volume_capability.as_ref())?;
         let number = request.publish_context.get(ATTACHMENT).and_then(|number| number.parse().ok());
         let attachment =
-            number.ok_or_else(|| missing("number of an attachment in its publish context"))?;
+            number.ok_or_else(|| missing("attachment number in its publish context"))?;
         let options = request.volume_context.get(MAKE_OPTIONS).map_or("", String::as_str);
         let make_options = options.split_whitespace().map(str::to_owned).collect();
         let passphrase = match request.secrets.get(PASSPHRASE) {
@@ -59,7 +59,7 @@ impl Nodes {
     pub(super) async fn stage(&self, volume: &VolumeHandle, asked: Asked) -> Result<(), Status> {
         if self.needs_keeper && !keeper::is_there() {
             return Err(Status::unavailable(
-                "the keeper of devices has not started on this machine yet",
+                "the device supervisor has not started on this machine yet",
             ));
         }
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
@@ -72,7 +72,7 @@ impl Nodes {
             .filter(|at| at.users.get(&status.name) == Some(&asked.attachment));
         let Some(attached) = attached else {
             return Err(Status::failed_precondition(format!(
-                "node {} does not have volume {} by attachment {}",
+                "node {} does not hold volume {} under attachment {}",
                 status.name, volume.name, asked.attachment
             )));
         };
@@ -102,7 +102,7 @@ impl Nodes {
     ) -> Result<u64, Status> {
         let Some(staged) = device(&volume) else {
             return Err(Status::not_found(format!(
-                "volume {} is not on this machine",
+                "volume {} has no device on this machine",
                 volume.name
             )));
         };
@@ -110,14 +110,14 @@ impl Nodes {
         let size_bytes = there.size_bytes;
         if size_bytes.cast_signed() < least {
             return Err(Status::unavailable(format!(
-                "volume {} has only {size_bytes} bytes yet",
+                "volume {} has not been expanded yet: its size is {size_bytes} bytes",
                 volume.name
             )));
         }
         blocking(move || {
             if !staged.mounted.contains(&at) && !bound(staged.top()).contains(&at) {
                 return Err(Status::not_found(format!(
-                    "volume {} is not at {}",
+                    "volume {} is not staged or published at {}",
                     volume.name,
                     at.display()
                 )));
@@ -158,7 +158,7 @@ fn check_unused(device: &Listed, dir: &Path) -> Result<(), Status> {
     let Some(other) = published(device, dir).pop() else { return Ok(()) };
     let volume = &device.record.order.source.volume;
     Err(Status::failed_precondition(format!(
-        "volume {volume} is still shown at {}",
+        "volume {volume} is still published at {}",
         other.display()
     )))
 }

@@ -18,7 +18,8 @@ use std::{
 use tonic::Status;
 
 fn find(volume: &VolumeHandle) -> Result<Listed, Status> {
-    let none = || Status::not_found(format!("volume {} is not on this machine", volume.name));
+    let none =
+        || Status::not_found(format!("volume {} has no device on this machine", volume.name));
     device(volume).ok_or_else(none)
 }
 
@@ -49,7 +50,11 @@ pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>
         };
         return Ok(vec![usage]);
     }
-    Err(Status::not_found(format!("volume {} is not at {}", volume.name, at.display())))
+    Err(Status::not_found(format!(
+        "volume {} is not staged or published at {}",
+        volume.name,
+        at.display()
+    )))
 }
 
 /// Whether I/O goes on.
@@ -57,11 +62,11 @@ pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeH
     let staged = find(volume)?;
     let problem = match staged.record.link {
         _ if !staged.helper_lives => {
-            Some(("no-process", "the process of its device has ended".to_owned()))
+            Some(("no-process", "the device's helper process has exited".to_owned()))
         }
         Link::Connected => None,
-        Link::Waiting { why, .. } => Some(("waiting", format!("I/O waits: {why}"))),
-        Link::Over { why } => Some(("over", format!("I/O fails: {why}"))),
+        Link::Waiting { why, .. } => Some(("waiting", format!("I/O is blocked: {why}"))),
+        Link::Over { why } => Some(("over", format!("I/O is failing: {why}"))),
     };
     let entry = problem.map(|(reason, message)| VolumeHealthEntry {
         status: VolumeHealthErrorType::Inaccessible as i32,

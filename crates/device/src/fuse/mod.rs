@@ -125,7 +125,7 @@ impl Server {
         };
         let head = &head[..read.min(HEAD_BYTES)];
         let Some((unique, ask)) = message::parse(head) else {
-            return Err(io::Error::other("the kernel sent half a message"));
+            return Err(io::Error::other("the kernel sent a truncated FUSE request"));
         };
         let size = self.device.geometry().size_bytes;
         let (op, asked) = match ask {
@@ -220,7 +220,7 @@ impl Server {
     fn write(&self, parts: &[IoSlice<'_>]) {
         // It takes an answer whole, or nobody waits for it any more.
         if let Err(error) = rustix::io::writev(self.channel.get_ref(), parts) {
-            tracing::debug!(%error, "the kernel does not take an answer");
+            tracing::debug!(%error, "the kernel rejected a FUSE reply");
         }
     }
 }

@@ -14,12 +14,12 @@ pub(super) async fn own(helper: &Helper) -> Result<(), String> {
     let (first, agreed) = helper.first(Mode::Extended).await?;
     let uplink = Uplink::new(helper, geometry(&agreed), Some(first));
     let name = format!("holdfast:{}", helper.source().volume);
-    let cannot = |error: io::Error| format!("cannot make a FUSE file system: {error}");
+    let cannot = |error: io::Error| format!("cannot create a FUSE file system: {error}");
     let (channel, tree) = fuse::tree(&name).map_err(cannot)?;
     let server = Server::new(channel, uplink.clone(), uplink.pool.clone()).map_err(cannot)?;
     tokio::select! {
         biased;
-        served = server.serve() => served.map_err(|error| format!("the kernel ended it: {error}")),
+        served = server.serve() => served.map_err(|error| format!("the FUSE connection to the kernel failed: {error}")),
         never = uplink.run(helper) => match never {},
         Err(why) = keep(helper, &uplink, Arc::new(tree), name) => Err(why),
     }
@@ -35,7 +35,7 @@ async fn keep(
     let (opened, geometry) = (tree.clone(), uplink.geometry());
     let (block_bytes, read_only) = (geometry.logical_block_bytes, geometry.read_only);
     let laid = aside(move || loops::lay(&opened.open()?, &name, block_bytes, read_only)).await;
-    let device = laid.map_err(|error| format!("cannot make a loop device: {error}"))?;
+    let device = laid.map_err(|error| format!("cannot create a loop device: {error}"))?;
     helper.ready(device.clone())?;
     // As long as it is held, there is a file system.
     let mut tree = Some(tree);
@@ -43,7 +43,7 @@ async fn keep(
         let device = device.clone();
         tokio::select! {
             told = helper.told() => match told {
-                Told::GiveUp => uplink.give_up("it was given up".to_owned()),
+                Told::GiveUp => uplink.give_up("the device was detached by force".to_owned()),
                 Told::Look => uplink.look(),
                 Told::End => if tree.take().is_some() {
                     // Waits for writes that this thread passes on.
@@ -60,6 +60,6 @@ async fn keep(
 /// The device is as large as the file from now on.
 fn grow(tree: &Tree, device: &Path) {
     if let Err(error) = tree.look().and_then(|()| loops::grow(device)) {
-        tracing::warn!(%error, "the volume has grown, and its device has not");
+        tracing::warn!(%error, "the volume was expanded, but its device could not be resized");
     }
 }

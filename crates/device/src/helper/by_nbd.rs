@@ -36,7 +36,7 @@ const SOCKET_BYTES: usize = 2 << 20;
 const GONE_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) async fn own(helper: &Helper) -> Result<(), String> {
-    let cannot = |error: io::Error| format!("cannot make an NBD device: {error}");
+    let cannot = |error: io::Error| format!("cannot create an NBD device: {error}");
     let nbd = Nbd::open().map_err(cannot)?;
     let links = nbd.dead_links().map_err(cannot)?;
     let (uplink, index, stream) = match left_over(helper) {
@@ -67,7 +67,7 @@ pub(super) async fn own(helper: &Helper) -> Result<(), String> {
         loop {
             tokio::select! {
                 told = helper.told() => match told {
-                    Told::GiveUp => uplink.give_up("it was given up".to_owned()),
+                    Told::GiveUp => uplink.give_up("the device was detached by force".to_owned()),
                     Told::Look => uplink.look(),
                     Told::End => end(index, uplink.is_over()),
                 },
@@ -120,7 +120,7 @@ async fn answer(
             () = gone => return Ok(()),
             dead = links.next(index) => dead?,
         }
-        tracing::warn!(%end, "the kernel gets a new connection");
+        tracing::warn!(%end, "reconnecting the kernel's NBD device");
         stream = hand_in(index).await?;
     }
 }
@@ -147,7 +147,7 @@ async fn hand_in(index: u32) -> io::Result<Stream> {
 fn grow(index: u32, size_bytes: u64) {
     thread::spawn(move || {
         if let Err(error) = Nbd::open().and_then(|nbd| nbd.resize(index, size_bytes)) {
-            tracing::warn!(%error, "the device does not take the size of its volume");
+            tracing::warn!(%error, "cannot resize the device to the size of its volume");
         }
     });
 }
@@ -164,7 +164,7 @@ fn end(index: u32, at_once: bool) {
             nbd.disconnect_on_close(index)
         });
         if let Err(error) = ended {
-            tracing::warn!(%error, "cannot end /dev/nbd{index}");
+            tracing::warn!(%error, "cannot disconnect /dev/nbd{index}");
         }
     });
 }

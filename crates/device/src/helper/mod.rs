@@ -85,7 +85,7 @@ fn lock(volume: &str) -> Result<Lock, String> {
             Err(error) => return Err(error.to_string()),
         }
     }
-    Err(format!("another process has the device of volume {volume}"))
+    Err(format!("another process already serves the device of volume {volume}"))
 }
 
 /// The kernel may need memory that it gets only when this process has written something: it must not wait for
@@ -96,7 +96,8 @@ fn protect() {
     let spared = fs::write("/proc/self/oom_score_adj", "-1000");
     if flushes.is_err() || locked.is_err() || spared.is_err() {
         tracing::warn!(
-            "this machine does not let the process of a device be protected from a shortage of memory"
+            "cannot protect the device's helper process from memory pressure: this machine denies \
+             the required privileges"
         );
     }
 }
@@ -186,7 +187,7 @@ impl Helper {
             };
             if Instant::now() + RETRY >= until {
                 return Err(format!(
-                    "volume {} cannot be reached ({why}); `holdfast volume show {0}` says how it is",
+                    "volume {} cannot be reached ({why}); check its state with `holdfast volume show {0}`",
                     self.source().volume
                 ));
             }
@@ -230,13 +231,19 @@ impl Helper {
         }
         let volume = &self.source().volume;
         match &link {
-            Link::Connected => tracing::info!(volume, "the volume is served"),
-            Link::Waiting { why, .. } => tracing::warn!(volume, why, "I/O waits for the volume"),
-            Link::Over { why } => tracing::error!(volume, why, "I/O fails from now on"),
+            Link::Connected => tracing::info!(volume, "the device is connected to its volume"),
+            Link::Waiting { why, .. } => {
+                tracing::warn!(volume, why, "I/O is blocked until the volume is reachable")
+            }
+            Link::Over { why } => tracing::error!(
+                volume,
+                why,
+                "the device has failed permanently; all further I/O returns errors"
+            ),
         }
         record.link = link;
         if let Err(error) = record.publish() {
-            tracing::warn!(%error, "cannot say how the device is");
+            tracing::warn!(%error, "cannot write the device's status file");
         }
     }
 

@@ -48,7 +48,7 @@ impl FromStr for BackendChoice {
         let named = Self::NAMES.iter().find(|(_, name)| *name == s);
         named.map(|(choice, _)| *choice).ok_or_else(|| {
             let names = Self::NAMES.map(|(_, name)| name).join(", ");
-            format!("{s:?} is no disk backend; there are {names}")
+            format!("unknown disk backend {s:?}; valid backends are {names}")
         })
     }
 }
@@ -91,15 +91,19 @@ pub fn open_disk_with_log(
     }
     match UringDisk::open(root, pools) {
         Ok(disk) if choice == BackendChoice::Uring && !disk.is_registered() => {
-            Err(io::Error::other(format!("registered buffers were asked for: {}", disk.describe())))
+            Err(io::Error::other(format!(
+                "registered buffers were requested but are unavailable: {}",
+                disk.describe()
+            )))
         }
         Ok(disk) => Ok(Box::new(disk)),
         Err((root, why)) if choice == BackendChoice::Auto => {
             Ok(Box::new(ThreadsDisk::open(root, why.to_string())?))
         }
-        Err((_, RingError::Refused(why))) => {
-            Err(io::Error::new(why.kind(), format!("io_uring was asked for and is refused: {why}")))
-        }
+        Err((_, RingError::Refused(why))) => Err(io::Error::new(
+            why.kind(),
+            format!("io_uring was requested but is unavailable: {why}"),
+        )),
         Err((_, why)) => Err(io::Error::new(io::ErrorKind::Unsupported, why.to_string())),
     }
 }

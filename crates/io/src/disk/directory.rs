@@ -124,7 +124,7 @@ impl Directory {
     pub(super) fn open_file(&mut self, name: &str, mode: OpenMode) -> io::Result<OwnedFd> {
         let path = self.path.join(name);
         if name.is_empty() || name.contains('/') || name.starts_with('.') {
-            let message = format!("{name:?} is no name of a disk's file");
+            let message = format!("{name:?} is not a valid file name on a disk");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let flags = OFlags::CLOEXEC

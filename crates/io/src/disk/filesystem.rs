@@ -95,14 +95,14 @@ impl FileSystem {
         let Self { name, durability, flushes, .. } = self;
         if *durability == Durability::Never {
             return Some(format!(
-                "nothing is durable on {name}: what is acknowledged here is lost when the machine \
-                 stops; give a directory on a disk"
+                "{name} is not durable: acknowledged writes are lost when the machine stops; use \
+                 a directory on persistent storage"
             ));
         }
         (!flushes).then(|| {
             format!(
-                "this {name} is mounted without barriers: what is acknowledged here can be lost \
-                 with the power, unless the disk's cache outlasts that; mount it without `nobarrier`"
+                "this {name} is mounted without barriers: a power failure can lose acknowledged \
+                 writes unless the disk's cache is non-volatile; mount it without `nobarrier`"
             )
         })
     }

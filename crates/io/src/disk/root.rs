@@ -232,13 +232,15 @@ impl Root {
     pub(super) fn open_one(&mut self, name: &str, mode: OpenMode) -> io::Result<FileId> {
         let read_only = mode == OpenMode::ReadOnly;
         if self.files.len() == FILES_MAX {
-            return Err(io::Error::other(format!("more than {FILES_MAX} files of one disk")));
+            return Err(io::Error::other(format!(
+                "a disk cannot have more than {FILES_MAX} files"
+            )));
         }
         let on_log_disk = name.starts_with(LOG_DISK_PREFIX);
         let directory = match (&mut self.place, &mut self.log_disk) {
             (_, Some(directory)) if on_log_disk => directory,
             _ if on_log_disk => {
-                let message = "no other disk for the log was given";
+                let message = "no separate disk was specified for the log";
                 return Err(io::Error::new(io::ErrorKind::NotFound, message));
             }
             (Place::Directory(directory), _) => directory,

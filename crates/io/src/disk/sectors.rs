@@ -24,9 +24,10 @@ fn check_size(disk: &Path, sector_bytes: usize) -> io::Result<()> {
         return Ok(());
     }
     let message = format!(
-        "the sectors of {} have {sector_bytes} bytes, and Holdfast needs sectors of at most \
-         {ALIGN}, so that no write endangers what is beside it; format the drive to sectors of \
-         4096 or 512 bytes if it can have them (nvme format, sg_format), or give another disk",
+        "the sectors of {} have {sector_bytes} bytes, but Holdfast needs sectors of at most \
+         {ALIGN} so that a torn write cannot damage adjacent blocks; reformat the drive with \
+         4096- or 512-byte sectors if it supports them (nvme format, sg_format), or use another \
+         disk",
         disk.display()
     );
     Err(io::Error::new(io::ErrorKind::Unsupported, message))

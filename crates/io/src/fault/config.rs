@@ -125,9 +125,9 @@ impl OpKind {
 /// A list of faults that cannot be understood.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no disk fault; there are withhold, eio-OP=WHEN, enospc-OP=WHEN, slow-OP=WHEN, hold=MS, \
-     delay=N and seed=N (OP: read, write, sync, allocate, discard; WHEN: N, N..M or 1/N, from 1), \
-     separated by commas"
+    "invalid disk fault {0:?}; valid faults are withhold, eio-OP=WHEN, enospc-OP=WHEN, \
+     slow-OP=WHEN, hold=MS, delay=N and seed=N (OP: read, write, sync, allocate, discard; WHEN: \
+     N, N..M or 1/N, from 1), separated by commas"
 )]
 pub struct FaultError(String);
 

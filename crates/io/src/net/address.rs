@@ -47,9 +47,9 @@ impl FromStr for Address {
         if let Some(port) = text.strip_prefix("localhost:").and_then(|port| port.parse().ok()) {
             return Ok(Self::Tcp((Ipv4Addr::LOCALHOST, port).into()));
         }
-        text.parse()
-            .map(Self::Tcp)
-            .map_err(|_| format!("{text:?} is no address; give IP:PORT, [IPv6]:PORT or unix:/PATH"))
+        text.parse().map(Self::Tcp).map_err(|_| {
+            format!("{text:?} is not a valid address; use IP:PORT, [IPv6]:PORT or unix:/PATH")
+        })
     }
 }
 

@@ -39,7 +39,9 @@ impl Listener {
             let hint = match error.kind() {
                 io::ErrorKind::AddrInUse => "; stop what listens there, or give another address",
                 io::ErrorKind::AddrNotAvailable => "; give an address of this machine",
-                io::ErrorKind::PermissionDenied => "; give another, or the permission for this one",
+                io::ErrorKind::PermissionDenied => {
+                    "; use another address, or grant permission for this one"
+                }
                 io::ErrorKind::NotFound => "; create its directory, or give another path",
                 io::ErrorKind::InvalidInput => "; give a shorter path",
                 _ => "",
@@ -91,7 +93,7 @@ async fn bind_unix(path: &Path) -> io::Result<Listener> {
     let listener = match UnixListener::bind(path) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             if !std::fs::symlink_metadata(path)?.file_type().is_socket() {
-                let message = "there is a file that is no socket";
+                let message = "the path exists and is not a socket";
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
             }
             match UnixStream::connect(path).await {
@@ -164,7 +166,7 @@ mod tests {
             drop(Listener::bind(&address).await.unwrap());
             std::fs::write(&path, b"precious").unwrap();
             let error = Listener::bind(&address).await.unwrap_err();
-            assert!(error.to_string().contains("no socket"), "{error}");
+            assert!(error.to_string().contains("not a socket"), "{error}");
             assert_eq!(std::fs::read(&path).unwrap(), b"precious");
             let missing = Address::Unix(dir.path().join("no/socket"));
             let error = Listener::bind(&missing).await.unwrap_err();

@@ -91,7 +91,7 @@ impl FromStr for Fingerprint {
         match u128::from_str_radix(&digits, 16) {
             Ok(value) if plain => Ok(Self(value)),
             _ => Err(format!(
-                "{text:?} is no fingerprint; take it from the message that refuses the disk"
+                "{text:?} is not a valid fingerprint; copy it from the error message that rejected the disk"
             )),
         }
     }

@@ -47,7 +47,7 @@ pub(super) async fn post(
         .body(Full::new(Bytes::from_owner(body)))
         .map_err(|_| "the token and VAULT_NAMESPACE must be one line of text each")?;
     tokio::time::timeout(ANSWER_TIME, send(to, environment, request)).await.map_err(|_| {
-        format!("no answer within {ANSWER_TIME:?}; see that Vault runs and this node reaches it")
+        format!("no answer within {ANSWER_TIME:?}; check that Vault is running and reachable from this node")
     })?
 }
 
@@ -56,9 +56,9 @@ async fn send(
     environment: &Environment,
     request: Request<Full<Bytes>>,
 ) -> Result<Answer, String> {
-    let stream = TcpStream::connect((to.host.as_str(), to.port))
-        .await
-        .map_err(|error| format!("{error}; see that Vault runs and this node reaches it"))?;
+    let stream = TcpStream::connect((to.host.as_str(), to.port)).await.map_err(|error| {
+        format!("{error}; check that Vault is running and reachable from this node")
+    })?;
     let answer = if to.tls {
         let stream = secure(stream, &to.host, environment).await.map_err(|error| {
             format!("TLS: {error}; VAULT_CACERT must name the PEM file of the server's authority")
@@ -67,7 +67,7 @@ async fn send(
     } else {
         exchange(stream, request).await
     };
-    answer.map_err(|error| format!("{error}; see that the URL is Vault's"))
+    answer.map_err(|error| format!("{error}; check that the URL points to Vault"))
 }
 
 async fn secure(

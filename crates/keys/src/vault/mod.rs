@@ -92,7 +92,9 @@ impl Transit {
         match status.as_u16() {
             // Not followed: the token would go wherever the answer says.
             300..=399 => "name the active server, or let standbys forward requests".into(),
-            400 => "the key must exist, not be derived, and have the version that wrapped".into(),
+            400 => "the key must exist, must not be derived, and must still have the version that \
+                 wrapped the volume's key"
+                .into(),
             401 | 403 => format!(
                 "the key must exist, and the token be valid and have `update` on {}",
                 self.path(verb)

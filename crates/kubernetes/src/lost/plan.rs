@@ -57,15 +57,15 @@ impl Step {
     /// For the log.
     pub(super) fn done(self) -> &'static str {
         match self {
-            Self::Mark(Mark::Leaving) => "it is lost, and gets no new pods",
-            Self::ShutOut => "it is shut out of its volumes",
-            Self::OutOfService => "it is out of service",
-            Self::DeletePods => "its pods with volumes are deleted",
+            Self::Mark(Mark::Leaving) => "the node is lost; marked it so that it gets no new pods",
+            Self::ShutOut => "fenced the node from its volumes",
+            Self::OutOfService => "marked the node as out of service",
+            Self::DeletePods => "deleted the node's pods that use volumes",
             Self::DeleteAttachments => {
-                "its volumes' attachments are deleted; it stays in service (--lost-nodes)"
+                "deleted the node's volume attachments; the node stays in service (--lost-nodes)"
             }
-            Self::Mark(Mark::Left) => "nothing is left to do until it is back",
-            Self::Unmark => "it is back, and gets pods again",
+            Self::Mark(Mark::Left) => "failover is complete; waiting for the node to return",
+            Self::Unmark => "the node is back and can run pods again",
         }
     }
 }

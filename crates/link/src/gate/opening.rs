@@ -86,7 +86,9 @@ async fn receive<T: DeserializeOwned, const MAX: usize>(
 ) -> io::Result<T> {
     let bytes = stream.read_u32_le().await? as usize;
     if bytes > MAX {
-        return Err(io::Error::other(format!("a message of {bytes} bytes, where {MAX} may be")));
+        return Err(io::Error::other(format!(
+            "a message of {bytes} bytes exceeds the limit of {MAX}"
+        )));
     }
     let mut body = vec![0; bytes];
     stream.read_exact(&mut body).await?;

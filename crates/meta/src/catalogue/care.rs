@@ -153,14 +153,14 @@ impl Catalogue {
         }
         check_generation(&held.set, generation)?;
         if known || held.set.all().any(is_it) {
-            return no("each member has a replica id of its own");
+            return no("each member must have a unique replica id");
         }
         let is_crowded =
             held.set.all().any(|copy| copy.node == member.node && Some(copy.replica) != replaces);
         if is_crowded && !mutant::active(Mutant::OvertakenPlanAccepted) {
-            return no("each member is on a node of its own");
+            return no("each member must be on a different node");
         }
-        check_room(held.set.all().count(), COPIES_MAX, "replicas of a volume, old and new ones")?;
+        check_room(held.set.all().count(), COPIES_MAX, "replicas per volume, including learners")?;
         held.set.learners.push(Member { ready: false, ..member });
         held.set.generation = held.set.generation.next();
         let now = held.clone();
@@ -188,13 +188,13 @@ impl Catalogue {
         }
         let Some(at) = held.set.learners.iter().position(|copy| copy.replica == replica) else {
             return match counts.is_some() {
-                true => Err(Rejected::Members("a replica that counts is not dropped".to_owned())),
+                true => Err(Rejected::Members("a voting replica cannot be dropped".to_owned())),
                 // It was, perhaps by an earlier copy of this question.
                 false => Ok(Outcome::Volume(held.clone())),
             };
         };
         check_generation(&held.set, generation)?;
-        check_room(dropped, DROPPED_MAX, "replicas that are not confirmed gone")?;
+        check_room(dropped, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
         let copy = held.set.learners.remove(at);
         held.set.generation = held.set.generation.next();
         let now = held.clone();
@@ -258,10 +258,10 @@ impl Catalogue {
 pub(super) fn check_numbers(replicas: u8, min_replicas: u8) -> Result<(), Rejected> {
     let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
     if !(1..=MEMBERS_MAX).contains(&usize::from(replicas)) {
-        return no("a volume has 1 to 7 replicas");
+        return no("a volume must have 1 to 7 replicas");
     }
     if !(1..=replicas).contains(&min_replicas) {
-        return no("the least number of replicas is 1 at least, and at most that of replicas");
+        return no("the minimum number of replicas must be between 1 and the number of replicas");
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ impl Catalogue {
         change: &Change,
     ) -> Result<Outcome, Rejected> {
         if by.initiator.len() > INITIATOR_BYTES_MAX {
-            let cause = format!("an initiator's name has at most {INITIATOR_BYTES_MAX} bytes");
+            let cause = format!("an initiator name must not exceed {INITIATOR_BYTES_MAX} bytes");
             return Err(Rejected::Text(cause));
         }
         self.active(volume)?;

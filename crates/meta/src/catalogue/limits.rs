@@ -34,10 +34,10 @@ const PATH_BYTES_MAX: usize = 4096;
 pub(super) fn check_size(size_bytes: u64) -> Result<(), Rejected> {
     let no = |cause: &str| Err(Rejected::Geometry(cause.to_owned()));
     if size_bytes == 0 || !size_bytes.is_multiple_of(SIZE_UNIT) {
-        return no("a volume's size is a multiple of 4096 bytes, at least one");
+        return no("a volume's size must be a multiple of 4096 bytes, and not zero");
     }
     if size_bytes > VOLUME_BYTES_MAX {
-        return no("a volume has at most 64 TiB");
+        return no("a volume's size must not exceed 64 TiB");
     }
     Ok(())
 }
@@ -45,7 +45,7 @@ pub(super) fn check_size(size_bytes: u64) -> Result<(), Rejected> {
 pub(super) fn check_block(logical_block_bytes: u32) -> Result<(), Rejected> {
     match logical_block_bytes {
         512 | 4096 => Ok(()),
-        _ => Err(Rejected::Geometry("a logical block has 512 or 4096 bytes".to_owned())),
+        _ => Err(Rejected::Geometry("the logical block size must be 512 or 4096 bytes".to_owned())),
     }
 }
 
@@ -54,20 +54,20 @@ pub(super) fn check_node(node: &Node) -> Result<(), Rejected> {
     let label = |text: &str| text.len() <= HOST_BYTES_MAX && text.bytes().all(plain);
     if node.name.is_empty() || !label(&node.name) {
         return Err(Rejected::Text(format!(
-            "{:?} is no node name: use 1 to 255 of a-z, A-Z, 0-9, '-', '_' and '.'",
+            "{:?} is not a valid node name: use 1 to 255 of a-z, A-Z, 0-9, '-', '_' and '.'",
             node.name
         )));
     }
     if !label(&node.zone) {
         return Err(Rejected::Text(format!(
-            "{:?} is no zone: use at most 255 of a-z, A-Z, 0-9, '-', '_' and '.'",
+            "{:?} is not a valid zone: use at most 255 of a-z, A-Z, 0-9, '-', '_' and '.'",
             node.zone
         )));
     }
     for address in [&node.peer, &node.api, &node.nbd] {
         if address.len() > ADDRESS_BYTES_MAX {
             return Err(Rejected::Text(format!(
-                "an address has at most {ADDRESS_BYTES_MAX} bytes"
+                "an address must not exceed {ADDRESS_BYTES_MAX} bytes"
             )));
         }
     }
@@ -76,7 +76,7 @@ pub(super) fn check_node(node: &Node) -> Result<(), Rejected> {
 
 pub(super) fn check_disk(disk: &Disk) -> Result<(), Rejected> {
     if disk.path.len() > PATH_BYTES_MAX {
-        return Err(Rejected::Text(format!("a path has at most {PATH_BYTES_MAX} bytes")));
+        return Err(Rejected::Text(format!("a path must not exceed {PATH_BYTES_MAX} bytes")));
     }
     Ok(())
 }
@@ -84,7 +84,7 @@ pub(super) fn check_disk(disk: &Disk) -> Result<(), Rejected> {
 pub(super) fn check_tags(tags: &Tags) -> Result<(), Rejected> {
     match tags.len() {
         ..=TAGS_MAX => Ok(()),
-        many => Err(Rejected::Text(format!("{many} tags are too many; {TAGS_MAX} will do"))),
+        many => Err(Rejected::Text(format!("{many} tags are too many; the limit is {TAGS_MAX}"))),
     }
 }
 
@@ -93,8 +93,8 @@ pub(super) fn check_limits(limits: FillLimits) -> Result<(), Rejected> {
     match 1 <= nearly_full && nearly_full <= full && full <= 100 {
         true => Ok(()),
         false => Err(Rejected::Text(format!(
-            "a disk is nearly full at 1 to 100 %, and full at as much or more, up to 100 %; not at {nearly_full} \
-             and {full}"
+            "the nearly-full and full thresholds must be 1 to 100 %, and full must not be below \
+             nearly full; got {nearly_full} and {full}"
         ))),
     }
 }

@@ -26,8 +26,8 @@ impl Catalogue {
         }
         if let Some(volume) = self.volumes().find(|volume| is_crowded(volume, disk)) {
             return Err(Rejected::Members(format!(
-                "volume {} has a replica that counts on this disk and another one on that node; bring the disk \
-                 to a node that has none",
+                "volume {} has a voting replica on this disk and another replica on that node; \
+                 move the disk to a node that has none",
                 volume.name
             )));
         }

@@ -243,7 +243,7 @@ impl Catalogue {
         let (declared, held) = self.tags(carrier);
         if let Some(tag) = remove.iter().find(|tag| declared.contains(tag)) {
             return Err(Rejected::Text(format!(
-                "the tag {tag} is in the settings of its node; take it out there"
+                "the tag {tag} is set in the node's configuration; remove it there"
             )));
         }
         let given: Tags = held.union(add).filter(|tag| !remove.contains(tag)).cloned().collect();
@@ -289,7 +289,7 @@ impl Catalogue {
         };
         check_generation(&held.set, generation)?;
         if copy.disk != to && held.set.all().any(|other| other.node == node) {
-            return Err(Rejected::Members("each member is on a node of its own".to_owned()));
+            return Err(Rejected::Members("each member must be on a different node".to_owned()));
         }
         // Whatever was decided on the set as it was is void.
         held.set.generation = generation.next();

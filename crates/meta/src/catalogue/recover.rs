@@ -102,12 +102,12 @@ impl Catalogue {
             return Err(Rejected::NoReplica { volume, replica });
         };
         if !kept.ready {
-            let cause = "a replica that was not made yet holds nothing to go on from";
+            let cause = "cannot recover from a replica that has not been created yet";
             return Err(Rejected::Members(cause.to_owned()));
         }
         let lost: Vec<_> = held.set.all().filter(|copy| copy.replica != replica).copied().collect();
         let room_for = (dropped + lost.len()).saturating_sub(1);
-        check_room(room_for, DROPPED_MAX, "replicas that are not confirmed gone")?;
+        check_room(room_for, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
         held.history = history;
         // Nobody is granted this one: the replica promises it when it takes the history.
         held.epoch = epoch.next();

@@ -126,7 +126,7 @@ impl Catalogue {
                     self.security.wrapped.get_mut(volume).ok_or(Rejected::NoVolume(*volume))?;
                 if held != old && held != new {
                     return Err(Rejected::Security(
-                        "the key was wrapped anew meanwhile; try again".to_owned(),
+                        "the key was rewrapped concurrently; try again".to_owned(),
                     ));
                 }
                 held.clone_from(new);
@@ -139,6 +139,6 @@ impl Catalogue {
 fn check_wrapped(wrapped: &str) -> Result<(), Rejected> {
     match wrapped.len() {
         1..=WRAPPED_BYTES_MAX => Ok(()),
-        _ => Err(Rejected::Text(format!("a wrapped key has 1 to {WRAPPED_BYTES_MAX} bytes"))),
+        _ => Err(Rejected::Text(format!("a wrapped key must have 1 to {WRAPPED_BYTES_MAX} bytes"))),
     }
 }

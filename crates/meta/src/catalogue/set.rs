@@ -56,10 +56,10 @@ fn changed(
     let is_swap = wanted.len() == present.len()
         && matches!(changes.as_slice(), [Some(one), Some(other)] if one == other);
     if changes.len() > 1 && !is_swap {
-        return no("a set changes by one member at a time");
+        return no("a replica set can change by only one member at a time");
     }
     if wanted.is_empty() {
-        return no("a volume without a member would be lost");
+        return no("a volume must keep at least one member");
     }
     if let Some(&replica) = wanted.iter().find(|id| set.all().all(|m| m.replica != **id)) {
         return Err(Rejected::NoReplica { volume, replica });
@@ -67,11 +67,11 @@ fn changed(
     let counts = |member: &&Member| wanted.contains(&member.replica);
     let members: Vec<Member> = set.all().filter(counts).copied().collect();
     if members.iter().any(|m| !m.ready && !present.contains(&m.replica)) {
-        return no("a new member is created before it counts");
+        return no("a new member must be created before it can vote");
     }
     let shares_node = |new: &Member| members.iter().filter(|m| m.node == new.node).count() > 1;
     if members.iter().any(|m| !present.contains(&m.replica) && shares_node(m)) {
-        return no("each member is on a node of its own");
+        return no("each member must be on a different node");
     }
     Ok(ReplicaSet {
         generation: set.generation.next(),

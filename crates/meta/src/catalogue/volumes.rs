@@ -31,11 +31,11 @@ impl Catalogue {
         let members = &volume.set.members;
         check_numbers(volume.replicas, volume.min_replicas)?;
         if usize::from(volume.replicas) != members.len() {
-            return no("a volume begins with a member for each replica");
+            return no("a new volume must have one member for each replica");
         }
         let nodes: BTreeSet<_> = members.iter().map(|member| member.node).collect();
         if nodes.len() != members.len() {
-            return no("each member is on a node of its own");
+            return no("each member must be on a different node");
         }
         for member in members {
             match self.disks.get(&member.disk) {
@@ -49,7 +49,7 @@ impl Catalogue {
         let new: BTreeSet<_> = members.iter().map(|member| member.replica).collect();
         let mut known = self.volumes().flat_map(|v| v.set.all());
         if new.len() != members.len() || known.any(|member| new.contains(&member.replica)) {
-            return no("each member has a replica id of its own");
+            return no("each member must have a unique replica id");
         }
         Ok(())
     }

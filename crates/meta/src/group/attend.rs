@@ -99,7 +99,7 @@ impl Inner {
         let mut strange = silent;
         for (at, found) in &found {
             if found.cluster != *self.shared.cluster.borrow() {
-                strange.push(format!("{at}: node {} is not of this cluster", found.node));
+                strange.push(format!("{at}: node {} does not belong to this cluster", found.node));
             } else if found.node == me {
                 elsewhere.insert(at);
             } else {
@@ -129,7 +129,7 @@ impl Inner {
         if let Some(listed) = self.members().get(&node)
             && self.shared.places.found(node, listed, at)
         {
-            tracing::info!(%node, from = listed, to = at, "a member of the metadata group is found elsewhere");
+            tracing::info!(%node, from = listed, to = at, "found a member of the metadata group at a new address");
         }
     }
 
@@ -147,7 +147,10 @@ impl Inner {
             match answered {
                 Ok(Ok(Answer::Joined)) => joined = true,
                 Ok(Ok(Answer::NotLeader(Some(place)))) => leader = Some(place),
-                other => tracing::debug!(?other, "not let in yet"),
+                other => tracing::debug!(
+                    ?other,
+                    "this node has not been admitted to the metadata group yet"
+                ),
             }
         }
         if self.leads() {
@@ -156,7 +159,7 @@ impl Inner {
         } else if let Some((id, at)) = leader.filter(|(id, _)| !joined && !others.contains_key(id))
         {
             let answer = self.shared.ask(Some(id), &at, join(), ASK).await;
-            tracing::debug!(?answer, "asked the leader to be let in");
+            tracing::debug!(?answer, "sent a join request to the leader");
         }
     }
 
@@ -183,8 +186,9 @@ impl Inner {
         *said = Some(Instant::now());
         tracing::warn!(
             asked = strange.join("; "),
-            "{count} of {} voters of the metadata group are found, and a majority is needed; start the others, \
-             and if they have new addresses, start this node with --seed naming them",
+            "found only {count} of {} voters of the metadata group, and a majority is needed; \
+             start the others, and if they have new addresses, start this node with --seed naming \
+             them",
             voters.len()
         );
     }
@@ -209,9 +213,9 @@ impl Shared {
         while let Some(answered) = asked.join_next().await {
             match answered {
                 Ok((at, Ok(Answer::Discovered(discovery)))) => found.push((at, discovery)),
-                Ok((at, Ok(other))) => silent.push(format!("{at}: answers amiss: {other:?}")),
+                Ok((at, Ok(other))) => silent.push(format!("{at}: unexpected reply: {other:?}")),
                 Ok((_, Err(error))) => silent.push(error.to_string()),
-                Err(error) => tracing::debug!(%error, "asking an address ended"),
+                Err(error) => tracing::debug!(%error, "the task that probes an address failed"),
             }
         }
         (found, silent)

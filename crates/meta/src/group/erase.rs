@@ -24,7 +24,7 @@ impl Inner {
                 Ok(false) if applied.changed().await.is_err() => return,
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot erase keys of deleted volumes from the metadata store; trying on");
+                    tracing::warn!(%error, "cannot erase keys of deleted volumes from the metadata store; retrying");
                     sleep(AGAIN).await;
                 }
             }

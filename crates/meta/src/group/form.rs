@@ -101,8 +101,9 @@ impl Inner {
                 if attempts.is_multiple_of(LOG_EVERY) {
                     tracing::warn!(
                         ?seeds,
-                        "this node holds volumes of a cluster and lost its metadata: it waits for that cluster; if no \
-                         node has them any more, bring them back on one (holdfast cluster recover)"
+                        "this node holds volumes of a cluster but has lost its metadata, and is \
+                         waiting for that cluster; if no node still has the metadata, recover it \
+                         on one node (holdfast cluster recover)"
                     );
                 }
                 attempts += 1;
@@ -128,10 +129,10 @@ impl Inner {
             }
             let all = started.elapsed() < GATHER;
             let cause = if forms == Forms::Never {
-                Some("this node forms none, and waits until a seed is in one".to_owned())
+                Some("this node does not form a cluster itself, and is waiting for a seed that belongs to one".to_owned())
             } else if !is_seed {
                 Some(format!(
-                    "this node is not among its seeds, of which some do not answer: {}",
+                    "this node is not one of its own seeds, and some seeds do not answer: {}",
                     silent.join("; ")
                 ))
             } else if self.is_free_to_propose().await {
@@ -142,7 +143,7 @@ impl Inner {
             // Nodes that are started together find each other before that is news.
             if let Some(cause) = cause.filter(|_| !all) {
                 if attempts.is_multiple_of(LOG_EVERY) {
-                    tracing::info!(cause, ?seeds, "no cluster yet; trying on");
+                    tracing::info!(cause, ?seeds, "no cluster yet; retrying");
                 }
                 attempts += 1;
             }
@@ -178,7 +179,7 @@ impl Inner {
             match answer {
                 Ok(Ok(answer)) => answers.push(answer),
                 Ok(Err(error)) => silent.push(error.to_string()),
-                Err(error) => tracing::debug!(%error, "asking a seed ended"),
+                Err(error) => tracing::debug!(%error, "the task that probes a seed failed"),
             }
         }
         (answers, silent)
@@ -295,7 +296,7 @@ impl Inner {
         let voters: BTreeMap<_, _> = founding.voters.into_iter().map(place).collect();
         match self.raft.initialize(voters).await {
             Ok(()) => {
-                tracing::info!(cluster = %founding.cluster, node = %self.me(), "forms a cluster");
+                tracing::info!(cluster = %founding.cluster, node = %self.me(), "forming a new cluster");
                 Ok(())
             }
             // It was, before; or the leader came first.

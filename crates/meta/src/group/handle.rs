@@ -31,9 +31,9 @@ impl Inner {
             Ok(_) if *self.stop.borrow() => {
                 Answer::Refused(Refused::Stopped("it was shut down".to_owned()))
             }
-            Ok(_) if self.shared.first.borrow().is_some() => {
-                Answer::Refused(Refused::Stopped("another process is this node".to_owned()))
-            }
+            Ok(_) if self.shared.first.borrow().is_some() => Answer::Refused(Refused::Stopped(
+                "another process is running with this node's id".to_owned(),
+            )),
             Ok((said, envelope)) => match self.check(said, &envelope) {
                 Ok(()) => self.answer(envelope.from, envelope.request).await,
                 Err(refused) => Answer::Refused(refused),
@@ -73,7 +73,9 @@ impl Inner {
             self.shared.hear_of(said);
         }
         if self.shared.later.borrow().is_some() {
-            return Err(Refused::Stopped("it leaves a group that was recovered".to_owned()));
+            return Err(Refused::Stopped(
+                "it is leaving a metadata group that was replaced by a recovery".to_owned(),
+            ));
         }
         if of_members && said != *self.shared.lineage.borrow() {
             return Err(Refused::Superseded);
@@ -121,7 +123,7 @@ impl Inner {
             Request::Vote { vote, last } => {
                 let rpc = VoteRequest { vote: vote.into(), last_log_id: last.map(Into::into) };
                 if !self.may_vote_for(rpc.last_log_id) {
-                    let cause = "it lacks metadata that it had, and the candidate does, too";
+                    let cause = "both this voter and the candidate have lost metadata that this voter had acknowledged";
                     return stopped(cause);
                 }
                 match self.raft.vote(rpc).await {
@@ -152,7 +154,7 @@ impl Inner {
             Request::Propose(proposal) => self.propose_here(proposal, WORK).await,
             Request::ReadPoint => self.read_point_here(WORK).await,
             Request::Join { .. } if from == self.me() => {
-                Answer::Unsure("another process is this node".to_owned())
+                Answer::Unsure("another process is running with this node's id".to_owned())
             }
             Request::Join { address } => {
                 self.note_place(from, &address);
@@ -220,7 +222,8 @@ impl Inner {
             return Answer::Joined;
         }
         if held.is_none() && members.len() >= MEMBERS_MAX {
-            let text = format!("the group has {MEMBERS_MAX} members already");
+            let text =
+                format!("the metadata group already has the maximum of {MEMBERS_MAX} members");
             return Answer::Refused(Refused::Stopped(text));
         }
         let place = BTreeMap::from([(RaftId(node), BasicNode { addr: address.clone() })]);
@@ -272,11 +275,13 @@ impl Inner {
             });
         }
         if self.shared.config.only_joins {
-            let cause = "it holds volumes of a cluster, and forms no new one";
+            let cause = "it holds volumes of an existing cluster and will not form a new one";
             return Answer::Refused(Refused::Stopped(cause.to_owned()));
         }
         if self.shared.config.forms == super::Forms::Never {
-            return Answer::Refused(Refused::Stopped("it is told to form no cluster".to_owned()));
+            return Answer::Refused(Refused::Stopped(
+                "it is configured not to form a cluster".to_owned(),
+            ));
         }
         match &bootstrap.seeds {
             Some(mine) if mine == seeds => {}
@@ -319,6 +324,6 @@ fn append_request(
     if (first..).zip(&mut indices).all(|(wanted, index)| wanted == index) {
         Ok((prev, entries))
     } else {
-        Err(Refused::Malformed("entries do not follow each other".to_owned()))
+        Err(Refused::Malformed("the log entries are not consecutive".to_owned()))
     }
 }

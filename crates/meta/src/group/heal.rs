@@ -58,7 +58,7 @@ impl Inner {
         let reaches = |at: &Option<LogId>| at.is_some_and(|at| at.index >= index);
         let Some(held) = held.filter(|held| reaches(&held.meta.last_log_id)) else {
             return match self.raft.trigger().snapshot().await {
-                Ok(()) => Answer::Unsure("the snapshot is being made".to_owned()),
+                Ok(()) => Answer::Unsure("the snapshot is still being built".to_owned()),
                 Err(error) => stopped(error.to_string()),
             };
         };
@@ -123,10 +123,10 @@ impl Shared {
                     return Ok((named, bytes, last));
                 }
                 Piece::Bad(cause) => return Err(format!("{at}: {cause}")),
-                _ => return Err(format!("{at}: its snapshot is of no use")),
+                _ => return Err(format!("{at}: its snapshot is unusable")),
             }
             (id, offset) = (named, offset + data.len() as u64);
         }
-        Err(format!("{at}: its snapshot does not end"))
+        Err(format!("{at}: its snapshot transfer did not complete"))
     }
 }

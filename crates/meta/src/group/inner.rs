@@ -174,7 +174,7 @@ impl Inner {
     /// Why this node takes part no longer, if so.
     pub(crate) fn failed(&self) -> Option<String> {
         if *self.shared.removed.borrow() {
-            let text = "this node was removed from the cluster; to come back it needs an empty data directory";
+            let text = "this node was removed from the cluster; to rejoin, it needs an empty data directory";
             return Some(text.to_owned());
         }
         if let Some(address) = self.shared.first.borrow().clone() {
@@ -255,7 +255,8 @@ impl Inner {
                 if !*self.stop.borrow() {
                     tracing::error!(
                         cause,
-                        "the metadata group has stopped on this node; what it serves goes on, and changes wait until it is started again"
+                        "the metadata group has stopped on this node; attached volumes keep \
+                         serving, but changes are blocked until the node is restarted"
                     );
                 }
             }
@@ -281,7 +282,7 @@ impl Inner {
         let later = self.shared.later.borrow().unwrap_or_default();
         // Also when that is not found again after a restart.
         if let Err(error) = self.store.run(move |store| store.put(key::LATER, &later)).await {
-            tracing::warn!(%error, "cannot note that the metadata group was recovered");
+            tracing::warn!(%error, "cannot record that the metadata group was recovered");
         }
         if let Err(error) = self.raft.shutdown().await {
             tracing::debug!(%error, "the old group did not stop cleanly");
@@ -299,7 +300,7 @@ impl Inner {
 
 fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, MetaError> {
     if !matches!(config.voters, None | Some(1 | 3 | 5)) {
-        return Err(MetaError::Config("voters: 1, 3 or 5".to_owned()));
+        return Err(MetaError::Config("the number of voters must be 1, 3 or 5".to_owned()));
     }
     let (election_timeout_min, election_timeout_max) =
         timing::timeouts_ms(config.election_ms, config.heartbeat_ms);

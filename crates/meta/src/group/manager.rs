@@ -157,7 +157,7 @@ impl Inner {
     async fn change_group(&self, silences: &Silences) {
         let view = self.view(silences).await;
         let Some(change) = view.next() else { return };
-        tracing::info!(?change, voters = ?view.voters, "the metadata group changes");
+        tracing::info!(?change, voters = ?view.voters, "changing the membership of the metadata group");
         let ids = |ids: BTreeSet<NodeId>| ids.into_iter().map(RaftId).collect();
         let (change, stay) = match change {
             Change::Voters(voters) => (ChangeMembers::ReplaceAllVoters(ids(voters)), false),
@@ -166,8 +166,12 @@ impl Inner {
         };
         match tokio::time::timeout(CHANGE, self.raft.change_membership(change, stay)).await {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "the group did not change"),
-            Err(_) => tracing::warn!("a change of the metadata group takes long"),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "the membership of the metadata group was not changed")
+            }
+            Err(_) => {
+                tracing::warn!("a membership change of the metadata group is taking a long time")
+            }
         }
     }
 

@@ -166,7 +166,7 @@ pub(crate) enum Refused {
     #[error("it is not running: {0}")]
     Stopped(String),
     /// The sender speaks for the group of before.
-    #[error("the metadata group was recovered since, and another one has taken its place")]
+    #[error("the metadata group has been replaced by a cluster recovery")]
     Superseded,
 }
 

@@ -128,7 +128,7 @@ impl Shared {
                 if refused == Refused::Removed && !self.removed.send_replace(true) {
                     tracing::error!(
                         node = %self.config.node,
-                        "this node was removed from the cluster; to come back it needs an empty data directory"
+                        "this node was removed from the cluster; to rejoin, it needs an empty data directory"
                     );
                 }
                 Err(NoAnswer(format!("{address}: {refused}"), Some(refused)))
@@ -150,7 +150,8 @@ impl Shared {
             tracing::warn!(
                 node = %self.config.node,
                 %lineage,
-                "the metadata group was recovered on another node; this one leaves the old group and joins that"
+                "the metadata group was recovered on another node; this node is leaving the old \
+                 group to join the new one"
             );
         }
     }
@@ -200,7 +201,7 @@ impl Peer {
     }
 
     fn unexpected<E: std::error::Error>(&self, answer: &Answer) -> RpcError<E> {
-        let error = NoAnswer(format!("{}: answers amiss: {answer:?}", self.address), None);
+        let error = NoAnswer(format!("{}: unexpected reply: {answer:?}", self.address), None);
         RPCError::Unreachable(Unreachable::new(&error))
     }
 }

@@ -31,7 +31,7 @@ impl<'a> Asking<'a> {
     fn new(inner: &'a Inner, within: Duration) -> Self {
         let cause = match *inner.shared.cluster.borrow() {
             Some(_) => "no leader is known; a majority of the voters is needed",
-            None => "this node is part of no cluster yet",
+            None => "this node has not joined a cluster yet",
         };
         let until = Instant::now() + within;
         Self { inner, until, hint: None, cause: cause.to_owned(), unsure: false }
@@ -78,7 +78,7 @@ impl<'a> Asking<'a> {
             }
             Some(other) => {
                 self.unsure = true;
-                self.cause = format!("the leader answers amiss: {other:?}");
+                self.cause = format!("unexpected reply from the leader: {other:?}");
             }
         }
         // A leader that is gone stays the known one until the next is elected.
@@ -117,7 +117,7 @@ impl Inner {
         within: Duration,
     ) -> Result<Outcome, ProposeError> {
         if codec::encode(&command).len() > COMMAND_BYTES_MAX {
-            let text = format!("a command has at most {COMMAND_BYTES_MAX} bytes");
+            let text = format!("a command must not exceed {COMMAND_BYTES_MAX} bytes");
             return Err(Rejected::Text(text).into());
         }
         self.check_able()?;

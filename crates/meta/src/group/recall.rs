@@ -105,8 +105,9 @@ pub(super) async fn take_over(
             %node,
             had = last.index,
             has = held.map_or(0, |held| held.index),
-            "this node's metadata are older than what it had acknowledged, as if an old image had been restored; it \
-             gets them anew from the others, and does not stand for election before"
+            "this node's metadata is older than what it had acknowledged, as if an old image had \
+             been restored; it will fetch the metadata from the other members, and will not stand \
+             for election until then"
         );
     }
     Ok(owed)
@@ -126,7 +127,7 @@ impl Inner {
         let mut data = self.raft.data_metrics();
         if data.wait_for(|data| data.last_log >= Some(owed)).await.is_ok() {
             self.raft.runtime_config().elect(true);
-            tracing::info!("this node's metadata are whole again");
+            tracing::info!("this node's metadata has caught up");
         }
     }
 }

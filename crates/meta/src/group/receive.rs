@@ -35,7 +35,7 @@ impl Receiving {
         }
         if self.bytes.len() + data.len() > SNAPSHOT_BYTES_MAX {
             *self = Self::default();
-            return Piece::Bad(format!("a snapshot has at most {SNAPSHOT_BYTES_MAX} bytes"));
+            return Piece::Bad(format!("a snapshot must not exceed {SNAPSHOT_BYTES_MAX} bytes"));
         }
         self.bytes.extend_from_slice(data);
         if !done {

@@ -20,12 +20,12 @@ impl Inner {
         let Some((next, address)) = self.successor() else { return };
         let asked = self.shared.ask(Some(next), &address, Request::Succeed, RESIGN_MAX).await;
         if !matches!(asked, Ok(Answer::Succeeds)) {
-            return tracing::debug!(?asked, "nobody takes the lead yet");
+            return tracing::debug!(?asked, "the successor did not accept the leadership transfer");
         }
         let mut metrics = self.raft.metrics();
         let other = metrics.wait_for(|now| now.current_leader.is_some_and(|id| id.0 != self.me()));
         if matches!(timeout(RESIGN_MAX, other).await, Ok(Ok(_))) {
-            tracing::info!(node = %next, "leads the metadata group from now on");
+            tracing::info!(node = %next, "transferred leadership of the metadata group");
         }
     }
 

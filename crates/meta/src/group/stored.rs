@@ -64,7 +64,7 @@ impl Stored {
         };
         tracing::warn!(
             index,
-            "the metadata store lacks a part that was agreed on; fetching it from another member"
+            "the metadata store is missing committed entries; fetching a snapshot from another member"
         );
         let fetched = shared.fetch_snapshot(&self.members, index).await;
         let (name, bytes, at) = fetched.map_err(|cause| self.store.lacks_a_part(&cause))?;

@@ -125,13 +125,16 @@ pub enum MetaError {
     },
     /// The node holds volumes of a cluster that nobody else can know.
     #[error(
-        "the disks of this node hold volumes that its data directory knows nothing of; start with the --data-dir that they belong \
-         to, give empty disks, or, if those metadata are gone for good, bring the volumes back with `holdfast cluster recover`"
+        "the disks of this node hold volumes that are unknown to its data directory; start with \
+         the --data-dir that they belong to, use empty disks or, if that metadata is permanently \
+         lost, recover the volumes with `holdfast cluster recover`"
     )]
     Forgotten,
     /// Another process is this node.
     #[error(
-        "node {node} runs already, at {address}: {dir} is a copy of its data directory, and a node must not run twice; to make this machine another node, start it with an empty data directory and empty disks, or stop the other process if this one is to take its place", dir = dir.display()
+        "node {node} is already running at {address}: {dir} is a copy of its data directory, and \
+         a node must not run twice; to make this machine another node, start it with an empty \
+         data directory and empty disks, or stop the other process if this one is to replace it", dir = dir.display()
     )]
     RunsTwice {
         /// This node.
@@ -143,7 +146,8 @@ pub enum MetaError {
     },
     /// The group was recovered on another node, and this one has not begun anew yet.
     #[error(
-        "the metadata group of this node was thought lost and has been recovered elsewhere; start this node again, and it joins that"
+        "this node's metadata group was presumed lost and has been recovered elsewhere; restart \
+         this node to join the recovered group"
     )]
     Superseded,
     /// The Raft core stopped.
@@ -162,6 +166,8 @@ pub enum ProposeError {
     Unavailable(String),
     /// It may have been agreed on, or may be yet: look at the catalogue, or ask again if
     /// repeating does no harm.
-    #[error("the metadata group did not answer in time; it may have been done")]
+    #[error(
+        "the metadata group did not answer in time; the change may or may not have been applied"
+    )]
     Unknown,
 }

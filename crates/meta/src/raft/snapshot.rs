@@ -58,7 +58,8 @@ pub(crate) enum DecodeError {
     },
     /// Written by an earlier version.
     #[error(
-        "catalogue format {found} is older than {PLAIN}, of a release without clusters; it cannot be taken over: copy the data out with that release"
+        "catalogue format {found} is older than {PLAIN} and comes from a release without \
+         clusters; it cannot be upgraded: copy the data out with that release"
     )]
     Older {
         /// Its version.

@@ -32,7 +32,7 @@ impl Store {
         let log = LogStore::new(self.clone(), snapshots.reach());
         let entries = log.entries(next.., usize::MAX)?;
         if entries.first().is_some_and(|first| first.log_id.index != next) {
-            return Err(self.error("its log begins behind its snapshot".to_owned()));
+            return Err(self.error("there is a gap between its snapshot and its log".to_owned()));
         }
         let confirmed = self.get::<LogIdForm>(key::COMMITTED)?.map(|at| at.index());
         let confirmed = confirmed.max(state.last.map(|last| last.index));
@@ -96,7 +96,11 @@ impl Store {
             });
             kept.map_err(|error| fail(error.to_string()))?;
         }
-        let Some(last) = state.last else { return Err(fail("nothing to begin with".to_owned())) };
+        let Some(last) = state.last else {
+            return Err(fail(
+                "the catalogue has no applied log entry to initialise the store from".to_owned(),
+            ));
+        };
         let vote = Vote::new(last.leader_id.term, last.leader_id.node_id);
         let values = [
             (key::VOTE, value::encode(&VoteForm::from(vote))),

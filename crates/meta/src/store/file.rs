@@ -95,7 +95,7 @@ impl Room {
                 Err(error) if is_full(&error) && waiting.allowed => error,
                 done => {
                     if waiting.since.take().is_some() && done.is_ok() {
-                        tracing::info!("the metadata store has room again, and goes on");
+                        tracing::info!("the metadata store has free space again and has resumed");
                     }
                     return done;
                 }
@@ -105,7 +105,8 @@ impl Room {
                 said = Some(Instant::now());
                 tracing::error!(
                     %error,
-                    "the metadata store cannot be written; this node takes part in no change until there is room in the data directory"
+                    "the metadata store cannot be written; this node cannot take part in metadata \
+                     changes until space is freed in the data directory"
                 );
             }
             let waited = self.shared.1.wait_timeout(waiting, AGAIN);

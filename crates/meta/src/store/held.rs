@@ -49,7 +49,7 @@ pub(super) fn open(path: &Path, room: &Room) -> Result<Database, String> {
     let file = file.map_err(|error| error.to_string())?;
     // Else a new database would be made in it.
     if file.metadata().is_ok_and(|file| file.len() == 0) {
-        return Err("it is empty, and no metadata store".to_owned());
+        return Err("the file is empty and is not a metadata store".to_owned());
     }
     let db = StoreFile::new(file, room.clone())
         .and_then(|file| Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file));
@@ -156,7 +156,7 @@ impl Held {
                 (inside.db, inside.life) = (Some(db), life + 1);
                 inside.file = FileIdentity::at(path).ok();
                 self.ails.lock().unwrap_or_else(PoisonError::into_inner).take();
-                tracing::warn!(path = %path.display(), "the metadata store goes on in a new file");
+                tracing::warn!(path = %path.display(), "the metadata store was rewritten to a new file and has resumed");
                 true
             }
             Err(cause) => {
@@ -171,7 +171,8 @@ impl Held {
         if ails.is_none() {
             tracing::error!(
                 cause,
-                "the metadata store has failed; this node takes part in no change until a new file can be written"
+                "the metadata store has failed; this node cannot take part in metadata changes \
+                 until a new file can be written"
             );
         }
         let since = ails.as_ref().map_or_else(Instant::now, |(since, _)| *since);
@@ -181,7 +182,7 @@ impl Held {
     fn cause(&self, error: &redb::Error) -> String {
         match error {
             redb::Error::PreviousIo => match self.failed.get() {
-                Some(first) => format!("refused since this failure: {first}"),
+                Some(first) => format!("rejected because of an earlier failure: {first}"),
                 None => error.to_string(),
             },
             error => {

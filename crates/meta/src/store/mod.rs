@@ -134,14 +134,14 @@ impl Store {
     pub(crate) fn ails(&self) -> Option<String> {
         let full = self.held.room.missed().map(|since| {
             format!(
-                "there has been no room for its metadata store for {} s; free some in the data directory",
+                "its metadata store has been out of space for {} s; free space in the data directory",
                 since.as_secs()
             )
         });
         full.or_else(|| {
             let (since, cause) = self.held.ails()?;
             let since = since.as_secs();
-            Some(format!("its metadata store cannot be written since {since} s: {cause}"))
+            Some(format!("its metadata store has been unwritable for {since} s: {cause}"))
         })
     }
 
@@ -163,11 +163,12 @@ impl Store {
                 Err(MetaError::OtherNode { path: store.path, held })
             }
             Some(Form { version, .. }) => {
-                let cause =
-                    format!("its form {version} is not {FORM}; use the release that wrote it");
+                let cause = format!(
+                    "its format version is {version}, expected {FORM}; use the release that wrote it"
+                );
                 Err(store.error(cause).into())
             }
-            None => Err(store.error("it is no metadata store".to_owned()).into()),
+            None => Err(store.error("the file is not a metadata store".to_owned()).into()),
         }
     }
 
@@ -195,7 +196,7 @@ impl Store {
         let store = self.clone();
         match tokio::task::spawn_blocking(move || work(&store)).await {
             Ok(result) => result,
-            Err(error) => Err(self.error(format!("the write was given up: {error}"))),
+            Err(error) => Err(self.error(format!("the write was aborted: {error}"))),
         }
     }
 
@@ -256,8 +257,8 @@ impl Store {
     /// Its log begins behind its snapshot, and nobody has what is between.
     pub(crate) fn lacks_a_part(&self, cause: &str) -> StoreError {
         self.error(format!(
-            "its log begins behind its snapshot, and no other member could give a newer one ({cause}); start this \
-             node again when another member runs this release"
+            "there is a gap between its snapshot and its log, and no other member could provide a \
+             newer snapshot ({cause}); restart this node when another member runs this release"
         ))
     }
 

@@ -27,7 +27,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 /// The body, if it is as it was written.
 pub(super) fn check(bytes: &[u8]) -> Result<&[u8], String> {
     let Some((&[version, a, b, c, d], body)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
-        return Err(format!("{} bytes are too few", bytes.len()));
+        return Err(format!("the value is truncated ({} bytes)", bytes.len()));
     };
     if version != VERSION {
         return Err(format!("version {version} is not {VERSION}; use the release that wrote it"));

@@ -178,7 +178,7 @@ async fn nobody_answers_for_another_node_or_cluster() {
     assert_eq!(newcomer.call(None, address, vec![1, 2]).await.unwrap(), [2, 1]);
     let node = other.identity.node;
     let refused = newcomer.ask(node, address, &question(1), SOON).await.unwrap_err();
-    assert!(refused.contains("joins the cluster first"), "{refused}");
+    assert!(refused.contains("must join the cluster first"), "{refused}");
     other.stop().await;
 }
 

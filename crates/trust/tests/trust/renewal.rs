@@ -125,10 +125,10 @@ fn each_wrong_certificate_is_refused_for_its_cause() {
     for (chain, now_s, says) in [
         (Vec::new(), NOW, "no certificate"),
         (vec![vec![1, 2].into()], NOW, "cannot be read"),
-        (Cluster::plain().shows(0), NOW, "in no secure cluster"),
+        (Cluster::plain().shows(0), NOW, "not in a secure cluster"),
         (other.shows(0), NOW, "another cluster"),
-        (vec![other.shows(0).remove(0), good[1].clone()], NOW, "none of a node"),
-        (vec![client, good[1].clone()], NOW, "none of a node"),
+        (vec![other.shows(0).remove(0), good[1].clone()], NOW, "not a valid node certificate"),
+        (vec![client, good[1].clone()], NOW, "not a valid node certificate"),
         (good.clone(), NOW + 86_400, "has expired: the two clocks differ by about 24 h"),
         (good.clone(), NOW - 86_400, "not valid yet: the two clocks differ by about 24 h"),
     ] {

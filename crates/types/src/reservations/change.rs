@@ -54,13 +54,13 @@ pub enum Refused {
     #[error("the key is not registered, or another initiator has reserved the volume")]
     Conflict,
     /// Another kind is in force than was to be given up.
-    #[error("a reservation of another kind is in force")]
+    #[error("the volume has a reservation of a different type")]
     OtherKind,
     /// Zero is nobody's key.
-    #[error("no initiator has the key zero")]
+    #[error("zero is not a valid reservation key")]
     NoVictim,
     /// There is no room for another registration.
-    #[error("{REGISTRANTS_MAX} initiators are registered")]
+    #[error("the limit of {REGISTRANTS_MAX} registered initiators has been reached")]
     Full,
 }
 

@@ -176,7 +176,10 @@ fn a_best_log_that_ends_below_what_it_fetched_is_a_contradiction() {
     let promise = Promise { fetched_lsn: Lsn::new(11), ..Rig::promise_of(&[(4, 1)], 10) };
     rig.core.handle(Event::Promised { member: MemberId(0), result: Ok(promise) });
     let said = rig.turn();
-    assert!(said[0].contains("the best log ends at LSN 10, but 11 was committed"), "{said:?}");
+    assert!(
+        said[0].contains("the most up-to-date log ends at LSN 10, but LSN 11 was committed"),
+        "{said:?}"
+    );
 }
 
 #[test]

@@ -81,7 +81,7 @@ impl Incoming {
             None if self.is_drained => Err(io::ErrorKind::WouldBlock.into()),
             None | Some(End::Closed) => Ok(0),
             Some(End::Torn) => {
-                let message = "the connection was closed amid a TLS record";
+                let message = "the connection was closed in the middle of a TLS record";
                 Err(io::Error::new(io::ErrorKind::UnexpectedEof, message))
             }
             Some(End::Socket(errno)) => Err((*errno).into()),

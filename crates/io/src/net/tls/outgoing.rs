@@ -43,7 +43,7 @@ impl Outgoing {
         let total = source.bytes();
         if let Some(withheld) = self.withheld.filter(|_| total > 0) {
             if source.take(1) != [withheld] {
-                let message = "a write was given up half way; nothing else can follow it";
+                let message = "an earlier write was cancelled partway, so the TLS stream cannot accept different data";
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
             }
             self.flush(socket)?;

@@ -47,7 +47,7 @@ pub(super) struct Cipher {
 
 impl Cipher {
     pub(super) fn new(version: Version, (records, secrets): (u64, Secrets)) -> Result<Self, Error> {
-        let unknown = || Error::General("the cipher is not one that is offered".to_owned());
+        let unknown = || Error::General("the negotiated cipher suite is not supported".to_owned());
         let (key, iv) = match &secrets {
             Secrets::Chacha20Poly1305 { key, iv } => {
                 (key.as_ref().try_into().map(Key::Chacha20Poly1305), iv)

@@ -29,7 +29,7 @@ fn a_disk_has_its_tags_and_those_of_its_node() {
     assert_eq!(catalogue.disk_tags(disk_id(2)), Tags::new());
     // Taken away online, it would come back with the next start.
     let refused = reject(&mut catalogue, &give(node, &[], &["old"]));
-    assert!(refused.to_string().contains("settings"), "{refused}");
+    assert!(refused.to_string().contains("configuration"), "{refused}");
     catalogue.apply(&Command::DeclareTags { carrier: node, tags: tags(&["rack-1"]) }).unwrap();
     assert_eq!(catalogue.disk_tags(disk_id(1)), tags(&["rack-1", "ssd"]));
     let many: Vec<String> = (0..33).map(|n| format!("t{n}")).collect();
@@ -167,12 +167,15 @@ fn placement_keeps_to_tags_and_hard_zones_or_says_what_would_help() {
     let ssd = PlaceRules { tags: tags(&["ssd"]), zones: Zones::Soft };
     assert_eq!(place(&catalogue, 3, &ssd), Ok(nodes(&[1, 2, 3])));
     let refused = place(&catalogue, 4, &ssd).unwrap_err().to_string();
-    assert!(refused.contains("there are 3") && refused.contains("disk tag"), "{refused}");
+    assert!(refused.contains("the cluster has 3") && refused.contains("disk tag"), "{refused}");
     let hard = PlaceRules { zones: Zones::Hard, ..PlaceRules::default() };
     assert_eq!(place(&catalogue, 3, &hard).unwrap().intersection(&nodes(&[1, 2])).count(), 1);
     let both = PlaceRules { zones: Zones::Hard, ..ssd.clone() };
     let refused = place(&catalogue, 3, &both).unwrap_err().to_string();
-    assert!(refused.contains("there are 2 (a, b)") && refused.contains("tagged ssd"), "{refused}");
+    assert!(
+        refused.contains("the cluster has 2 (a, b)") && refused.contains("tagged ssd"),
+        "{refused}"
+    );
     // The volume that is there already breaks the rule, and there is no way out until there is one.
     catalogue.apply(&Command::SetPlaceRules { volume: VOLUME, rules: both }).unwrap();
     let obstacle =
@@ -182,5 +185,5 @@ fn placement_keeps_to_tags_and_hard_zones_or_says_what_would_help() {
     assert_eq!(obstacle(&catalogue), None);
     let full = Command::NoteFullness { disk: disk_id(4), fullness: Fullness::Nearly };
     catalogue.apply(&full).unwrap();
-    assert!(obstacle(&catalogue).unwrap().ends_with("1 disks are too full to take one"));
+    assert!(obstacle(&catalogue).unwrap().ends_with("1 disks are too full for a new replica"));
 }

@@ -328,7 +328,7 @@ async fn a_store_that_fails_for_long_stands_still_and_goes_on() {
     propose(&hosts[0], mark(1)).await.unwrap();
     until("it says so", || hosts[1].status().failed.is_some()).await;
     let failed = hosts[1].status().failed.unwrap();
-    assert!(failed.contains("cannot be written") && failed.contains("injected"), "{failed}");
+    assert!(failed.contains("unwritable") && failed.contains("injected"), "{failed}");
     propose(&hosts[0], mark(2)).await.unwrap();
     hosts[1].group().inner.store.room().fail(0);
     until("it goes on", || hosts[1].status().failed.is_none()).await;

@@ -120,7 +120,7 @@ async fn of_two_that_could_not_see_each_other_the_later_one_ends() {
     world.heal();
     let ended = tokio::time::timeout(LONG, second.is_second()).await.expect("it is told");
     assert!(matches!(ended, MetaError::RunsTwice { .. }), "{ended}");
-    assert!(copy.status().failed.unwrap().contains("runs already"));
+    assert!(copy.status().failed.unwrap().contains("is already running"));
     until("listed where the first one is", || hosts[0].status().addresses[&hosts[1].id] == "h2:1")
         .await;
     assert_eq!(hosts[1].status().failed, None);

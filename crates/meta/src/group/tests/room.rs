@@ -56,10 +56,10 @@ async fn a_full_disk_is_waited_out_and_named_meanwhile() {
     let (number, first) = proposing.await.unwrap();
     assert_eq!(first, Err(ProposeError::Unknown));
     let failed = host.status().failed.unwrap();
-    assert!(failed.contains("no room") && failed.contains("free some"), "{failed}");
+    assert!(failed.contains("out of space") && failed.contains("free space"), "{failed}");
     let refused = host.group().propose(mark(5000), LONG).await;
     let Err(ProposeError::Unavailable(cause)) = refused else { panic!("{refused:?}") };
-    assert!(cause.contains("no room"), "{cause}");
+    assert!(cause.contains("out of space"), "{cause}");
     small.relieve();
     until("it goes on", || host.status().failed.is_none()).await;
     propose(&host, mark(number + 1)).await.unwrap();
