@@ -65,7 +65,7 @@ impl FromStr for Target {
         let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
         match port.map(|(_, port)| port.parse::<u16>()) {
             Some(Ok(_)) => Ok(Self::Tcp(address.to_owned())),
-            _ => Err(format!("{text:?} is no API address; give HOST:PORT or unix:/PATH")),
+            _ => Err(format!("{text:?} is not an API address; use HOST:PORT or unix:/PATH")),
         }
     }
 }
@@ -312,7 +312,7 @@ impl Client {
             match timeout(within, exchange(stream, token, method, path, body)).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(error)) => return Err(no_answer(error.to_string())),
-                Err(_) => return Err(no_answer(format!("nothing within {} s", within.as_secs()))),
+                Err(_) => return Err(no_answer(format!("timed out after {} s", within.as_secs()))),
             };
         if !status.is_success() {
             return Err(match serde_json::from_slice(&answer) {

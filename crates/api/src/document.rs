@@ -10,8 +10,9 @@ use utoipa::{
 #[openapi(
     info(
         title = "Holdfast",
-        description = "Manages a Holdfast cluster. Any node answers. In a secure cluster, requests over TCP \
-                       need TLS and a token; in another, whoever reaches the address may do everything."
+        description = "Manages a Holdfast cluster. Requests can be sent to any node. In a secure cluster, \
+             requests over TCP need TLS and a token. Otherwise, anyone who can reach the \
+             address has full access."
     ),
     modifiers(&Bearer),
     security((), ("token" = [])),

@@ -87,13 +87,13 @@ pub fn router(service: Arc<dyn Service>) -> Router {
         .route("/v1/clients/{name}", delete(security::revoke_client))
         .route("/v1/audit", get(security::audit))
         .fallback(async || {
-            let remedy = "see /openapi.json for what there is";
+            let remedy = "see /openapi.json for the available paths";
             ErrorBody::new(ErrorCode::NotFound, "there is no such path", remedy)
                 .because(Reason::NoPath)
         })
         .method_not_allowed_fallback(async || {
-            let remedy = "see /openapi.json for what there is";
-            ErrorBody::new(ErrorCode::Invalid, "the path does not take this method", remedy)
+            let remedy = "see /openapi.json for the supported methods";
+            ErrorBody::new(ErrorCode::Invalid, "the path does not support this method", remedy)
         })
         .layer(middleware::from_fn_with_state(service.clone(), access::check))
         .with_state(service)
@@ -121,28 +121,28 @@ impl IntoResponse for ErrorBody {
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ErrorBody> {
     let body: &[u8] = if body.is_empty() { b"{}" } else { body };
     serde_json::from_slice(body).map_err(|error| {
-        let message = format!("the request's body cannot be understood: {error}");
-        ErrorBody::new(ErrorCode::Invalid, message, "see /openapi.json for what it is to hold")
+        let message = format!("the request body is invalid: {error}");
+        ErrorBody::new(ErrorCode::Invalid, message, "see /openapi.json for its schema")
     })
 }
 
 /// What there may be in the query of a change of a volume.
 const EXPECT: &str = "give if_id=, if_free=true, if_node=, if_attachment= or if_epoch=";
 
-/// The process answers.
+/// Liveness check: succeeds while the process responds.
 #[utoipa::path(get, path = "/healthz", tag = "health", responses((status = 200)))]
 pub(crate) async fn healthz() -> StatusCode {
     StatusCode::OK
 }
 
-/// The node is part of a cluster and serves.
+/// Readiness check: succeeds when the node is part of a cluster and is serving.
 #[utoipa::path(get, path = "/readyz", tag = "health",
     responses((status = 200), (status = 503, body = ErrorBody)))]
 pub(crate) async fn readyz(State(daemon): Daemon) -> Said<()> {
     daemon.ready().await.map(Json)
 }
 
-/// The node that is asked in numbers, for Prometheus.
+/// Returns this node's metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", tag = "health",
     responses((status = 200, body = String, content_type = "text/plain"), (status = "default", body = ErrorBody)))]
 pub(crate) async fn metrics(State(daemon): Daemon) -> Result<impl IntoResponse, ErrorBody> {
@@ -150,13 +150,14 @@ pub(crate) async fn metrics(State(daemon): Daemon) -> Result<impl IntoResponse, 
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page))
 }
 
-/// Which program answers.
+/// Returns this node's program and protocol versions.
 #[utoipa::path(get, path = "/v1/version", tag = "cluster", responses((status = 200, body = Version)))]
 pub(crate) async fn version(State(daemon): Daemon) -> Json<Version> {
     Json(daemon.version())
 }
 
-/// Cluster, nodes, disks and volumes, as the node that is asked sees them. A user sees nodes and its own volume.
+/// Returns the cluster, nodes, disks and volumes as this node sees them. A `user` token sees the nodes and its own
+/// volume.
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
     responses((status = 200, body = Status), (status = "default", body = ErrorBody)))]
 pub(crate) async fn status(
@@ -174,10 +175,10 @@ pub(crate) async fn status(
     Ok(Json(status))
 }
 
-/// What has happened, the latest last; at most a thousand events of each node.
+/// Lists events, oldest first, with at most 1000 from each node.
 #[utoipa::path(get, path = "/v1/events", tag = "cluster", params(Since),
     responses(
-        (status = 200, body = Vec<Event>, headers(("holdfast-continue" = String, description = "gets the next page"))),
+        (status = 200, body = Vec<Event>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
 pub(crate) async fn events(State(daemon): Daemon, uri: Uri) -> Listed<Event> {
@@ -186,17 +187,17 @@ pub(crate) async fn events(State(daemon): Daemon, uri: Uri) -> Listed<Event> {
     Page { limit, after }.of(daemon.events(since_ms).await?, key)
 }
 
-/// The catalogue as a file, from which a lost metadata group is built anew.
+/// Exports the catalogue as a file from which a lost metadata group can be recovered.
 #[utoipa::path(get, path = "/v1/cluster/export", tag = "cluster",
     responses((status = 200, body = ClusterExport), (status = "default", body = ErrorBody)))]
 pub(crate) async fn export_cluster(State(daemon): Daemon) -> Said<ClusterExport> {
     daemon.export().await.map(Json)
 }
 
-/// All volumes.
+/// Lists all volumes.
 #[utoipa::path(get, path = "/v1/volumes", tag = "volumes", params(Page),
     responses(
-        (status = 200, body = Vec<VolumeStatus>, headers(("holdfast-continue" = String, description = "gets the next page"))),
+        (status = 200, body = Vec<VolumeStatus>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
 pub(crate) async fn list_volumes(State(daemon): Daemon, uri: Uri) -> Listed<VolumeStatus> {
@@ -204,7 +205,7 @@ pub(crate) async fn list_volumes(State(daemon): Daemon, uri: Uri) -> Listed<Volu
     page.of(daemon.volumes().await?, |volume| format!("{}\0{}", volume.name, volume.id))
 }
 
-/// Creates a volume. Answers when a quorum of its replicas is ready.
+/// Creates a volume. Returns when a quorum of its replicas is ready.
 #[utoipa::path(post, path = "/v1/volumes", tag = "volumes", request_body = CreateVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn create_volume(State(daemon): Daemon, body: Bytes) -> Said<Changed> {
@@ -212,7 +213,7 @@ pub(crate) async fn create_volume(State(daemon): Daemon, body: Bytes) -> Said<Ch
     daemon.create_volume(asked).await.map(Json)
 }
 
-/// One volume.
+/// Returns one volume.
 #[utoipa::path(get, path = "/v1/volumes/{name}", tag = "volumes", params(("name" = String, Path)),
     responses((status = 200, body = VolumeStatus), (status = "default", body = ErrorBody)))]
 pub(crate) async fn show_volume(
@@ -234,7 +235,7 @@ pub(crate) async fn delete_volume(
     daemon.delete_volume(name, expect).await.map(Json)
 }
 
-/// Makes a volume larger. Clients see it when they connect again.
+/// Grows a volume. Clients see the new size when they reconnect.
 #[utoipa::path(post, path = "/v1/volumes/{name}/resize", tag = "volumes",
     params(("name" = String, Path), Expect), request_body = ResizeVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -249,7 +250,7 @@ pub(crate) async fn resize_volume(
     daemon.resize_volume(name, expect, asked).await.map(Json)
 }
 
-/// Attaches a volume to a node, from another one if need be. Answers when it is served.
+/// Attaches a volume to a node, taking it from another node if necessary. Returns when it is served.
 #[utoipa::path(post, path = "/v1/volumes/{name}/attach", tag = "volumes",
     params(("name" = String, Path), Expect), request_body = AttachVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -264,7 +265,7 @@ pub(crate) async fn attach_volume(
     daemon.attach_volume(name, expect, asked).await.map(Json)
 }
 
-/// Detaches a volume. Answers when its engine has stopped.
+/// Detaches a volume. Returns when its engine has stopped.
 #[utoipa::path(post, path = "/v1/volumes/{name}/detach", tag = "volumes",
     params(("name" = String, Path), Expect),
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -277,7 +278,7 @@ pub(crate) async fn detach_volume(
     daemon.detach_volume(name, expect).await.map(Json)
 }
 
-/// Has a volume's engine go to another node while clients stay connected. Answers when it serves there.
+/// Moves a volume's engine to another node while clients stay connected. Returns when it is serving there.
 #[utoipa::path(post, path = "/v1/volumes/{name}/move", tag = "volumes",
     params(("name" = String, Path)), request_body = MoveVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -290,7 +291,7 @@ pub(crate) async fn move_volume(
     daemon.move_volume(name, asked).await.map(Json)
 }
 
-/// Has a node serve an attached volume, too, by passing I/O on to its engine; or not any more.
+/// Starts or stops relaying, in which an additional node serves an attached volume by forwarding I/O to its engine.
 #[utoipa::path(post, path = "/v1/volumes/{name}/relay", tag = "volumes",
     params(("name" = String, Path)), request_body = RelayVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -303,7 +304,7 @@ pub(crate) async fn relay_volume(
     daemon.relay_volume(name, asked).await.map(Json)
 }
 
-/// Says how many replicas a volume is to have. They come and go while it is in use.
+/// Sets a volume's replica count. Replicas are added and removed online.
 #[utoipa::path(post, path = "/v1/volumes/{name}/replicas", tag = "volumes",
     params(("name" = String, Path)), request_body = SetReplicas,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -316,7 +317,7 @@ pub(crate) async fn set_replicas(
     daemon.set_replicas(name, asked).await.map(Json)
 }
 
-/// What there is in each replica of a volume, and what would be lost if it went on from that one alone.
+/// Shows the state of each replica of a volume, and what recovering from that replica alone would lose.
 #[utoipa::path(get, path = "/v1/volumes/{name}/recover", tag = "volumes",
     params(("name" = String, Path)),
     responses((status = 200, body = Recovery), (status = "default", body = ErrorBody)))]
@@ -327,8 +328,8 @@ pub(crate) async fn show_recovery(
     daemon.recovery(name).await.map(Json)
 }
 
-/// Has a volume go on from one replica, because a majority is lost for good. What only the others had is
-/// lost, and they never come back. Refused while nothing is lost.
+/// Recovers a volume from one replica after a majority is permanently lost. Writes that only the other replicas held
+/// are lost, and those replicas never rejoin. Refused while no recovery is needed.
 #[utoipa::path(post, path = "/v1/volumes/{name}/recover", tag = "volumes",
     params(("name" = String, Path)), request_body = RecoverVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -341,10 +342,10 @@ pub(crate) async fn recover_volume(
     daemon.recover_volume(name, asked).await.map(Json)
 }
 
-/// Volumes of which disks have replicas, and which the catalogue does not know since it was brought back.
+/// Lists orphaned volumes, which have replicas on disks but are missing from the recovered catalogue.
 #[utoipa::path(get, path = "/v1/strays", tag = "volumes", params(Page),
     responses(
-        (status = 200, body = Vec<StrayVolume>, headers(("holdfast-continue" = String, description = "gets the next page"))),
+        (status = 200, body = Vec<StrayVolume>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
 pub(crate) async fn list_strays(State(daemon): Daemon, uri: Uri) -> Listed<StrayVolume> {
@@ -352,7 +353,7 @@ pub(crate) async fn list_strays(State(daemon): Daemon, uri: Uri) -> Listed<Stray
     page.of(daemon.strays().await?, |stray| stray.id.clone())
 }
 
-/// Takes such a volume in, by its id or its name. It can be attached when a majority of its replicas is there.
+/// Adopts an orphaned volume by id or name. It can be attached once a majority of its replicas is available.
 #[utoipa::path(post, path = "/v1/strays/{volume}", tag = "volumes",
     params(("volume" = String, Path)),
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -363,8 +364,7 @@ pub(crate) async fn adopt_volume(
     daemon.adopt_volume(volume).await.map(Json)
 }
 
-/// Has the replicas of an attached volume read and compared in the background next. Blocks that a disk has lost
-/// are written anew.
+/// Schedules a background scrub that reads and compares a volume's replicas, and repairs bad blocks.
 #[utoipa::path(post, path = "/v1/volumes/{name}/scrub", tag = "volumes",
     params(("name" = String, Path)),
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -372,8 +372,8 @@ pub(crate) async fn scrub_volume(State(daemon): Daemon, Path(name): Path<String>
     daemon.scrub_volume(name).await.map(Json)
 }
 
-/// Compares all replicas of a volume, presence and checksums, at one LSN. Answers when
-/// they have been read to the end.
+/// Compares the block presence and checksums of all replicas of a volume at one LSN. Returns when they have been read
+/// completely.
 #[utoipa::path(post, path = "/v1/volumes/{name}/verify", tag = "volumes",
     params(("name" = String, Path)),
     responses((status = 200, body = VerifyReport), (status = "default", body = ErrorBody)))]
@@ -384,10 +384,10 @@ pub(crate) async fn verify_volume(
     daemon.verify_volume(name).await.map(Json)
 }
 
-/// All nodes.
+/// Lists all nodes.
 #[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(Page),
     responses(
-        (status = 200, body = Vec<NodeStatus>, headers(("holdfast-continue" = String, description = "gets the next page"))),
+        (status = 200, body = Vec<NodeStatus>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
 pub(crate) async fn list_nodes(State(daemon): Daemon, uri: Uri) -> Listed<NodeStatus> {
@@ -395,7 +395,7 @@ pub(crate) async fn list_nodes(State(daemon): Daemon, uri: Uri) -> Listed<NodeSt
     page.of(daemon.nodes().await?, |node| format!("{}\0{}", node.name, node.id))
 }
 
-/// The node that is asked joins a cluster.
+/// Joins this node to a cluster.
 #[utoipa::path(post, path = "/v1/nodes/join", tag = "nodes", request_body = JoinCluster,
     responses((status = 200, body = Vec<NodeStatus>), (status = "default", body = ErrorBody)))]
 pub(crate) async fn join_cluster(State(daemon): Daemon, body: Bytes) -> Said<Vec<NodeStatus>> {
@@ -403,7 +403,7 @@ pub(crate) async fn join_cluster(State(daemon): Daemon, body: Bytes) -> Said<Vec
     daemon.join(asked).await.map(Json)
 }
 
-/// Says what a node is used for: everything, what it has, or nothing soon.
+/// Sets a node's scheduling state, to cordon it, drain it or return it to service.
 #[utoipa::path(post, path = "/v1/nodes/{node}/duty", tag = "nodes",
     params(("node" = String, Path)), request_body = SetDuty,
     responses((status = 200, body = NodeStatus), (status = "default", body = ErrorBody)))]
@@ -418,7 +418,7 @@ pub(crate) async fn set_duty(
 
 /// Removes a node from the cluster, by name or id.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes",
-    params(("node" = String, Path), ("force" = Option<bool>, Query, description = "the node is gone for good")),
+    params(("node" = String, Path), ("force" = Option<bool>, Query, description = "Set if the node is permanently lost")),
     responses((status = 200), (status = "default", body = ErrorBody)))]
 pub(crate) async fn remove_node(
     State(daemon): Daemon,
@@ -429,17 +429,17 @@ pub(crate) async fn remove_node(
         None | Some("" | "force=false") => false,
         Some("force=true" | "force" | "force=") => true,
         Some(other) => {
-            let message = format!("{other:?} is no query of this path");
+            let message = format!("{other:?} is not a valid query for this path");
             return Err(ErrorBody::new(ErrorCode::Invalid, message, "give force=true or nothing"));
         }
     };
     daemon.remove_node(node, force).await.map(Json)
 }
 
-/// All disks.
+/// Lists all disks.
 #[utoipa::path(get, path = "/v1/disks", tag = "disks", params(Page),
     responses(
-        (status = 200, body = Vec<DiskStatus>, headers(("holdfast-continue" = String, description = "gets the next page"))),
+        (status = 200, body = Vec<DiskStatus>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
 pub(crate) async fn list_disks(State(daemon): Daemon, uri: Uri) -> Listed<DiskStatus> {
@@ -447,7 +447,7 @@ pub(crate) async fn list_disks(State(daemon): Daemon, uri: Uri) -> Listed<DiskSt
     page.of(daemon.disks().await?, |disk| format!("{}\0{}\0{}", disk.node, disk.path, disk.id))
 }
 
-/// The node that is asked takes a disk into use; a blank one is formatted.
+/// Adds a disk to this node, and formats it if it is blank.
 #[utoipa::path(post, path = "/v1/disks", tag = "disks", request_body = AddDisk,
     responses((status = 200, body = DiskStatus), (status = "default", body = ErrorBody)))]
 pub(crate) async fn add_disk(State(daemon): Daemon, body: Bytes) -> Said<DiskStatus> {
@@ -455,7 +455,7 @@ pub(crate) async fn add_disk(State(daemon): Daemon, body: Bytes) -> Said<DiskSta
     daemon.add_disk(asked).await.map(Json)
 }
 
-/// Takes a disk that holds no replica out of use.
+/// Removes a disk that holds no replicas.
 #[utoipa::path(delete, path = "/v1/disks/{disk}", tag = "disks", params(("disk" = String, Path)),
     responses((status = 200), (status = "default", body = ErrorBody)))]
 pub(crate) async fn remove_disk(State(daemon): Daemon, Path(disk): Path<String>) -> Said<()> {

@@ -69,7 +69,7 @@ impl Visit {
         if let Some(seat) = self.seat.as_ref().filter(|seat| seat.taken.get().is_none()) {
             let permit = seat.all.clone().try_acquire_owned().map_err(|_| {
                 let message =
-                    format!("the API has {CONNECTIONS_MAX} connections, and takes no more");
+                    format!("the API has reached its limit of {CONNECTIONS_MAX} connections");
                 ErrorBody::new(ErrorCode::Unavailable, message, "try again")
             })?;
             seat.taken.get_or_init(|| (seat.stranger.step_aside(), permit));

@@ -142,7 +142,7 @@ async fn the_document_and_the_server_agree() {
             operations += 1;
             let (_, text) = raw(&served.address, &method.to_uppercase(), &path, "").await;
             assert!(!text.contains("no such path"), "{method} {path}: {text}");
-            assert!(!text.contains("does not take this method"), "{method} {path}: {text}");
+            assert!(!text.contains("does not support this method"), "{method} {path}: {text}");
             assert!(operation["summary"].is_string(), "{method} {path} says what it does");
         }
     }
@@ -161,8 +161,8 @@ async fn what_cannot_be_understood_is_answered_in_the_same_form() {
     let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;
     for (method, path, body, expected, says) in [
         ("GET", "/v2/status", "", 404, "openapi.json"),
-        ("PUT", "/v1/status", "", 400, "does not take this method"),
-        ("POST", "/v1/volumes", "{", 400, "cannot be understood"),
+        ("PUT", "/v1/status", "", 400, "does not support this method"),
+        ("POST", "/v1/volumes", "{", 400, "body is invalid"),
         ("POST", "/v1/volumes", r#"{"name":"x","size":1}"#, 400, "size"),
         ("POST", "/v1/volumes/x/attach", r#"{"nod":"n"}"#, 400, "nod"),
         ("GET", "/v1/events?since_ms=soon", "", 400, "since_ms=MILLI"),

@@ -16,7 +16,7 @@ pub(crate) fn all_understand<'a>(
 ) -> Result<(), String> {
     let old = reports.into_iter().find(|report| release(&report.version) < CARES);
     match old {
-        Some(report) => Err(format!("one runs {}", report.version)),
+        Some(report) => Err(format!("a node runs {}", report.version)),
         None => Ok(()),
     }
 }

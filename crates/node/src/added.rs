@@ -27,7 +27,8 @@ impl AddedDisks {
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
         let held = match read_list(&file, FIRST_LINE) {
             Ok(text) => parse(&text).ok_or_else(|| {
-                let message = format!("{} is no list of disks of this version", file.display());
+                let message =
+                    format!("{} is not a disk list that this release can read", file.display());
                 io::Error::new(io::ErrorKind::InvalidData, message)
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -45,7 +46,7 @@ impl AddedDisks {
     pub(crate) fn add(&self, disk: &DiskConfig) -> io::Result<bool> {
         let lines = disk.path.to_str().is_some_and(|path| !path.contains('\n'));
         if !disk.path.is_absolute() || !lines {
-            let message = "a disk's path is absolute, and one line of text";
+            let message = "a disk path must be absolute and must not contain line breaks";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let mut held = self.held();

@@ -159,8 +159,8 @@ impl Admission {
             tracing::warn!(
                 volume = export.name,
                 machines = machines.join(", "),
-                "clients on several machines can write to this volume: a file system that is not \
-                 made for that is damaged when two of them mount it"
+                "clients on several machines can write to this volume; mounting it on two of \
+                 them corrupts any file system that is not a cluster file system"
             );
         }
         if self.member.security.gate.is_secure() {
@@ -195,8 +195,8 @@ impl Admission {
             if Instant::now() >= until {
                 let name = here.asked.name;
                 return Err(format!(
-                    "volume {name} {obstacle}; this node goes on trying, `holdfast volume show \
-                     {name}` says how it stands"
+                    "volume {name} {obstacle}; this node keeps retrying, see `holdfast volume \
+                     show {name}`"
                 ));
             }
             // Whether something changed or not: look again.
@@ -312,7 +312,9 @@ impl Exports for Admission {
 
     fn absent(&self, name: &str) -> String {
         if name.is_empty() {
-            return "the client has to name a volume: this node serves none, or several".to_owned();
+            return "the client must specify an export name, because this node does not serve \
+                 exactly one volume"
+                .to_owned();
         }
         let catalogue = self.member.catalogue();
         let asked = Asked::parse(name);
@@ -327,7 +329,8 @@ impl Exports for Admission {
                     .is_some_and(|(heard, sure)| heard == name && *sure) =>
             {
                 return format!(
-                    "this node has not heard of {name} yet, and the metadata group does not answer; try again"
+                    "volume {name} is not in this node's catalogue, and the metadata group does \
+                     not answer; try again"
                 );
             }
             Some((asked, Standing::Over | Standing::Unheard)) => {
@@ -340,8 +343,8 @@ impl Exports for Admission {
         let Some(attached) = volume.attached else {
             let me = &self.member.me.name;
             return format!(
-                "volume {name} is attached to no node; `holdfast volume attach {name} --node {me}` \
-                 has it served here"
+                "volume {name} is attached to no node; run `holdfast volume attach {name} \
+                 --node {me}` to serve it here"
             );
         };
         let node = name_of(&self.member, attached.node);
@@ -369,7 +372,7 @@ impl Exports for Admission {
                     Ok(export)
                 }
                 Err(reason) => {
-                    tracing::info!(peer = self.peer.address, reason, "a client is refused");
+                    tracing::info!(peer = self.peer.address, reason, "client refused");
                     Err(reason)
                 }
             };

@@ -180,7 +180,7 @@ impl One {
                 Err(NotServed { reason, longest }) => {
                     if self.member.attachments.set_waiting(self.volume, Some(reason.clone())) {
                         self.note(&format!("is not served yet: {reason}"));
-                        tracing::warn!(volume = %self.volume, reason, "not served yet");
+                        tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
                     }
                     tokio::select! {
                         () = tokio::time::sleep(pause) => {}
@@ -202,7 +202,7 @@ impl One {
     async fn relay(&mut self, by: AttachmentNo) {
         // An engine may be left here that was not asked before. Clients stay if it has answered them.
         if let Err(reason) = hand_over::pause(&self.member, self.volume).await {
-            tracing::debug!(volume = %self.volume, reason, "its engine ends all the same");
+            tracing::debug!(volume = %self.volume, reason, "cannot pause the engine; stopping it anyway");
         }
         self.detach().await;
         self.member.attachments.set_waiting(self.volume, None);
@@ -242,15 +242,15 @@ impl One {
         self.member.exports.withdraw(self.volume);
         match hand_over::hand_over(&self.member, self.volume, epoch, to).await {
             Ok(()) => {
-                tracing::info!(volume = %self.volume, node = name, "its engine goes to another node");
-                self.note(&format!("its engine goes to {name}, and clients stay"));
+                tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
+                self.note(&format!("its engine is moving to {name}; clients stay connected"));
                 self.detach().await;
                 // What is wanted here now comes with the catalogue that this node has already.
                 let _ = timeout(RETRY_MAX, self.wishes.changed()).await;
                 true
             }
             Err(reason) => {
-                tracing::warn!(volume = %self.volume, node = name, reason, "its engine does not go to another node yet");
+                tracing::warn!(volume = %self.volume, node = name, reason, "cannot move the engine to another node yet");
                 false
             }
         }
@@ -331,9 +331,7 @@ impl One {
             match self.member.propose(grant).await {
                 Ok(Outcome::Volume(granted)) => return Ok(Some(granted)),
                 Ok(other) => {
-                    return Err(format!(
-                        "a grant was answered with {other:?}, not with the volume"
-                    ));
+                    return Err(format!("unexpected response to an epoch grant: {other:?}"));
                 }
                 // An earlier question of ours may have come through, or somebody else's.
                 Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => expected = held,
@@ -368,8 +366,8 @@ impl One {
             match self.member.serves(self.volume).await {
                 Ok(true) => {}
                 Ok(false) => {
-                    self.note("its engine stopped, and another begins");
-                    return tracing::warn!(volume = %self.volume, "its engine stopped; taking a new epoch");
+                    self.note("its engine stopped and is restarting");
+                    return tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
                 }
                 Err(_) => return,
             }
@@ -417,7 +415,7 @@ impl One {
                         tracing::info!(volume = %self.volume, size_bytes, "volume grown");
                     }
                     Err(error) => {
-                        tracing::warn!(volume = %self.volume, %error, "the volume has not grown yet");
+                        tracing::warn!(volume = %self.volume, %error, "cannot grow the volume yet");
                         tokio::time::sleep(RETRY_FIRST).await;
                     }
                 },
@@ -434,7 +432,9 @@ impl One {
     async fn detach(&self) {
         match self.member.shard.detach(self.volume).await {
             Ok(()) | Err(DetachError::NotAttached(_)) => {}
-            Err(error) => tracing::debug!(volume = %self.volume, %error, "not detached"),
+            Err(error) => {
+                tracing::debug!(volume = %self.volume, %error, "cannot detach the volume")
+            }
         }
     }
 }

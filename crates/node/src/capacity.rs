@@ -92,16 +92,15 @@ impl Capacity {
     pub(crate) fn full(&self) -> String {
         let remedy = match self.bound {
             Bound::Memory => {
-                "disconnect clients, or give it more memory for them (--client-memory-mib)"
+                "disconnect clients, or raise the memory budget for clients (--client-memory-mib)"
                     .to_owned()
             }
             Bound::OpenFiles(files) => format!(
-                "disconnect clients, or let the process have more than {files} open files (ulimit -n, \
-                 LimitNOFILE=)"
+                "disconnect clients, or raise the limit of {files} open files (ulimit -n, LimitNOFILE=)"
             ),
             Bound::Nothing => "disconnect clients, or attach volumes to other nodes".to_owned(),
         };
-        format!("all {} connections that this node takes are in use; {remedy}", self.connections)
+        format!("all {} connections that this node allows are in use; {remedy}", self.connections)
     }
 }
 

@@ -105,7 +105,7 @@ impl Caretaker {
         if let Err(old) = all_understand(reports.values()) {
             if !std::mem::replace(&mut self.said_old, true) {
                 tracing::warn!(
-                    "replicas are not replaced before all nodes run this release: {old}"
+                    "replicas will not be replaced until all nodes run this release: {old}"
                 );
             }
             return false;
@@ -121,9 +121,11 @@ impl Caretaker {
                     self.member.events.note(what);
                 }
                 // Things have moved on since.
-                Err(ProposeError::Rejected(reason)) => tracing::debug!(%reason, "not done: {what}"),
+                Err(ProposeError::Rejected(reason)) => {
+                    tracing::debug!(%reason, "repair step rejected: {what}")
+                }
                 Err(error) => {
-                    tracing::debug!(%error, "not done: {what}");
+                    tracing::debug!(%error, "repair step failed: {what}");
                     break;
                 }
             }
@@ -238,7 +240,7 @@ impl Caretaker {
                 if known.is_none() && self.answered.is_some() {
                     let node = name_of(&self.member, copy.node);
                     let what =
-                        format!("volume {volume}: the replica on {node} is too slow to count");
+                        format!("volume {volume}: the replica on {node} is too slow to vote");
                     self.member.events.note(what);
                 }
             }
@@ -280,48 +282,59 @@ impl Caretaker {
         let node = |node| name_of(&self.member, node);
         match command {
             Command::AddReplica { volume, member, .. } => {
-                format!("volume {}: a new replica is built on {}", name(*volume), node(member.node))
+                format!("volume {}: building a new replica on {}", name(*volume), node(member.node))
             }
             Command::MoveWithinNode { volume, member, .. } => {
                 let to = self.disk(catalogue, member.disk);
-                format!("volume {}: a replica moves within its node, to {to}", name(*volume))
+                format!("volume {}: moving a replica within its node, to {to}", name(*volume))
             }
             Command::DropReplica { volume, replica, .. } => {
                 let mut all = catalogue.volumes().flat_map(|volume| volume.set.all());
                 let at = all.find(|copy| copy.replica == *replica);
                 let at = at.map_or_else(|| replica.to_string(), |copy| node(copy.node));
-                format!("volume {}: the replica on {at} is not needed any more", name(*volume))
+                format!(
+                    "volume {}: removing the replica on {at}, which is no longer needed",
+                    name(*volume)
+                )
             }
             Command::MoveEngine { volume, to } => {
-                format!("volume {}: its engine is to go to {}", name(*volume), node(*to))
+                format!("volume {}: requested a move of its engine to {}", name(*volume), node(*to))
             }
             Command::HandOver { volume, to, .. } => {
-                format!("volume {}: {} takes its engine over", name(*volume), node(*to))
+                format!("volume {}: {} takes over its engine", name(*volume), node(*to))
             }
             Command::Tend { volume, node: Some(at), .. } => {
-                format!("volume {}: is made whole from {}", name(*volume), node(*at))
+                format!(
+                    "volume {}: attached to {} for maintenance of its replicas",
+                    name(*volume),
+                    node(*at)
+                )
             }
-            Command::Tend { volume, .. } => format!("volume {}: is whole", name(*volume)),
+            Command::Tend { volume, .. } => {
+                format!("volume {}: maintenance attachment ended", name(*volume))
+            }
             Command::MoveReplica { volume, replica, to, .. } => {
                 let mut all = catalogue.volumes().flat_map(|volume| volume.set.all());
                 let Some(copy) = all.find(|copy| copy.replica == *replica) else {
-                    return format!("volume {}: a replica is to move", name(*volume));
+                    return format!("volume {}: a replica is scheduled to move", name(*volume));
                 };
                 let to = match catalogue.disk(*to).filter(|to| to.id != copy.disk) {
-                    Some(to) => format!("is to move to {}", node(to.node)),
-                    None => "stays where it is".to_owned(),
+                    Some(to) => format!("is scheduled to move to {}", node(to.node)),
+                    None => "is no longer scheduled to move".to_owned(),
                 };
                 format!("volume {}: the replica on {} {to}", name(*volume), node(copy.node))
             }
             Command::NoteFullness { disk, fullness } => {
                 let what = match fullness {
-                    Fullness::Room => "has room again",
+                    Fullness::Room => "has enough free space again",
                     Fullness::Nearly => "is nearly full and gets no new replicas",
-                    Fullness::Full => "is full; replicas move away as far as others have room",
+                    Fullness::Full => {
+                        "is full; its replicas move to other disks that have free space"
+                    }
                 };
                 format!("disk {}: {what}", self.disk(catalogue, *disk))
             }
-            Command::Rebalance { .. } => "the disks are evened out".to_owned(),
+            Command::Rebalance { .. } => "disk rebalancing finished".to_owned(),
             other => format!("{other:?}"),
         }
     }

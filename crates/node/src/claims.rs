@@ -109,7 +109,7 @@ async fn decide(
     let mut catalogues = member.meta.catalogue();
     let enforced = catalogues.wait_for(|now| now.enforces(volume, fence));
     if timeout(ENFORCE_MAX, enforced).await.is_err() {
-        tracing::warn!(%volume, "a reservation is not enforced by the volume's engine yet");
+        tracing::warn!(%volume, "the volume's engine did not enforce a reservation in time");
         return Err(Undecided::Unavailable);
     }
     let told = member.clone();
@@ -128,7 +128,7 @@ async fn reserve(
     if *member.catalogue().reservations(volume) == Reservations::default()
         && let Err(old) = all_understand(member.reports().await.values())
     {
-        tracing::warn!(%volume, old, "reservations need a later release on all nodes");
+        tracing::warn!(%volume, old, "reservations require a later release on all nodes");
         return Err(Undecided::Unavailable);
     }
     match member.propose(Command::Reserve { volume, by, change }).await {
@@ -137,7 +137,7 @@ async fn reserve(
             Err(Undecided::Refused(refused))
         }
         other => {
-            tracing::debug!(%volume, ?other, "a reservation is not decided");
+            tracing::debug!(%volume, ?other, "cannot commit a reservation change");
             Err(Undecided::Unavailable)
         }
     }
@@ -204,7 +204,7 @@ async fn enforce(member: &Member, volume: VolumeId, epoch: Epoch) -> Option<u64>
         Ok(_) => Some(fence),
         // Another engine is in force, or about to be.
         Err(error) => {
-            tracing::debug!(%volume, %epoch, %error, "what is enforced is not said yet");
+            tracing::debug!(%volume, %epoch, %error, "cannot record the enforced reservation yet");
             None
         }
     }

@@ -130,7 +130,7 @@ pub(crate) async fn run(member: Member, dir: PathBuf) {
                 }
                 Ok(Err(error)) if !failed => {
                     failed = true;
-                    tracing::warn!(%error, "cannot keep a copy of the catalogue; trying on");
+                    tracing::warn!(%error, "cannot save a copy of the catalogue; retrying");
                 }
                 _ => {}
             }

@@ -280,7 +280,7 @@ pub(crate) fn open(
     }
     // A disk that is full, too, has to open.
     if let Err(error) = shape_log(&mut shelf, &mut *disk, store, log_disk, &extent) {
-        tracing::warn!(path = %path.display(), %error, "the write-ahead log keeps its size");
+        tracing::warn!(path = %path.display(), %error, "cannot reconfigure the write-ahead log; it keeps its size");
     }
     let took = began.elapsed();
     tracing::info!(
@@ -291,8 +291,9 @@ pub(crate) fn open(
     if disk.describe().contains("io_uring is refused") {
         tracing::warn!(
             path = %path.display(),
-            "io_uring is refused, so threads do this disk's I/O: as safe, and slower. A container needs a seccomp \
-             profile that allows it (the chart has one), a host kernel.io_uring_disabled=0"
+            "io_uring is refused, so this disk uses a thread pool, which is equally safe but \
+             slower. For io_uring, a container needs a seccomp profile that allows it (the \
+             chart has one), and a host needs kernel.io_uring_disabled=0"
         );
     }
     if let Some(warning) = disk.warning() {
@@ -348,7 +349,7 @@ pub(crate) fn open_all(
         if needs_disk && disks.is_empty() {
             return Err(error);
         }
-        tracing::error!(%error, "the node starts without a disk, and opens it when it is back");
+        tracing::error!(%error, "starting without a disk; the node will open it when it is available again");
         inventory.lock_unopened().push(Unopened { config, cause: error.to_string() });
     }
     let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } = settings;

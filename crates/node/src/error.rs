@@ -22,7 +22,8 @@ pub enum NodeError {
     #[error("{0} (--data-dir)")]
     InUse(io::Error),
     /// It holds something that is not ours.
-    #[error("{} holds other files and is no holdfast data directory; choose an empty or new one with --data-dir", path.display())]
+    #[error("{} holds other files and is not a holdfast data directory; choose an empty or new one \
+         with --data-dir", path.display())]
     Foreign {
         /// The directory.
         path: PathBuf,
@@ -50,7 +51,9 @@ pub enum NodeError {
         found: u32,
     },
     /// An earlier version wrote it.
-    #[error("the data directory {} has format {found} of an earlier version, from before there were clusters; copy its volumes out with that version (nbdcopy), and start with a new --data-dir", path.display())]
+    #[error("the data directory {} has format {found} of an earlier version without cluster \
+         support; copy its volumes out with that version (nbdcopy), and start with a new \
+         --data-dir", path.display())]
     OlderFormat {
         /// The directory.
         path: PathBuf,
@@ -66,7 +69,7 @@ pub enum NodeError {
         missing: NotMounted,
     },
     /// Tools need one.
-    #[error("{} is no holdfast data directory; name one with --data-dir", path.display())]
+    #[error("{} is not a holdfast data directory; specify one with --data-dir", path.display())]
     NoDirectory {
         /// The directory.
         path: PathBuf,
@@ -128,11 +131,12 @@ pub enum NodeError {
     #[error(transparent)]
     Meta(#[from] MetaError),
     /// The catalogue does not take the node in.
-    #[error("the cluster does not take this node: {0}")]
+    #[error("the cluster rejected this node: {0}")]
     NotTaken(Rejected),
     /// The node was taken out of the cluster.
     #[error(
-        "node {node} was removed from its cluster; with an empty data directory and empty disks it comes back as a new one"
+        "node {node} was removed from its cluster; to rejoin as a new node, start it with an \
+         empty data directory and empty disks"
     )]
     Removed {
         /// This node.
@@ -147,13 +151,15 @@ pub enum NodeError {
         source: io::Error,
     },
     /// The disk's directory holds something that is not ours.
-    #[error("{} holds other files and is no holdfast disk; choose an empty or new directory with --disk", path.display())]
+    #[error("{} holds other files and is not a holdfast disk; choose an empty or new directory with --disk", path.display())]
     ForeignDisk {
         /// The directory.
         path: PathBuf,
     },
     /// The disk holds replicas that this node's catalogue does not know.
-    #[error("the disk {} holds volumes of another data directory; start with that --data-dir (if its metadata are gone for good: holdfast cluster recover), or choose another --disk{or}", path.display())]
+    #[error("the disk {} holds volumes of another data directory; start with that --data-dir (if \
+         its metadata is permanently lost: holdfast cluster recover), or choose another \
+         --disk{or}", path.display())]
     OthersDisk {
         /// The directory or device.
         path: PathBuf,
@@ -233,7 +239,8 @@ pub enum NodeError {
 fn remedy(error: &ShelfError) -> &'static str {
     match error {
         ShelfError::TooSmall { .. } => {
-            "; make room, give another disk (--disk), or a smaller write-ahead log (--wal-segment-mib)"
+            "; free up space, or use another disk (--disk) or a smaller write-ahead log \
+             (--wal-segment-mib)"
         }
         _ => "",
     }
@@ -243,6 +250,6 @@ impl NodeError {
     /// The shard's thread is no more.
     pub(crate) fn shard_gone() -> Self {
         let source = io::Error::other("its thread ended");
-        Self::System { what: "the shard stopped by itself", source }
+        Self::System { what: "the shard stopped unexpectedly", source }
     }
 }

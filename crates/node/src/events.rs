@@ -99,7 +99,7 @@ impl Events {
             tokio::time::sleep(GATHER).await;
             let events = self.clone();
             if let Ok(Err(error)) = tokio::task::spawn_blocking(move || events.save()).await {
-                tracing::warn!(%error, "cannot keep the list of events");
+                tracing::warn!(%error, "cannot save the event log");
             }
         }
     }

@@ -30,7 +30,8 @@ pub(crate) fn format(
     {
         tracing::warn!(
             %path, %error,
-            "the partitions that the device had are gone, but the system offers them until it is told (partx --delete) or restarted"
+            "the device's old partitions were erased, but the kernel still lists them; run \
+             partx --delete or reboot"
         );
     }
     Ok(())

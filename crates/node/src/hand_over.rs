@@ -59,7 +59,7 @@ pub(crate) async fn hand_over(
 pub(crate) async fn pause(member: &Member, volume: VolumeId) -> Result<(), String> {
     let pause = member.shard.run(move |_| async move {
         let paused = timeout(PAUSE_MAX, served::pause(volume)).await;
-        paused.map_err(|_| "its requests are not answered in time".to_owned())
+        paused.map_err(|_| "its in-flight requests did not complete in time".to_owned())
     });
     pause.await.map_err(|gone| gone.to_string())?
 }
@@ -110,7 +110,7 @@ pub(crate) async fn send_away(member: &Member) {
             continue;
         };
         if let Err(error) = member.propose(Command::MoveEngine { volume: volume.id, to }).await {
-            tracing::debug!(%error, "engines stay until the node has stopped");
+            tracing::debug!(%error, "cannot request an engine move; the remaining engines stay until the node stops");
             break;
         }
         sent.push(volume.id);
@@ -123,7 +123,7 @@ pub(crate) async fn send_away(member: &Member) {
         }
     };
     if timeout(SEND_AWAY_MAX, gone).await.is_err() {
-        tracing::warn!("not all engines serve on other nodes yet; their clients wait");
+        tracing::warn!("some engines have not moved to other nodes yet; their clients must wait");
     }
 }
 
@@ -155,7 +155,7 @@ async fn propose(
     let reason = match asked {
         Ok(Ok(_)) => return Ok(()),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "the metadata group does not agree in time".to_owned(),
+        Err(_) => "the metadata group did not commit the change in time".to_owned(),
     };
     match member.volume(volume).and_then(|now| now.attached) {
         // It may still come through. Clients do not wait for that: this engine ends then as it does

@@ -112,16 +112,16 @@ impl Acceptor {
         };
         let (negotiated, admission) = tokio::select! {
             () = until_stopped(self.stopped.clone()) => return,
-            () = place.lost() => return tracing::debug!(peer, "too slow a login, others wait"),
+            () = place.lost() => return tracing::debug!(peer, "dropping a slow iSCSI login because other connections are waiting"),
             done = login => done,
         };
         drop(place);
         let negotiated = match negotiated {
             Ok(negotiated) => negotiated,
             Err(end @ LoginEnd::Refused { .. }) => {
-                return tracing::info!(peer, reason = %end, "an iSCSI login is refused");
+                return tracing::info!(peer, reason = %end, "iSCSI login refused");
             }
-            Err(end) => return tracing::debug!(peer, %end, "no iSCSI session"),
+            Err(end) => return tracing::debug!(peer, %end, "iSCSI login ended without a session"),
         };
         let Some(pass) = admission.into_pass() else { return };
         let volume = pass.volume;
@@ -201,8 +201,8 @@ async fn serve_here(
     let end = iscsi::serve(stream, negotiated, &door, shard.pool()).await;
     match end {
         End::Closed(Closed::Vanished | Closed::Stalled) | End::Silent | End::Violation(_) => {
-            tracing::warn!(peer, initiator, %volume, reason = %end, "an iSCSI session is ended");
+            tracing::warn!(peer, initiator, %volume, reason = %end, "iSCSI session terminated");
         }
-        _ => tracing::debug!(peer, initiator, %volume, reason = %end, "an iSCSI session has ended"),
+        _ => tracing::debug!(peer, initiator, %volume, reason = %end, "iSCSI session ended"),
     }
 }

@@ -128,7 +128,7 @@ impl Member {
         tokio::select! {
             biased;
             answer = self.links.ask(node, &address, &question, within) => answer,
-            Some(ms) = silent, if within <= REPORT_MAX => Err(format!("no answer for {} s", ms / 1000)),
+            Some(ms) = silent, if within <= REPORT_MAX => Err(format!("timed out after {} s", ms / 1000)),
         }
     }
 
@@ -178,7 +178,7 @@ impl Member {
     ) -> Result<Remains, String> {
         match self.ask(node, Ask::Remains { volume, replica }, REPORT_MAX).await? {
             Answer::Remains(remains) => Ok(remains),
-            _ => Err("it answered something else".to_owned()),
+            _ => Err("the node sent an unexpected response".to_owned()),
         }
     }
 
@@ -230,7 +230,7 @@ impl Member {
     ) -> Result<Scrubbed, String> {
         match self.ask(node, Ask::Scrub { volume, begin }, REPORT_MAX).await? {
             Answer::Scrub(scrubbed) => Ok(scrubbed),
-            _ => Err("it answered something else".to_owned()),
+            _ => Err("the node sent an unexpected response".to_owned()),
         }
     }
 
@@ -265,7 +265,7 @@ impl Member {
     pub(crate) async fn report(&self, node: NodeId) -> Result<Report, String> {
         match self.ask(node, Ask::Report, REPORT_MAX).await? {
             Answer::Report(report) => Ok(*report),
-            _ => Err("it answered something else".to_owned()),
+            _ => Err("the node sent an unexpected response".to_owned()),
         }
     }
 }

@@ -39,7 +39,8 @@ pub(crate) async fn page(member: &Member) -> Result<String, String> {
     };
     let mut page = Page::default();
     let about = [("version", env!("CARGO_PKG_VERSION")), ("node", &*member.me.name)];
-    page.family("holdfast_build_info", Kind::Gauge, "The program that runs here.").add(&about, 1);
+    page.family("holdfast_build_info", Kind::Gauge, "Build information of the running program.")
+        .add(&about, 1);
     sources.volumes(&mut page);
     sources.replicas(&mut page);
     sources.rebuilds(&mut page);
@@ -69,7 +70,7 @@ impl Sources {
         let mut took = page.family(
             "holdfast_volume_request_duration_seconds",
             Kind::Histogram,
-            "How long clients of a volume waited for answers, by what they asked for, since its engine began here.",
+            "Latency of client requests to a volume, by operation, since its engine started on this node.",
         );
         for (name, volume) in self.engines() {
             let Latencies { reads, writes, flushes } = &volume.latencies;
@@ -90,7 +91,7 @@ impl Sources {
         let mut operations = page.family(
             "holdfast_volume_operations_total",
             Kind::Counter,
-            "Requests to a volume that succeeded; discard stands for zeroes, too.",
+            "Successful requests to a volume; discard includes write-zeroes.",
         );
         for (name, volume) in self.engines() {
             let counters = volume.counters;
@@ -112,7 +113,7 @@ impl Sources {
             (
                 "holdfast_volume_errors_total",
                 Kind::Counter,
-                "Requests to a volume that were answered with an error.",
+                "Failed requests to a volume.",
                 &|volume| volume.counters.errors,
             ),
             (
@@ -124,7 +125,7 @@ impl Sources {
             (
                 "holdfast_volume_requests_in_flight",
                 Kind::Gauge,
-                "Requests to a volume that wait for their answer.",
+                "In-flight requests to a volume.",
                 &|volume| volume.in_flight as u64,
             ),
             (
@@ -139,7 +140,7 @@ impl Sources {
             (
                 "holdfast_volume_serving",
                 Kind::Gauge,
-                "1 if a volume answers reads and writes, 0 if they wait.",
+                "1 if a volume is serving reads and writes, 0 if I/O is stalled.",
                 &serves,
             ),
         ];
@@ -155,17 +156,18 @@ impl Sources {
         let each: [(&str, &str, Value<'_>); 3] = [
             (
                 "holdfast_replica_streaming",
-                "1 if the replica on that node gets every write as it comes, else 0.",
+                "1 if the replica on that node is receiving the live write stream, else 0.",
                 &|copy| Some(u64::from(copy.state == MemberState::Streaming)),
             ),
             (
                 "holdfast_replica_lag_records",
-                "Writes that the replica on that node has not confirmed; absent while it gets none.",
+                "Writes that the replica on that node has not acknowledged; absent while it \
+                 receives no writes.",
                 &|copy| copy.lag,
             ),
             (
                 "holdfast_replica_queue_bytes",
-                "Bytes that wait to be sent to the replica on that node.",
+                "Bytes queued for the replica on that node.",
                 &|copy| Some(copy.queued_bytes as u64),
             ),
         ];
@@ -189,7 +191,7 @@ impl Sources {
         let mut family = page.family(
             "holdfast_rebuild_done_ratio",
             Kind::Gauge,
-            "How much of a volume the replica here has that is being filled, from 0 to 1.",
+            "Rebuild progress of the replica on this node, from 0 to 1.",
         );
         for fill in &self.shard.catch_ups {
             let done = filled(fill.progress.passed, fill.progress.of);
@@ -198,7 +200,7 @@ impl Sources {
         let mut family = page.family(
             "holdfast_rebuild_copied_bytes",
             Kind::Gauge,
-            "What was copied to the replica here that is being filled.",
+            "Bytes copied to the replica that is being rebuilt on this node.",
         );
         for fill in &self.shard.catch_ups {
             family.add(&[("volume", &self.volume(fill.volume))], fill.progress.bytes);
@@ -212,40 +214,39 @@ impl Sources {
             space(disk).map_or(0.0, |space| (space.used_bytes + space.free_bytes) as f64)
         };
         let each: [(&str, Kind, &str, Value<'_>); 8] = [
-            (
-                "holdfast_disk_size_bytes",
-                Kind::Gauge,
-                "What data can take on a disk in all.",
-                &size,
-            ),
-            ("holdfast_disk_used_bytes", Kind::Gauge, "What data takes on a disk.", &|disk| {
+            ("holdfast_disk_size_bytes", Kind::Gauge, "Total data capacity of a disk.", &size),
+            ("holdfast_disk_used_bytes", Kind::Gauge, "Space used by data on a disk.", &|disk| {
                 disk.space.used_bytes as f64
             }),
-            ("holdfast_disk_log_size_bytes", Kind::Gauge, "Size of a disk's log.", &|disk| {
-                disk.log.size_bytes as f64
-            }),
+            (
+                "holdfast_disk_log_size_bytes",
+                Kind::Gauge,
+                "Size of a disk's write-ahead log.",
+                &|disk| disk.log.size_bytes as f64,
+            ),
             (
                 "holdfast_disk_log_used_bytes",
                 Kind::Gauge,
-                "What a disk's log holds that has not gone to its place.",
+                "Bytes in a disk's write-ahead log that have not been applied to the data area.",
                 &|disk| disk.log.size_bytes.saturating_sub(disk.log.free_bytes) as f64,
             ),
             (
                 "holdfast_disk_operations_in_flight",
                 Kind::Gauge,
-                "Operations that a disk is carrying out.",
+                "In-flight operations on a disk.",
                 &|disk| disk.in_flight as f64,
             ),
             (
                 "holdfast_disk_operations_total",
                 Kind::Counter,
-                "Operations that a disk has ended.",
+                "Completed operations on a disk.",
                 &|disk| disk.work.operations as f64,
             ),
             (
                 "holdfast_disk_operation_seconds_total",
                 Kind::Counter,
-                "How long all of them took together: divided by their number, the latency of the disk.",
+                "Total duration of a disk's completed operations; divide by their count for the \
+                 mean latency.",
                 &|disk| disk.work.took.as_secs_f64(),
             ),
             (
@@ -278,13 +279,13 @@ impl Sources {
     }
 
     fn leases(&self, page: &mut Page) {
-        let help = "What is left of the lease that another node has granted to the engines here.";
+        let help = "Remaining time of the lease that another node has granted to the engines on this node.";
         let mut family = page.family("holdfast_lease_remaining_seconds", Kind::Gauge, help);
         for peer in &self.shard.peers {
             let left = peer.lease_ms as f64 / 1e3;
             family.add(&[("peer", &self.node(peer.node))], left);
         }
-        let help = "1 if another node answers, else 0.";
+        let help = "1 if another node is reachable, else 0.";
         let mut family = page.family("holdfast_peer_up", Kind::Gauge, help);
         for peer in &self.shard.peers {
             family.add(&[("peer", &self.node(peer.node))], u8::from(peer.alive));
@@ -305,15 +306,16 @@ impl Sources {
                 "1 if this node knows a leader of the metadata group, else 0.",
                 u64::from(meta.leader.is_some()),
             ),
-            ("holdfast_group_term", "Term of the metadata group.", meta.term),
+            ("holdfast_group_term", "Raft term of the metadata group.", meta.term),
             (
                 "holdfast_group_applied_index",
-                "The last entry of the metadata group's log that this node has carried out.",
+                "Index of the last metadata log entry that this node has applied.",
                 meta.last_applied,
             ),
             (
                 "holdfast_group_failed",
-                "1 if this node takes no part in the metadata group because its store fails, else 0.",
+                "1 if this node has stopped participating in the metadata group because its \
+                 store has failed, else 0.",
                 u64::from(meta.failed.is_some()),
             ),
         ];

@@ -45,14 +45,16 @@ pub(crate) fn missing(path: &Path) -> Option<NotMounted> {
     for (place, mark) in below.filter_map(|place| Some((place, mark_of(place)?))) {
         if mark.is_file() {
             let remedy = format!(
-                "data of a node is on a file system that belongs there; mount it, or delete {} if it is gone for good",
+                "a file system with node data belongs there; mount it, or delete {} if it is \
+                 permanently lost",
                 mark.display()
             );
             return Some(NotMounted { mount_point: place.to_owned(), remedy });
         }
     }
     let mount_point = wanted_by_table(&path, &fs::read(FSTAB).ok()?, on)?;
-    let remedy = format!("{FSTAB} names a file system for it; mount that, or take its line out");
+    let remedy =
+        format!("{FSTAB} lists a file system for it; mount that file system, or remove its entry");
     Some(NotMounted { mount_point, remedy })
 }
 
@@ -69,7 +71,7 @@ pub(crate) fn mark(path: &Path) {
     }
     if let Err(error) = put_mark(&on.dir) {
         let mount_point = on.dir.display();
-        tracing::debug!(%mount_point, %error, "that a disk is not mounted will not be noticed");
+        tracing::debug!(%mount_point, %error, "cannot write the mount marker; a missing mount will not be detected");
     }
 }
 

@@ -70,7 +70,7 @@ fn run_until<'a>(
             let ended = run_once(&config, &mut on_ready, &mut stop).await;
             let Err(NodeError::Meta(MetaError::Superseded)) = ended else { return ended };
             // As a process that is started again: nothing of the old group is left in memory.
-            tracing::info!("starting again, as a new member of the recovered metadata group");
+            tracing::info!("restarting as a new member of the recovered metadata group");
         }
     })
 }
@@ -407,7 +407,7 @@ impl Running {
             }
         }
         let Some(cluster) = self.member.meta.cluster() else {
-            unreachable!("the node is part of a cluster now")
+            unreachable!("the node is now part of a cluster")
         };
         self.identity.set_cluster(cluster);
         let told = self.member.shard.set_cluster(cluster).await;
@@ -433,17 +433,17 @@ impl Running {
         // Clients get the answers that they have coming while the engines still serve.
         self.acceptor.close_connections().await;
         if self.member.shard.shutdown().await.is_err() {
-            tracing::error!("the shard ended by itself; the next start recovers from its log");
+            tracing::error!("the shard stopped unexpectedly; the next start recovers from its log");
         }
         let ended = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(TASKS_END_MAX, ended).await.is_err() {
-            tracing::debug!("requests of the API are cut off");
+            tracing::debug!("aborting unfinished API requests");
         }
         if tokio::time::timeout(META_CLOSE_MAX, self.member.meta.shutdown()).await.is_err() {
-            tracing::warn!("the metadata group's store is not closed in time; nothing is lost");
+            tracing::warn!("timed out closing the metadata store; no data is lost");
         }
         if let Err(error) = self.member.events.save() {
-            tracing::warn!(%error, "cannot keep the list of events");
+            tracing::warn!(%error, "cannot save the event log");
         }
         tracing::info!("stopped");
     }
@@ -457,7 +457,7 @@ async fn first_failure(tasks: &mut JoinSet<Result<(), NodeError>>) -> NodeError 
             Some(Ok(Ok(()))) => {}
             Some(Err(panic)) => {
                 let source = std::io::Error::other(panic);
-                return NodeError::System { what: "a part of the node failed", source };
+                return NodeError::System { what: "an internal task of the node failed", source };
             }
             None => std::future::pending().await,
         }

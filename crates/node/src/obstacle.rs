@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 pub(crate) async fn of(member: &Member, volume: VolumeId) -> Option<String> {
     match relay::is_connected(member, volume).await {
         Some(true) => return None,
-        Some(false) => return Some("waits for the node that has its engine".to_owned()),
+        Some(false) => return Some("is waiting for the node that runs its engine".to_owned()),
         None => {}
     }
     let status = member.shard.run(move |shard| async move { shard.volume_status(volume) }).await;
@@ -37,8 +37,12 @@ pub(crate) fn of_engine(member: &Member, status: &VolumeStatus) -> Option<String
     if is_majority_without(&absent, voters.count()) {
         let why = member.attachments.why(status.volume);
         return Some(why.unwrap_or_else(|| match status.state {
-            StateName::Serving => "waits for its replicas' nodes to renew their leases".to_owned(),
-            StateName::Stopped | StateName::Draining => "is about to be served anew".to_owned(),
+            StateName::Serving => {
+                "is waiting for its replicas' nodes to renew their leases".to_owned()
+            }
+            StateName::Stopped | StateName::Draining => {
+                "is waiting for its engine to restart".to_owned()
+            }
             _ => "is being recovered from its replicas' logs".to_owned(),
         }));
     }
@@ -71,5 +75,5 @@ fn waits_for(member: &Member, absent: &[NodeId]) -> String {
     let mut names: Vec<String> = absent.iter().map(|node| name_of(member, *node)).collect();
     names.sort();
     let are = if names.len() == 1 { "is" } else { "are" };
-    format!("waits for a majority of its replicas: {} {are} away", names.join(", "))
+    format!("is waiting for a majority of its replicas: {} {are} unavailable", names.join(", "))
 }

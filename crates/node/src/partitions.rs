@@ -57,9 +57,9 @@ impl Misfits {
             return;
         };
         let misfit = format!(
-            "its partition table counts in sectors of {sectors} bytes, and the volume has blocks of \
-             {blocks}, so no partition is found; copy the image to a volume that is created with \
-             --block-size {sectors}"
+            "its partition table assumes sectors of {sectors} bytes, but the volume has blocks \
+             of {blocks}, so no partition is found; copy the image to a volume that is created \
+             with --block-size {sectors}"
         );
         if self.all().insert(volume, misfit.clone()).is_none() {
             tracing::warn!(volume = name, "{misfit}");

@@ -47,7 +47,7 @@ async fn ask(member: Member, proposal: SetProposal) {
         // The engine is gone; whoever comes next reads the catalogue.
         () = answer.closed() => return,
     };
-    tracing::info!(%volume, %epoch, %generation, wanted = ?wanted.members, ?said, "replica set");
+    tracing::info!(%volume, %epoch, %generation, wanted = ?wanted.members, ?said, "replica set changed");
     if let SetAnswer::InForce { members, .. } = &said {
         note(&member, volume, members);
     }
@@ -60,7 +60,7 @@ fn note(member: &Member, volume: VolumeId, members: &[ReplicaId]) {
     let Some(volume) = member.volume(volume) else { return };
     let counts = volume.set.all().filter(|copy| members.contains(&copy.replica));
     let nodes: Vec<String> = counts.map(|copy| name_of(member, copy.node)).collect();
-    let text = format!("volume {}: replicas that count are on {}", volume.name, nodes.join(", "));
+    let text = format!("volume {}: voting replicas are now on {}", volume.name, nodes.join(", "));
     member.events.note(text);
 }
 
@@ -75,7 +75,7 @@ async fn ask_once(member: &Member, wanted: &Wanted) -> Option<SetAnswer> {
     match member.propose(command).await {
         Ok(Outcome::Volume(volume)) => Some(in_force(&volume, wanted)),
         Ok(other) => {
-            tracing::error!(volume = %wanted.volume, ?other, "a change of a set was answered with something else");
+            tracing::error!(volume = %wanted.volume, ?other, "unexpected response to a replica set change");
             None
         }
         Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => {
@@ -96,7 +96,7 @@ async fn ask_once(member: &Member, wanted: &Wanted) -> Option<SetAnswer> {
             }
         }
         Err(error @ (ProposeError::Unavailable(_) | ProposeError::Unknown)) => {
-            tracing::debug!(volume = %wanted.volume, %error, "replica set: no answer yet");
+            tracing::debug!(volume = %wanted.volume, %error, "replica set change is not confirmed yet");
             None
         }
     }

@@ -182,7 +182,7 @@ impl Reconciler {
         let (shard, id, epoch) = (self.member.shard.clone(), now.id, now.epoch);
         self.heal(replica, async move {
             if let Err(error) = shard.set_floor(disk, id, replica, epoch).await {
-                tracing::warn!(volume = %id, %replica, %error, "cannot tell the replica of the epoch");
+                tracing::warn!(volume = %id, %replica, %error, "cannot send the current epoch to the replica");
             }
         });
     }
@@ -203,7 +203,7 @@ impl Reconciler {
         let shard = self.member.shard.clone();
         self.heal(replica, async move {
             match shard.discard_replica(disk, id, replica).await {
-                Ok(()) => tracing::info!(volume = %id, %replica, %disk, "damaged replica deleted: nothing needs it"),
+                Ok(()) => tracing::info!(volume = %id, %replica, %disk, "damaged replica deleted: it is no longer needed"),
                 Err(error) => {
                     tracing::warn!(volume = %id, %replica, %disk, %error, "cannot delete a damaged replica yet");
                 }
@@ -301,12 +301,15 @@ impl Reconciler {
         if self.suspect.insert(replica) {
             tracing::error!(
                 volume = %id, name = %volume.name, %replica, disk = %copy.disk, applied = %held.applied_lsn,
-                "the replica's log is damaged; it rejoins once the volume's other replicas have taken it out of the set"
+                "the replica's log is damaged; it rejoins once the volume's other replicas have \
+                 removed it from the replica set"
             );
             if volume.set.all().count() == 1 {
                 tracing::error!(
                     volume = %id, name = %volume.name,
-                    "it is the volume's only replica: the volume stays offline; restore it from a backup, or go on from what is left (holdfast volume recover)"
+                    "the damaged replica is the volume's only replica, so the volume stays \
+                     offline; restore it from a backup, or recover the remaining data (holdfast \
+                     volume recover)"
                 );
             }
         }
@@ -326,15 +329,15 @@ impl Reconciler {
         let sealed = match self.member.propose(command).await {
             Ok(Outcome::Volume(sealed)) => sealed,
             Ok(other) => {
-                tracing::error!(?other, "a change of a set was answered with something else");
+                tracing::error!(?other, "unexpected response to a replica set change");
                 return true;
             }
             Err(ProposeError::Rejected(reason)) => {
-                tracing::debug!(volume = %id, %reason, "not as this node has heard; the replica waits");
+                tracing::debug!(volume = %id, %reason, "replica set change rejected; postponing the reset of the damaged replica");
                 return true;
             }
             Err(error) => {
-                tracing::debug!(%error, "a damaged replica cannot start over yet");
+                tracing::debug!(%error, "cannot reset a damaged replica yet");
                 return false;
             }
         };
@@ -348,10 +351,10 @@ impl Reconciler {
             match shard.reset_replica(disk, id, replica, sealed.epoch).await {
                 Ok(()) => tracing::info!(
                     volume = %id, name = %sealed.name, %replica,
-                    "the replica has dropped its damaged log and catches up"
+                    "the replica discarded its damaged log and is catching up"
                 ),
                 Err(error) => {
-                    tracing::warn!(volume = %id, name = %sealed.name, %replica, %error, "the replica cannot start over yet");
+                    tracing::warn!(volume = %id, name = %sealed.name, %replica, %error, "cannot reset the replica yet");
                 }
             }
         });
@@ -386,11 +389,11 @@ impl Reconciler {
         match self.member.propose(command).await {
             Ok(_) => true,
             Err(ProposeError::Rejected(reason)) => {
-                tracing::debug!(%reason, "told what is known already");
+                tracing::debug!(%reason, "the metadata group rejected a redundant replica report");
                 true
             }
             Err(error) => {
-                tracing::debug!(%error, "cannot tell of a replica yet");
+                tracing::debug!(%error, "cannot report a replica to the metadata group yet");
                 false
             }
         }
@@ -402,7 +405,7 @@ impl Reconciler {
         if copy.ready && volume.phase == Phase::Active && self.lost.insert(copy.replica) {
             tracing::error!(
                 volume = %volume.id, name = %volume.name, replica = %copy.replica, disk = %copy.disk,
-                "the replica is not on its disk any more; give back the disk that it was written on"
+                "the replica is missing from its disk; restore the disk that it was written to"
             );
         }
     }

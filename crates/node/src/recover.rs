@@ -94,19 +94,24 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
         });
         let causes: Vec<String> = causes.collect();
         return Err(format!(
-            "no catalogue is found here, and no replica that knows a volume; give an export of another node \
-             with --from ({})",
+            "this node has no catalogue and no replica that identifies a volume; pass an export \
+             from another node with --from ({})",
             causes.into_iter().chain(unread).collect::<Vec<_>>().join("; ")
         ));
     };
     let wallet = security::load(data).map_err(|error| error.to_string())?;
     if wallet.is_enrolled(node) {
-        uncertain.push("tokens and clients that were revoked later are good again: see `holdfast token list` and `holdfast client list`".to_owned());
+        uncertain.push(
+            "tokens and clients that were revoked after this copy of the catalogue are valid \
+             again: check `holdfast token list` and `holdfast client list`"
+                .to_owned(),
+        );
     } else if wallet.roll().is_secure() || export.catalogue().roll().is_secure() {
         uncertain.push(
-            "this node has no key of the cluster, so it cannot ask whether others are there; \
-             the cluster gets a new authority, no token or client is good any more, and \
-             nodes that are left join with a new token once their file `keys` is deleted"
+            "this node has no cluster key, so it cannot check whether other nodes are running; \
+             the cluster gets a new certificate authority, all tokens and client certificates \
+             become invalid, and each surviving node must rejoin with a new token after you \
+             delete its file `keys`"
                 .to_owned(),
         );
     }
@@ -123,16 +128,16 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
     if !export.written.is_empty() {
         let written = &export.written;
         uncertain.push(format!(
-            "what has changed since {written}, when the export was written, is not in it"
+            "changes made since {written}, when the export was written, are missing"
         ));
     }
     uncertain.push(match export.log_index {
-        0 => "what other nodes know: look there, too; one that still has its metadata, or an export, \
-              knows more than disks do"
+        0 => "other nodes may know more, so check them too: a surviving metadata store or an \
+             export is more complete than the disks"
             .to_owned(),
         log_index => format!(
-            "what the lost voters agreed on after change {log_index} is unknown; another node that is left may \
-             know more: look there, too, and recover the one with the greatest number"
+            "changes that the lost voters committed after change {log_index} are unknown; check \
+             the other surviving nodes too, and recover the one with the highest change number"
         ),
     });
     uncertain.extend(unread);
@@ -160,12 +165,13 @@ impl Survey {
         let (all, there) = (self.voters.len(), count(&[Voter::Here, Voter::Works, Voter::Answers]));
         if count(&[Voter::Works]) > 0 {
             return Some(
-                "the metadata group works without this node; start it, and it joins".to_owned(),
+                "the metadata group is working without this node; start the node and it will rejoin".to_owned(),
             );
         }
         (there > all / 2).then(|| {
             format!(
-                "{there} of {all} voters are there, a majority; start this node, and they go on"
+                "{there} of {all} voters are available, which is a majority; start this node \
+                 and the group will resume"
             )
         })
     }
@@ -204,7 +210,7 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<Source>, S
         Ok(Some(remains)) => {
             if remains.unconfirmed > 0 {
                 uncertain.push(format!(
-                    "the last {} changes in the node's store may never have been agreed on; they are kept",
+                    "the last {} changes in the node's store may never have been committed; they are kept",
                     remains.unconfirmed
                 ));
             }

@@ -91,12 +91,12 @@ pub(crate) async fn declare_tags(member: &Member) {
         return;
     }
     if let Err(old) = all_understand(member.reports().await.values()) {
-        tracing::debug!(old, "tags are not declared before all nodes run this release");
+        tracing::debug!(old, "tags will not be registered until all nodes run this release");
         return;
     }
     for (carrier, tags) in changed {
         if let Err(error) = member.propose(Command::DeclareTags { carrier, tags }).await {
-            tracing::debug!(%error, "tags are not declared yet");
+            tracing::debug!(%error, "cannot register tags yet");
         }
     }
 }
@@ -124,9 +124,10 @@ fn refuse_foreign(member: &Member, disk: &DiskStatus) -> Option<String> {
 fn rejection(rejected: &Rejected, path: &str) -> String {
     match rejected {
         Rejected::DiskElsewhere { disk, node } => format!(
-            "it belongs to node {node}, whose identity is not in this data directory; put that back, or \
-             remove the disk (holdfast disk remove {disk}) and give an empty one; when that node is gone for \
-             good, take the disk over with what it holds (holdfast disk add {path} --take-over)"
+            "it belongs to node {node}, whose identity is not in this data directory; restore \
+             that data directory, or remove the disk (holdfast disk remove {disk}) and use an \
+             empty one; if that node is permanently lost, take over the disk with its data \
+             (holdfast disk add {path} --take-over)"
         ),
         other => other.to_string(),
     }
@@ -135,7 +136,7 @@ fn rejection(rejected: &Rejected, path: &str) -> String {
 /// Registered or not, the node goes on; an unregistered disk gets no replicas.
 fn unregistered(member: &Member, disk: &DiskStatus, reason: String) -> bool {
     if member.disks.set_unregistered(disk.disk, Some(reason.clone())) {
-        tracing::error!(disk = %disk.disk, path = %disk.label, reason, "the cluster does not take a disk");
+        tracing::error!(disk = %disk.disk, path = %disk.label, reason, "the cluster rejected a disk");
     }
     true
 }

@@ -210,7 +210,7 @@ pub(crate) async fn admit(
         let _slot = match connections.enter().await {
             Ok(slot) => slot,
             Err(reason) => {
-                tracing::warn!(node = %from, reason, "a relay is refused");
+                tracing::warn!(node = %from, reason, "relay refused");
                 let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
                 return;
             }
@@ -219,10 +219,10 @@ pub(crate) async fn admit(
             return;
         }
         let negotiated = negotiated(export.name, export.geometry);
-        tracing::debug!(%volume, node = %from, "a node relays");
+        tracing::debug!(%volume, node = %from, "relay connected");
         let end =
             nbd::serve(stream, negotiated, place.device, &place.connections, shard.pool()).await;
-        tracing::debug!(%volume, node = %from, ?end, "a node relays no longer");
+        tracing::debug!(%volume, node = %from, ?end, "relay disconnected");
     });
     if serving.await.is_err() {
         tracing::debug!("the shard stopped before a connection reached it");

@@ -123,7 +123,7 @@ async fn remains(member: &Member, volume: VolumeId, replica: ReplicaId) -> Resul
         Some((disk, held.find(|held| (held.volume, held.replica) == (volume, replica))?))
     });
     let Some((disk, held)) = held else {
-        return Err("it is on no disk that its node has".to_owned());
+        return Err("its node does not have the disk that holds it".to_owned());
     };
     match &disk.failure {
         Some(failure) => Err(format!("its disk has failed: {failure}")),

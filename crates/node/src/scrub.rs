@@ -223,7 +223,7 @@ async fn save(member: &Member) {
     let scrubs = member.scrubs.clone();
     let saved = tokio::task::spawn_blocking(move || scrubs.save()).await;
     if let Ok(Err(error)) = saved {
-        tracing::warn!(%error, "cannot note which volumes were scrubbed");
+        tracing::warn!(%error, "cannot record which volumes were scrubbed");
     }
 }
 
@@ -240,12 +240,13 @@ async fn scrub(member: &Member, volume: &Volume, config: ScrubConfig) {
     let Tally { blocks, mended, unmended, different } = scrub.tally();
     if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
         member.events.note(format!(
-            "volume {name}: its replicas were compared; {mended} bad copies of blocks are written anew, {unmended} could not be, {different} blocks differ"
+            "volume {name}: scrub repaired {mended} bad copies of blocks and could not repair \
+             {unmended}; {different} blocks differ between replicas"
         ));
     }
     if let Err(why) = ended {
         if is_new {
-            member.events.note(format!("volume {name}: its scrub is not finished: {why}"));
+            member.events.note(format!("volume {name}: scrub did not finish: {why}"));
         }
         // Whoever has asked meanwhile gets a new one at once.
         if !lock(&scrubs.asked).contains_key(&id) {
@@ -270,7 +271,7 @@ async fn carry_out(member: &Member, id: VolumeId, scrub: &mut Scrub) -> Result<(
         let catalogue = member.catalogue();
         let volume = catalogue.volume(id).ok_or("the volume was deleted")?;
         if reader(&catalogue, volume) != Some(member.me.id) {
-            return Err("another node looks after the volume now".to_owned());
+            return Err("another node is now responsible for scrubbing the volume".to_owned());
         }
         match scrub.step() {
             Step::Compare(slots) => {
@@ -280,14 +281,15 @@ async fn carry_out(member: &Member, id: VolumeId, scrub: &mut Scrub) -> Result<(
                 if different > 0 {
                     tracing::error!(
                         volume = %volume.name, different, first = ?walked.found.listed.first(),
-                        "replicas differ in blocks that match their checksums; please report this (holdfast replica verify)"
+                        "replicas differ in blocks that match their checksums; this is a bug, \
+                         please report it with the output of `holdfast replica verify`"
                     );
                 }
                 scrub.compared(&walked, began.elapsed().as_millis() as u64);
             }
             Step::Mend(bad) => {
                 if !mend(member, volume, bad).await {
-                    return Err("the volume has no engine here to repair it".to_owned());
+                    return Err("the volume has no engine on this node to repair it".to_owned());
                 }
             }
             Step::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,

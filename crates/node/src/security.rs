@@ -57,7 +57,7 @@ pub(crate) enum NotTaken {
     #[error(transparent)]
     Bad(Refusal),
     #[error(
-        "too many tries: {FAILURES_MAX} tokens from this address have failed; wait {FAILURES_SPAN_S} s"
+        "too many tries: {FAILURES_MAX} tokens from this address were rejected; wait {FAILURES_SPAN_S} s"
     )]
     TooOften,
 }
@@ -218,7 +218,7 @@ async fn again<F: Future<Output = Result<(), String>>>(member: &Member, work: im
         changes.mark_unchanged();
         let outcome = work().await;
         if let (Err(cause), true) = (&outcome, outcome != last) {
-            tracing::warn!(cause, "this node's keys are not up to date; trying on");
+            tracing::warn!(cause, "this node's keys are not up to date; retrying");
         }
         last = outcome;
         if let Ok(Err(_)) = timeout(LOOK, changes.changed()).await {

@@ -113,7 +113,7 @@ impl Acceptor {
         };
         let negotiated = tokio::select! {
             () = until_stopped(self.stopped.clone()) => return,
-            () = place.lost() => return tracing::debug!(peer, "too slow a handshake, others wait"),
+            () = place.lost() => return tracing::debug!(peer, "dropping a slow NBD handshake because other connections are waiting"),
             negotiated = nbd::negotiate_tls(&mut stream, &admission, &limits, tls) => negotiated,
         };
         drop(place);
@@ -122,13 +122,15 @@ impl Acceptor {
             // Nobody told the client.
             Err(HandshakeEnd::UnknownExport(name)) => {
                 let reason = admission.absent(&name);
-                return tracing::info!(peer, reason, "a client is refused");
+                return tracing::info!(peer, reason, "client refused");
             }
             Err(end @ (HandshakeEnd::Tls(_) | HandshakeEnd::TlsRequired)) => {
                 let deed = admission.deed("connect by NBD".to_owned());
                 return self.member.security.audit.refused(deed, &end.to_string());
             }
-            Err(end) => return tracing::debug!(peer, %end, "no transmission"),
+            Err(end) => {
+                return tracing::debug!(peer, %end, "NBD handshake ended without opening an export");
+            }
         };
         let Some(pass) = admission.into_pass() else { return };
         if !is_near && !stream.is_tls() {
@@ -157,7 +159,7 @@ impl Acceptor {
             }
         });
         if tokio::time::timeout(CLOSE_MAX, closing).await.is_err() {
-            tracing::warn!("clients did not take their replies; their connections are dropped");
+            tracing::warn!("dropping the connections of clients that did not read their replies");
         }
     }
 }
@@ -198,7 +200,7 @@ async fn serve_here(
     let end = nbd::serve(stream, negotiated, device, &connections, shard.pool()).await;
     match end {
         End::Vanished | End::Stalled => {
-            tracing::warn!(peer, %volume, reason = %end, "a client is disconnected");
+            tracing::warn!(peer, %volume, reason = %end, "client connection terminated");
         }
         _ => tracing::debug!(peer, %volume, ?end, "client left"),
     }

@@ -90,18 +90,18 @@ impl Service for ApiService {
     fn ready(&self) -> Answer<'_, ()> {
         Box::pin(async {
             if self.member.meta.cluster().is_none() {
-                let remedy = "start a majority of the nodes that its seeds name, or name others";
-                let message = "the node is in no cluster yet";
+                let remedy = "start a majority of its seed nodes, or configure other seeds";
+                let message = "the node is not part of a cluster yet";
                 return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
             }
             if !*self.registered.borrow() {
-                let message = "the cluster does not know of this node's start yet";
+                let message = "the node has not registered with the cluster since it started";
                 let remedy = "start a majority of the metadata group's voters";
                 return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
             }
             let gate = &self.member.security.gate;
             if gate.is_secure() && !gate.wallet().is_enrolled(self.member.me.id) {
-                let message = "the node has no key that its cluster takes";
+                let message = "the node has no key that the cluster trusts";
                 return Err(ErrorBody::new(ErrorCode::Unavailable, message, "see its log"));
             }
             Ok(())
@@ -153,11 +153,11 @@ impl Service for ApiService {
             match self.member.meta.export(copies::now_text()) {
                 Some(export) => Ok(ClusterExport { text: export.to_text(), stale }),
                 None => {
-                    let message = "this node is in no cluster yet";
+                    let message = "this node is not part of a cluster yet";
                     Err(ErrorBody::new(
                         ErrorCode::Unavailable,
                         message,
-                        "ask a node that is in one",
+                        "send the request to a cluster member",
                     ))
                 }
             }
@@ -292,7 +292,7 @@ impl Service for ApiService {
         Box::pin(async move {
             let volume = failure::volume(&self.member, &name)?;
             let Some(reader) = reader(&self.member.catalogue(), &volume) else {
-                let message = format!("no replica of volume {name} was made yet");
+                let message = format!("no replica of volume {name} has been created yet");
                 return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
             };
             let begun = self.member.scrubbed(reader, volume.id, true).await;
@@ -383,8 +383,8 @@ impl Service for ApiService {
             let id = nodes::add_disk(&self.member, self.store.clone(), add).await?.to_string();
             let disks = View::take(&self.member).await.disks();
             disks.into_iter().find(|disk| disk.id == id).ok_or_else(|| {
-                let message = "the disk is open, and the cluster has not taken it in yet";
-                ErrorBody::new(ErrorCode::Timeout, message, "see `holdfast disk list` in a while")
+                let message = "the disk is open, but is not registered with the cluster yet";
+                ErrorBody::new(ErrorCode::Timeout, message, "check `holdfast disk list` later")
             })
         })
     }

@@ -14,7 +14,9 @@ pub(crate) async fn run(member: Member) {
             if is_news && now.leader == Some(member.me.id) {
                 let names: Vec<String> =
                     now.voters.iter().map(|id| name_of(&member, *id)).collect();
-                member.events.note(format!("metadata group: {} vote now", names.join(", ")));
+                member
+                    .events
+                    .note(format!("metadata group: the voters are now {}", names.join(", ")));
             }
         }
         if status.changed().await.is_err() {

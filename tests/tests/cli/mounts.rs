@@ -137,6 +137,6 @@ fn what_fstab_names_is_waited_for() {
     let status = daemon.wait(STOP_MAX).unwrap();
     let said = daemon.all_output().unwrap();
     assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("/etc/fstab names a file system for it"), "{said}");
+    assert!(said.contains("/etc/fstab lists a file system for it"), "{said}");
     assert_eq!(fs::read_dir(&mount).unwrap().count(), 0, "nothing was made");
 }

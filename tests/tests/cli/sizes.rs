@@ -42,7 +42,12 @@ fn sizes_as_people_type_them() {
         let explained = size.ends_with(['M', 'G', 'T']);
         assert_eq!(said.err.contains("for 1024^"), explained, "{size}: {}", said.err);
         // It is thin, and this node has one GiB.
-        assert_eq!(said.err.contains("writes fail"), expected > 1 << 30, "{size}: {}", said.err);
+        assert_eq!(
+            said.err.contains("writes will fail"),
+            expected > 1 << 30,
+            "{size}: {}",
+            said.err
+        );
     }
 }
 
@@ -64,7 +69,7 @@ fn what_is_no_size_is_refused_with_one_that_is() {
     }
     let resize = fixture.holdfast(&["volume", "resize", "demo", "--size", "20GB"]).unwrap();
     assert!(resize.code == 0 && resize.out.contains("20000002048 bytes"), "{resize:?}");
-    assert!(resize.err.contains("writes fail") && resize.err.contains("connect again"));
+    assert!(resize.err.contains("writes will fail") && resize.err.contains("connect again"));
 }
 
 #[test]

@@ -64,14 +64,14 @@ fn a_partition_table_for_other_sectors_is_noted() {
     let fixture = Fixture::start(["--size", "64MiB", "--block-size", "4096"]).unwrap();
     let image = fixture.path("image");
     std::fs::File::create(&image).unwrap().set_len(64 * MIB).unwrap();
-    // On a file it counts in sectors of 512 bytes.
+    // On a file it assumes sectors of 512 bytes.
     let mut partition = command!("parted", "-s", &image, "mklabel", "gpt");
     tools::succeed(partition.args(["mkpart", "data", "1MiB", "32MiB"])).unwrap();
     tools::succeed(&mut command!("nbdcopy", &image, fixture.unix())).unwrap();
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         let shown = fixture.holdfast(&["volume", "show", "demo"]).unwrap();
-        if shown.out.contains("counts in sectors of 512 bytes") {
+        if shown.out.contains("assumes sectors of 512 bytes") {
             assert!(shown.out.contains("--block-size 512"), "{shown:?}");
             break;
         }

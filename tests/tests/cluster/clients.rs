@@ -26,7 +26,7 @@ fn a_volume_without_a_majority_is_refused_by_name_and_served_when_it_is_back() {
         let said = tools::run(&mut command!("qemu-img", "info", &uri)).unwrap();
         println!("{}", said.err);
         assert_ne!(said.code, 0);
-        let reason = "waits for a majority of its replicas: node2, node3 are away";
+        let reason = "is waiting for a majority of its replicas: node2, node3 are unavailable";
         assert!(said.err.contains(reason), "{said:?}\n{}", cluster.logs());
         // It is shown before clients ask, too.
         let shows = |volume: &Value| volume["state"].as_str().is_some_and(|s| s.contains(reason));

@@ -46,7 +46,7 @@ fn the_replicas_of_a_disk_count_again_on_another_node() {
         // Its node comes back with a copy of the disk, which is older by now.
         cluster.start(lost).unwrap();
         let deadline = Instant::now() + COME_UP_MAX;
-        while !cluster.logs().contains("the cluster does not take a disk") {
+        while !cluster.logs().contains("the cluster rejected a disk") {
             assert!(Instant::now() < deadline, "{}", cluster.logs());
             std::thread::sleep(Duration::from_millis(100));
         }

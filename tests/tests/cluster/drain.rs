@@ -59,7 +59,7 @@ fn disks_are_replaced_under_load_beside_the_engine_and_elsewhere() {
     on_cluster(Setup::three(), |cluster, _| {
         replace_disks_under_load(cluster, &[0, 2]);
         let events = cluster.cli(0, &["events"]).unwrap();
-        let mut sets = events.lines().filter(|line| line.contains("replicas that count are on"));
+        let mut sets = events.lines().filter(|line| line.contains("voting replicas are now on"));
         let is_full = |set: &str| (0..3).all(|node| set.contains(cluster.name(node)));
         assert!(sets.clone().count() >= 2 && sets.all(is_full), "{events}");
     });

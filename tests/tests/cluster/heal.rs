@@ -127,8 +127,8 @@ fn a_node_is_drained_and_goes() {
         // Any node tells what all have done.
         let events = cluster.cli(leaves, &["events"]).unwrap();
         for what in [
-            "volume demo: a new replica is built on node",
-            &format!("replica on {name} is not needed"),
+            "volume demo: building a new replica on node",
+            &format!("replica on {name}, which is no longer needed"),
         ] {
             assert!(events.contains(what), "{what}: {events}");
         }
@@ -232,7 +232,7 @@ fn a_slow_disk_does_not_count() {
         let done = AtomicBool::new(false);
         let noticed = std::thread::scope(|scope| {
             scope.spawn(|| write_until(cluster, &done));
-            let wanted = format!("the replica on {name} is too slow to count");
+            let wanted = format!("the replica on {name} is too slow to vote");
             let deadline = Instant::now() + COME_UP_MAX;
             let said = || cluster.cli(0, &["events"]).unwrap_or_default().contains(&wanted);
             let noticed = loop {

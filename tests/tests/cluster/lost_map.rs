@@ -55,6 +55,6 @@ fn a_replica_with_a_damaged_map_is_made_anew_though_nobody_uses_the_volume() {
         assert_eq!(read(cluster, 1, 0..40), [7; 40]);
         cluster.identical(1).unwrap();
         let events = cluster.cli(0, &["events"]).unwrap();
-        assert!(events.contains("a page of the map of the replica here is damaged"), "{events}");
+        assert!(events.contains("a page of the map of this node's replica is damaged"), "{events}");
     });
 }

@@ -44,7 +44,7 @@ fn a_voter_that_stays_away_is_replaced_and_does_not_look_healthy() {
         };
         cluster.wait(asked, &["node", "list"], COME_UP_MAX, "another voter", replaced).unwrap();
         let events = cluster.cli(asked, &["events"]).unwrap();
-        assert!(events.contains("vote now"), "{events}");
+        assert!(events.contains("the voters are now"), "{events}");
         let table = cluster.cli(asked, &["node", "list"]).unwrap();
         assert!(!table.contains("voters of the metadata group"), "{table}");
         cluster.start(lost).unwrap();

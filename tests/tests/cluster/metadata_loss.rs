@@ -36,7 +36,12 @@ fn a_cluster_without_any_metadata_comes_back_from_its_disks() {
 
         let look = recover(cluster, 0, &[]);
         println!("{}", look.out);
-        let parts = [VOLUME, "remember", "Nothing was changed", "one of its 3 replicas is here"];
+        let parts = [
+            VOLUME,
+            "labels of the replicas",
+            "Nothing was changed",
+            "one of its 3 replicas is on this node",
+        ];
         for part in parts {
             assert!(look.code == 0 && look.out.contains(part), "{part}: {look:?}");
         }
@@ -88,7 +93,7 @@ fn what_was_acknowledged_after_an_old_export_is_not_forgotten() {
         forget(cluster, left);
         let from = ["--from", file.to_str().unwrap(), "--majority-is-lost"];
         let done = recover(cluster, left, &from);
-        assert!(done.code == 0 && done.out.contains("has had other replicas since"), "{done:?}");
+        assert!(done.code == 0 && done.out.contains("has a newer replica set than"), "{done:?}");
 
         // Two of three that the export names, and one of them knows nothing.
         cluster.start(left).unwrap();

@@ -105,7 +105,7 @@ fn a_new_node_takes_its_part_and_a_full_disk_is_relieved() {
         };
         cluster.wait(0, &["volume", "list"], COME_UP_MAX, "a replica on node4", evened).unwrap();
         let preview = cluster.cli(0, &["node", "drain", "node4", "--preview"]).unwrap();
-        assert!(preview.contains("its node is drained"), "{preview}");
+        assert!(preview.contains("its node is being drained"), "{preview}");
         assert!(all().as_array().unwrap().iter().any(holds), "nothing moved");
         let disks = cluster.json(0, &["disk", "list"]).unwrap();
         let disk = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node4").unwrap();
@@ -118,7 +118,7 @@ fn a_new_node_takes_its_part_and_a_full_disk_is_relieved() {
         };
         cluster.wait(0, &["volume", "list"], COME_UP_MAX, "replicas elsewhere", left).unwrap();
         let events = cluster.cli(0, &["events"]).unwrap();
-        assert!(events.contains("is full; replicas move away"), "{events}");
+        assert!(events.contains("is full; its replicas move to other disks"), "{events}");
         assert!(cluster.identical(0).is_ok());
     });
 }

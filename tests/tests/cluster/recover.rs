@@ -89,11 +89,11 @@ fn a_volume_goes_on_from_the_only_disk_that_is_left() {
             let left = cluster.wait(0, &RECOVER, COME_UP_MAX, "a majority lost", needed).unwrap();
             let best = replicas(&left).iter().find(|replica| replica["id"] == left["best"]);
             assert_eq!(best.unwrap()["node"], "node1", "{left:#}");
-            refused(cluster, 0, "node2", "nothing is known of the replica on node2");
+            refused(cluster, 0, "node2", "the state of the replica on node2 is unknown");
             let args = [&RECOVER[..], &["--accept-data-loss", "--from", "node1"]].concat();
             let said = cluster.try_cli(1, &args).unwrap();
             assert!(said.code == 0, "{} {}\n{}", said.out, said.err, cluster.logs());
-            assert!(said.err.contains("goes on from the replica on node1"), "{}", said.err);
+            assert!(said.err.contains("continues from the replica on node1"), "{}", said.err);
 
             // All that was acknowledged is there, and the volume is as good as new.
             cluster.wait_served(0).unwrap();
@@ -126,7 +126,10 @@ fn a_volume_goes_on_from_the_only_disk_that_is_left() {
             assert!(verdict.is_ok(), "{verdict:?}\n{}", cluster.logs());
         });
         let events = cluster.cli(0, &["events"]).unwrap();
-        assert!(events.contains("volume demo: data was declared lost; it goes on"), "{events}");
+        assert!(
+            events.contains("volume demo: recovered with possible data loss; it continues"),
+            "{events}"
+        );
         // Its node has deleted what it held.
         cluster.stop(1).unwrap();
         let said = cluster.offline(1, &["replica".into(), "inspect".into()]).unwrap();

@@ -40,7 +40,7 @@ fn a_scrub_waits_for_a_replica_that_is_away_and_mends_all_of_it() {
     on_cluster(Setup::three(), |cluster, _| {
         let node = spoil_a_replica(cluster);
         cluster.cli(0, &["volume", "scrub", VOLUME]).unwrap();
-        wait_for_event(cluster, &format!("not finished: the replica on {}", cluster.name(node)));
+        wait_for_event(cluster, &format!("did not finish: the replica on {}", cluster.name(node)));
         let scrub = &cluster.json(0, &SHOW).unwrap()["scrub"];
         assert!(scrub["age_s"].is_null() && scrub["percent"] == 0, "{scrub}");
 
@@ -61,7 +61,7 @@ fn a_volume_that_nobody_uses_is_mended_by_one_scrub_that_nobody_asks_for() {
     on_cluster(Setup::three().with(["--scrub-every", "2s"]), |cluster, _| {
         let node = spoil_a_replica(cluster);
         cluster.start(node).unwrap();
-        wait_for_event(cluster, &format!("; {BLOCKS} bad copies of blocks are written anew"));
+        wait_for_event(cluster, &format!("repaired {BLOCKS} bad copies of blocks"));
         cluster.attach(0).unwrap();
         assert_eq!(cluster.identical(0).unwrap(), BLOCKS);
     });

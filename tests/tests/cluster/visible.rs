@@ -43,7 +43,9 @@ fn changes_and_losses_show_up_for_those_who_watch() {
         let volume = Watcher::start(cluster, &["volume", "show", VOLUME, "--watch"]);
         let events = Watcher::start(cluster, &["events", "--follow"]);
         volume.wait_for(cluster, "healthy");
-        for (count, least, event) in [(2, 1, "is not needed"), (3, 2, "a new replica is built")] {
+        for (count, least, event) in
+            [(2, 1, "is no longer needed"), (3, 2, "building a new replica")]
+        {
             let (all, min) = (count.to_string(), least.to_string());
             cluster.cli(0, &["volume", "replicas", VOLUME, &all, "--min-replicas", &min]).unwrap();
             events.wait_for(cluster, event);
@@ -51,6 +53,6 @@ fn changes_and_losses_show_up_for_those_who_watch() {
             write(cluster, 0, 0..1, 1);
         }
         cluster.kill(2).unwrap();
-        volume.wait_for(cluster, "the one on node3 is away");
+        volume.wait_for(cluster, "the replica on node3 is unavailable");
     });
 }

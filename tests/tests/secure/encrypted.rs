@@ -33,7 +33,9 @@ fn nodes_without_the_key_hold_rebuild_and_scrub_what_they_cannot_read() {
             && ids.any(|id| !before.contains(&id))
     });
     // Until then another node may be the one that reads.
-    soon("its engine ends", || rig.does("events").contains("volume demo: is whole"));
+    soon("its engine ends", || {
+        rig.does("events").contains("volume demo: maintenance attachment ended")
+    });
     rig.does("volume detach demo");
     rig.does("volume scrub demo");
     soon("a scrub", || rig.shows("volume show demo")["scrub"]["age_s"].is_u64());

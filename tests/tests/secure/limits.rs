@@ -95,7 +95,7 @@ fn headers_bodies_and_connections_have_limits() {
     };
     let seats: Vec<_> = (0..600).map_while(seat).collect();
     assert_eq!(seats.len(), 512);
-    refused(rig.ask(0, "token list"), "takes no more");
+    refused(rig.ask(0, "token list"), "has reached its limit");
     assert_eq!(with(&[]), 200, "each listener counts its own");
     drop(seats);
     soon("a seat", || seat(0).is_some());

@@ -93,7 +93,7 @@ fn an_open_cluster_says_so_and_a_secured_one_shows_the_network_nothing() {
     let plain_nbd = || {
         run(rig.network().command(1, "nbdinfo").arg(format!("nbd://{}/demo", rig.at(0, NBD_PORT))))
     };
-    let warning = |port| format!("whoever reaches {}", rig.at(0, port));
+    let warning = |port| format!("anyone who can reach {}", rig.at(0, port));
     for port in [PEER_PORT, API_PORT, NBD_PORT] {
         assert!(
             rig.log(0).lines().any(|line| line.contains("WARN") && line.contains(&warning(port)))

@@ -22,9 +22,12 @@ impl Client {
         let version = self.version().await?.version;
         if release(&version) < EXPECTS {
             let message =
-                format!("the node runs {version}, which knows of nothing that is expected");
-            let refused =
-                ErrorBody::new(ErrorCode::Conflict, message, "ask one with a later release");
+                format!("the node runs release {version}, which does not support preconditions");
+            let refused = ErrorBody::new(
+                ErrorCode::Conflict,
+                message,
+                "upgrade it, or send the request to a node with a later release",
+            );
             return Err(ClientError::Refused(refused.because(Reason::OldRelease)));
         }
         Ok(format!("{path}?{}", query(&self.expect)))

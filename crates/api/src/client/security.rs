@@ -44,7 +44,7 @@ impl Client {
         begun.await.map_err(|error| self.no_answer(format!("a token needs TLS: {error}")))?;
         check_issuer(stream.peer_certificates(), &[token.authority()], now_s()).map_err(
             |cause| {
-                let message = format!("the token is not shown to the node at {address}: {cause}");
+                let message = format!("the token was not sent, because the node at {address} could not be verified: {cause}");
                 ClientError::Refused(ErrorBody::new(ErrorCode::Unauthorized, message, ""))
             },
         )?;

@@ -92,7 +92,7 @@ async fn whole(body: Body) -> Result<Bytes, ErrorBody> {
     let too_large = || {
         ErrorBody::new(
             ErrorCode::TooLarge,
-            format!("a request's body has {BODY_BYTES_MAX} bytes at most"),
+            format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"),
             "",
         )
     };
@@ -103,9 +103,9 @@ async fn whole(body: Body) -> Result<Bytes, ErrorBody> {
         Ok(Ok(body)) => return Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(too_large()),
         Ok(Err(error)) => format!("cannot be read: {error}"),
-        Err(_) => format!("did not come within {} s", BODY_WAIT.as_secs()),
+        Err(_) => format!("was not received within {} s", BODY_WAIT.as_secs()),
     };
-    Err(ErrorBody::new(ErrorCode::Invalid, format!("the request's body {cause}"), ""))
+    Err(ErrorBody::new(ErrorCode::Invalid, format!("the request body {cause}"), ""))
 }
 
 /// A change is carried out to its end, also when the one who asked for it has left.

@@ -11,7 +11,7 @@ use axum::{
     extract::{Path, State},
 };
 
-/// Says where a volume's replicas may be. Those that are elsewhere move while it is in use.
+/// Sets a volume's placement rules. Replicas that violate them are moved online.
 #[utoipa::path(post, path = "/v1/volumes/{name}/placement", tag = "volumes",
     params(("name" = String, Path)), request_body = SetPlacement,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -24,7 +24,7 @@ pub(crate) async fn set_placement(
     daemon.set_placement(name, asked).await.map(Json)
 }
 
-/// Evens out how full disks are, a few replicas at a time; or only says which would move.
+/// Rebalances disk usage by moving a few replicas at a time, or previews the moves.
 #[utoipa::path(post, path = "/v1/cluster/rebalance", tag = "cluster", request_body = RebalanceCluster,
     responses((status = 200, body = MovePlan), (status = "default", body = ErrorBody)))]
 pub(crate) async fn rebalance(State(daemon): Daemon, body: Bytes) -> Said<MovePlan> {
@@ -32,7 +32,7 @@ pub(crate) async fn rebalance(State(daemon): Daemon, body: Bytes) -> Said<MovePl
     daemon.rebalance(asked).await.map(Json)
 }
 
-/// Gives a node tags, and takes some away.
+/// Adds and removes tags of a node.
 #[utoipa::path(post, path = "/v1/nodes/{node}/tags", tag = "nodes",
     params(("node" = String, Path)), request_body = ChangeTags,
     responses((status = 200, body = NodeStatus), (status = "default", body = ErrorBody)))]
@@ -45,7 +45,7 @@ pub(crate) async fn tag_node(
     daemon.tag_node(node, asked).await.map(Json)
 }
 
-/// What would move if the node were drained.
+/// Lists the moves that a drain of the node would make.
 #[utoipa::path(get, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path)),
     responses((status = 200, body = MovePlan), (status = "default", body = ErrorBody)))]
 pub(crate) async fn preview_drain(
@@ -55,7 +55,7 @@ pub(crate) async fn preview_drain(
     daemon.preview_drain(node).await.map(Json)
 }
 
-/// Gives a disk tags, and takes some away.
+/// Adds and removes tags of a disk.
 #[utoipa::path(post, path = "/v1/disks/{disk}/tags", tag = "disks",
     params(("disk" = String, Path)), request_body = ChangeTags,
     responses((status = 200, body = DiskStatus), (status = "default", body = ErrorBody)))]
@@ -68,7 +68,7 @@ pub(crate) async fn tag_disk(
     daemon.tag_disk(disk, asked).await.map(Json)
 }
 
-/// Says how full a disk may get before it gets no new replicas, and before they move away.
+/// Sets the usage thresholds at which a disk stops accepting new replicas and at which its replicas move away.
 #[utoipa::path(post, path = "/v1/disks/{disk}/limits", tag = "disks",
     params(("disk" = String, Path)), request_body = SetDiskLimits,
     responses((status = 200, body = DiskStatus), (status = "default", body = ErrorBody)))]

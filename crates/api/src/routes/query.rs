@@ -19,35 +19,35 @@ pub(crate) type Listed<T> = Result<(HeaderMap, Json<Vec<T>>), ErrorBody>;
 /// Takes a query apart. `remedy` says what there may be.
 pub(crate) fn query<T: DeserializeOwned>(uri: &Uri, remedy: &str) -> Result<T, ErrorBody> {
     Query::try_from_uri(uri).map(|Query(query)| query).map_err(|error| {
-        let message = format!("the query cannot be understood: {}", error.body_text());
+        let message = format!("the query is invalid: {}", error.body_text());
         ErrorBody::new(ErrorCode::Invalid, message, remedy)
     })
 }
 
-/// Which part of a list is asked for: all of it, unless there is a limit.
+/// Pagination of a list. Without a limit, the whole list is returned.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Page {
-    /// So many at most.
+    /// The maximum number of items to return.
     #[param(value_type = Option<u32>)]
     pub(crate) limit: Option<NonZeroU32>,
-    /// Those behind the last page: what its header `holdfast-continue` said.
+    /// The continuation token from the previous page's `holdfast-continue` header.
     #[serde(rename = "continue")]
     pub(crate) after: Option<String>,
 }
 
-/// Which events are asked for.
+/// Selects the events to return.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields, default)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Since {
-    /// None before this time, in milliseconds since 1970.
+    /// Omits events before this time, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
-    /// So many at most.
+    /// The maximum number of items to return.
     #[param(value_type = Option<u32>)]
     pub(crate) limit: Option<NonZeroU32>,
-    /// Those behind the last page: what its header `holdfast-continue` said.
+    /// The continuation token from the previous page's `holdfast-continue` header.
     #[serde(rename = "continue")]
     pub(crate) after: Option<String>,
 }
@@ -73,7 +73,7 @@ impl Page {
         all.sort_by_cached_key(&key);
         if let Some(after) = &self.after {
             let Some(after) = unseal(after) else {
-                let message = "continue is not what the last page said";
+                let message = "continue is not the token that the previous page returned";
                 return Err(ErrorBody::new(ErrorCode::Invalid, message, Self::REMEDY));
             };
             all.retain(|item| key(item) > after);

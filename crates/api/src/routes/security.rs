@@ -19,7 +19,7 @@ use axum::{
     http::Uri,
 };
 
-/// Secures the cluster while volumes are in use. Answers when its nodes speak TLS only.
+/// Secures the cluster while volumes are in use. Returns when its nodes accept only TLS.
 #[utoipa::path(post, path = "/v1/cluster/secure", tag = "security",
     responses((status = 200, body = Secured), (status = "default", body = ErrorBody)))]
 pub(crate) async fn secure_cluster(
@@ -29,21 +29,21 @@ pub(crate) async fn secure_cluster(
     daemon.secure(visit.origin.is_private()).await.map(Json)
 }
 
-/// Makes the keys of all nodes and the authority anew. Answers when the old ones count no more.
+/// Rotates the keys of all nodes and of the certificate authority. Returns when the old keys are no longer valid.
 #[utoipa::path(post, path = "/v1/cluster/rotate-keys", tag = "security",
     responses((status = 200, body = Secured), (status = "default", body = ErrorBody)))]
 pub(crate) async fn rotate_keys(State(daemon): Daemon) -> Said<Secured> {
     daemon.rotate_keys().await.map(Json)
 }
 
-/// Wraps the keys of all encrypted volumes by the first wrapping key of the node that is asked.
+/// Rewraps the keys of all encrypted volumes with this node's first wrapping key.
 #[utoipa::path(post, path = "/v1/cluster/rewrap", tag = "security",
     responses((status = 200, body = Vec<Rewrapped>), (status = "default", body = ErrorBody)))]
 pub(crate) async fn rewrap(State(daemon): Daemon) -> Said<Vec<Rewrapped>> {
     daemon.rewrap().await.map(Json)
 }
 
-/// All tokens.
+/// Lists all tokens.
 #[utoipa::path(get, path = "/v1/tokens", tag = "security", params(Page),
     responses((status = 200, body = Vec<GrantStatus>), (status = "default", body = ErrorBody)))]
 pub(crate) async fn list_tokens(State(daemon): Daemon, uri: Uri) -> Listed<GrantStatus> {
@@ -51,7 +51,7 @@ pub(crate) async fn list_tokens(State(daemon): Daemon, uri: Uri) -> Listed<Grant
     page.of(daemon.grants(GrantKind::Token).await?, |grant| grant.name.clone())
 }
 
-/// Makes a token. It is told this once.
+/// Creates a token. Its secret is returned only once.
 #[utoipa::path(post, path = "/v1/tokens", tag = "security", request_body = CreateToken,
     responses((status = 200, body = NewToken), (status = "default", body = ErrorBody)))]
 pub(crate) async fn create_token(State(daemon): Daemon, body: Bytes) -> Said<NewToken> {
@@ -65,7 +65,7 @@ pub(crate) async fn revoke_token(State(daemon): Daemon, Path(name): Path<String>
     daemon.revoke(GrantKind::Token, name).await.map(Json)
 }
 
-/// All clients.
+/// Lists all NBD clients that have a certificate.
 #[utoipa::path(get, path = "/v1/clients", tag = "security", params(Page),
     responses((status = 200, body = Vec<GrantStatus>), (status = "default", body = ErrorBody)))]
 pub(crate) async fn list_clients(State(daemon): Daemon, uri: Uri) -> Listed<GrantStatus> {
@@ -73,7 +73,7 @@ pub(crate) async fn list_clients(State(daemon): Daemon, uri: Uri) -> Listed<Gran
     page.of(daemon.grants(GrantKind::Client).await?, |grant| grant.name.clone())
 }
 
-/// Makes key and certificate of an NBD client. They are told this once.
+/// Creates a key and certificate for an NBD client. They are returned only once.
 #[utoipa::path(post, path = "/v1/clients", tag = "security", request_body = CreateClient,
     responses((status = 200, body = NewClient), (status = "default", body = ErrorBody)))]
 pub(crate) async fn create_client(State(daemon): Daemon, body: Bytes) -> Said<NewClient> {
@@ -87,7 +87,8 @@ pub(crate) async fn revoke_client(State(daemon): Daemon, Path(name): Path<String
     daemon.revoke(GrantKind::Client, name).await.map(Json)
 }
 
-/// Who did what, the latest last; of each node and kind the first thousand entries from `since_ms` on, else the last.
+/// Lists audit log entries, oldest first. For each node and kind, returns the first 1000 from `since_ms` on, or the
+/// latest 1000 without it.
 #[utoipa::path(get, path = "/v1/audit", tag = "security", params(Since),
     responses((status = 200, body = Vec<AuditEntry>), (status = "default", body = ErrorBody)))]
 pub(crate) async fn audit(State(daemon): Daemon, uri: Uri) -> Listed<AuditEntry> {

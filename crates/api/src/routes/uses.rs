@@ -9,7 +9,7 @@ use axum::{
     http::Uri,
 };
 
-/// Gives a volume to a node beside others that share it. Answers when it is served.
+/// Attaches a volume to a node in shared mode, alongside other nodes. Returns when it is served.
 #[utoipa::path(post, path = "/v1/volumes/{name}/share", tag = "volumes",
     params(("name" = String, Path), Expect), request_body = AttachVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
@@ -23,7 +23,8 @@ pub(crate) async fn share_volume(
     daemon.share_volume(name, expect, asked).await.map(Json)
 }
 
-/// Takes a volume from one node, if that has it; the last one detaches it. Does not wait for a node that is gone.
+/// Releases a volume from one node, if that node has it. Releasing the last node detaches the volume. Does not wait for
+/// an unreachable node.
 #[utoipa::path(post, path = "/v1/volumes/{name}/release", tag = "volumes",
     params(("name" = String, Path), Expect), request_body = ReleaseVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]

@@ -8,18 +8,19 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateVolume {
-    /// `[a-z0-9][a-z0-9-]{0,62}`.
+    /// The volume's name, matching `[a-z0-9][a-z0-9-]{0,62}`.
     pub name: String,
     /// A multiple of 4096, at most 64 TiB.
     pub size_bytes: u64,
     /// 512 (the default) or 4096.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logical_block_bytes: Option<u32>,
-    /// Replicas, each on a node of its own; the default is 3, or the size of a smaller cluster.
-    /// Nodes that are cordoned, down or still starting count towards that size.
+    /// The number of replicas, each on a different node. The default is 3, or the size of a smaller
+    /// cluster. Nodes that are cordoned, down or still starting count towards that size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
-    /// The set is made smaller than this only by replicas whose log is damaged; the default is 1.
+    /// The minimum size of the replica set. Only the removal of replicas with a damaged log shrinks
+    /// it further. The default is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_replicas: Option<u8>,
     /// Tags that each replica's disk, or its node, must have.
@@ -28,10 +29,11 @@ pub struct CreateVolume {
     /// Whether two replicas may be in one zone; the default is soft.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<ZoneRule>,
-    /// Name or id of a node that gets one of the replicas, if it can have one.
+    /// Name or id of a node that should hold one of the replicas, if it is eligible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near: Option<String>,
-    /// Replicas hold only ciphertext. The node that is asked needs a wrapping key.
+    /// Encrypts the volume, so that replicas hold only ciphertext. The node that receives the
+    /// request needs a wrapping key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
 }
@@ -40,8 +42,8 @@ pub struct CreateVolume {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AttachVolume {
-    /// Name or id of the node to attach it on; the default is the node that is asked.
-    /// If it is attached elsewhere, `attach` fences that engine off.
+    /// Name or id of the node to attach it to; the default is the node that receives the request.
+    /// If it is attached elsewhere, `attach` fences the old engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Refuse writes. With `attach`, a volume that another node holds stays there, and this node becomes a reader.
@@ -53,11 +55,12 @@ pub struct AttachVolume {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseVolume {
-    /// Name or id of the node that is not to have it any more.
+    /// Name or id of the node that gives up the volume.
     pub node: String,
 }
 
-/// `POST /v1/volumes/{name}/move`: the volume's engine goes to another node, and clients stay connected.
+/// `POST /v1/volumes/{name}/move`: moves the volume's engine to another node while clients stay
+/// connected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MoveVolume {
@@ -65,13 +68,14 @@ pub struct MoveVolume {
     pub node: String,
 }
 
-/// `POST /v1/volumes/{name}/relay`: a node serves the volume, too, by passing I/O on to its engine.
+/// `POST /v1/volumes/{name}/relay`: an additional node serves the volume by forwarding I/O to its
+/// engine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RelayVolume {
     /// Name or id of the node.
     pub node: String,
-    /// Whether it does from now on; false disconnects its clients.
+    /// True starts relaying; false stops it and disconnects the node's clients.
     #[serde(default = "yes")]
     pub relays: bool,
 }
@@ -84,7 +88,7 @@ fn yes() -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResizeVolume {
-    /// The new size: more than now, a multiple of 4096.
+    /// The new size, which must be a multiple of 4096. A volume cannot shrink.
     pub size_bytes: u64,
 }
 
@@ -92,10 +96,10 @@ pub struct ResizeVolume {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetReplicas {
-    /// How many it is to have from now on, each on a node of its own.
+    /// The new number of replicas, each on a different node.
     pub replicas: u8,
-    /// The set is made smaller than this only by replicas whose log is damaged; the default is what
-    /// it was, or `replicas` if that is less.
+    /// The minimum size of the replica set. Only the removal of replicas with a damaged log shrinks
+    /// it further. The default is the current minimum, or `replicas` if that is less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_replicas: Option<u8>,
 }
@@ -104,41 +108,41 @@ pub struct SetReplicas {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetDuty {
-    /// What the node is used for from now on.
+    /// The node's new scheduling state.
     pub duty: NodeDuty,
 }
 
-/// Answer to a change of a volume.
+/// The response to a change of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Changed {
     /// The volume after the change.
     pub volume: VolumeStatus,
-    /// What the one who asked should know although it succeeded.
+    /// A warning or hint for the caller of a successful request.
     pub notice: Option<String>,
 }
 
-/// `POST /v1/nodes/join`: the node that is asked joins a cluster.
+/// `POST /v1/nodes/join`: the node that receives the request joins a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinCluster {
-    /// `HOST:PORT` where any node of that cluster listens for other nodes.
+    /// The peer address (`HOST:PORT`) of any node of that cluster.
     pub seed: String,
 }
 
-/// `POST /v1/disks`: the node that is asked takes a disk into use.
+/// `POST /v1/disks`: adds a disk to the node that receives the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddDisk {
     /// A directory or raw block device on that node.
     pub path: String,
-    /// Most that data may take on it; the default is all.
+    /// The maximum space to use for data; the default is all of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity_bytes: Option<u64>,
-    /// Leave to destroy what the device holds: the fingerprint in the message that refused it.
+    /// Confirms that the device's contents may be destroyed. The value is the fingerprint from the
+    /// error that refused the device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overwrite: Option<String>,
-    /// The disk belongs to a node that is gone for good: it is this node's from now on, with the
-    /// replicas that it holds.
+    /// Takes over the disk, with its replicas, from a node that is permanently lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub take_over: bool,
 }

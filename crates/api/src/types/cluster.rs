@@ -4,20 +4,20 @@ use super::{DiskStatus, SecurityStatus, VolumeStatus};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/status`: everything, as the node that was asked sees it.
+/// `GET /v1/status`: the state of the cluster as the responding node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
-    /// The program's version on the node that was asked.
+    /// The Holdfast version of the responding node.
     pub version: String,
-    /// The id of the node that was asked.
+    /// The id of the responding node.
     pub node: String,
-    /// Its name.
+    /// The name of the responding node.
     pub name: String,
     /// Where its NBD clients connect, as URIs without a volume name.
     pub listeners: Vec<String>,
     /// The cluster it belongs to.
     pub cluster: Cluster,
-    /// How that is protected.
+    /// The cluster's security state.
     #[serde(default)]
     pub security: SecurityStatus,
     /// All nodes, by name.
@@ -35,17 +35,17 @@ pub struct Cluster {
     pub id: Option<String>,
     /// The name of the node that leads the metadata group, when there is one.
     pub leader: Option<String>,
-    /// The group's term.
+    /// The Raft term of the metadata group.
     pub term: u64,
-    /// Why what is said here about the cluster may be old, and changes are refused.
-    /// Attached volumes are served all the same.
+    /// Set when this status may be stale and changes are refused, with the reason. Attached volumes
+    /// keep serving.
     pub stale: Option<String>,
 }
 
 /// A node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeStatus {
-    /// Its id; lives with its data.
+    /// The node's id, which is stored in its data directory.
     pub id: String,
     /// Its name.
     pub name: String,
@@ -53,43 +53,43 @@ pub struct NodeStatus {
     pub zone: String,
     /// Where other nodes reach it.
     pub peer: String,
-    /// Where its API answers over TCP; empty when it does not.
+    /// The TCP address of its API; empty if it has none.
     pub api: String,
     /// Where its NBD clients connect over TCP; empty when they cannot.
     pub nbd: String,
     /// Where iSCSI initiators connect; empty when they cannot.
     #[serde(default)]
     pub iscsi: String,
-    /// Its part in the metadata group.
+    /// Its role in the metadata group.
     pub role: NodeRole,
-    /// What it is used for.
+    /// Its scheduling state.
     #[serde(default)]
     pub duty: NodeDuty,
-    /// Whether it answered just now.
+    /// Whether it responded to this status query.
     pub online: bool,
-    /// Why not.
+    /// Why it did not respond.
     pub error: Option<String>,
-    /// If not: for how long the node that was asked has heard nothing of it, at least.
+    /// For an offline node, a lower bound on the time since the responding node last heard from it.
     #[serde(default)]
     pub silent_ms: Option<u64>,
-    /// Why it takes no part in the metadata group at the moment, or would not after a restart,
-    /// although it answers.
+    /// A metadata fault: why the node, although online, does not participate in the metadata group,
+    /// or would not after a restart.
     #[serde(default)]
     pub ailing: Option<String>,
-    /// Its program's version, when it answered.
+    /// Its Holdfast version, if it is online.
     pub version: Option<String>,
-    /// Its tags, which its disks have as well.
+    /// Its tags, which its disks inherit.
     #[serde(default)]
     pub tags: Vec<String>,
 }
 
-/// A node's part in the metadata group.
+/// A node's role in the metadata group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeRole {
-    /// Votes, and leads now.
+    /// The voter that currently leads the group.
     Leader,
-    /// Votes.
+    /// A voting member that is not the leader.
     Voter,
     /// Keeps a copy and does not vote.
     Learner,
@@ -97,25 +97,26 @@ pub enum NodeRole {
     None,
 }
 
-/// What a node is used for.
+/// A node's scheduling state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeDuty {
-    /// Everything.
+    /// The node accepts new replicas.
     #[default]
     Full,
-    /// It keeps what it has, and gets no new replicas.
+    /// The node keeps its replicas and accepts no new ones.
     Cordoned,
-    /// Its replicas are moved elsewhere.
+    /// The node's replicas are being moved elsewhere.
     Draining,
 }
 
 /// `GET /v1/cluster/export`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterExport {
-    /// A file's whole text, for `holdfast cluster recover`: JSON, to be kept as it is.
+    /// The contents of an export file for `holdfast cluster recover`. Store this JSON text
+    /// unmodified.
     pub text: String,
-    /// Why it may be old.
+    /// Set when the export may be stale, with the reason.
     pub stale: Option<String>,
 }
 
@@ -124,6 +125,6 @@ pub struct ClusterExport {
 pub struct Version {
     /// The program's version.
     pub version: String,
-    /// Version of the messages between nodes.
+    /// The version of the protocol between nodes.
     pub protocol: u16,
 }

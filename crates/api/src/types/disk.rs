@@ -4,7 +4,7 @@ use super::{DiskFullness, DiskLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A disk. What only its node knows is absent while that node does not answer.
+/// A disk. Fields that its node reports are absent while that node is unreachable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiskStatus {
     /// Its id.
@@ -13,33 +13,34 @@ pub struct DiskStatus {
     pub node: String,
     /// The directory or device.
     pub path: String,
-    /// Most that it may take for data.
+    /// The maximum space that it may use for data.
     pub capacity_bytes: u64,
     /// Replicas that the catalogue has placed on it, and those that it has yet to delete.
     pub replicas: u64,
-    /// What carries its I/O out, and why that was chosen.
+    /// Its I/O backend, and why that was chosen.
     pub backend: Option<String>,
-    /// Bytes that can still be given to slots without looking further.
+    /// Free bytes that the disk store can allocate without growing.
     pub free_bytes: Option<u64>,
-    /// All that data can still take: those, and what is free on the file system or device below.
+    /// All space available for data: `free_bytes` plus the free space of the underlying file system
+    /// or device.
     #[serde(default)]
     pub available_bytes: Option<u64>,
-    /// Payload bytes that the write-ahead log takes now.
+    /// Payload bytes that the write-ahead log can currently accept.
     pub wal_free_bytes: Option<u64>,
     /// The failure that took it out of service.
     pub failure: Option<String>,
     /// What recovery found at the last start.
     pub recovery: Option<RecoveryStatus>,
-    /// Its own tags; it has those of its node as well.
+    /// Its own tags. It also inherits those of its node.
     #[serde(default)]
     pub tags: Vec<String>,
-    /// How much is taken of what data can take on it, in percent.
+    /// Used space as a percentage of its data capacity.
     #[serde(default)]
     pub used_percent: Option<u8>,
-    /// What follows from that.
+    /// Which usage threshold it has reached.
     #[serde(default)]
     pub fullness: DiskFullness,
-    /// How full it may get.
+    /// Its usage thresholds.
     #[serde(default)]
     pub limits: Option<DiskLimits>,
     /// It gets no new replicas, and its replicas move to other disks.
@@ -56,8 +57,8 @@ pub struct RecoveryStatus {
     pub wal_bytes: u64,
     /// Milliseconds from opening the disk to being ready.
     pub took_ms: u64,
-    /// Why the log ended where it did.
+    /// Why recovery stopped reading the log where it did.
     pub end: String,
-    /// The log may have lost what it acknowledged.
+    /// The log may have lost acknowledged writes.
     pub suspect: bool,
 }

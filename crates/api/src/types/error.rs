@@ -3,53 +3,53 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Any answer that is not a success.
+/// The body of every error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
 #[error("{message}{}", if remedy.is_empty() { String::new() } else { format!("; {remedy}") })]
 pub struct ErrorBody {
-    /// For programs: which kind of error it is.
+    /// The machine-readable class of the error.
     pub code: ErrorCode,
-    /// For programs: which one of them.
+    /// The machine-readable reason within that class.
     #[serde(default)]
     pub reason: Reason,
-    /// For people: the cause.
+    /// The human-readable cause.
     pub message: String,
-    /// For people: what to do. Empty when the cause says it.
+    /// The human-readable remedy. Empty when the message makes it obvious.
     pub remedy: String,
 }
 
-/// What kind of error it is.
+/// The class of an error, which determines the HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ErrorCode {
-    /// The request makes no sense: 400.
+    /// 400: the request is invalid.
     Invalid,
-    /// What it names is not there: 404.
+    /// 404: the resource does not exist.
     NotFound,
-    /// It contradicts the state of things: 409.
+    /// 409: the request conflicts with the current state.
     Conflict,
-    /// The node cannot do it now, and nothing was changed: 503.
+    /// 503: the node cannot handle the request now, and nothing was changed.
     Unavailable,
-    /// It was not done within the time that a request may take, or nobody can say whether
-    /// it was; it may still happen: 504.
+    /// 504: the request timed out or its outcome is unknown. It may still take effect.
     Timeout,
-    /// A fault of the program: 500.
+    /// 500: an internal error.
     Internal,
-    /// It is not known who asks: 401.
+    /// 401: the caller is not authenticated.
     Unauthorized,
-    /// Who asks may not do that: 403.
+    /// 403: the caller lacks permission.
     Forbidden,
-    /// The request's body is too long: 413.
+    /// 413: the request body is too large.
     TooLarge,
-    /// Too many tokens from that address have failed: 429.
+    /// 429: too many tokens from the caller's address were rejected.
     TooManyTries,
 }
 
-/// What is wrong, as far as programs may want to know. Words are added, and never change their meaning.
+/// The machine-readable reason for an error. Later releases may add values, but never change their
+/// meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {
-    /// 404: there is no such volume, or no such one any more.
+    /// 404: the volume does not exist, or no longer has the expected id.
     NoVolume,
     /// 404: there is no such node.
     NoNode,
@@ -57,29 +57,29 @@ pub enum Reason {
     NoDisk,
     /// 404: the API has no such path.
     NoPath,
-    /// 409: there is a volume of that name, and it is another one than was asked for.
+    /// 409: a volume of that name exists with different parameters.
     Exists,
     /// 409: the volume is attached.
     Attached,
-    /// 409: the volume is attached to another node than expected, or to none.
+    /// 409: the volume is detached, or attached to a different node than expected.
     AttachedElsewhere,
-    /// 409: the volume has another attachment than expected.
+    /// 409: the volume's attachment number is not the expected one.
     OtherAttachment,
-    /// 409: another epoch is in force than expected.
+    /// 409: the volume's epoch is not the expected one.
     OtherEpoch,
-    /// 409: the volume is larger than that already.
+    /// 409: the volume is already larger than the requested size.
     WouldShrink,
     /// 409: the volume is being deleted.
     Deleting,
-    /// 409: what was asked for was done, and somebody has undone it meanwhile.
+    /// 409: the change was made, but a concurrent request has undone it.
     Overtaken,
-    /// 409: there are too few places for replicas.
+    /// 409: too few nodes or disks are eligible for the replicas.
     NoPlace,
-    /// 409: a node or disk still holds something.
+    /// 409: the node or disk is still in use.
     InUse,
-    /// 409: not all nodes run a release that can do that.
+    /// 409: some node runs a release that does not support the operation.
     OldRelease,
-    /// The code says all.
+    /// There is no more specific reason than the code.
     #[default]
     #[serde(other)]
     Other,

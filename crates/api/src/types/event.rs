@@ -6,14 +6,14 @@ use utoipa::ToSchema;
 /// Something that happened in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
-    /// When, by the clock of its node (RFC 3339).
+    /// The time of the event by its node's clock (RFC 3339).
     pub at: String,
-    /// The same in milliseconds since 1970: `since_ms` of the next question.
+    /// The same time in milliseconds since the Unix epoch, for `since_ms` of the next request.
     pub at_ms: u64,
-    /// The name of the node that did or saw it.
+    /// The name of the node that recorded it.
     pub node: String,
-    /// Counts the events of that node.
+    /// Its sequence number on that node.
     pub number: u64,
-    /// One sentence that begins with what it is about.
+    /// A one-sentence description that begins with the affected object.
     pub what: String,
 }

@@ -3,40 +3,41 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Whether a volume has all the replicas that it should have; if not, why, and what comes next.
+/// Whether a volume has all its replicas and, if not, why and what happens next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Health {
-    /// In one word.
+    /// The overall health.
     pub state: HealthState,
-    /// In one sentence; empty when all is well.
+    /// A one-sentence explanation; empty when the volume is healthy.
     pub reason: String,
 }
 
-/// What the node that serves a volume knows of reading and comparing its replicas.
+/// Scrub progress and results, as known to the node that serves the volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ScrubStatus {
-    /// How much of the present run is done, while there is one.
+    /// The progress of the running scrub, if there is one.
     pub percent: Option<u8>,
-    /// How many seconds ago the last one ended; none if there was none here.
+    /// Seconds since the last scrub ended; absent if this node has completed none.
     pub age_s: Option<u64>,
-    /// Blocks that it compared.
+    /// Blocks that the scrub compared.
     pub blocks: u64,
-    /// Blocks of which a replica had a bad copy, which were written anew.
+    /// Blocks with a bad copy on some replica that were repaired.
     pub mended: u64,
-    /// Other differences between replicas, and bad blocks that could not be written anew; there should never be one.
+    /// Bad blocks that could not be repaired, plus other differences between replicas. This should
+    /// always be 0.
     pub different: u64,
 }
 
-/// How far a replica is that is filled with what the others hold.
+/// The progress of a replica's rebuild.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FillStatus {
-    /// How much of the volume has been gone through.
+    /// The percentage of the volume that has been processed.
     pub percent: u8,
-    /// What was copied for that.
+    /// Bytes copied so far.
     pub copied_bytes: u64,
-    /// How fast, from the beginning on.
+    /// The average rate since the rebuild started.
     pub bytes_per_s: u64,
-    /// When it ends if it goes on like that; none while that cannot be said.
+    /// The estimated seconds remaining; absent while there is no estimate.
     pub left_s: Option<u64>,
 }
 
@@ -44,15 +45,15 @@ pub struct FillStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum HealthState {
-    /// All replicas that are wanted hold everything.
+    /// The desired number of replicas is in sync.
     Healthy,
-    /// Fewer do, and one is being built or catches up.
+    /// Too few replicas are in sync, and one is being built or is catching up.
     Rebuilding,
-    /// Fewer do.
+    /// Too few replicas are in sync, and no rebuild is running.
     Degraded,
-    /// One more loss can take the volume away, or it is away already.
+    /// One more failure can make the volume unavailable, or it already is.
     InDanger,
-    /// Nobody says.
+    /// The health was not reported.
     #[default]
     Unknown,
 }

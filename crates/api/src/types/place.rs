@@ -3,32 +3,33 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// How much zones count for a volume.
+/// How strictly a volume's replicas are spread over zones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ZoneRule {
-    /// Replicas go to different zones as far as there are some.
+    /// Replicas are placed in different zones where possible.
     #[default]
     Soft,
-    /// No two replicas are in one zone. Nodes without a zone are in one together.
+    /// No two replicas share a zone. Nodes without a zone count as one zone.
     Hard,
 }
 
-/// Where a volume's replicas may be.
+/// The placement rules for a volume's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Placement {
-    /// Each of their disks, or its node, has all of these tags.
+    /// Tags that each replica's disk, or its node, must have.
     pub tags: Vec<String>,
-    /// Whether two may be in one zone.
+    /// Whether two replicas may be in one zone.
     pub zones: ZoneRule,
-    /// One moves to the node that uses the volume, as far as tags, zones and room allow.
+    /// Whether a replica moves to the node that uses the volume, where tags, zones and free space
+    /// allow.
     #[serde(default)]
     pub local: bool,
-    /// Why they are not all where they should be, and what would help; none if they are, or will be soon.
+    /// Why the placement rules are not met, and the remedy; absent if they are met or soon will be.
     pub problem: Option<String>,
 }
 
-/// `POST /v1/volumes/{name}/placement`. What is not said stays as it is.
+/// `POST /v1/volumes/{name}/placement`. Omitted fields are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetPlacement {
@@ -38,7 +39,7 @@ pub struct SetPlacement {
     /// Whether two replicas may be in one zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<ZoneRule>,
-    /// Whether one moves to the node that uses the volume.
+    /// Whether a replica moves to the node that uses the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<bool>,
 }
@@ -47,19 +48,19 @@ pub struct SetPlacement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeTags {
-    /// New ones: 1 to 63 of `a-z`, `A-Z`, `0-9`, `-`, `_` and `.` each.
+    /// Tags to add. Each has 1 to 63 characters from `a-z`, `A-Z`, `0-9`, `-`, `_` and `.`.
     #[serde(default)]
     pub add: Vec<String>,
-    /// Not any more.
+    /// Tags to remove.
     #[serde(default)]
     pub remove: Vec<String>,
 }
 
-/// How full a disk is, as far as that matters.
+/// Which usage threshold a disk has reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskFullness {
-    /// It has room.
+    /// It has enough free space for new replicas.
     #[default]
     Room,
     /// It gets no new replicas.
@@ -68,25 +69,27 @@ pub enum DiskFullness {
     Full,
 }
 
-/// How full a disk may get, in percent of what data can take on it.
+/// A disk's usage thresholds, in percent of its data capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiskLimits {
-    /// From here on it gets no new replicas; 100: never.
+    /// The usage at which it stops accepting new replicas; 100 disables the threshold.
     pub nearly_full: u8,
-    /// From here on replicas move away; 100: never.
+    /// The usage at which its replicas move away; 100 disables the threshold.
     pub full: u8,
-    /// They are the disk's own, and not those of the settings.
+    /// Whether the thresholds were set for this disk and override the configured defaults.
     pub own: bool,
 }
 
-/// `POST /v1/disks/{disk}/limits`. Nothing at all: as the settings say.
+/// `POST /v1/disks/{disk}/limits`. Omitting both fields restores the configured defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetDiskLimits {
-    /// From here on it gets no new replicas; 1 to 100 percent. The default is what holds now.
+    /// The usage at which it stops accepting new replicas, from 1 to 100 percent. The default is
+    /// the current value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nearly_full: Option<u8>,
-    /// From here on replicas move away; as much or more. The default is what holds now.
+    /// The usage at which its replicas move away, at least `nearly_full`. The default is the
+    /// current value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full: Option<u8>,
 }
@@ -95,39 +98,39 @@ pub struct SetDiskLimits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceCluster {
-    /// Only with the replicas of this volume.
+    /// Moves only the replicas of this volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
-    /// Only say what would move.
+    /// Returns the plan without moving anything.
     #[serde(default)]
     pub preview: bool,
 }
 
-/// What moves, or would.
+/// The replica moves that are planned or previewed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MovePlan {
-    /// One after the other; a thousand at most.
+    /// The moves in order, at most 1000.
     pub moves: Vec<PlannedMove>,
     /// Replicas that should move and cannot.
     pub stuck: Vec<StuckReplica>,
 }
 
-/// A replica, and where another is to take its place.
+/// The planned move of one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlannedMove {
     /// The name of the volume.
     pub volume: String,
-    /// The name of the node where it is.
+    /// The name of the source node.
     pub from: String,
-    /// The id of its disk.
+    /// The id of the source disk.
     pub from_disk: String,
-    /// The name of the node that gets the new one.
+    /// The name of the target node.
     pub to: String,
-    /// The id of that disk.
+    /// The id of the target disk.
     pub to_disk: String,
-    /// What is copied, about.
+    /// The approximate number of bytes to copy.
     pub bytes: u64,
-    /// What for, in a few words.
+    /// The reason for the move.
     pub why: String,
 }
 
@@ -136,6 +139,6 @@ pub struct PlannedMove {
 pub struct StuckReplica {
     /// The name of the volume.
     pub volume: String,
-    /// Why, and what would help.
+    /// Why it cannot move, and the remedy.
     pub reason: String,
 }

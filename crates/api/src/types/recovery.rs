@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/volumes/{name}/recover`: what there is in each of a volume's replicas, and what would be lost
-/// if the volume went on from that one alone.
+/// `GET /v1/volumes/{name}/recover`: the state of each of a volume's replicas, and what recovering
+/// from that replica alone would lose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Recovery {
     /// The volume.
@@ -12,15 +12,16 @@ pub struct Recovery {
     /// Whether too few replicas are left to know what was committed. Otherwise nothing is lost, and
     /// nothing has to be recovered.
     pub needed: bool,
-    /// Why, in one sentence.
+    /// A one-sentence explanation of `needed`.
     pub reason: String,
-    /// The id of the replica that goes furthest, of those that the volume could go on from.
+    /// The id of the most up-to-date replica that the volume can be recovered from.
     pub best: Option<String>,
     /// Its replicas: members first, then learners, then unlisted ones.
     pub replicas: Vec<RemainingReplica>,
 }
 
-/// What there is in one replica. What only its node knows is absent while that does not say.
+/// The state of one replica. Fields that its node reports are absent while that node is
+/// unreachable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RemainingReplica {
     /// Its id.
@@ -29,22 +30,22 @@ pub struct RemainingReplica {
     pub node: String,
     /// The id of its disk.
     pub disk: String,
-    /// Counts for quorums; otherwise it is a learner, or unlisted.
+    /// Whether it votes in quorums; otherwise it is a learner, or unlisted.
     pub voter: bool,
     /// The replica is on a disk, but the volume no longer lists it. It is usually outdated.
     #[serde(default)]
     pub unlisted: bool,
-    /// Why nothing is known of it; none when its node says what it holds.
+    /// Why its state is unknown; absent when its node reported it.
     pub error: Option<String>,
     /// The epoch of the last record that it holds.
     pub last_epoch: Option<u64>,
     /// The last record that it holds.
     pub last_lsn: Option<u64>,
-    /// It knows that all up to here was committed.
+    /// The highest LSN that it knows to be committed.
     pub commit_lsn: Option<u64>,
-    /// Its log has all that it ever acknowledged.
+    /// Whether its log still holds every write that it acknowledged.
     pub log_whole: Option<bool>,
-    /// What would be lost when the volume goes on from it, in one sentence; none when it cannot.
+    /// What recovering from this replica would lose, in one sentence; absent if it cannot be used.
     pub loss: Option<String>,
 }
 
@@ -52,10 +53,10 @@ pub struct RemainingReplica {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RecoverVolume {
-    /// What this replica does not hold is lost for good. Without this nothing is done.
+    /// Must be true. Confirms that writes which the chosen replica lacks are permanently lost.
     #[serde(default)]
     pub accept_data_loss: bool,
-    /// The replica that the volume goes on from: its id, or the name of its node. All others are given up.
+    /// The replica to recover from, by id or by the name of its node. All others are discarded.
     #[serde(default)]
     pub from: String,
 }

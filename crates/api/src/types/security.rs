@@ -4,22 +4,22 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;
 
-/// How a cluster is protected.
+/// A cluster's security state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecurityStatus {
-    /// Nodes speak TLS only, and TCP clients of the API need a token.
+    /// Whether nodes accept only TLS, and TCP clients of the API need a token.
     pub secure: bool,
-    /// Counts the times that its keys were made; 0 without any.
+    /// The generation of the cluster's keys, which each rotation increments; 0 without keys.
     pub generation: u64,
-    /// The certificate that clients check nodes by, as PEM.
+    /// The CA certificate that clients verify nodes with, as PEM.
     pub authority: Option<String>,
-    /// While keys are changing: the nodes whose turn it is.
+    /// The nodes that a running key change is waiting for.
     pub waits_for: Vec<String>,
-    /// Where nodes that answer let in anybody beyond loopback, a sentence each.
+    /// One warning for each case of unauthenticated access beyond loopback on a reachable node.
     pub warnings: Vec<String>,
 }
 
-/// Text that is told once, kept by no node, and in no log.
+/// A secret that is returned once, and is neither stored on a node nor logged.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Secret(pub String);
 
@@ -32,26 +32,26 @@ impl fmt::Debug for Secret {
 /// `POST /v1/cluster/secure` and `/rotate-keys`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Secured {
-    /// As it is now.
+    /// The security state after the change.
     pub security: SecurityStatus,
-    /// An admin's token, if the cluster has none and no network can listen in.
+    /// An admin token, if the cluster has none and the connection cannot be observed on a network.
     pub token: Option<Secret>,
 }
 
-/// What a token is good for.
+/// The permissions of a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Nodes join with it; the API does not take it.
+    /// Lets nodes join the cluster. The API does not accept it.
     #[default]
     Join,
-    /// Everything.
+    /// Has full access.
     Admin,
-    /// Volumes, and where they are.
+    /// Manages volumes and their placement.
     Operator,
-    /// Looking.
+    /// Has read-only access.
     Viewer,
-    /// Seeing, attaching and detaching one volume.
+    /// Views, attaches and detaches one volume.
     User,
 }
 
@@ -73,13 +73,13 @@ impl Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct CreateToken {
-    /// Who has it, for the audit; the default is made up.
+    /// The name that identifies it in the audit log; the default is generated.
     pub name: Option<String>,
     /// The default is `join`.
     pub role: Role,
-    /// That of a `user`.
+    /// The volume that a `user` token is for.
     pub volume: Option<String>,
-    /// For how long it is good, 0 for ever. The default is an hour for `join`, else a year.
+    /// Its lifetime in seconds; 0 means no expiry. The default is an hour for `join`, else a year.
     pub lasts_s: Option<u64>,
 }
 
@@ -87,14 +87,14 @@ pub struct CreateToken {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateClient {
-    /// Who it is, for the audit.
+    /// The name that identifies it in the audit log.
     pub name: String,
-    /// What it may open over NBD.
+    /// The volumes that it may open over NBD.
     pub volumes: Vec<String>,
-    /// Without writing.
+    /// Restricts it to read-only access.
     #[serde(default)]
     pub read_only: bool,
-    /// For how long, 0 for ever; the default is a year.
+    /// The certificate's lifetime in seconds; 0 means no expiry. The default is a year.
     #[serde(default)]
     pub lasts_s: Option<u64>,
 }
@@ -104,26 +104,27 @@ pub struct CreateClient {
 pub struct GrantStatus {
     /// Its name.
     pub name: String,
-    /// That of a token.
+    /// The role, if this is a token.
     pub role: Option<Role>,
-    /// Those of a user or a client; the id of one that was deleted.
+    /// The volumes that a `user` token or a client may access. A deleted volume appears as its id.
     pub volumes: Vec<String>,
-    /// A client that may not write.
+    /// Whether this is a read-only client.
     pub read_only: bool,
-    /// When it was made (RFC 3339).
+    /// When it was created (RFC 3339).
     pub created: String,
-    /// When it ends, if ever.
+    /// When it expires, if ever.
     pub expires: Option<String>,
-    /// Whether it has.
+    /// Whether it has expired.
     pub expired: bool,
-    /// Of the cluster's keys when it was made: its owner trusts that authority.
+    /// The generation of the cluster's keys at its creation. Its holder trusts that generation's
+    /// certificate authority.
     pub generation: u64,
 }
 
 /// A new token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewToken {
-    /// As it is listed.
+    /// The token's entry in the token list.
     pub grant: GrantStatus,
     /// For `Authorization: Bearer`.
     pub token: Secret,
@@ -132,7 +133,7 @@ pub struct NewToken {
 /// A new client, with its files as PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewClient {
-    /// As it is listed.
+    /// The client's entry in the client list.
     pub grant: GrantStatus,
     /// `ca-cert.pem`.
     pub authority: String,
@@ -147,29 +148,29 @@ pub struct NewClient {
 pub struct Rewrapped {
     /// Its name.
     pub volume: String,
-    /// Names the key that wraps its key now.
+    /// Identifies the wrapping key that now protects the volume's key.
     pub wrapped_by: String,
-    /// Why that is still the old one.
+    /// Why the volume's key could not be rewrapped.
     pub failure: Option<String>,
 }
 
-/// Something that somebody did, or tried.
+/// An audit log entry for an action or an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditEntry {
-    /// When, by the clock of its node (RFC 3339).
+    /// The time of the action by its node's clock (RFC 3339).
     pub at: String,
-    /// The same in milliseconds since 1970.
+    /// The same time in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The name of the node that was asked.
+    /// The name of the node that received the request.
     pub node: String,
-    /// Tells entries of one node and time apart.
+    /// Distinguishes entries with the same node and time.
     pub number: u64,
     /// `token NAME`, `client NAME`, `uid N` or `anybody`.
     pub who: String,
     /// An address, or `the unix socket`.
     pub from: String,
-    /// What was asked for.
+    /// The requested action.
     pub what: String,
-    /// What came of it; `begun` while that is not known.
+    /// The result; `begun` while it is not known.
     pub outcome: String,
 }

@@ -3,18 +3,18 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/strays`: a volume of which disks have replicas, and which the catalogue does not know since it
-/// was brought back. It was made after the copy of the catalogue was, or it was deleted.
+/// `GET /v1/strays`: an orphaned volume, which has replicas on disks but is missing from the
+/// recovered catalogue. It was either created after the catalogue was copied, or deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StrayVolume {
     /// Its id.
     pub id: String,
-    /// Its name, as far as a replica remembers it.
+    /// Its name, if a replica records it.
     pub name: Option<String>,
     /// Its size.
     pub size_bytes: u64,
-    /// How many replicas it had; none if no replica remembers that.
+    /// How many replicas it had; absent if no replica records that.
     pub replicas: Option<u8>,
-    /// The names of the nodes on which there are some.
+    /// The names of the nodes that hold its replicas.
     pub nodes: Vec<String>,
 }

@@ -9,11 +9,11 @@ use utoipa::ToSchema;
 pub struct VerifyReport {
     /// The volume.
     pub volume: String,
-    /// What came out.
+    /// The result of the comparison.
     pub verdict: Verdict,
     /// The LSN that was compared.
     pub lsn: u64,
-    /// Slots of the volume that were looked at.
+    /// Slots of the volume that were compared.
     pub slots_compared: u64,
     /// Blocks that some replica has.
     pub blocks_compared: u64,
@@ -21,7 +21,7 @@ pub struct VerifyReport {
     pub replicas: Vec<VerifiedReplica>,
     /// All differences found.
     pub differences_found: u64,
-    /// The first of them.
+    /// The first differences that were found.
     pub differences: Vec<Difference>,
 }
 
@@ -29,11 +29,11 @@ pub struct VerifyReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// All replicas were read and hold the same.
+    /// All replicas were read and are identical.
     Identical,
     /// At least two differ, or a block cannot be read.
     Different,
-    /// No difference was found, and not all could be compared.
+    /// No difference was found, but the comparison did not cover everything.
     Incomplete,
 }
 
@@ -44,7 +44,7 @@ pub struct VerifiedReplica {
     pub id: String,
     /// The name of its node.
     pub node: String,
-    /// Counts for quorums; otherwise it is a learner.
+    /// Whether it votes in quorums; otherwise it is a learner.
     pub voter: bool,
     /// Blocks that it has at the LSN compared.
     pub blocks: u64,

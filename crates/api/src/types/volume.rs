@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// A volume. What its engine or a replica's node would say is absent while that
-/// node does not answer.
+/// A volume. Fields that its engine or a replica's node reports are absent while that node is
+/// unreachable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeStatus {
     /// Its name.
@@ -17,60 +17,63 @@ pub struct VolumeStatus {
     pub size_bytes: u64,
     /// 512 or 4096.
     pub logical_block_bytes: u32,
-    /// For one that is encrypted: names the key that wraps its key.
+    /// For an encrypted volume, identifies the wrapping key that protects its key.
     #[serde(default)]
     pub wrapped_by: Option<String>,
-    /// Whether it lives or is being deleted.
+    /// Whether it is active or being deleted.
     pub phase: VolumePhase,
-    /// `serving`, `detached`, `unreachable`, or what its engine does instead, with the reason.
+    /// `serving`, `detached`, `unreachable`, or another state of its engine, with the reason.
     pub state: String,
-    /// Where it is attached, which is what is wanted and, when `serving`, what is.
+    /// The desired attachment, which is in effect when `state` is `serving`.
     pub attached: Option<Attachment>,
-    /// Counts the times that it was taken: grows when it is attached to another node, or after it was detached, and stays
-    /// while its engine moves and nodes start again. NBD clients that ask for `NAME@NUMBER` are let in only as long as
-    /// it is this one. 0 if it was last attached under an earlier release.
+    /// The attachment number. It increases when the volume is attached to another node or after a
+    /// detach, and is unchanged by engine moves and node restarts. NBD clients that request
+    /// `NAME@NUMBER` are admitted only while the number matches. It is 0 if the volume was last
+    /// attached under an earlier release.
     #[serde(default)]
     pub attachment: u64,
     /// The epoch last granted.
     pub epoch: u64,
-    /// Counts the changes of its replica set.
+    /// The generation of its replica set, which each change increments.
     pub generation: u64,
-    /// Replicas wanted.
+    /// The desired number of replicas.
     pub replicas_wanted: u8,
-    /// The set is made smaller than this only by replicas whose log is damaged.
+    /// The minimum size of the replica set. Only the removal of replicas with a damaged log shrinks
+    /// it further.
     pub min_replicas: u8,
-    /// All up to here is durable on a commit quorum; 0 while no engine says.
+    /// All writes up to this LSN are durable on a commit quorum; 0 while no engine reports it.
     pub commit_lsn: u64,
-    /// All up to here is in the store of the replica beside the engine, or, when there
-    /// is none, of the one that has most.
+    /// All writes up to this LSN are applied on the engine's local replica or, if there is none, on
+    /// the most advanced replica.
     pub applied_lsn: u64,
     /// Client connections.
     pub sessions: u64,
-    /// Requests under way.
+    /// In-flight requests.
     pub in_flight: u64,
-    /// Since the engine started.
+    /// Operation counts since the engine started.
     pub counters: Counters,
     /// Its replicas: members first, then learners.
     pub replicas: Vec<ReplicaStatus>,
-    /// Who has it, by machine: told of one volume, not in lists.
+    /// Its clients, grouped by machine. Reported for a single volume, not in lists.
     #[serde(default)]
     pub clients: Vec<ClientStatus>,
-    /// Nodes that serve it, too, by passing I/O on to its engine.
+    /// Additional nodes that serve it by forwarding I/O to its engine.
     #[serde(default)]
     pub relays: Vec<String>,
-    /// The node where its engine is going.
+    /// The node that its engine is moving to.
     #[serde(default)]
     pub moves_to: Option<String>,
-    /// What is wrong with what clients have made of it, for people: told likewise.
+    /// Human-readable warnings about what clients have stored on it. Reported for a single volume,
+    /// not in lists.
     #[serde(default)]
     pub notes: Vec<String>,
     /// Whether it has all the replicas that it should have.
     #[serde(default)]
     pub health: Health,
-    /// When its replicas were read and compared: told of one volume that is served, not in lists.
+    /// Its scrub status. Reported for a single served volume, not in lists.
     #[serde(default)]
     pub scrub: Option<ScrubStatus>,
-    /// Where its replicas may be.
+    /// The placement rules for its replicas.
     #[serde(default)]
     pub placement: Placement,
 }
@@ -78,46 +81,49 @@ pub struct VolumeStatus {
 /// The connections from one machine to a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClientStatus {
-    /// Its address, or `this machine` for that of the node which serves the volume.
+    /// The machine's address, or `this machine` for the node that serves the volume.
     pub machine: String,
-    /// For how many seconds there has been one.
+    /// For how many seconds the machine has been connected.
     pub present_s: u64,
-    /// How many there are.
+    /// The number of connections.
     pub connections: u64,
-    /// The node that passes its I/O on, if that is not the one with the engine.
+    /// The node that relays its I/O, unless it is connected to the engine's node.
     #[serde(default)]
     pub through: Option<String>,
 }
 
-/// Whether a volume lives.
+/// A volume's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumePhase {
-    /// It lives.
+    /// The volume exists and is not being deleted.
     Active,
     /// Its replicas are being deleted.
     Deleting,
 }
 
-/// Where a volume is attached: a wish that its node carries out, again after every restart.
+/// A volume's desired attachment, which its node restores after every restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Attachment {
     /// The name of the node.
     pub node: String,
-    /// The name of the node that the volume was given to when it was attached. Its engine may have moved from there to `node`.
+    /// The name of the node that the volume was originally attached to. Its engine may have moved
+    /// from there to `node`.
     #[serde(default)]
     pub home: String,
-    /// The node's NBD URI for this volume; none while the node does not say.
+    /// The node's NBD URI for this volume; absent while the node does not report one.
     pub uri: Option<String>,
-    /// The node's iSCSI URL for this volume, `iscsi://HOST:PORT/TARGET/0`; none where it serves none.
+    /// The node's iSCSI URL for this volume, `iscsi://HOST:PORT/TARGET/0`; absent if the node does
+    /// not serve it over iSCSI.
     #[serde(default)]
     pub iscsi: Option<String>,
     /// Writes are refused.
     pub read_only: bool,
-    /// Further nodes can have it at the same time.
+    /// Whether several nodes can use the volume at the same time.
     #[serde(default)]
     pub shared: bool,
-    /// The nodes that it was given to, each with the number that its clients name in `NAME@NUMBER`.
+    /// The nodes that it is attached to, each with the number that its clients use in
+    /// `NAME@NUMBER`.
     #[serde(default)]
     pub users: BTreeMap<String, u64>,
     /// Further nodes that serve the volume read-only, each with its NBD URI if it listens on TCP.
@@ -134,24 +140,24 @@ pub struct ReplicaStatus {
     pub node: String,
     /// The id of its disk.
     pub disk: String,
-    /// Counts for quorums; otherwise it is a learner.
+    /// Whether it votes in quorums; otherwise it is a learner.
     pub voter: bool,
     /// It exists on its disk, as far as the catalogue knows.
     pub ready: bool,
-    /// What the engine says of it (`streaming`, `catching-up`, `down` …), or, when none
-    /// runs, its node: `idle`, `creating`, `lost`, `unreachable`. A replica that is `at-risk` still
-    /// serves from a disk that would not survive a restart.
+    /// Its state according to the engine (`streaming`, `catching-up`, `down` …) or, when none runs,
+    /// according to its node: `idle`, `creating`, `lost`, `unreachable`. A replica that is
+    /// `at-risk` still serves from a disk that would not survive a restart.
     pub state: String,
-    /// Records that the engine has and it does not hold yet.
+    /// The number of records by which it trails the engine.
     pub lag: Option<u64>,
     /// Last record that it holds.
     pub last_lsn: Option<u64>,
-    /// All up to here is in its store.
+    /// All writes up to this LSN are applied to its store.
     pub applied_lsn: Option<u64>,
-    /// While it is filled: how far that is. Told of one volume, not in lists.
+    /// The progress of its rebuild, if one is running. Reported for a single volume, not in lists.
     #[serde(default)]
     pub fill: Option<FillStatus>,
-    /// The node where another one is to take its place.
+    /// The node that it is scheduled to move to.
     #[serde(default)]
     pub moves_to: Option<String>,
 }

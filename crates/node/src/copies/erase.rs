@@ -43,7 +43,7 @@ impl Eraser {
         if let Err(error) = &erased
             && !self.has_failed
         {
-            tracing::warn!(%error, "cannot erase keys of deleted volumes from copies of the catalogue; trying on");
+            tracing::warn!(%error, "cannot erase keys of deleted volumes from copies of the catalogue; retrying");
         }
         self.has_failed = erased.is_err();
         self.watched = erased.ok().flatten();
@@ -78,7 +78,7 @@ fn with_keys(dir: &Path) -> io::Result<Vec<(PathBuf, Export)>> {
             Ok(copy) if copy.catalogue().encrypted().len() > 0 => copies.push((path, copy)),
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "a copy of the catalogue is left as it is")
+                tracing::warn!(path = %path.display(), %error, "skipping a copy of the catalogue while erasing keys")
             }
         }
     }

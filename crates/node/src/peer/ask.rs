@@ -299,7 +299,7 @@ pub(super) fn unwrap(mut request: Vec<u8>) -> Request {
             Ok(question) => Request::Ask(question),
             Err(error) => Request::Malformed(error.to_string()),
         },
-        first => Request::Malformed(format!("a request that begins with {first:?}")),
+        first => Request::Malformed(format!("unexpected request that begins with {first:?}")),
     }
 }
 
@@ -311,7 +311,7 @@ pub(super) fn decode_answer(bytes: &[u8]) -> Result<Answer, String> {
     match codec::decode::<_, ANSWER_BYTES_MAX>(bytes) {
         Ok(Answer::Failed(reason)) => Err(reason),
         Ok(answer) => Ok(answer),
-        Err(error) => Err(format!("the answer cannot be understood: {error}")),
+        Err(error) => Err(format!("cannot decode the response: {error}")),
     }
 }
 

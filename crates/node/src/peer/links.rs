@@ -100,7 +100,7 @@ impl Links {
                 links.keep(&address, unused);
             }
         });
-        told.await.map_err(|_| "the node stops")?
+        told.await.map_err(|_| "the node is shutting down")?
     }
 
     fn idle(&self) -> MutexGuard<'_, HashMap<String, Vec<Idle>>> {

@@ -86,7 +86,7 @@ impl PeerListener {
                         });
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection of another node");
+                        tracing::warn!(%error, "cannot accept a connection from another node");
                         tokio::time::sleep(ACCEPT_RETRY).await;
                     }
                 },
@@ -116,7 +116,7 @@ impl PeerListener {
                 .await;
                 return;
             }
-            Err(error) => return tracing::debug!(peer, %error, "no greeting"),
+            Err(error) => return tracing::debug!(peer, %error, "peer handshake failed"),
         };
         if let Err(reason) = greeting::check(&hello, self.identity.node, self.identity.cluster()) {
             tracing::debug!(peer, from = %hello.from, reason, "refused a connection");
@@ -151,7 +151,7 @@ impl PeerListener {
             let request = match greeting::receive(&mut stream, Kinds::META).await {
                 Ok(Frame::Meta(request)) => request,
                 Ok(_) => unreachable!("no other kind was asked for"),
-                Err(error) => return tracing::trace!(peer, %error, "a node's questions ended"),
+                Err(error) => return tracing::trace!(peer, %error, "peer request stream ended"),
             };
             let answer = match ask::unwrap(request) {
                 ask::Request::Meta(request) => self.answers.meta(request).await,
@@ -160,11 +160,11 @@ impl PeerListener {
                     ask::encode_answer(&self.answers.ask(question).await)
                 }
                 ask::Request::Ask(_) => {
-                    let reason = "a node joins the cluster first".to_owned();
+                    let reason = "the node must join the cluster first".to_owned();
                     ask::encode_answer(&super::Answer::Failed(reason))
                 }
                 ask::Request::Malformed(error) => {
-                    return tracing::warn!(peer, from = %hello.from, error, "not understood");
+                    return tracing::warn!(peer, from = %hello.from, error, "cannot decode a peer request");
                 }
             };
             let sent = greeting::send(&mut stream, &Frame::Meta(answer));

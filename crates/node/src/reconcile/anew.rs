@@ -12,12 +12,12 @@ impl Reconciler {
         if self.suspect.insert(replica) {
             let alone = volume.set.all().count() == 1;
             let next = match alone {
-                true => "it is the only one: restore the volume from a backup",
-                false => "another one is built from the others",
+                true => "it is the only replica, so restore the volume from a backup",
+                false => "a replacement is built from the other replicas",
             };
             tracing::error!(volume = %id, %name, %replica, disk = %copy.disk, "a page of the replica's map is damaged; {next}");
             self.member.events.note(format!(
-                "volume {name}: a page of the map of the replica here is damaged; {next}"
+                "volume {name}: a page of the map of this node's replica is damaged; {next}"
             ));
         }
         if all_understand(self.member.reports().await.values()).is_err() {

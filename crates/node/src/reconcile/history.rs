@@ -31,7 +31,7 @@ impl Reconciler {
             let (name, history) = (now.name, now.history);
             match shard.begin_history(disk, (id, replica), now.epoch, history).await {
                 Ok(()) => {
-                    tracing::warn!(volume = %id, %name, %replica, %history, "the volume goes on from this replica under a new history");
+                    tracing::warn!(volume = %id, %name, %replica, %history, "the volume continues from this replica with a new history");
                 }
                 Err(error) => {
                     tracing::warn!(volume = %id, %name, %replica, %error, "the replica cannot begin a new history yet");

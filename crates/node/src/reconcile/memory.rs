@@ -70,7 +70,7 @@ impl Reconciler {
                     if let Err(error) =
                         self.member.shard.set_memo(disk.disk, copy, memo.into()).await
                     {
-                        tracing::debug!(volume = %held.volume, %error, "a replica cannot remember its volume yet");
+                        tracing::debug!(volume = %held.volume, %error, "cannot write the replica's label yet");
                     }
                 }
             }

@@ -116,7 +116,7 @@ async fn retire(
                 };
                 // An engine on this node may not have released the replica yet.
                 deleted.map_err(|error| error.to_string())?;
-                tracing::info!(%volume, %replica, disk = %copy.disk, "replica deleted: others are in its place");
+                tracing::info!(%volume, %replica, disk = %copy.disk, "superseded replica deleted");
             }
             // Only its entry among the dropped replicas is obsolete.
             Err(Retain::Listed) => {}

@@ -30,7 +30,7 @@ pub(super) fn read(data: &DataDir, places: Places<'_>) -> (Vec<Found>, Vec<Strin
     let mut paths: BTreeSet<PathBuf> = match OpenedDisks::load(data.join(opened::FILE)) {
         Ok(opened) => opened.paths().into_iter().collect(),
         Err(error) => {
-            unread.push(format!("which disks the node had: {error}"));
+            unread.push(format!("the node's disk list could not be read: {error}"));
             BTreeSet::new()
         }
     };
@@ -84,7 +84,7 @@ fn reminder(left: &LeftReplica) -> Reminder {
 /// The catalogue that the disks make, if there is anything on them.
 pub(super) fn remembered(node: NodeId, found: &[Found]) -> Option<Source> {
     let disks: Vec<FoundDisk> = found.iter().map(|found| found.disk.clone()).collect();
-    let place = "what the replicas on the node's disks remember".to_owned();
+    let place = "the labels of the replicas on the node's disks".to_owned();
     let found = match recover::remembered(node, &disks) {
         Ok(export) => Ok(export?),
         Err(error) => Err(error.to_string()),
@@ -102,8 +102,9 @@ pub(super) fn uncertain(export: &Export, found: &[Found]) -> Vec<String> {
             None => {
                 let name = held.memo.as_ref().map(|memo| format!(" ({})", memo.name));
                 said.push(format!(
-                    "a replica of volume {}{} is on this node, which the catalogue does not know: it was made since, \
-                     or deleted; once the cluster runs, `holdfast volume adopt` brings it back",
+                    "this node has a replica of volume {}{}, which is not in the catalogue \
+                     because it was created later or deleted; once the cluster is running, \
+                     `holdfast volume adopt` restores it",
                     held.volume,
                     name.unwrap_or_default()
                 ));
@@ -112,8 +113,8 @@ pub(super) fn uncertain(export: &Export, found: &[Found]) -> Vec<String> {
     }
     for held in found.iter().flat_map(|found| &found.doubtful) {
         said.push(format!(
-            "the replica of volume {} on this node may lack what it acknowledged: its log is damaged, or it was \
-             being filled",
+            "the replica of volume {} on this node may lack acknowledged writes: its log is \
+             damaged, or it was being rebuilt",
             name(catalogue, held)
         ));
     }
@@ -135,15 +136,17 @@ fn compared(
     let is_open = catalogue.doubt(volume.id).is_some_and(|doubt| doubt.is_open);
     if is_open {
         return Some(format!(
-            "volume {name}: its replica was written by an earlier release and does not know its name, its logical block \
-             size (512 is taken), nor who else has replicas; say from which one it goes on when all nodes are there \
-             (holdfast volume recover {name})"
+            "volume {name}: its replica was written by an earlier release and does not record \
+             the volume's name, logical block size (512 is assumed) or other replicas; when all \
+             nodes are back, choose the replica to recover from (holdfast volume recover \
+             {name})"
         ));
     }
     let known = (export.lineage, volume.set.generation);
     match &held.memo {
         Some(memo) if memo.rank() > known => Some(format!(
-            "volume {name} has had other replicas since; the catalogue takes that over from the one on this node"
+            "volume {name} has a newer replica set than the catalogue; the catalogue adopts it \
+             from the replica on this node"
         )),
         _ if volume.set.all().all(|copy| copy.replica != held.replica) => Some(format!(
             "volume {name}: the catalogue does not list the replica on this node, which may be outdated; it is kept \
@@ -153,17 +156,19 @@ fn compared(
             let nodes = held.memo.as_ref().map(|memo| memo.nodes.join(", ")).unwrap_or_default();
             Some(match volume.set.members.len() {
                 1 => format!(
-                    "volume {name}: its only replica is here; if it was deleted while this node was away, it comes back, \
-                     and is to be deleted again"
+                    "volume {name}: its only replica is on this node; if the volume was deleted \
+                     while this node was down, it reappears and must be deleted again"
                 ),
                 of => format!(
-                    "volume {name}: one of its {of} replicas is here; it is served when a majority of them is there, \
-                     and was deleted since if they do not have it (it was on {nodes})"
+                    "volume {name}: one of its {of} replicas is on this node; it is served once \
+                     a majority of them is available, and if the other nodes do not have it, it \
+                     was deleted (it was on {nodes})"
                 ),
             })
         }
         None if held.promised > volume.epoch => Some(format!(
-            "volume {name} was served under epoch {} since, and not only {}: where its replicas are may have changed",
+            "volume {name} was served under epoch {}, but the catalogue has epoch {}: its \
+             replica set may have changed",
             held.promised, volume.epoch
         )),
         _ => None,

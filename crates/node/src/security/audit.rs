@@ -84,7 +84,9 @@ impl Audit {
     fn keep(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
         let (written, wait) = oneshot::channel();
         if self.writer.try_send((kind, entry, written)).is_err() {
-            tracing::error!("the audit's disk does not keep up; an entry is in this log only");
+            tracing::error!(
+                "the audit log's queue is full; an audit entry appears only in this log"
+            );
         }
         wait
     }
@@ -102,7 +104,7 @@ impl Audit {
         *refusals = (minute, if refusals.0 == minute { refusals.1.saturating_add(1) } else { 1 });
         let more = match refusals.1 {
             ..REFUSALS_MAX => "",
-            REFUSALS_MAX => " (further refusals of this minute are not noted)",
+            REFUSALS_MAX => " (further refusals in this minute are not recorded)",
             _ => return,
         };
         drop(self.say(REFUSALS, self.entry(deed, &format!("refused: {why}{more}"))));
@@ -166,7 +168,7 @@ async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<Waiting>) {
             texts.iter().try_for_each(|(kind, text)| append(&dir, kind, text))
         };
         if let Ok(Err(error)) = spawn_blocking(all).await {
-            tracing::error!(%error, "cannot write the audit; entries are in this log only");
+            tracing::error!(%error, "cannot write the audit log; audit entries appear only in this log");
         }
     }
 }

@@ -29,7 +29,8 @@ pub(crate) async fn join(
     let token = token.clone().map_err(NodeError::Security)?;
     if addresses(member, seeds).is_empty() {
         return Err(NodeError::Security(
-            "a token is for joining; say with --seed where a node of the cluster is".to_owned(),
+            "a join token needs the address of a node of the cluster; specify one with --seed"
+                .to_owned(),
         ));
     }
     // Durable before it is listed.
@@ -52,7 +53,7 @@ pub(crate) async fn join(
                 return Ok(());
             }
             if said.len() < CAUSES_MAX && said.insert(cause.clone()) {
-                tracing::warn!(seed, cause, "not let in yet; trying on");
+                tracing::warn!(seed, cause, "not admitted to the cluster yet; retrying");
             }
         }
         sleep(RETRY).await;
@@ -69,7 +70,7 @@ async fn take(member: &Member, reply: Reply) -> Result<(), String> {
     let (roll, keys) = match reply {
         Reply::Keys(roll, keys) => (roll, keys),
         Reply::No(cause) | Reply::Later(cause) => return Err(cause),
-        Reply::Yes => return Err("it answered something else".to_owned()),
+        Reply::Yes => return Err("the node sent an unexpected response".to_owned()),
     };
     let keep = |wallet: &mut Wallet| {
         if roll.version() > wallet.roll().version() {
@@ -109,7 +110,7 @@ pub(super) async fn refresh(member: &Member, seeds: &[String]) -> Result<(), Str
     {
         for address in addresses(member, seeds) {
             if let Err(cause) = fetch(member, &address).await {
-                tracing::debug!(address, cause, "no roll from there");
+                tracing::debug!(address, cause, "cannot fetch the trust store from a node");
             }
         }
     }
@@ -161,7 +162,7 @@ async fn admit(
         return no(
             &who,
             format!(
-                "{who} does not have the role join; `holdfast token create` makes one that has"
+                "{who} does not have the role join; create a join token with `holdfast token create`"
             ),
         );
     }
@@ -169,13 +170,14 @@ async fn admit(
         return no(
             &who,
             format!(
-                "the node is of another cluster, {other}; it joins with an empty data directory"
+                "the node is a member of another cluster, {other}; start it with an empty data \
+                 directory to join this one"
             ),
         );
     }
     let changing = || member.catalogue().roll().next_authority().is_some();
     if changing() && !catalogue.roll().lists(node, key) {
-        return Err(Reply::Later("the cluster's keys are changing".to_owned()));
+        return Err(Reply::Later("the cluster's keys are being rotated".to_owned()));
     }
     let mut entry = security.audit.begun(deed(&who)).await;
     // It says the rest when it registers.

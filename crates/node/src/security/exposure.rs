@@ -48,7 +48,7 @@ impl Exposure {
     pub(crate) fn warnings(&self, secure: bool) -> Vec<String> {
         const DATA: &str = "read and write every volume";
         const SECURE: &str = "run `holdfast cluster secure`";
-        let nbd_remedy = if secure { "--nbd-plain says so" } else { SECURE };
+        let nbd_remedy = if secure { "this is allowed by --nbd-plain" } else { SECURE };
         let all = [
             (&self.nbd, self.nbd_plain, "NBD has no authentication", DATA, nbd_remedy),
             (&self.iscsi, false, "iSCSI has no authentication", DATA, "give --iscsi-secrets"),
@@ -69,13 +69,13 @@ impl Exposure {
         ];
         let said = all.into_iter().filter_map(|(address, always, lack, harm, remedy)| {
             let address = address.as_ref().filter(|_| always || !secure)?;
-            Some(format!("{lack}: whoever reaches {address} can {harm}; {remedy}"))
+            Some(format!("{lack}: anyone who can reach {address} can {harm}; {remedy}"))
         });
         let unproven = self.unproven();
         let left = unproven.first().filter(|_| secure && !self.nbd_plain).map(|(peer, _)| {
             format!(
-                "{} connections of clients, such as from {peer}, are older than the \
-                 cluster's keys; have them connect again, or detach their volumes",
+                "{} client connections, such as from {peer}, were opened before the cluster was \
+                 secured; reconnect those clients, or detach their volumes",
                 unproven.len()
             )
         });

@@ -82,7 +82,7 @@ impl KeyHolders {
         self.asking.remove(&home);
         let before = self.answers.get(&home).and_then(|last| last.lacks.as_ref());
         if let Some(cause) = answer.lacks.as_ref().filter(|cause| Some(*cause) != before) {
-            tracing::warn!(volume = %home.0, "its engine does not go there: {cause}");
+            tracing::warn!(volume = %home.0, "the volume's engine cannot move to a node: {cause}");
         }
         self.answers.insert(home, answer);
     }

@@ -29,7 +29,7 @@ pub(crate) async fn renew(member: &Member, from: u64) -> Result<(), String> {
     let mut catalogues = member.meta.catalogue();
     let done =
         catalogues.wait_for(|catalogue| catalogue.roll().generation() > from).await.map(drop);
-    done.map_err(|_| "the node stops")?;
+    done.map_err(|_| "the node is shutting down")?;
     follow(member).await
 }
 
@@ -61,7 +61,7 @@ pub(super) async fn take_turn(member: &Member) -> Result<(), String> {
                 .gate
                 .wallet()
                 .key_of(authority)
-                .ok_or("the new authority's key has not come")?;
+                .ok_or("the key of the new certificate authority has not arrived")?;
         }
         Step::Moved => {
             for peer in roll.nodes() {

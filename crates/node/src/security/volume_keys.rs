@@ -31,7 +31,7 @@ impl HeldKey {
             (_, Some(key)) => key,
             (Some(wrapped), None) => {
                 let key = unwrap(member, volume, wrapped).await;
-                VolumeKey::new(&*key.map_err(|cause| format!("waits for its key: {cause}"))?)
+                VolumeKey::new(&*key.map_err(|cause| format!("is waiting for its key: {cause}"))?)
             }
         };
         Ok(Encryption::Key(self.0.insert(key).clone()))
@@ -94,7 +94,7 @@ pub(crate) async fn keyless(
             let member = member.clone();
             asked.spawn(async move {
                 let cause = can_serve(&member, node, volume).await.err()?;
-                tracing::warn!(%volume, "its engine does not go there: {cause}");
+                tracing::warn!(%volume, "the volume's engine cannot move to a node: {cause}");
                 Some((volume, node))
             });
         }

@@ -41,7 +41,11 @@ async fn changed(
         Outcome::Volume(changed) => Ok(changed),
         other => {
             let message = format!("the metadata group answered {change:?} with {other:?}");
-            Err(ErrorBody::new(ErrorCode::Internal, message, "are all nodes of one version?"))
+            Err(ErrorBody::new(
+                ErrorCode::Internal,
+                message,
+                "check that all nodes run the same release",
+            ))
         }
     }
 }
@@ -118,7 +122,7 @@ pub(super) async fn served(
     read_only: bool,
 ) -> Result<(), ErrorBody> {
     let name = &volume.name;
-    let mut last = "its node has not taken it up yet".to_owned();
+    let mut last = "its node has not started attaching it yet".to_owned();
     let patience = Patience::of(ATTACH_MAX);
     loop {
         // Its engine may move meanwhile, and somebody else may want something else.
@@ -156,8 +160,8 @@ pub(super) async fn served(
             let node = name_of(member, at.node);
             return Err(ErrorBody::new(
                 ErrorCode::Timeout,
-                format!("volume {name} is attached to node {node} and not served yet: {last}"),
-                "the node goes on trying; see `holdfast status`",
+                format!("volume {name} is attached to node {node} but not served yet: {last}"),
+                "the node keeps retrying; see `holdfast status`",
             ));
         }
     }
@@ -179,7 +183,7 @@ pub(super) async fn detach(
         let node = name_of(member, now.node);
         let number = expect.if_attachment.unwrap_or_default();
         return Ok(Some(format!(
-            "attachment {number} is over already; the volume is attached to node {node} by a later one"
+            "attachment {number} is over already; a later attachment holds the volume on node {node}"
         )));
     }
     let Some(attached) = volume.attached else {
@@ -197,8 +201,9 @@ pub(super) async fn detach(
         }
         if !patience.left().await {
             return Ok(Some(format!(
-                "node {} has not confirmed that it stopped serving {name}; if it is cut off, it may \
-                 serve until it hears of it, or until the volume is attached elsewhere",
+                "node {} has not confirmed that it stopped serving {name}; if it is \
+                 partitioned, it may keep serving until it learns of the detach or the volume \
+                 is attached elsewhere",
                 name_of(member, node)
             )));
         }

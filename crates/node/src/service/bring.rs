@@ -39,15 +39,15 @@ pub(super) async fn take_over(
     if !leave {
         return conflict(
             format!("the disk at {path} belongs to node {owner}"),
-            "give it back to that node; when that is gone for good, take the disk over with all that it holds \
-             (--take-over)",
+            "return it to that node; if that node is permanently lost, take over the disk with \
+             all its data (--take-over)",
         );
     }
     let has_it = |disks: &[crate::peer::LocalDisk]| disks.iter().any(|held| held.disk == disk);
     if member.report(from).await.is_ok_and(|report| has_it(&report.disks)) {
         return conflict(
-            format!("node {owner} uses the disk of which there is a copy at {path}"),
-            "leave it there, or stop that node for good first",
+            format!("the disk at {path} is a copy of one that node {owner} is using"),
+            "keep using the original, or stop that node permanently first",
         );
     }
     let capacity_bytes = member.disks.facts(disk).map_or(0, |(capacity, _)| capacity);

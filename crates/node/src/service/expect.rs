@@ -17,7 +17,7 @@ pub(super) async fn volume(
     match found {
         Ok(volume) if volume.id.to_string() != *id => {
             let message = format!("there is no volume {name} with the id {id}");
-            let remedy = "another one has the name now; see `holdfast volume show`";
+            let remedy = "the name now belongs to a different volume; see `holdfast volume show`";
             Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoVolume))
         }
         found => found,

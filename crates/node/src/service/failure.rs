@@ -16,14 +16,14 @@ pub(super) fn refused(member: &Member, error: ProposeError) -> ErrorBody {
         ProposeError::Rejected(rejected) => rejection(member, rejected),
         ProposeError::Unavailable(cause) => ErrorBody::new(
             ErrorCode::Unavailable,
-            format!("the metadata group cannot agree on a change now: {cause}"),
-            "nothing was changed, and attached volumes are served all the same; start its voters \
-             again until a majority of them runs (holdfast node list)",
+            format!("the metadata group cannot commit changes now: {cause}"),
+            "nothing was changed, and attached volumes keep serving; restart voters until a \
+             majority of them is running (holdfast node list)",
         ),
         ProposeError::Unknown => ErrorBody::new(
             ErrorCode::Timeout,
             "the metadata group did not answer in time; the change may have been made",
-            "look at the state, then try again",
+            "check whether the change took effect before you retry",
         ),
     }
 }
@@ -49,7 +49,7 @@ fn rejection(member: &Member, rejected: Rejected) -> ErrorBody {
         Rejected::NoDisk(_) => (ErrorCode::NotFound, Reason::NoDisk, ""),
         Rejected::Geometry(_) | Rejected::Text(_) => (ErrorCode::Invalid, Reason::Other, ""),
         Rejected::Members(_) => {
-            (ErrorCode::Invalid, Reason::Other, "ask for another number of replicas")
+            (ErrorCode::Invalid, Reason::Other, "request a different number of replicas")
         }
         Rejected::EpochMoved { .. } => (ErrorCode::Conflict, Reason::OtherEpoch, "try again"),
         Rejected::GenerationMoved { .. } => (ErrorCode::Conflict, Reason::Other, "try again"),
@@ -101,8 +101,8 @@ pub(super) async fn check_key(
 
 /// Some node could not take that in.
 pub(super) fn old_release(old: String) -> ErrorBody {
-    let message = format!("not all nodes can do that: {old}");
-    ErrorBody::new(ErrorCode::Conflict, message, "run this release on every node first")
+    let message = format!("not all nodes support this operation: {old}");
+    ErrorBody::new(ErrorCode::Conflict, message, "upgrade every node to this release first")
         .because(Reason::OldRelease)
 }
 

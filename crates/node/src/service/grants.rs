@@ -102,7 +102,8 @@ pub(super) async fn create_token(
         (Role::User, Some(volume)) => Right::User(failure::volume(member, volume)?.id),
         (Role::User, None) | (_, Some(_)) => {
             return Err(invalid(
-                "a token with the role user is for one volume, and no other is (--role user --volume NAME)",
+                "a token with the role user needs a volume, and other roles do not accept one \
+                 (--role user --volume NAME)",
             ));
         }
         (Role::Join, None) => Right::Join,
@@ -113,7 +114,7 @@ pub(super) async fn create_token(
     let lasts_s = match (create.role, create.lasts_s) {
         (Role::Join, None) => JOIN_LASTS_S,
         (Role::Join, Some(lasts_s)) if !(1..=LASTS_S).contains(&lasts_s) => {
-            return Err(invalid("a token for joining expires, after 365 days at most"));
+            return Err(invalid("a join token must expire within 365 days"));
         }
         (_, lasts_s) => lasts_s.unwrap_or(LASTS_S),
     };

@@ -43,7 +43,8 @@ impl Guard for ApiService {
             }
             _ => {
                 let message = "this cluster is secure: a request needs TLS and a token";
-                let remedy = "give HOLDFAST_TOKEN or --token-file; `holdfast token create --role ROLE` on a node makes one";
+                let remedy = "set HOLDFAST_TOKEN or --token-file; to create a token, run `holdfast token \
+                     create --role ROLE` on a node";
                 return Err(ErrorBody::new(ErrorCode::Unauthorized, message, remedy));
             }
         };
@@ -172,15 +173,19 @@ pub(super) async fn generation(member: &Member) -> Result<u64, ErrorBody> {
 }
 
 async fn renew(member: &Member, from: u64) -> Result<(), ErrorBody> {
-    const REMEDY: &str = "start it, with this release, or remove it (holdfast node remove)";
+    const REMEDY: &str = "start that node with this release, or remove it (holdfast node remove)";
     if let Some((node, cause)) = security::spread(member).await.pop_first() {
-        let message =
-            format!("every node has to take part, and {} does not: {cause}", name_of(member, node));
+        let message = format!(
+            "every node must take part in a key change, but {} cannot: {cause}",
+            name_of(member, node)
+        );
         return Err(ErrorBody::new(ErrorCode::Unavailable, message, REMEDY));
     }
     let Ok(renewed) = timeout(RENEW_MAX, renewal::renew(member, from)).await else {
-        let message =
-            format!("the keys go on changing, and wait for {}", waits_for(member).join(", "));
+        let message = format!(
+            "the key change is still in progress, waiting for {}",
+            waits_for(member).join(", ")
+        );
         return Err(ErrorBody::new(
             ErrorCode::Timeout,
             message,
@@ -188,7 +193,7 @@ async fn renew(member: &Member, from: u64) -> Result<(), ErrorBody> {
         ));
     };
     renewed.map_err(|cause| ErrorBody::new(ErrorCode::Timeout, cause, "see `holdfast status`"))?;
-    member.events.note(format!("cluster: has new keys, of generation {}", from + 1));
+    member.events.note(format!("cluster: switched to new keys, generation {}", from + 1));
     security::spread(member).await;
     Ok(())
 }

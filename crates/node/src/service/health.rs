@@ -17,9 +17,9 @@ pub(super) fn of(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Healt
     let coming: Vec<&str> = others().filter(comes).map(|copy| copy.node.as_str()).collect();
     let gone: Vec<String> = others()
         .filter(|copy| !comes(copy))
-        .map(|copy| format!("the one on {} is {}", copy.node, in_words(&copy.state)))
+        .map(|copy| format!("the replica on {} is {}", copy.node, in_words(&copy.state)))
         .collect();
-    let mut reason = format!("{good} of {wanted} replicas hold everything");
+    let mut reason = format!("{good} of {wanted} replicas are in sync");
     if !gone.is_empty() {
         reason += &format!("; {}", gone.join(", "));
     }
@@ -31,15 +31,16 @@ pub(super) fn of(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Healt
     if left < of - of / 2 {
         // No engine can know what was committed: only people can say that the others are gone for good.
         reason += &format!(
-            "; too few to serve it: start the nodes that are away, or, if they are gone for good, see what is left \
-             (holdfast volume recover {name})"
+            "; too few are available to serve the volume: start the nodes that are down or, if \
+             they are permanently lost, check what can be recovered (holdfast volume recover \
+             {name})"
         );
     } else if !coming.is_empty() {
-        reason += &format!("; one is being brought level on {}", coming.join(", "));
+        reason += &format!("; a replica is catching up on {}", coming.join(", "));
     } else if replicas.len() < wanted && gone.is_empty() {
-        reason += "; another is built as soon as a further node accepts replicas";
+        reason += "; another replica will be built as soon as one more node accepts replicas";
     } else if good > 0 {
-        reason += "; another is built when that lasts (--replace-after) and a node has room";
+        reason += "; a replacement will be built if this persists (--replace-after) and a node has free space";
     }
     let majority = |all: usize| all / 2 + 1;
     let state = match good {
@@ -52,10 +53,10 @@ pub(super) fn of(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Healt
 
 fn in_words(state: &str) -> &str {
     match state {
-        "down" | "unreachable" => "away",
-        "slow" => "too slow to count",
+        "down" | "unreachable" => "unavailable",
+        "slow" => "too slow to vote",
         "at-risk" => "on a disk that would not survive a restart",
-        "suspect" => "damaged and starts over",
+        "suspect" => "damaged and being reset",
         other => other,
     }
 }
@@ -91,13 +92,15 @@ mod tests {
         assert_eq!(judge(&[copy("c", true, "idle")]).state, HealthState::Healthy);
         let away = judge(&[copy("c", false, "down")]);
         assert_eq!(away.state, HealthState::Degraded);
-        assert!(away.reason.contains("on c is away") && away.reason.contains("--replace-after"));
+        assert!(
+            away.reason.contains("on c is unavailable") && away.reason.contains("--replace-after")
+        );
         let slow = judge(&[copy("c", false, "slow")]);
         assert_eq!(slow.state, HealthState::Degraded);
         assert!(slow.reason.contains("on c is too slow"), "{}", slow.reason);
         let building = judge(&[copy("c", false, "unreachable"), copy("d", false, "catching-up")]);
         assert_eq!(building.state, HealthState::Rebuilding);
-        assert!(building.reason.contains("level on d"), "{}", building.reason);
+        assert!(building.reason.contains("catching up on d"), "{}", building.reason);
         let two = of("db", &[a.clone(), copy("b", true, "down")], 3);
         assert_eq!(two.state, HealthState::InDanger);
         assert!(!two.reason.contains("recover"), "one of two goes on by itself: {}", two.reason);

@@ -48,11 +48,11 @@ pub(super) async fn move_engine(
         if began.elapsed() >= MOVE_MAX {
             let at = attached.map_or_else(String::new, |at| name_of(member, at.node));
             let message = match there {
-                true => format!("the engine of {name} is on {at} and does not serve yet"),
+                true => format!("the engine of {name} is on {at} but is not serving yet"),
                 false => format!("the engine of {name} is still on {at}"),
             };
-            let remedy = "it goes when both nodes answer and its requests are answered; see \
-                          `holdfast events`";
+            let remedy = "the engine moves once both nodes are reachable and its in-flight requests have \
+                 completed; see `holdfast events`";
             return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
         }
         tokio::time::sleep(LOOK_AGAIN).await;

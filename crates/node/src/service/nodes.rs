@@ -43,7 +43,7 @@ pub(super) async fn join(
         .rsplit_once(':')
         .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
     {
-        let message = format!("{seed:?} is no address of a node");
+        let message = format!("{seed:?} is not a node address");
         return Err(ErrorBody::new(ErrorCode::Invalid, message, "give HOST:PORT"));
     }
     seeds.send_replace(vec![seed.clone()]);
@@ -51,8 +51,8 @@ pub(super) async fn join(
         Ok(_) => Ok(()),
         Err(_) => Err(ErrorBody::new(
             ErrorCode::Timeout,
-            format!("the node has not joined the cluster of {seed} yet; it goes on trying"),
-            "see whether a node of a cluster listens there for other nodes (holdfast node list)",
+            format!("the node has not joined the cluster of {seed} yet; it keeps retrying"),
+            "check that this is the peer address of a cluster member (holdfast node list)",
         )),
     }
 }
@@ -73,7 +73,11 @@ pub(super) async fn remove(member: &Member, node: &str, force: bool) -> Result<(
     if listed.contains(&id) && id != member.me.id {
         let struck = renewal::strike(member, id).await;
         struck.map_err(|cause| {
-            ErrorBody::new(ErrorCode::Timeout, cause, "its key is shut out when the group answers")
+            ErrorBody::new(
+                ErrorCode::Timeout,
+                cause,
+                "the node's key will be revoked when the metadata group is available",
+            )
         })?;
         security::spread(member).await;
     }
@@ -186,8 +190,7 @@ pub(super) async fn add_disk(
     if let Some(reason) = member.disks.unregistered(disk) {
         // It stays open until then: what it holds may be somebody's.
         forget(member, path).await;
-        let remedy =
-            "this node keeps it open until its next start, and leaves it alone from then on";
+        let remedy = "this node keeps the disk open until it restarts, and ignores it after that";
         return Err(ErrorBody::new(ErrorCode::Conflict, reason, remedy));
     }
     Ok(disk)
@@ -200,7 +203,7 @@ async fn blocking<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|error| {
         let source = std::io::Error::other(error);
-        Err(NodeError::System { what: "a part of the node failed", source })
+        Err(NodeError::System { what: "an internal task of the node failed", source })
     })
 }
 
@@ -215,7 +218,7 @@ async fn forget(member: &Member, path: PathBuf) {
     let forgotten = forgotten.await;
     let forgotten = forgotten.unwrap_or_else(|error| Err(std::io::Error::other(error)));
     if let Err(error) = forgotten {
-        tracing::warn!(path = %path.display(), %error, "the next start will open a disk that was taken out");
+        tracing::warn!(path = %path.display(), %error, "cannot update the disk list; the next start will open a removed disk");
     }
 }
 
@@ -254,7 +257,11 @@ pub(super) async fn remove_disk(member: &Member, text: &str) -> Result<(), Error
         asked.map_err(|cause| {
             let message =
                 format!("disk {text} is in use on another node, which did not remove it: {cause}");
-            ErrorBody::new(ErrorCode::Conflict, message, "ask that node (--api), or stop it first")
+            ErrorBody::new(
+                ErrorCode::Conflict,
+                message,
+                "send the request to that node (--api), or stop it first",
+            )
         })?;
         // The caller's next request to this node should no longer list the disk.
         let _ = member.meta.read_barrier(PROPOSE_MAX).await;

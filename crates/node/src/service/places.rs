@@ -212,12 +212,12 @@ fn shown(member: &Member, catalogue: &Catalogue, moves: &[Move]) -> Vec<PlannedM
 
 fn why(why: Why) -> &'static str {
     match why {
-        Why::Drained => "its node is drained",
-        Why::DiskDrained => "its disk is drained",
-        Why::Rules => "the volume's rules want it elsewhere",
+        Why::Drained => "its node is being drained",
+        Why::DiskDrained => "its disk is being drained",
+        Why::Rules => "it violates the volume's placement rules",
         Why::Full => "its disk is full",
-        Why::Zone => "fewer replicas are in that zone",
-        Why::Near => "that node uses the volume",
-        Why::Even => "that disk is emptier",
+        Why::Zone => "the target zone has fewer replicas",
+        Why::Near => "the target node uses the volume",
+        Why::Even => "the target disk is less full",
     }
 }

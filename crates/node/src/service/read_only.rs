@@ -103,7 +103,8 @@ async fn begin(
     let (name, node_name) = (&volume.name, name_of(member, node));
     failure::check_abilities(member).await?;
     if attachment == AttachmentNo::ZERO {
-        let message = format!("volume {name} was attached by release 0.1, which has no readers");
+        let message =
+            format!("volume {name} was attached by release 0.1, which does not support readers");
         let remedy = "attach it again on its present node first";
         return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     }
@@ -111,7 +112,9 @@ async fn begin(
     let report = member.report(node).await;
     report.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, down(error), "start it"))?;
     if member.ask(node, Ask::Readers, REPORT_MAX).await.is_err() {
-        return Err(failure::old_release(format!("{node_name} would let a reader write")));
+        return Err(failure::old_release(format!(
+            "{node_name} cannot enforce read-only access for a reader"
+        )));
     }
     let (add, remove) =
         ([readers::tag(attachment)], readers::expired_tags(&member.catalogue(), node));

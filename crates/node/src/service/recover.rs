@@ -62,9 +62,9 @@ pub(super) async fn recover(
     recover: RecoverVolume,
 ) -> Result<String, ErrorBody> {
     if !recover.accept_data_loss || recover.from.is_empty() {
-        let message = "nothing was done: data may be lost, and that has to be accepted";
-        let remedy =
-            "see what is left (holdfast volume recover), then say accept_data_loss and from";
+        let message = "nothing was done: recovery may lose data, and the request did not accept that or \
+             did not name a replica";
+        let remedy = "review the remaining replicas (holdfast volume recover), then set accept_data_loss and from";
         return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
     }
     failure::check_abilities(member).await?;
@@ -86,12 +86,14 @@ pub(super) async fn recover(
         match propose_all(member, steps).await {
             Ok(()) => {
                 let said = in_words(kept, &copies);
-                member.events.note(format!("volume {name}: data was declared lost; {said}"));
-                tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "data was declared lost; {said}");
+                member
+                    .events
+                    .note(format!("volume {name}: recovered with possible data loss; {said}"));
+                tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {said}");
                 let begun = wait_begun(member, &volume, &kept.at, history).await;
                 let mut notice = said;
                 if !begun {
-                    notice += "; its node has not taken that up yet";
+                    notice += "; its node has not applied the recovery yet";
                 }
                 if let Engine::Silent(node) = engine {
                     let node = name_of(member, node);
@@ -121,7 +123,10 @@ fn impossible(member: &Member, kept: &Remnant, rejected: Rejected) -> ErrorBody 
     match rejected {
         Rejected::Members(cause) if !kept.listed => ErrorBody::new(
             ErrorCode::Conflict,
-            format!("the replica on {} cannot be listed again: {cause}", kept.node),
+            format!(
+                "the replica on {} cannot be added back to the replica set: {cause}",
+                kept.node
+            ),
             "move its disk to a node that has no replica of the volume (holdfast disk add --take-over)",
         ),
         other => failure::refused(member, ProposeError::Rejected(other)),
@@ -173,8 +178,7 @@ fn judge(member: &Member, volume: &Volume, copies: &[Remnant]) -> Verdict {
     let catalogue = member.catalogue();
     let Some(doubt) = catalogue.doubt(volume.id) else { return remains::judge(copies) };
     if doubt.is_open {
-        let reason =
-            "no replica remembers how many there were: there may be others that went further";
+        let reason = "no replica records the replica count, so more up-to-date replicas may exist";
         return Verdict::Lost(reason.to_owned());
     }
     // One of two members has every committed write, but cannot confirm that the set is the latest.
@@ -190,8 +194,8 @@ fn judge(member: &Member, volume: &Volume, copies: &[Remnant]) -> Verdict {
     let listed = || copies.iter().filter(|copy| copy.listed);
     match listed().all(|copy| copy.found.is_ok()) {
         true if !listed().all(|copy| doubt.heard.contains(&copy.at.replica)) => Verdict::Lost(
-            "the volume was used after the copy of the catalogue was made, and its replicas do not remember where \
-             else it was"
+            "the volume was used after the catalogue was copied, and its replicas do not record \
+             the later replica set"
                 .to_owned(),
         ),
         _ => remains::judge(copies),
@@ -222,15 +226,15 @@ fn choose<'a>(
     })?;
     match &kept.found {
         Err(error) => conflict(
-            format!("nothing is known of the replica on {}: {error}", kept.node),
-            "start its node, or go on from another replica",
+            format!("the state of the replica on {} is unknown: {error}", kept.node),
+            "start its node, or recover from another replica",
         ),
         Ok(found) if found.mixed => conflict(
             format!(
-                "the replica on {} was being filled: its blocks are of different times",
+                "the replica on {} was being rebuilt, so its blocks are not consistent with each other",
                 kept.node
             ),
-            "go on from another replica, or restore a backup",
+            "recover from another replica, or restore a backup",
         ),
         Ok(_) => Ok(kept),
     }
@@ -264,13 +268,13 @@ fn in_words(kept: &Remnant, copies: &[Remnant]) -> String {
     let stays = kept.found.as_ref().map(|found| found.stays).unwrap_or_default();
     let (lsn, epoch) = (stays.lsn, stays.epoch);
     let mut said = format!(
-        "it goes on from the replica on {}, after record {lsn} of epoch {epoch}",
+        "it continues from the replica on {}, after record {lsn} of epoch {epoch}",
         kept.node
     );
     let better = remains::best(copies)
         .filter(|best| best.found.as_ref().is_ok_and(|found| found.stays > stays));
     if let Some(better) = better {
-        said += &format!(", although the one on {} went further", better.node);
+        said += &format!(", although the replica on {} was more up to date", better.node);
     }
     said
 }

@@ -53,10 +53,10 @@ pub(super) fn judge(copies: &[Remnant]) -> Verdict {
     let voters = copies.iter().filter(|copy| copy.voter);
     let (of, left) = (voters.clone().count(), voters.filter(|copy| copy.vouches()).count());
     let needed = of - of / 2;
-    let said = format!("{left} of {of} replicas that count can be asked for what was committed");
+    let said = format!("{left} of {of} voting replicas can confirm which writes were committed");
     match left >= needed {
         true => Verdict::Whole(format!("{said}, and {needed} are enough: nothing is lost")),
-        false => Verdict::Lost(format!("{said}, and {needed} are needed")),
+        false => Verdict::Lost(format!("{said}, but {needed} are needed")),
     }
 }
 
@@ -82,16 +82,15 @@ pub(super) fn loss(copy: &Remnant, copies: &[Remnant]) -> Option<String> {
     if let Some(better) = best(copies).filter(|better| better.stays() > Some(stays)) {
         let end = better.stays().unwrap_or_default();
         lost.push(format!(
-            "what the replica on {} has up to record {} of epoch {}",
+            "the writes that the replica on {} holds up to record {} of epoch {}",
             better.node, end.lsn, end.epoch
         ));
     }
     // However much the others acknowledged while this one was away, nobody is left who knows.
-    let unknown =
-        "unknown: it may lack up to everything since it was last in touch with the others";
+    let unknown = "an unknown number of writes, at worst all since this replica last had contact with the others";
     Some(match lost.is_empty() {
         true => unknown.to_owned(),
-        false => format!("{}; beyond that {unknown}", lost.join(", and ")),
+        false => format!("{}; in addition, {unknown}", lost.join(", and ")),
     })
 }
 
@@ -104,7 +103,7 @@ pub(super) fn named<'a>(copies: &'a [Remnant], text: &str) -> Result<&'a Remnant
     let on_node: Vec<&Remnant> = copies.iter().filter(|copy| copy.node == text).collect();
     match on_node.as_slice() {
         [copy] => Ok(copy),
-        [] => Err(format!("the volume has no replica {text}, nor one on a node of that name")),
+        [] => Err(format!("the volume has no replica {text}, by id or by node name")),
         _ => Err(format!("the volume has several replicas on {text}: name one by its id")),
     }
 }
@@ -151,7 +150,7 @@ mod tests {
             let Verdict::Lost(reason) = judge(&copies) else { panic!("{bad:?}") };
             assert_eq!(
                 reason,
-                "1 of 3 replicas that count can be asked for what was committed, and 2 are needed"
+                "1 of 3 voting replicas can confirm which writes were committed, but 2 are needed"
             );
         }
     }
@@ -179,11 +178,11 @@ mod tests {
         let behind = copy(2, false, Some(remains(3, 40, 40)));
         let all = [ahead.clone(), behind.clone(), copy(3, true, None)];
         let said = loss(&ahead, &all).unwrap();
-        assert!(said.starts_with("unknown: it may lack"), "{said}");
+        assert!(said.starts_with("an unknown number of writes"), "{said}");
         let said = loss(&behind, &all).unwrap();
         assert!(said.contains("records 41 to 45, which were committed"), "{said}");
         assert!(
-            said.contains("on node1 has up to record 50 of epoch 3; beyond that unknown"),
+            said.contains("on node1 holds up to record 50 of epoch 3; in addition, an unknown"),
             "{said}"
         );
     }

@@ -69,7 +69,8 @@ pub(super) async fn adopt(member: &Member, which: &str) -> Result<String, ErrorB
         |code, message: String| Err(ErrorBody::new(code, message, "see `holdfast volume adopt`"));
     let lineage = member.meta.status().lineage;
     if lineage == Lineage::FIRST {
-        let message = "the catalogue was never brought back: what it does not know was deleted";
+        let message = "there is nothing to adopt: the catalogue was never recovered, so any volume that \
+             it does not list was deleted";
         return no(ErrorCode::Conflict, message.to_owned());
     }
     // What was taken in a moment ago is none any more.
@@ -86,7 +87,7 @@ pub(super) async fn adopt(member: &Member, which: &str) -> Result<String, ErrorB
         (Some(_), Some(_)) => {
             return no(
                 ErrorCode::Conflict,
-                format!("several were called {which}: name one by its id"),
+                format!("several volumes were named {which}: specify one by its id"),
             );
         }
     };
@@ -99,10 +100,12 @@ pub(super) async fn adopt(member: &Member, which: &str) -> Result<String, ErrorB
     match member.propose(command).await {
         Ok(Outcome::Volume(volume)) => {
             let name = volume.name.to_string();
-            member.events.note(format!("volume {name}: was found on disks, and is back"));
+            member.events.note(format!("volume {name}: adopted from the replicas found on disks"));
             Ok(name)
         }
-        Ok(_) => no(ErrorCode::Internal, "the answer is no volume".to_owned()),
+        Ok(_) => {
+            no(ErrorCode::Internal, "the metadata group sent an unexpected response".to_owned())
+        }
         Err(error) => Err(failure::refused(member, error)),
     }
 }

@@ -56,7 +56,7 @@ impl Compared {
             }
             Ok(Answer::Digest(sums)) => scrub::Answer::Digest(sums.iter().map(digest).collect()),
             Ok(Answer::Corrupt(block)) => scrub::Answer::Corrupt(block),
-            Ok(_) => scrub::Answer::Failed("its node answered something else".to_owned()),
+            Ok(_) => scrub::Answer::Failed("its node sent an unexpected response".to_owned()),
             Err(why) => scrub::Answer::Failed(why),
         }
     }
@@ -91,7 +91,7 @@ pub(super) async fn verify(member: &Member, name: &str) -> Result<VerifyReport, 
         let causes: Vec<String> = walked.errors.into_iter().flatten().collect();
         return Err(ErrorBody::new(
             ErrorCode::Unavailable,
-            format!("no replica of {} can be asked: {}", volume.name, causes.join("; ")),
+            format!("no replica of {} can be queried: {}", volume.name, causes.join("; ")),
             "see `holdfast status` for its nodes",
         ));
     };

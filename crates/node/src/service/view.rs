@@ -100,14 +100,15 @@ impl View {
     /// The cluster as a whole.
     pub(super) fn cluster(&self) -> Cluster {
         let stale = if self.meta.cluster.is_none() {
-            Some("this node is in no cluster yet".to_owned())
+            Some("this node is not part of a cluster yet".to_owned())
         } else if let Some(failed) = &self.meta.failed {
             Some(format!("the metadata group on this node has failed: {failed}"))
         } else if self.meta.leader.is_none() {
-            Some("the metadata group has no leader that this node knows of".to_owned())
+            Some("this node knows of no leader of the metadata group".to_owned())
         } else {
             let silent = self.meta.quorum_silent_ms.filter(|ms| *ms > QUORUM_SILENT_MS_MAX);
-            silent.map(|ms| format!("the metadata group's majority is silent for {ms} ms"))
+            silent
+                .map(|ms| format!("a majority of the metadata group has not responded for {ms} ms"))
         };
         Cluster {
             id: self.meta.cluster.map(|id| id.to_string()),
@@ -230,7 +231,7 @@ impl View {
         let mut here = self.unopened.iter().filter(|_| disk.node == self.me.id);
         match here.find(|unopened| unopened.config.path.as_os_str() == &*disk.path) {
             Some(unopened) => unopened.cause.clone(),
-            None => "its node does not have it; see `holdfast events`".to_owned(),
+            None => "its node has not opened the disk; see `holdfast events`".to_owned(),
         }
     }
 

@@ -70,7 +70,7 @@ pub(crate) async fn create(
                 0 => refused,
                 full => ErrorBody {
                     remedy: format!(
-                        "{full} disks are too full to take one, see `holdfast disk list`"
+                        "{full} disks are too full for a new replica; see `holdfast disk list`"
                     ),
                     ..refused
                 },
@@ -161,11 +161,11 @@ fn check_same(
     } else if create.replicas.is_some_and(|replicas| replicas != held.replicas) {
         format!("has {} replicas", held.replicas)
     } else if create.min_replicas.is_some_and(|least| least != held.min_replicas) {
-        format!("is served down to {} replicas", held.min_replicas)
+        format!("has a minimum of {} replicas", held.min_replicas)
     } else if create.encrypted != catalogue.wrapped_key(held.id).is_some() {
         if create.encrypted { "is not encrypted" } else { "is encrypted" }.to_owned()
     } else if rules != catalogue.place_rules(held.id) {
-        "has its replicas on other disks".to_owned()
+        "has different placement rules".to_owned()
     } else {
         return Ok(());
     };
@@ -184,8 +184,9 @@ fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
     const UNIT: u64 = holdfast_types::BLOCK_BYTES as u64;
     match size_bytes.max(1).checked_next_multiple_of(UNIT) {
         Some(whole) if whole != size_bytes => {
-            let message =
-                format!("a volume's size is a multiple of {UNIT} bytes, and {size_bytes} is none");
+            let message = format!(
+                "a volume's size must be a multiple of {UNIT} bytes, and {size_bytes} is not"
+            );
             Err(ErrorBody::new(ErrorCode::Invalid, message, format!("give {whole}")))
         }
         // What is too large is the catalogue's to say.
@@ -207,7 +208,8 @@ fn larger_than_room(
     let node = name_of(member, smallest.node);
     (size > room).then(|| {
         format!(
-            "the volume's {size:.1} GiB are more than the {room:.1} GiB of the disk that it is on at {node}: writes fail when that is full"
+            "the volume's size of {size:.1} GiB exceeds the {room:.1} GiB of its disk on \
+             {node}: writes will fail when that disk is full"
         )
     })
 }
@@ -244,7 +246,8 @@ async fn wait_ready(member: &Member, id: VolumeId) -> Result<Option<String>, Err
         }
         if quorum && waited >= ALL_READY_MAX {
             return Ok(Some(format!(
-                "{ready} of {all} replicas are ready; missing: {}. They are made when their node is there",
+                "{ready} of {all} replicas are ready; missing: {}. They will be created when \
+                 their nodes are available",
                 missing.join(", ")
             )));
         }
@@ -256,7 +259,8 @@ async fn wait_ready(member: &Member, id: VolumeId) -> Result<Option<String>, Err
                     volume.name,
                     missing.join(", ")
                 ),
-                "it can be served when a majority is there; start those nodes, or delete it",
+                "it can be served once a majority of its replicas is ready; start those nodes, \
+                 or delete the volume",
             ));
         }
         let left = if quorum { ALL_READY_MAX } else { CREATE_MAX }.saturating_sub(waited);
@@ -320,7 +324,7 @@ pub(super) async fn resize(
 /// Waits until a volume has its new size; says who sees it when.
 async fn grown(member: &Member, volume: &Volume, size_bytes: u64) -> &'static str {
     let Some(attached) = volume.attached else {
-        return "it grows when it is attached";
+        return "the new size takes effect when the volume is attached";
     };
     let patience = Patience::of(RESIZE_MAX);
     loop {
@@ -330,7 +334,7 @@ async fn grown(member: &Member, volume: &Volume, size_bytes: u64) -> &'static st
             return "clients see the new size when they connect again";
         }
         if !patience.left().await {
-            return "it grows when its engine serves again";
+            return "the new size takes effect when the volume's engine is serving again";
         }
     }
 }
