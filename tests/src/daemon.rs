@@ -128,6 +128,10 @@ impl Options {
                 command.env_remove(name);
             }
         }
+        // The quick start logs only warnings by default, and tests read and print its full log.
+        if std::env::var_os("HOLDFAST_LOG").is_none() {
+            command.env("HOLDFAST_LOG", "info,openraft=off,rustls=off");
+        }
         command.arg("--data-dir").arg(&self.data_dir);
         match &self.nodes {
             Nodes::One(nbd) => command.args(["--nodes", "1", "--nbd", nbd]),

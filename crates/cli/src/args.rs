@@ -39,30 +39,52 @@ pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
 pub(crate) use values::{Listen, Output, Span};
 pub(crate) use volume_size::VolumeSize;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;
 
-/// What the exit codes mean; stands below `--help`.
-const EXIT_CODES: &str = "\
-Exit codes: 0 done; 1 failed, standard error says why and what to do; 2 the command line cannot be \
-understood; 3 `replica verify` found differences; 4 it could not compare all replicas.
+/// The text above the usage in `holdfast --help`.
+const ABOUT: &str = "\
+Replicated, crash-safe block volumes, served over NBD and iSCSI.
 
-The log goes to standard error; HOLDFAST_LOG filters it, such as HOLDFAST_LOG=debug.";
+Without a command, holdfast runs the quick start: three nodes on this machine that serve one
+volume until Ctrl-C or SIGTERM. The data is kept for the next start.";
 
-/// Replicated, crash-safe block volumes, served over NBD.
-///
-/// Without a subcommand: the quick start. It runs three nodes on this machine, makes a
-/// volume with a replica on each, serves it until Ctrl-C or SIGTERM, and serves the same
-/// bytes when started again.
+/// The text below the options in `holdfast --help`.
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast                                      Run a local cluster with a demo volume
+  holdfast status                               Check the cluster's health
+  holdfast volume create db --size 10GiB        Create a volume
+  holdfast device attach db --mount /srv/db     Format and mount it (as root)
+  holdfast node --config n1.toml                Run one node of a real cluster
+
+The quick start also accepts the client, disk and timing options in `holdfast node --help`.
+--nbd, --nbd-socket, --iscsi, --disk and --overwrite need --nodes 1.
+Logs go to standard error. Set HOLDFAST_LOG=info or HOLDFAST_LOG=debug to see more.
+Exit codes: 0 success, 1 failure, 2 usage error; for `replica verify`, 3 replicas differ and
+4 not all replicas could be compared.";
+
+/// The parsed command line.
 #[derive(Debug, Parser)]
-#[command(name = "holdfast", version, after_help = EXIT_CODES)]
+#[command(name = "holdfast", version, about = ABOUT, long_about = None, after_help = AFTER_HELP)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) quick_start: QuickStartArgs,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
+}
+
+impl Cli {
+    /// The command line with a short top-level help. Options under a heading are still accepted,
+    /// but only `holdfast node --help` and `docs/configuration.md` describe them.
+    pub(crate) fn with_short_help() -> clap::Command {
+        Self::command().mut_args(|arg| {
+            let is_hidden = arg.is_hide_set() || arg.get_help_heading().is_some();
+            arg.hide(is_hidden).hide_env(true)
+        })
+    }
 }
 
 /// What to do.
@@ -220,7 +242,6 @@ impl OfflineDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     pub(crate) fn parse(args: &[&str]) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(["holdfast"].iter().chain(args))
@@ -229,6 +250,19 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn tuning_flags_are_accepted_but_only_in_the_help_of_a_node() {
+        let run = |words: &[&str]| Cli::with_short_help().try_get_matches_from(words);
+        let top = run(&["holdfast", "--help"]).unwrap_err().to_string();
+        let node = run(&["holdfast", "node", "--help"]).unwrap_err().to_string();
+        assert!(top.lines().count() <= 60, "{top}");
+        assert!(top.contains("Examples:") && top.contains("--block-size"), "{top}");
+        for flag in ["--lease-ms", "--wal-segments", "--client-memory-mib"] {
+            assert!(!top.contains(flag) && node.contains(flag), "{flag}");
+            assert!(run(&["holdfast", flag, "512"]).is_ok(), "{flag}");
+        }
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(crate) fn parse(
 ) -> Result<(Cli, ArgMatches), NotParsed> {
     let args: Vec<OsString> = args.into_iter().collect();
     let usage = |error| NotParsed::Usage { variable: source_of(&error, &args), error };
-    let (cli, matches) = parse_with(Cli::command(), &args).map_err(usage)?;
+    let (cli, matches) = parse_with(Cli::with_short_help(), &args).map_err(usage)?;
     let Some(path) = config_path(&cli) else {
         return Ok((cli, matches));
     };

@@ -51,6 +51,10 @@ const CONTROL_THREADS: usize = 1;
 /// `holdfast status`, and `holdfast_meta` says when the group itself has stopped. rustls would
 /// say something of every stranger.
 const LOG_DEFAULT: &str = "info,openraft=off,rustls=off";
+/// The default of the quick start and its nodes, so that log lines do not bury its summary.
+const LOG_QUICK_START: &str = "warn,openraft=off,rustls=off";
+/// The variable that overrides both defaults.
+const LOG_ENV: &str = "HOLDFAST_LOG";
 
 fn main() -> ExitCode {
     panics_end_the_process();
@@ -101,8 +105,8 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     {
         supervisor::die_with(parent)?;
     }
-    let log =
-        EnvFilter::try_from_env("HOLDFAST_LOG").unwrap_or_else(|_| EnvFilter::new(LOG_DEFAULT));
+    let default = if cli.command.is_none() { LOG_QUICK_START } else { LOG_DEFAULT };
+    let log = EnvFilter::try_from_env(LOG_ENV).unwrap_or_else(|_| EnvFilter::new(default));
     tracing_subscriber::fmt()
         .fmt_fields(log_fields::EscapedFields)
         .with_env_filter(log)

@@ -23,6 +23,13 @@ impl Table {
             |cell: String| if cell.is_empty() { "-".into() } else { printable(&cell).into() };
         self.rows.push(cells.map(shown).into());
     }
+
+    /// Removes the last `count` columns. Call it after all rows are added.
+    pub(crate) fn drop_last_columns(&mut self, count: usize) {
+        for row in &mut self.rows {
+            row.truncate(row.len().saturating_sub(count));
+        }
+    }
 }
 
 impl fmt::Display for Table {
@@ -61,5 +68,7 @@ mod tests {
             table.to_string(),
             "NAME     SIZE  STATE\na       10GiB  serving\nlonger     1B  -\n"
         );
+        table.drop_last_columns(1);
+        assert_eq!(table.to_string(), "NAME     SIZE\na       10GiB\nlonger     1B\n");
     }
 }

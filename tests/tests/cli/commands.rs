@@ -63,6 +63,11 @@ fn the_life_of_a_volume() {
     tools::succeed(command!("qemu-io").args(write).arg(&uri)).unwrap();
     let shown = ok(&fixture, &["volume", "show", "db-1"]);
     assert!(shown.contains("db-1") && shown.contains("serving"), "{shown}");
+    assert!(shown.contains("\nused       about ") && !shown.contains("LSN"), "{shown}");
+    let wide = ok(&fixture, &["volume", "show", "db-1", "--wide"]);
+    assert!(wide.contains("epoch ") && wide.contains("APPLIED LSN"), "{wide}");
+    assert!(table.contains("USED") && !table.contains("EPOCH"), "{table}");
+    assert!(ok(&fixture, &["volume", "list", "--wide"]).contains("EPOCH"));
     assert_eq!(
         json(&fixture, &["volume", "show", "db-1"])["replicas"].as_array().unwrap().len(),
         1

@@ -33,6 +33,8 @@ fn status_says_what_runs() {
     let said = fixture.holdfast(&["status"]).unwrap();
     println!("{}", said.out);
     assert_eq!(said.code, 0);
+    assert!(said.out.starts_with("healthy: 1 node, 1 disk, 1 volume\n"), "{}", said.out);
+    assert!(!said.out.contains("last start") && !said.out.contains("EPOCH"), "{}", said.out);
     for word in ["demo", "serving", "64MiB", "thread pool"] {
         assert!(said.out.contains(word), "{word}\n{}", said.out);
     }

@@ -121,6 +121,18 @@ fn a_demo_says_what_it_does_and_takes_less_than_its_volume() {
 }
 
 #[test]
+fn by_default_no_info_lines_bury_the_summary() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut start = Options::three(dir.path().join("data")).with_small_log().command().unwrap();
+    start.env_remove("HOLDFAST_LOG");
+    let mut daemon = Daemon::spawn_command(start).unwrap();
+    daemon.wait_ready().unwrap();
+    daemon.stop().unwrap();
+    let log = daemon.all_output().unwrap();
+    assert!(log.contains("serving at") && !log.contains(" INFO "), "{log}");
+}
+
+#[test]
 fn a_killed_node_is_started_again() {
     let fixture = three();
     qemu_io(&fixture, &["write -P 1 0 8M"]);

@@ -39,8 +39,14 @@ pub(crate) struct TokenArg {
 pub(crate) enum VolumeCommand {
     /// Make a volume. It is attached to no node yet.
     Create(VolumeCreateArgs),
-    /// Show all volumes.
+    /// List all volumes.
+    ///
+    /// USED estimates the disk space of one replica. It leaves out data that is only in the
+    /// write-ahead log.
     List {
+        /// Also show epochs and log sequence numbers (LSNs).
+        #[arg(long)]
+        wide: bool,
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
@@ -53,6 +59,9 @@ pub(crate) enum VolumeCommand {
         /// Show it again every second, until interrupted.
         #[arg(long)]
         watch: bool,
+        /// Also show the epoch, the replica set's generation and log sequence numbers (LSNs).
+        #[arg(long)]
+        wide: bool,
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]

@@ -42,17 +42,19 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             };
             changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
         }
-        VolumeCommand::List { api, output } => {
-            show(&api.client().await?.volumes().await?, output.output, |found| volumes(found))?;
+        VolumeCommand::List { wide, api, output } => {
+            let found = api.client().await?.volumes().await?;
+            show(&found, output.output, |found| volumes(found, *wide))?;
         }
-        VolumeCommand::Show { name, watch, api, output } => {
+        VolumeCommand::Show { name, watch, wide, api, output } => {
             let client = api.client().await?;
             // Home, and clear what is below (ECMA-48: CUP, ED).
             let anew = *watch && output.output == Output::Table && io::stdout().is_terminal();
             let anew = if anew { "\x1b[H\x1b[J" } else { "" };
             loop {
                 let found = client.volume(name.as_str()).await?;
-                let text = anew.to_owned() + &text_of(&found, output.output, volume)?;
+                let text =
+                    anew.to_owned() + &text_of(&found, output.output, |it| volume(it, *wide))?;
                 let read = print_more(|out| out.write_all(text.as_bytes()))?;
                 if !watch || read.is_break() {
                     break;
@@ -158,7 +160,7 @@ fn changed(changed: Changed, output: &OutputArg) -> Result<(), Failure> {
     if let Some(notice) = &changed.notice {
         remark(notice);
     }
-    show(&changed.volume, output.output, volume)
+    show(&changed.volume, output.output, |it| volume(it, false))
 }
 
 /// A row for each volume that only its replicas know.
@@ -176,36 +178,46 @@ fn strays(strays: &[StrayVolume]) -> String {
     table.to_string()
 }
 
-/// A row for each volume.
-pub(super) fn volumes(volumes: &[VolumeStatus]) -> String {
+/// A row for each volume; `wide` adds its epoch and LSNs.
+pub(super) fn volumes(volumes: &[VolumeStatus], wide: bool) -> String {
     let headings = [
         "VOLUME",
         "SIZE",
+        "USED",
         "STATE",
         "NODE",
         "REPLICAS",
+        "CLIENTS",
+        "HEALTH",
         "EPOCH",
         "COMMITTED",
         "APPLIED",
-        "CLIENTS",
-        "HEALTH",
     ];
-    let mut table = Table::new(&headings, &[1, 4, 5, 6, 7, 8]);
+    let mut table = Table::new(&headings, &[1, 2, 5, 6, 8, 9, 10]);
     for volume in volumes {
         table.row([
             volume.name.clone(),
             size::show(volume.size_bytes),
+            used_bytes(volume).map(size::show).unwrap_or_default(),
             state(volume),
             volume.attached.as_ref().map(|attached| attached.node.clone()).unwrap_or_default(),
             replicas(volume),
+            volume.sessions.to_string(),
+            volume.health.state.as_str().to_owned(),
             volume.epoch.to_string(),
             volume.commit_lsn.to_string(),
             volume.applied_lsn.to_string(),
-            volume.sessions.to_string(),
-            volume.health.state.as_str().to_owned(),
         ]);
     }
+    if !wide {
+        table.drop_last_columns(3);
+    }
     table.to_string()
+}
+
+/// The estimated disk space of the largest replica, if any node reports one.
+fn used_bytes(volume: &VolumeStatus) -> Option<u64> {
+    volume.replicas.iter().filter_map(|replica| replica.used_bytes).max()
 }
 
 fn state(volume: &VolumeStatus) -> String {
@@ -266,8 +278,8 @@ fn places(placement: &Placement) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// One volume and its replicas.
-fn volume(volume: &VolumeStatus) -> String {
+/// One volume and its replicas; `wide` adds the epoch, the generation and LSNs.
+fn volume(volume: &VolumeStatus, wide: bool) -> String {
     let mut out = String::new();
     let attached = match &volume.attached {
         None => "nowhere".to_owned(),
@@ -282,6 +294,9 @@ fn volume(volume: &VolumeStatus) -> String {
     // Writing to a String cannot fail.
     let _ = writeln!(out, "volume     {} ({})", volume.name, volume.id);
     let _ = writeln!(out, "size       {size} ({} bytes) in blocks of {block}", volume.size_bytes);
+    if let Some(bytes) = used_bytes(volume) {
+        let _ = writeln!(out, "used       about {} per replica", size::show(bytes));
+    }
     let _ = writeln!(out, "state      {}", state(volume));
     if let Some(key) = &volume.wrapped_by {
         let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
@@ -323,18 +338,17 @@ fn volume(volume: &VolumeStatus) -> String {
     if !volume.relays.is_empty() {
         let _ = writeln!(out, "relayed    by {}", volume.relays.join(", "));
     }
-    let _ = writeln!(
-        out,
-        "replicas   {} count, generation {}, down to {} may serve",
-        replicas(volume),
-        volume.generation,
-        volume.min_replicas
-    );
-    let _ = writeln!(
-        out,
-        "log        epoch {}, committed {}, applied {}",
-        volume.epoch, volume.commit_lsn, volume.applied_lsn
-    );
+    let in_sync = volume.replicas.iter().filter(|replica| replica.holds_all()).count();
+    let (wanted, minimum) = (volume.replicas_wanted, volume.min_replicas);
+    let _ = writeln!(out, "replicas   {in_sync} of {wanted} in sync (minimum {minimum})");
+    if wide {
+        let _ = writeln!(out, "generation {}", volume.generation);
+        let _ = writeln!(
+            out,
+            "log        epoch {}, committed LSN {}, applied LSN {}",
+            volume.epoch, volume.commit_lsn, volume.applied_lsn
+        );
+    }
     let _ = writeln!(out, "clients    {}, {} in flight", volume.sessions, volume.in_flight);
     for client in &volume.clients {
         let (machine, count) = (&client.machine, client.connections);
@@ -347,20 +361,25 @@ fn volume(volume: &VolumeStatus) -> String {
     for note in &volume.notes {
         let _ = writeln!(out, "note       {note}");
     }
-    let headings = ["REPLICA ON", "COUNTS", "STATE", "LAG", "LAST", "APPLIED", "DISK", "ID"];
-    let mut table = Table::new(&headings, &[3, 4, 5]);
+    let headings =
+        ["REPLICA ON", "ROLE", "STATE", "USED", "LAG", "DISK", "ID", "LAST LSN", "APPLIED LSN"];
+    let mut table = Table::new(&headings, &[3, 4, 7, 8]);
     let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
     for replica in &volume.replicas {
         table.row([
             replica.node.clone(),
-            if replica.voter { "yes" } else { "learner" }.to_owned(),
+            if replica.voter { "voter" } else { "learner" }.to_owned(),
             replica.state.clone(),
+            replica.used_bytes.map(size::show).unwrap_or_default(),
             number(replica.lag),
-            number(replica.last_lsn),
-            number(replica.applied_lsn),
             replica.disk.clone(),
             replica.id.clone(),
+            number(replica.last_lsn),
+            number(replica.applied_lsn),
         ]);
+    }
+    if !wide {
+        table.drop_last_columns(2);
     }
     let _ = write!(out, "\n{table}");
     out

@@ -79,6 +79,9 @@ impl Child {
         for name in &self.command.without_env {
             command.env_remove(name);
         }
+        if std::env::var_os(crate::LOG_ENV).is_none() {
+            command.env(crate::LOG_ENV, crate::LOG_QUICK_START);
+        }
         // A group of its own: Ctrl-C is for the parent, which stops its children itself.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
         let mut process = match command.spawn() {

@@ -77,6 +77,7 @@ mod tests {
             last_lsn: None,
             applied_lsn: None,
             fill: None,
+            used_bytes: None,
             moves_to: None,
         }
     }

@@ -405,6 +405,10 @@ impl View {
             last_lsn: held.map(|held| held.last.get()),
             applied_lsn: held.map(|held| held.applied.get()),
             fill: None,
+            used_bytes: self.spaces.get(&copy.disk).and_then(|space| {
+                let found = space.replicas.iter().find(|(replica, _)| *replica == copy.replica);
+                found.map(|(_, bytes)| *bytes)
+            }),
             moves_to: self.catalogue.replica_move(copy.replica).and_then(|wanted| {
                 let disk = self.catalogue.disk(wanted.to)?;
                 Some(self.name(disk.node))
