@@ -108,7 +108,7 @@ say "all machines lose their power, and this one is back first"
 cut_power
 kill_others
 power_on
-soon says waits guest 'systemctl status holdfast-device@db'
+soon says waiting: guest 'systemctl status holdfast-device@db'
 sleep 20
 start_others
 is_back
@@ -123,7 +123,7 @@ start_others
 say "  it is off"
 power_on
 is_back
-says 'is given up' guest 'journalctl -b -1 -u holdfast-device@db' || fail "the device was not given up"
+says 'forcing the detach' guest 'journalctl -b -1 -u holdfast-device@db' || fail "the device was not given up"
 
 say "it loses its power, another host takes the volume, and it comes back"
 soon thrice streaming holdfast volume show db

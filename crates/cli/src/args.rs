@@ -90,54 +90,54 @@ impl Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run one node of a cluster, or look after the nodes of one.
+    /// Run a node, or manage the nodes of a cluster.
     ///
-    /// Without a subcommand this runs a node until SIGTERM or Ctrl-C. Nodes that name the
-    /// same seeds form a cluster by themselves, started in any order; a majority of the
-    /// seeds has to be there. A node that is restarted takes up what it did.
+    /// Without a subcommand, this runs a node until SIGTERM or Ctrl-C. Nodes with the same seeds
+    /// form a cluster automatically once a majority of the seeds is running; the start order does
+    /// not matter. A restarted node resumes its work.
     ///
-    /// Each setting is taken from its flag, else from the environment, else from the file
-    /// that --config names, else from its default.
+    /// A setting comes from its flag, then the environment, then the --config file, then its
+    /// default.
     Node(Box<NodeArgs>),
     /// Create, change, attach and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Have volumes as block devices of this machine, with or without a file system.
+    /// Use volumes as block devices or file systems on this machine.
     #[command(subcommand)]
     Device(DeviceCommand),
-    /// Show, add and remove the disks that hold replicas.
+    /// List, add, drain and remove the disks that hold replicas.
     #[command(subcommand)]
     Disk(DiskCommand),
-    /// Check replicas: those of a running cluster, or of a stopped node.
+    /// Verify the replicas of a volume, or inspect a stopped node's disk.
     #[command(subcommand)]
     Replica(ReplicaCommand),
-    /// Show the state of the cluster: nodes, disks, volumes.
+    /// Show the cluster's health, nodes, disks and volumes.
     Status {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Show what has happened in the cluster: replaced replicas, nodes that went away, volumes that moved.
+    /// Show cluster events, such as node failures, rebuilds and failovers.
     Events {
-        /// So many of them, the latest.
+        /// Number of recent events to show.
         #[arg(long, value_name = "N", default_value_t = 50)]
         last: usize,
-        /// Go on with what happens from now on.
+        /// Keep printing new events.
         #[arg(short, long)]
         follow: bool,
-        /// How to print it; `json` is one object a line.
+        /// Output format; `json` prints one object per line.
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Show who did what, when and from where, and who was refused.
+    /// Show the audit log, including refused requests.
     Audit {
-        /// From so long ago on, such as 3d: the first thousand entries of each node and kind.
+        /// Show entries from this long ago, such as 3d (at most the first 1000 per node and kind).
         #[arg(long, value_name = "TIME", conflicts_with = "last")]
         since: Option<Span>,
-        /// So many entries, the latest.
+        /// Number of recent entries to show.
         #[arg(long, value_name = "N", default_value_t = 50)]
         last: usize,
         #[command(flatten)]
@@ -145,40 +145,42 @@ pub(crate) enum Command {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Write state, events and audit to one JSON file for whoever helps. It holds no data, and no key or token.
+    /// Write status, events and the audit log to a JSON file for support.
+    ///
+    /// The file contains no volume data, keys or tokens.
     SupportBundle {
-        /// Where to [default: standard output]
+        /// Output file [default: standard output]
         file: Option<PathBuf>,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Tokens of a secure cluster: for nodes that join, and for the management API.
+    /// Manage the join and API tokens of a secure cluster.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Certificates of a secure cluster: who may open which volume over NBD.
+    /// Manage the NBD client certificates of a secure cluster.
     #[command(subcommand)]
     Client(ClientCommand),
-    /// Secure the cluster and change its keys; keep a copy of what it knows, for when most of it is lost.
+    /// Secure the cluster, rotate keys, and export or recover its catalogue.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Serve volumes to containers: the driver for Kubernetes and other orchestrators (CSI).
+    /// Run the CSI driver for Kubernetes and other orchestrators.
     ///
-    /// Runs until SIGTERM or Ctrl-C. It keeps nothing of its own, and may be started again at any time.
+    /// The driver runs until SIGTERM or Ctrl-C. It is stateless and can be restarted at any time.
     Csi(Box<CsiArgs>),
-    /// What the Helm chart runs beside nodes and driver: in a pod, or with KUBECONFIG.
+    /// Run the helpers of the Helm chart, in a pod or with KUBECONFIG.
     #[command(subcommand)]
     Kubernetes(KubernetesCommand),
-    /// Look into the write-ahead log of a stopped node.
+    /// Inspect the write-ahead log of a stopped node.
     #[command(subcommand)]
     Wal(WalCommand),
-    /// Print the version of this program, and of the node that answers, if one does.
+    /// Print the version of this program and of the node, if one is reachable.
     Version {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Print a completion script, to be sourced by a shell.
+    /// Print a shell completion script.
     ///
     /// For bash: holdfast completions bash > ~/.local/share/bash-completion/completions/holdfast
     Completions {
@@ -197,7 +199,7 @@ pub(crate) enum WalCommand {
     Dump {
         #[command(flatten)]
         disk: OfflineDisk,
-        /// How to print it; `json` is one object a line.
+        /// Output format; `json` prints one object per line.
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
@@ -206,7 +208,7 @@ pub(crate) enum WalCommand {
 /// How to print an answer.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct OutputArg {
-    /// How to print it.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     pub(crate) output: Output,
 }
@@ -214,7 +216,7 @@ pub(crate) struct OutputArg {
 /// The data directory.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DirArg {
-    /// Where the node keeps its data; the quick start keeps its nodes' in DIR/node1, DIR/node2 …
+    /// Data directory of the node or quick start.
     #[arg(long, value_name = "DIR", default_value = "./holdfast-data", env = "HOLDFAST_DATA_DIR")]
     pub(crate) data_dir: PathBuf,
 }
@@ -224,10 +226,10 @@ pub(crate) struct DirArg {
 pub(crate) struct OfflineDisk {
     #[command(flatten)]
     pub(crate) dir: DirArg,
-    /// The node's disk, when it is not DIR/disk.
+    /// The node's disk, if it is not DIR/disk.
     #[arg(long, value_name = "PATH", env = "HOLDFAST_DISK")]
     pub(crate) disk: Option<PathBuf>,
-    /// Where its log is, if that is on another disk.
+    /// Directory of the write-ahead log, if it is on a separate disk.
     #[arg(long, value_name = "DIR", env = "HOLDFAST_WAL_DISK")]
     pub(crate) wal_disk: Option<PathBuf>,
 }

@@ -90,7 +90,7 @@ fn nothing_to_do(cause: &str) {
 /// Says of each node that does not answer what follows from that.
 async fn name_absent(client: &Client, so: &str) {
     for node in client.nodes().await.iter().flatten().filter(|node| !node.online) {
-        remark(&format!("node {} does not answer: {so}", node.name));
+        remark(&format!("node {} is unreachable: {so}", node.name));
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) fn parse(
     let text = text::read(path, text::SMALL_BYTES_MAX)
         .map_err(|error| in_file(format!("cannot read the configuration: {error} (--config)")))?;
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
-        in_file(format!("this is no TOML: {}", error.to_string().trim_end().replace('\n', "\n  ")))
+        in_file(format!("invalid TOML: {}", error.to_string().trim_end().replace('\n', "\n  ")))
     })?;
     let settings = settings(&table).map_err(in_file)?;
     let command =
@@ -96,7 +96,10 @@ fn settings(table: &Table) -> Result<Vec<Setting>, String> {
     let mut found = Vec::new();
     for (key, value) in table {
         if !known.contains(&key.as_str()) {
-            return Err(format!("there is no setting {key:?}; there are {}", known.join(", ")));
+            return Err(format!(
+                "unknown setting {key:?}; valid settings are {}",
+                known.join(", ")
+            ));
         }
         let many = file_settings(node)
             .find(|arg| arg.get_id() == key.as_str())
@@ -118,7 +121,7 @@ fn scalar(key: &str, value: &Value) -> Result<String, String> {
         Value::String(text) => Ok(text.clone()),
         Value::Integer(number) => Ok(number.to_string()),
         Value::Boolean(truth) => Ok(truth.to_string()),
-        _ => Err(format!("{key} takes a text or a number, no {}", value.type_str())),
+        _ => Err(format!("{key} takes a string or a number, but its type is {}", value.type_str())),
     }
 }
 

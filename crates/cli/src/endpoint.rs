@@ -36,7 +36,7 @@ impl FromStr for Endpoint {
         if text.starts_with("unix:") || (path.contains('/') && !text.contains("://")) {
             let path = path.strip_prefix("//").unwrap_or(path);
             if path.is_empty() {
-                return Err("unix: wants a path, such as unix:/run/holdfast/api.sock".to_owned());
+                return Err("unix: needs a path, such as unix:/run/holdfast/api.sock".to_owned());
             }
             return Ok(of(Some(Target::Unix(path.into()))));
         }
@@ -44,7 +44,7 @@ impl FromStr for Endpoint {
             text.strip_prefix("http://").or(text.strip_prefix("https://")).unwrap_or(text);
         let target = if address.contains("://") { Err(String::new()) } else { address.parse() };
         target.map(|target| of(Some(target))).map_err(|_| {
-            format!("{text:?} is no API address; give http://HOST:PORT or the path of a socket")
+            format!("{text:?} is not an API address; use http://HOST:PORT or the path of a socket")
         })
     }
 }
@@ -95,7 +95,7 @@ impl ApiArgs {
             }
         }
         Err(format!(
-            "no node runs on the data directory {}; start one with `holdfast`, or say with --data-dir or --api where it is",
+            "no node runs on the data directory {}; start one with `holdfast`, or select one with --data-dir or --api",
             dir.display()
         ))
     }
@@ -122,7 +122,7 @@ fn not_allowed(socket: &Path) -> String {
         Some(uid) => format!(" (sudo -u '#{uid}')"),
     };
     format!(
-        "this user may not use the node's socket {}; ask as the user that the node runs as{owner}, or over TCP with --api http://HOST:PORT",
+        "this user may not use the node's socket {}; run the command as the node's user{owner}, or connect over TCP with --api http://HOST:PORT",
         socket.display()
     )
 }

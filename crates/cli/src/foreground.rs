@@ -145,7 +145,7 @@ fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
     }
     if network.advertise.is_none() && network.listen.ip().is_unspecified() {
         return usage(format!(
-            "--listen {} is every address of this machine; say with --advertise which of them other nodes are to use",
+            "--listen {} is a wildcard address; set --advertise to the address that other nodes should use",
             network.listen
         ));
     }

@@ -14,7 +14,7 @@ pub(crate) fn begin(nodes: u8, data_dir: &Path) {
 
 fn beginning(nodes: u8, data_dir: &Path) -> String {
     let verb = match Layout::of(data_dir) {
-        Layout::Blank => "making",
+        Layout::Blank => "creating",
         Layout::Node | Layout::Nodes(_) => "starting",
     };
     let what = if nodes == 1 { "a node".to_owned() } else { format!("{nodes} nodes") };
@@ -90,7 +90,7 @@ serving at  {serving}
   nbdcopy -p '{uri}' backup.img
   {attach}
 {initiator}
-{further}Ctrl-C stops it; started again, it serves the same bytes.
+{further}Ctrl-C stops Holdfast. The data is kept for the next start.
 ready {ready_uris}
 ",
             size = size::show(*size_bytes),

@@ -28,7 +28,10 @@ fn table(out: &mut dyn Write, found: &Inspection) -> io::Result<()> {
     let (entries, frames) = (found.log_entries, found.log_frames);
     writeln!(out, "log: {entries} entries in {frames} frames; {}", found.log_end)?;
     if found.suspect {
-        writeln!(out, "SUSPECT: the log ends below what had been durable")?;
+        writeln!(
+            out,
+            "SUSPECT: the log ends before its durable mark, so acknowledged writes may be missing"
+        )?;
     }
     Ok(())
 }

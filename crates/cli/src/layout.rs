@@ -143,7 +143,7 @@ fn check_blank(data_dir: &Path) -> Result<(), String> {
         let name = entry.map_err(cannot)?.file_name();
         if !LEFTOVERS.iter().any(|left| name == *left) {
             return Err(format!(
-                "{} holds other files and is no holdfast data directory; choose an empty or new one with --data-dir",
+                "{} holds other files and is not a holdfast data directory; choose an empty or new one with --data-dir",
                 data_dir.display()
             ));
         }

@@ -59,7 +59,9 @@ const LOG_ENV: &str = "HOLDFAST_LOG";
 fn main() -> ExitCode {
     panics_end_the_process();
     if let Err(error) = holdfast_io::limits::forbid_core_files() {
-        print::remark(&format!("a core file may hold keys, tokens and data: {error}"));
+        print::remark(&format!(
+            "cannot disable core dumps, which may contain keys, tokens and data: {error}"
+        ));
     }
     if let Err(error) = environment::drop_carriage_returns() {
         let remedy = "save the file that sets them with LF line endings";
@@ -77,7 +79,7 @@ fn main() -> ExitCode {
                 print::remark(&text);
             }
             if let Some(variable) = variable {
-                print::remark(&format!("the value is that of the variable {variable}"));
+                print::remark(&format!("the value comes from the variable {variable}"));
             }
             std::process::exit(error.exit_code());
         }

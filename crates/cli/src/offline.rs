@@ -26,7 +26,7 @@ pub(crate) fn open(which: &OfflineDisk) -> Result<StoppedDisk, String> {
     let path = which.disk_path();
     // As a node's HOLDFAST_DISK may say.
     if path.to_string_lossy().contains(',') && !path.exists() {
-        return Err(format!("{} are several disks; name one with --disk", path.display()));
+        return Err(format!("{} names several disks; select one with --disk", path.display()));
     }
     let log_disk = which.wal_disk.as_deref();
     let disk = holdfast_io::open_disk_with_log(&path, log_disk, BackendChoice::Threads, &[])

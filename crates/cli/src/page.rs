@@ -12,9 +12,9 @@ const TOP: &str = "\
 
 <!-- Printed by `holdfast configuration-page` from crates/cli/src/args/; a test compares it. -->
 
-A node (`holdfast node`) takes each setting from its flag, else from the environment, else from the TOML file that
-`--config` (or `HOLDFAST_CONFIG`) names, else from its default. A key that does not exist and a value that does not do
-are refused at the start, with the file's name. Where several values are allowed, flag and environment separate them by
+A node (`holdfast node`) takes each setting from its flag, then the environment, then the TOML file named by
+`--config` (or `HOLDFAST_CONFIG`), then its default. An unknown key or an invalid value stops the node at startup,
+with an error that names the file. Where several values are allowed, flag and environment separate them by
 commas, and the file takes a list. Sizes are written as `10GiB`; `10GB`, and `10G` too, are 10 times 1000³ bytes.
 
 Configuration, token, key, secret, certificate and export files may be UTF-8 or UTF-16, with or without a byte order mark,
@@ -39,11 +39,13 @@ const QUICK_START: &str = "
 ## The quick start
 
 `holdfast` without a subcommand runs several nodes on one machine, each as a process of its own with a directory in the data
-directory. It takes flags and the environment, no file. Settings of a node that stand under *Clients*, *Disks*, but for `--disk` and
-`--overwrite`, and *Timing* are settings of the quick start too, and are handed to each node; no others of the environment reach them.
+directory. It takes flags and the environment, no file. It also accepts the node settings under *Clients*, *Disks* (except `--disk` and
+`--overwrite`) and *Timing*, and passes them to each node. Other node settings in the environment do not reach the nodes.
 
-Unless something is said of the write-ahead log, the quick start gives each disk one for its volume: a 64th of `--size`, 64 MiB to
-1 GiB.
+The nodes keep their data in `DIR/node1`, `DIR/node2` and so on; with `--nodes 1`, the node uses the data directory itself. They listen
+on consecutive ports, starting at 10809 for NBD, 10819 for other nodes, 10829 for the management API and 3260 for iSCSI, if it is free.
+
+Unless you set the size of the write-ahead log, the quick start uses 1/64 of `--size`, from 64 MiB to 1 GiB.
 
 ";
 
@@ -68,8 +70,8 @@ in it later are ignored.
 const CLIENT: &str = "
 ## Commands that ask a node
 
-They may run in the environment of a node: what is a setting of a node alone is nothing to them, and `HOLDFAST_API=none`
-leaves the node's socket.
+These commands can run in a node's environment. They ignore settings that apply only to a node, and with `HOLDFAST_API=none`
+they use the node's unix socket.
 
 ";
 
@@ -77,7 +79,7 @@ const LOG: &str = "
 ## The log
 
 `HOLDFAST_LOG` filters what goes to standard error: `error`, `warn`, `info`, `debug`, or by module, such as
-`info,holdfast_engine=debug`; the default is `info`, and nothing of what openraft and rustls say.
+`info,holdfast_engine=debug`; the default is `info`, or `warn` for the quick start. Both defaults turn off openraft and rustls.
 ";
 
 /// The page.

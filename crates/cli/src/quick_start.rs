@@ -66,12 +66,12 @@ fn refuse_single(args: &QuickStartArgs, matches: &ArgMatches) -> Result<(), Fail
         let given = match matches.value_source(arg.get_id().as_str()) {
             Some(ValueSource::CommandLine) => format!("--{long}"),
             Some(ValueSource::EnvVariable) => {
-                format!("--{long}, which the variable {} gives here,", env.display())
+                format!("--{long}, set by the variable {},", env.display())
             }
             _ => continue,
         };
         return Err(format!(
-            "{given} is for one node, and {} are to run; leave it out, give --nodes 1, or run each by `holdfast node`",
+            "{given} applies only to a single node, but {} nodes would start; remove it, pass --nodes 1, or start each node with `holdfast node`",
             args.nodes
         )
         .into());
@@ -137,7 +137,7 @@ fn free(address: SocketAddr) -> Option<SocketAddr> {
     match TcpListener::bind(address) {
         Ok(_) => Some(address),
         Err(error) => {
-            tracing::warn!("one node serves no iSCSI: cannot listen on {address}: {error}");
+            tracing::warn!("iSCSI is disabled on one node: cannot listen on {address}: {error}");
             None
         }
     }

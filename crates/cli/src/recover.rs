@@ -14,7 +14,7 @@ pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<Exit
         dir.join(holdfast_node::MARKER).metadata().or_else(|_| dir.metadata()).map(|it| it.uid());
     if let Some(uid) = owner.ok().filter(|uid| go && *uid != rustix::process::geteuid().as_raw()) {
         return Err(format!(
-            "{} is another user's; run this as the node does (sudo -u '#{uid}')",
+            "{} belongs to another user; run this command as the node's user (sudo -u '#{uid}')",
             dir.display()
         ));
     }
@@ -28,10 +28,10 @@ pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<Exit
     let refusal = survey.refusal();
     // Writing to a String cannot fail.
     let _ = match (&refusal, go) {
-        (Some(refusal), false) => writeln!(text, "\nNothing is to be recovered: {refusal}."),
+        (Some(refusal), false) => writeln!(text, "\nThere is nothing to recover: {refusal}."),
         (None, false) => writeln!(
             text,
-            "\nNothing was changed. If the voters that are missing never come back, add --majority-is-lost."
+            "\nNothing was changed. If the missing voters are permanently lost, add --majority-is-lost."
         ),
         (_, true) => Ok(()),
     };
@@ -42,8 +42,8 @@ pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<Exit
         print(|out| {
             writeln!(
                 out,
-                "\nDone: this node is the metadata group now. Start it as before ({dir}); other nodes that run join \
-                 by themselves, the others when they are started."
+                "\nDone: this node is now the only voter of the metadata group. Start it as before ({dir}). Running nodes rejoin \
+                 automatically, and the others when they start."
             )
         })?;
     }
@@ -67,13 +67,13 @@ fn shown(survey: &Survey) -> String {
         };
         sources.row([used.to_owned(), source.place.clone(), changes, written]);
     }
-    let mut voters = Table::new(&["VOTER", "NODES", "STATE"], &[]);
+    let mut voters = Table::new(&["VOTER", "PEER", "STATE"], &[]);
     for (id, (at, voter)) in &survey.voters {
         let state = match voter {
             Voter::Here => "this node",
-            Voter::Works => "answers, and has a leader",
-            Voter::Answers => "answers, and has no leader",
-            Voter::Silent => "does not answer",
+            Voter::Works => "reachable, and has a leader",
+            Voter::Answers => "reachable, and has no leader",
+            Voter::Silent => "unreachable",
         };
         voters.row([name(*id), at.clone(), state.to_owned()]);
     }

@@ -20,7 +20,7 @@ pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), St
         return Ok(());
     }
     Err(format!(
-        "there is room for {} in {}, and {nodes} nodes begin with {}; make room, choose another directory (--data-dir), or give them smaller logs (--wal-segment-mib 1)",
+        "only {} is free in {}, but {nodes} nodes need {} to start; free some space, choose another directory (--data-dir), or use smaller write-ahead logs (--wal-segment-mib 1)",
         show(free),
         data_dir.display(),
         show(needed)

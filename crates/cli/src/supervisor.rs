@@ -76,7 +76,7 @@ impl Supervisor {
                         if child.due().is_some_and(|at| at <= Instant::now()) {
                             // The next try comes by itself.
                             if let Err(error) = child.start(&self.lines) {
-                                tracing::error!(%error, "a node cannot be started");
+                                tracing::error!(%error, "cannot start a node");
                             }
                         }
                     }
@@ -100,7 +100,7 @@ impl Supervisor {
         let majority = self.children.len() / 2 + 1;
         (unable.len() >= majority).then(|| {
             let names = unable.join(", ");
-            Failure::from(format!("{names} cannot start; what they said stands above"))
+            Failure::from(format!("{names} cannot start; see their errors above"))
         })
     }
 
@@ -136,7 +136,7 @@ impl Supervisor {
             return Ok(ExitCode::SUCCESS);
         }
         let unclean = unclean.join(", ");
-        Err(format!("not stopped cleanly: {unclean}; the next start recovers from its log").into())
+        Err(format!("nodes did not stop cleanly: {unclean}; they will recover from their write-ahead logs at the next start").into())
     }
 }
 

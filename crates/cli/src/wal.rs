@@ -26,7 +26,7 @@ pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, Stri
 fn describe(entry: &DumpEntry) -> String {
     match Meta::decode(&entry.meta) {
         Ok(meta) => meta.to_string(),
-        Err(error) => format!("not understood: {error}"),
+        Err(error) => format!("cannot decode: {error}"),
     }
 }
 
@@ -41,10 +41,13 @@ fn print_table(out: &mut dyn Write, log: &Dump) -> io::Result<()> {
     log.frames.iter().try_for_each(|frame| show(out, frame))?;
     writeln!(out, "ends at {}: {}; greatest durable mark {}", log.end, log.finding, log.mark)?;
     if log.mark > log.end {
-        writeln!(out, "DAMAGED: something below the durable mark is missing")?;
+        writeln!(
+            out,
+            "DAMAGED: durable records are missing (the log ends before the durable mark)"
+        )?;
     }
     if !log.behind.is_empty() {
-        writeln!(out, "intact frames behind the end, not part of the log:")?;
+        writeln!(out, "intact frames after the end, not part of the log:")?;
         log.behind.iter().try_for_each(|frame| show(out, frame))?;
     }
     Ok(())

@@ -116,7 +116,7 @@ fn a_node_goes_on_without_readers() {
     let options = Options::new(dir.path()).with_small_log().with(["--size", "1MiB"]);
     let daemon = options.command().unwrap();
     let mut shell = command!("bash", "-c", "exec \"$@\" > >(true) 2>&1", "bash");
-    shell.arg(daemon.get_program()).args(daemon.get_args());
+    shell.arg(daemon.get_program()).args(daemon.get_args()).env("HOLDFAST_LOG", "info");
     let mut daemon = Daemon::spawn_command(shell).unwrap();
     let uri = format!("nbd+unix:///demo?socket={}/nbd.sock", dir.path().display());
     let deadline = Instant::now() + START_MAX;

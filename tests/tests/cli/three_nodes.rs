@@ -108,7 +108,7 @@ fn taken(path: &Path) -> u64 {
 fn a_demo_says_what_it_does_and_takes_less_than_its_volume() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    for verb in ["making", "starting"] {
+    for verb in ["creating", "starting"] {
         let (mut daemon, _) = Daemon::start(&Options::three(&data)).unwrap();
         let log = daemon.log();
         let said = log.find(&format!("{verb} 3 nodes in {}", data.display()));
@@ -145,7 +145,7 @@ fn a_killed_node_is_started_again() {
         wait("the volume to be whole", || is_whole(&fixture));
         qemu_io(&fixture, &["read -P 1 0 8M"]);
     }
-    assert!(fixture.daemon.log().contains("a node ended"), "{}", fixture.daemon.log());
+    assert!(fixture.daemon.log().contains("a node exited"), "{}", fixture.daemon.log());
     assert_eq!(json(&fixture, &["replica", "verify", "demo"])["verdict"], "identical");
 }
 

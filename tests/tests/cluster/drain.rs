@@ -31,7 +31,12 @@ fn replace_disk(cluster: &Cluster, node: usize) {
     let new = cluster.root().join(format!("new{node}"));
     cluster.cli(node, &["disk", "add", new.to_str().unwrap()]).unwrap();
     let said = cluster.try_cli(0, &["disk", "drain", &old]).unwrap();
-    assert!(said.code == 0 && said.err.contains("it may go"), "{}\n{}", said.err, cluster.logs());
+    assert!(
+        said.code == 0 && said.err.contains("it can be removed"),
+        "{}\n{}",
+        said.err,
+        cluster.logs()
+    );
     cluster.cli(0, &["disk", "remove", &old]).unwrap();
     assert_ne!(first_disk(cluster, node), old);
 }

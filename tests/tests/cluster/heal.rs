@@ -116,7 +116,12 @@ fn a_node_is_drained_and_goes() {
         let leaves = cluster.holders(0).unwrap().into_iter().find(|holder| *holder != 0).unwrap();
         let name = cluster.name(leaves);
         let said = cluster.try_cli(0, &["node", "drain", name]).unwrap();
-        assert!(said.code == 0 && said.err.contains("it may go"), "{} {}", said.out, said.err);
+        assert!(
+            said.code == 0 && said.err.contains("it can be removed"),
+            "{} {}",
+            said.out,
+            said.err
+        );
         wait_without(cluster, 0, name);
         let nodes = cluster.json(0, &["node", "list"]).unwrap();
         let duty =
@@ -175,7 +180,8 @@ fn an_engine_leaves_a_node_that_is_drained_and_its_clients_may_stay() {
             assert!(!drain.is_finished());
             drop(connection);
             let said = drain.await.unwrap();
-            let heard = said.err.contains("clients of demo") && said.err.contains("it may go");
+            let heard =
+                said.err.contains("clients of demo") && said.err.contains("it can be removed");
             assert!(said.code == 0 && heard, "{} {}", said.out, said.err);
         });
         cluster.stop(0).unwrap();

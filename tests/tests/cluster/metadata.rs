@@ -84,7 +84,7 @@ fn a_group_that_lost_its_majority_goes_on_from_one_node() {
         cluster.kill(third).unwrap();
         let look = recover(cluster, left, &[]);
         println!("{}", look.out);
-        for part in ["Nothing was changed", "does not answer", "this node", "latest.json"] {
+        for part in ["Nothing was changed", "unreachable", "this node", "latest.json"] {
             assert!(look.code == 0 && look.out.contains(part), "{part}: {look:?}");
         }
         let older = recover(cluster, left, &["--from", file.to_str().unwrap()]);

@@ -54,5 +54,10 @@ fn changes_and_losses_show_up_for_those_who_watch() {
         }
         cluster.kill(2).unwrap();
         volume.wait_for(cluster, "the replica on node3 is unavailable");
+
+        let status = cluster.cli(0, &["status"]).unwrap();
+        let verdict = status.lines().next().unwrap();
+        assert!(verdict.starts_with("NOT HEALTHY: "), "{status}");
+        assert!(verdict.contains("offline nodes: node3"), "{status}");
     });
 }

@@ -39,7 +39,7 @@ fn a_service_waits_for_its_node_and_leaves_alone_what_was_taken_over() {
         // A machine starts both at once.
         cluster.stop(0).unwrap();
         let service = start();
-        hear("STATUS=waits: no node runs");
+        hear("STATUS=waiting: no node runs");
         cluster.start(0).unwrap();
         hear("READY=1");
         let device = Device::attach(cluster, 0, &name, &[]).unwrap();

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// Which node is asked: any one of a cluster will do.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Whom to ask")]
+#[command(next_help_heading = "Connection")]
 pub(crate) struct ApiArgs {
     /// A node's management API: http://HOST:PORT, or the path of a unix socket [default: the
     /// socket in the data directory]
@@ -28,8 +28,8 @@ pub(crate) struct ApiArgs {
 /// Who asks.
 #[derive(Debug, Args)]
 pub(crate) struct TokenArg {
-    /// A file with the token for a secure cluster; with one, TCP means TLS. The unix socket needs none [default: the
-    /// token in HOLDFAST_TOKEN, if any]
+    /// A file with the token for a secure cluster. With a token, TCP connections use TLS. The unix
+    /// socket needs no token [default: the token in HOLDFAST_TOKEN, if any]
     #[arg(long, value_name = "FILE", env = "HOLDFAST_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct TokenArg {
 /// `holdfast volume …`
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// Make a volume. It is attached to no node yet.
+    /// Create a volume. It starts out detached.
     Create(VolumeCreateArgs),
     /// List all volumes.
     ///
@@ -56,7 +56,7 @@ pub(crate) enum VolumeCommand {
     Show {
         /// The volume.
         name: VolumeName,
-        /// Show it again every second, until interrupted.
+        /// Refresh every second until interrupted.
         #[arg(long)]
         watch: bool,
         /// Also show the epoch, the replica set's generation and log sequence numbers (LSNs).
@@ -67,7 +67,7 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Delete a volume and its data, without asking. Refused while it is attached.
+    /// Delete a detached volume and its data, without asking for confirmation.
     Delete {
         /// The volume.
         name: VolumeName,
@@ -76,16 +76,17 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Make a volume larger. NBD clients see it when they connect again.
+    /// Grow a volume. NBD clients see the new size when they reconnect.
     Resize(ResizeArgs),
-    /// Have more or fewer copies of a volume's data. They come and go while it is in use.
+    /// Change a volume's replica count online.
     Replicas {
         /// The volume.
         name: VolumeName,
-        /// Copies, each on another node.
+        /// Number of replicas, each on a different node.
         #[arg(value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
         replicas: u8,
-        /// When replicas fail one after the other, go on serving down to so many [default: as it was]
+        /// Smallest replica set that keeps serving when replicas fail one by one [default:
+        /// unchanged]
         #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
         min_replicas: Option<u8>,
         #[command(flatten)]
@@ -93,19 +94,20 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Say on which disks the replicas of a volume may be, and whether two may be in one zone.
+    /// Set a volume's placement rules: tags, zones and a local replica.
     ///
-    /// Those that are elsewhere move while the volume is in use. Refused when there are too few such places.
+    /// Replicas that violate the rules move online. The change is refused if too few disks satisfy
+    /// the rules.
     Place(PlaceVolumeArgs),
-    /// Even out how full disks are: replicas move from full ones to emptier ones while they are in use.
+    /// Move replicas online from fuller disks to emptier ones.
     ///
-    /// A few move at a time, and each only goes when the new one is whole. `volume show` and `holdfast events`
-    /// say how far it is.
+    /// A few replicas move at a time, and each is deleted only after its replacement is in sync.
+    /// `volume show` and `holdfast events` report progress.
     Rebalance(RebalanceArgs),
-    /// Read and compare all replicas of an attached volume in the background, now and not when it is due.
+    /// Start a background scrub of an attached volume now.
     ///
-    /// Blocks that a disk has lost are written anew from another replica. `volume show` says how far it is,
-    /// and what it found.
+    /// A scrub reads and compares all replicas, and repairs bad blocks from another replica.
+    /// `volume show` reports progress and results.
     Scrub {
         /// The volume.
         name: VolumeName,
@@ -114,17 +116,17 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// The last resort when most replicas of a volume are gone for good: say what is left, or go on from it.
+    /// Recover a volume that has permanently lost a majority of its replicas (last resort).
     ///
-    /// Alone it changes nothing: it says what each replica holds, and what would be lost when the volume
-    /// went on from that one.
+    /// Without --accept-data-loss, this changes nothing. It shows what each replica holds, and what
+    /// recovering from it would lose.
     Recover(RecoverArgs),
-    /// Take in volumes that the catalogue does not know since `cluster recover`, although disks have replicas of
-    /// them: they were made after the copy of the catalogue was, or deleted.
+    /// Add orphaned volumes to the catalogue after `cluster recover`.
     ///
-    /// Alone it lists them.
+    /// An orphaned volume has replicas on disk but no catalogue entry, because it was created after
+    /// the catalogue was saved, or was deleted. Without an argument, this lists them.
     Adopt {
-        /// The volume: its id, or the name that it had.
+        /// The volume's id or former name.
         #[arg(value_name = "VOLUME")]
         volume: Option<String>,
         #[command(flatten)]
@@ -132,15 +134,14 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Serve a volume on a node. It stays attached there, also when the node is restarted,
-    /// until it is detached or attached elsewhere.
+    /// Serve a volume on a node. The attachment survives restarts of the node.
     ///
-    /// A volume that is attached elsewhere is taken over: the other node can neither write
-    /// nor read it any more from then on. With --read-only it stays where it is.
+    /// A volume that is attached elsewhere is taken over: the other node is fenced and can no
+    /// longer read or write it. With --read-only, the existing attachment stays.
     Attach {
         /// The volume.
         name: VolumeName,
-        /// Name or id of the node [default: the node that is asked]
+        /// Name or id of the node [default: the contacted node]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
         /// Clients may only read. If another node holds the volume, its clients continue, and this node
@@ -154,11 +155,11 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Have the engine of an attached volume run on another node. Clients stay connected where they are, and
-    /// can connect there as well.
+    /// Move the engine of an attached volume to another node without disconnecting clients.
     ///
-    /// They wait for some hundredths of a second. From then on the node that they are connected to passes their
-    /// I/O on, which takes each request one round trip more.
+    /// I/O pauses for some tens of milliseconds. The node that clients are connected to then relays
+    /// their I/O, which adds one round trip to each request. Clients can also connect to the new
+    /// node.
     Move {
         /// The volume.
         name: VolumeName,
@@ -169,15 +170,15 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Let clients use an attached volume through another node as well, which passes their I/O on.
+    /// Serve an attached volume through an additional node, which relays I/O to the engine.
     ///
-    /// Ends when the volume is attached anew, or detached.
+    /// The relay ends when the volume is reattached or detached.
     Relay {
         /// The volume.
         name: VolumeName,
         /// Name or id of the node.
         node: String,
-        /// Not any more: those clients are disconnected.
+        /// Stop relaying, and disconnect the relay's clients.
         #[arg(long)]
         end: bool,
         #[command(flatten)]
@@ -185,7 +186,7 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Serve a volume no longer. Its clients are disconnected.
+    /// Stop serving a volume, and disconnect its clients.
     Detach {
         /// The volume.
         name: VolumeName,
@@ -204,27 +205,27 @@ pub(crate) enum VolumeCommand {
 /// `holdfast volume create`
 #[derive(Debug, Args)]
 pub(crate) struct VolumeCreateArgs {
-    /// Its name: 1 to 63 of a-z, 0-9 and '-', beginning with a letter or digit.
+    /// The volume's name: 1 to 63 characters of a-z, 0-9 and '-', starting with a letter or digit.
     pub(crate) name: VolumeName,
-    /// Its size, such as 10GiB. It takes no space before it is written.
+    /// The volume's size, such as 10GiB. Space is allocated only when it is written.
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub(crate) size: VolumeSize,
     /// Logical block size, 512 or 4096.
     #[arg(long, value_name = "BYTES", default_value = "512", value_parser = block_size)]
     pub(crate) block_size: u32,
-    /// Copies of its data, each on another node [default: 3, or as many as there are nodes]
+    /// Number of replicas, each on a different node [default: 3, or the number of nodes if smaller]
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
     pub(crate) replicas: Option<u8>,
-    /// When replicas fail one after the other, go on serving down to so many.
+    /// Smallest replica set that keeps serving when replicas fail one by one.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..=7))]
     pub(crate) min_replicas: u8,
     /// Tags that the disk of each replica, or its node, must have [default: none]
     #[arg(long, value_name = "TAG,…")]
     pub(crate) tags: Option<Wanted>,
-    /// How much zones count.
+    /// Whether replicas must be in different zones.
     #[arg(long, value_enum, default_value_t = ZonesArg::Soft)]
     pub(crate) zones: ZonesArg,
-    /// Replicas, their logs and the network get only ciphertext. Nodes that serve it need --wrapping-key.
+    /// Encrypt the volume on disk and between nodes. Nodes that serve it need --wrapping-key.
     #[arg(long)]
     pub(crate) encrypted: bool,
     #[command(flatten)]
@@ -238,7 +239,7 @@ pub(crate) struct VolumeCreateArgs {
 pub(crate) struct ResizeArgs {
     /// The volume.
     pub(crate) name: VolumeName,
-    /// Its new size, such as 20GiB; not less than it has.
+    /// The new size, such as 20GiB. A volume cannot shrink.
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub(crate) size: VolumeSize,
     #[command(flatten)]
@@ -254,10 +255,11 @@ pub(crate) struct ResizeArgs {
 pub(crate) struct RecoverArgs {
     /// The volume.
     pub(crate) name: VolumeName,
-    /// Go on from one replica. What only others hold is lost for good, also when they come back.
+    /// Recover from one replica. Writes that only other replicas hold are lost permanently, even if
+    /// those replicas return.
     #[arg(long, requires = "from")]
     pub(crate) accept_data_loss: bool,
-    /// The replica to go on from: its id, or the name of its node.
+    /// The replica to recover from: its id, or the name of its node.
     #[arg(long, value_name = "REPLICA", requires = "accept_data_loss")]
     pub(crate) from: Option<String>,
     #[command(flatten)]
@@ -269,27 +271,27 @@ pub(crate) struct RecoverArgs {
 /// `holdfast disk …`
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
-    /// Show the disks of all nodes.
+    /// List the disks of all nodes.
     List {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Give the node that is asked another disk.
+    /// Add a disk to the contacted node.
     Add {
-        /// A directory or raw block device of that node's machine. A device is overwritten
-        /// when it is empty, and refused when it is not.
+        /// A directory or raw block device on that node. An empty device is formatted, and a device
+        /// with other data is refused.
         path: PathBuf,
-        /// Most that data may take on it, such as 100GiB [default: all]
+        /// Maximum space for data on the disk, such as 100GiB [default: all]
         #[arg(long, value_name = "SIZE", value_parser = size)]
         capacity: Option<u64>,
-        /// Overwrite the device although it is not empty. The fingerprint is in the message
-        /// that refuses it, and stands for what it holds.
+        /// Format the device even though it is not empty. The error that refuses the device shows
+        /// the fingerprint of its contents.
         #[arg(long, value_name = "FINGERPRINT")]
         overwrite: Option<Fingerprint>,
-        /// The disk belongs to a node that is gone for good: take it over with the replicas that it holds.
-        /// They count again. If that node comes back with a copy of the disk, the copy is not used.
+        /// Take over the disk of a permanently lost node, and put its replicas back into service.
+        /// If that node returns with a copy of the disk, the copy is not used.
         #[arg(long, conflicts_with = "overwrite")]
         take_over: bool,
         #[command(flatten)]
@@ -297,29 +299,29 @@ pub(crate) enum DiskCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Tag a disk: volumes can ask for disks with certain tags.
+    /// Tag a disk. Volumes can require tags for their replicas.
     Tag {
         /// The disk's id.
         #[arg(value_name = "DISK")]
         disk: String,
-        /// Words such as ssd or room-2.
+        /// Tags, such as ssd or room-2.
         #[arg(value_name = "TAG", required = true)]
         tags: Vec<Tag>,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Take tags from a disk. Replicas of volumes that ask for them move away.
+    /// Remove tags from a disk. Replicas of volumes that require them move away.
     Untag {
         /// The disk's id.
         #[arg(value_name = "DISK")]
         disk: String,
-        /// Those that it is to have no longer.
+        /// The tags to remove.
         #[arg(value_name = "TAG", required = true)]
         tags: Vec<Tag>,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Say how full a disk may get before it gets no new replicas, and before they move away.
+    /// Set the usage at which a disk gets no new replicas, and at which its replicas move away.
     Limits(DiskLimitsArgs),
     /// Move a disk's replicas to other disks, of the same node or others, while their volumes are in use.
     ///
@@ -329,10 +331,10 @@ pub(crate) enum DiskCommand {
         /// The disk's id.
         #[arg(value_name = "DISK")]
         disk: String,
-        /// Do not wait for the end.
+        /// Start the drain and return immediately.
         #[arg(long)]
         no_wait: bool,
-        /// Only say what would move, and what could not.
+        /// Show what would move and what cannot, without changing anything.
         #[arg(long, visible_alias = "dry-run", conflicts_with = "no_wait")]
         preview: bool,
         /// Stop draining: the disk keeps its remaining replicas and accepts new ones.
@@ -341,7 +343,7 @@ pub(crate) enum DiskCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Take a disk away from its node. It may hold no replica that counts.
+    /// Remove a disk from its node. It must have no voting replicas.
     Remove {
         /// The disk's id.
         #[arg(value_name = "DISK")]
@@ -354,11 +356,11 @@ pub(crate) enum DiskCommand {
 /// `holdfast replica …`
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicaCommand {
-    /// Compare all replicas of a volume of a running cluster.
+    /// Compare all replicas of a volume in a running cluster.
     ///
-    /// Every replica's own store and log are read from its disk as of one LSN: which blocks
-    /// are present, and what each holds. The volume goes on serving. Exit code 3 when they
-    /// differ, 4 when not all could be compared and those that could are identical.
+    /// Each replica is read from its disk at the same LSN, and both allocation and contents are
+    /// compared. The volume keeps serving. The exit code is 3 if replicas differ, and 4 if some
+    /// could not be compared and the rest are identical.
     Verify {
         /// The volume.
         name: VolumeName,
@@ -367,14 +369,15 @@ pub(crate) enum ReplicaCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Check superblocks, map pages and slot states of a stopped node, and say what they hold.
+    /// Check the superblocks, map pages and slot states on a stopped node's disk, and summarise
+    /// them.
     Inspect {
         #[command(flatten)]
         disk: OfflineDisk,
-        /// Read all data too, and compare it with its checksums.
+        /// Also read all data and verify its checksums.
         #[arg(long)]
         deep: bool,
-        /// How to print it.
+        /// Output format.
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
     },

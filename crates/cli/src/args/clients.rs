@@ -12,9 +12,9 @@ pub(crate) const CLIENT_MEMORY_MIB_MIN: u64 = 64;
 /// A disk's medium, as SCSI has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Medium {
-    /// It stays where it is.
+    /// a non-removable disk.
     Fixed,
-    /// Initiators can eject it, and lock it.
+    /// initiators can eject and lock it.
     Removable,
 }
 
@@ -22,30 +22,30 @@ pub(crate) enum Medium {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = CLIENTS)]
 pub(crate) struct ClientArgs {
-    /// MiB for clients' connections and requests, all together; what does not fit waits [default: a
-    /// quarter of the memory that the process may use, 64 to 4096]
+    /// Total memory in MiB for client connections and requests. Requests wait when it is exhausted
+    /// [default: a quarter of the process's memory limit, from 64 to 4096]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(CLIENT_MEMORY_MIB_MIN as i64..=1_048_576), env = "HOLDFAST_CLIENT_MEMORY_MIB")]
     pub(crate) client_memory_mib: Option<u32>,
 
-    /// A file with the names and secrets (CHAP) of iSCSI initiators that may log in, in lines such as
-    /// `initiator app1 0f1e2d3c4b5a6978`; read at each login. With `target NAME SECRET` the node shows who it is, too
-    /// [default: everybody may]
+    /// A file with the CHAP names and secrets of the iSCSI initiators that may log in, in lines
+    /// such as `initiator app1 0f1e2d3c4b5a6978`. It is read at each login. A line `target NAME
+    /// SECRET` enables mutual CHAP [default: no authentication]
     #[arg(long, value_name = "FILE", env = "HOLDFAST_ISCSI_SECRETS")]
     pub(crate) iscsi_secrets: Option<PathBuf>,
 
-    /// What iSCSI initiators are told of the medium. One that they may eject and lock is for those that expect it:
-    /// Linux fails requests to such a disk whenever it has logged in again
+    /// The medium type reported to iSCSI initiators. Use `removable` only for initiators that need
+    /// it, because Linux fails requests to a removable disk whenever it logs in again.
     #[arg(long, value_name = "MEDIUM", value_enum, default_value_t = Medium::Fixed, env = "HOLDFAST_ISCSI_MEDIUM")]
     pub(crate) iscsi_medium: Medium,
 
-    /// A group, by name or number, whose members may use the unix sockets for NBD and for the
-    /// management API, beside the user that the node runs as: they can read, write and delete every
-    /// volume
+    /// A group, by name or number, that may use the NBD and management API sockets in addition to
+    /// the node's user. Its members can read, write and delete every volume.
     #[arg(long, value_name = "GROUP", env = "HOLDFAST_SOCKET_GROUP")]
     pub(crate) socket_group: Option<String>,
 
-    /// Where the keys are that wrap those of encrypted volumes: `file:PATH`, `env:NAME` or `vault:URL`. The first wraps,
-    /// all unwrap. A node without any holds replicas of such volumes, and serves none.
+    /// Sources of the keys that wrap the keys of encrypted volumes: `file:PATH`, `env:NAME` or
+    /// `vault:URL`. The first key wraps, and any of them unwraps. A node without one can store
+    /// replicas of encrypted volumes but cannot serve them.
     // Text, because clap would repeat a key that was given in place of its source.
     #[arg(
         long,

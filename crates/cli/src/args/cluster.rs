@@ -9,40 +9,40 @@ use std::path::PathBuf;
 pub(crate) enum ClusterCommand {
     #[command(flatten)]
     Keys(KeysCommand),
-    /// Write what the cluster knows of its nodes, disks and volumes to a file. It holds no data.
+    /// Export the catalogue of nodes, disks and volumes to a file. It contains no volume data.
     ///
-    /// Each node keeps such files by itself, in DIR/catalogue: the latest, and the last of each day. What is
-    /// kept elsewhere helps when all nodes are lost.
+    /// Each node also keeps exports in DIR/catalogue: the latest one, and the last one of each day.
+    /// Keep a copy outside the cluster in case all nodes are lost.
     Export {
-        /// Where to [default: standard output]
+        /// Output file [default: standard output]
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Go on from one stopped node when most voters of the metadata group are gone for good.
+    /// Rebuild the metadata group from one stopped node after its quorum is permanently lost.
     ///
-    /// Says what the node knows of the cluster, who is there, and what is uncertain, and changes nothing.
-    /// With --majority-is-lost the node becomes the only voter of a new metadata group, once it is
-    /// started; other nodes that are left join it by themselves, and those that turn up later, too.
-    /// Volumes, replicas and their data stay as they are.
+    /// By default, this only reports the node's catalogue, which voters are reachable, and what is
+    /// uncertain. With --majority-is-lost, the node becomes the only voter of a new metadata group
+    /// at its next start. Surviving nodes rejoin automatically, including those that return later.
+    /// Volumes, replicas and their data are not changed.
     ///
-    /// Where neither the metadata nor an export is left, it begins with what the replicas on the node's own
-    /// disks remember of their volumes.
+    /// If neither the metadata nor an export survives, the catalogue is rebuilt from the labels of
+    /// the replicas on this node's disks.
     Recover {
         #[command(flatten)]
         dir: DirArg,
-        /// An export to begin with, in place of the newest that the node has.
+        /// Recover from this export instead of the node's newest catalogue.
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
-        /// A disk of the node that its data directory does not list, because that is lost as well; repeat it
-        /// for each. A node that is started from there later needs them, too.
+        /// A disk of this node, if the data directory that listed it is also lost. Repeat the flag
+        /// for each disk, and pass the same disks when you start the node.
         #[arg(long, value_name = "PATH")]
         disk: Vec<PathBuf>,
-        /// Where the logs of the node's disks are, if that is on another disk.
+        /// Directory of the write-ahead logs, if they are on a separate disk.
         #[arg(long, value_name = "DIR", env = "HOLDFAST_WAL_DISK")]
         wal_disk: Option<PathBuf>,
-        /// Do it: the voters that do not answer never come back.
+        /// Perform the recovery, confirming that the unreachable voters will never return.
         #[arg(long)]
         majority_is_lost: bool,
     },
@@ -51,30 +51,32 @@ pub(crate) enum ClusterCommand {
 /// `holdfast cluster secure|rotate-keys|rewrap|authority`
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
-    /// Let nobody in without a key or a token from now on, and print an admin's token. There is no way back.
+    /// Require a key or token from now on, and print an admin token. This cannot be undone.
     ///
-    /// Nodes change to TLS while volumes are in use; all have to run. Unix sockets and NBD on loopback stay as they are.
+    /// All nodes must be running. They switch to TLS while volumes stay in use. Unix sockets and
+    /// NBD on loopback are not affected.
     Secure {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Give all nodes and the cluster's authority new keys, while volumes are in use. All nodes have to run.
+    /// Rotate the keys of all nodes and the certificate authority online. All nodes must be
+    /// running.
     RotateKeys {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Wrap the keys of all encrypted volumes by the first --wrapping-key of the node that is asked.
+    /// Rewrap the keys of all encrypted volumes with the contacted node's first --wrapping-key.
     Rewrap {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Print the certificate that other programs check nodes by, as with `curl --cacert`.
+    /// Print the cluster's CA certificate, for example for `curl --cacert`.
     Authority {
         #[command(flatten)]
         api: ApiArgs,

@@ -15,14 +15,15 @@ pub(crate) struct CsiArgs {
         env = "CSI_ENDPOINT"
     )]
     pub(crate) endpoint: Socket,
-    /// What to serve: volumes of the whole cluster, those of this machine, or both.
+    /// Which CSI services to run.
     #[arg(long, value_enum, default_value_t = CsiPart::All)]
     pub(crate) part: CsiPart,
-    /// Take a volume from a node that no other has heard of for so long, if it is wanted elsewhere. It is shut out
-    /// then, dead or not. A node that restarts needs a few seconds.
+    /// Take over a volume that is needed elsewhere once its node has been unreachable for this
+    /// long. That node is fenced even if it is still running. Allow a few seconds for node
+    /// restarts.
     #[arg(long, value_name = "TIME", default_value = "10s")]
     pub(crate) gone_after: Span,
-    /// Make devices only through `holdfast device keep`, so that they outlive this container.
+    /// Create devices only through `holdfast device keep`, so that they outlive this container.
     #[arg(long)]
     pub(crate) keeper: bool,
     #[command(flatten)]
@@ -32,11 +33,11 @@ pub(crate) struct CsiArgs {
 /// What a driver serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum CsiPart {
-    /// both.
+    /// both services.
     All,
-    /// volumes are made, attached, grown and deleted; needs no privileges.
+    /// creates, attaches, grows and deletes volumes; needs no privileges.
     Controller,
-    /// volumes are shown to containers of this machine; needs root.
+    /// publishes volumes to containers on this machine; needs root.
     Node,
 }
 
@@ -51,7 +52,7 @@ impl FromStr for Socket {
         let path = text.strip_prefix("unix:").unwrap_or(text);
         let path = path.strip_prefix("//").unwrap_or(path);
         if path.is_empty() || path.contains("://") {
-            return Err(format!("{text:?} is no socket; write unix:///csi/csi.sock"));
+            return Err(format!("{text:?} is not a unix socket; write unix:///csi/csi.sock"));
         }
         Ok(Self(path.into()))
     }

@@ -9,19 +9,20 @@ use std::{path::PathBuf, str::FromStr};
 /// What to do with a device.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeviceCommand {
-    /// Have a volume as /dev/holdfast/NAME, and mount it if --mount says where. Needs root.
+    /// Expose a volume as /dev/holdfast/NAME, and optionally mount it. Needs root.
     ///
-    /// The volume is attached to the node that is asked, which is the one on this machine unless --api names
-    /// another one. While the node is down or upgraded, or the volume's engine moves, I/O waits and goes on.
-    /// When the volume is attached elsewhere, I/O fails at once, and nothing of it gets through.
+    /// The volume is attached to the node on this machine, unless --api names another. I/O waits
+    /// and then resumes while the node is down or being upgraded, or while the engine moves. If the
+    /// volume is attached elsewhere, the device is fenced and its I/O fails immediately.
     ///
-    /// Done again, it changes nothing. A device whose process was killed is taken up.
+    /// The command is idempotent. It also recovers a device whose process was killed.
     Attach(Box<DeviceAttachArgs>),
-    /// Unmount a volume's device and take it away. Its volume is detached, and free for others.
+    /// Unmount and remove a volume's device, and detach the volume.
     Detach {
         /// The volume.
         name: VolumeName,
-        /// Also while it is in use, or its volume cannot be reached. What was not written yet is lost.
+        /// Detach even if the device is in use or the volume is unreachable. Unwritten data is
+        /// lost.
         #[arg(long)]
         force: bool,
         /// Leave the volume attached to its node.
@@ -30,12 +31,13 @@ pub(crate) enum DeviceCommand {
         #[command(flatten)]
         token: super::TokenArg,
     },
-    /// Show the devices of this machine, and what they wait for.
+    /// List the devices on this machine and their state.
     List {
         #[command(flatten)]
         output: OutputArg,
     },
-    /// Start the processes of all devices that others attach from now on; for containers, whose processes end with them.
+    /// Run a supervisor that starts the processes of newly attached devices, so that they outlive
+    /// the container that attached them.
     Keep,
     /// The process that owns a device; `attach` starts it.
     #[command(hide = true)]
@@ -50,11 +52,12 @@ pub(crate) enum DeviceCommand {
 pub(crate) struct DeviceAttachArgs {
     /// The volume.
     pub(crate) name: VolumeName,
-    /// Mount it there. An empty volume gets a file system; one that holds anything else than a file system
-    /// is refused.
+    /// Mount the device on this directory. An empty volume is formatted first, and a volume that
+    /// holds anything other than a file system is refused.
     #[arg(long, value_name = "DIR")]
     pub(crate) mount: Option<PathBuf>,
-    /// What `holdfast client create` wrote: for a node of a secure cluster on another machine.
+    /// The directory written by `holdfast client create`. Needed for a node of a secure cluster on
+    /// another machine.
     #[arg(long, value_name = "DIR", env = "HOLDFAST_CERTIFICATES")]
     pub(crate) certificates: Option<PathBuf>,
     /// The file system for an empty volume.
@@ -63,22 +66,22 @@ pub(crate) struct DeviceAttachArgs {
     /// Options for mount(8), such as noatime [default: none]
     #[arg(long, value_name = "OPTIONS", requires = "mount")]
     pub(crate) mount_options: Option<String>,
-    /// Take the volume from the node that it is attached to: whoever uses it there can neither write nor read it
-    /// any more.
+    /// Take over the volume from the node that it is attached to. Its clients there can no longer
+    /// read or write.
     #[arg(long)]
     pub(crate) take_over: bool,
     /// Make a read-only device. If another node holds the volume, its clients continue.
     #[arg(long, conflicts_with = "take_over")]
     pub(crate) read_only: bool,
-    /// How long I/O waits while no node serves the volume, such as 90s or never: it fails then. A file system
-    /// may have to be checked after that.
+    /// Fail I/O after no node has served the volume for this long, such as 90s or never. The file
+    /// system may need a check afterwards.
     #[arg(long, value_name = "TIME", default_value = "never")]
     pub(crate) fail_after: Patience,
-    /// What the device is made of.
+    /// The kernel interface that provides the device.
     #[arg(long, value_enum, default_value_t = KindArg::Auto)]
     pub(crate) kind: KindArg,
-    /// Stay, as a service does: wait until the volume can be had, tell systemd when the device is there, take it up
-    /// when its process is killed, end when it has failed, and detach it on SIGTERM.
+    /// Run as a service: wait until the volume is available, notify systemd when the device is
+    /// ready, recover it if its process is killed, exit if it fails, and detach it on SIGTERM.
     #[arg(long)]
     pub(crate) supervise: bool,
     #[command(flatten)]

@@ -5,21 +5,21 @@ use holdfast_api::types::Expect;
 
 /// Conditions, for scripts that may run twice or late. What is done already succeeds again.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Only if")]
+#[command(next_help_heading = "Preconditions")]
 pub(crate) struct ExpectArgs {
-    /// The volume has this id, and is no later one of the same name
+    /// Require this volume id, which rules out a newer volume of the same name
     #[arg(long, value_name = "ID")]
     if_id: Option<String>,
-    /// It is attached to no node
+    /// Require that the volume is detached
     #[arg(long)]
     if_free: bool,
-    /// It was attached to this node; its engine may have moved since
+    /// Require that the volume was attached to this node, even if its engine has moved since
     #[arg(long, value_name = "NODE")]
     if_node: Option<String>,
-    /// This is its attachment, as `volume show` says
+    /// Require this attachment number, as shown by `volume show`
     #[arg(long, value_name = "N")]
     if_attachment: Option<u64>,
-    /// This is its epoch, as `volume show` says: no engine has begun since
+    /// Require this epoch, as shown by `volume show --wide`; every engine start raises it
     #[arg(long, value_name = "N")]
     if_epoch: Option<u64>,
 }

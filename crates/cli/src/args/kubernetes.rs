@@ -10,13 +10,13 @@ use std::{net::IpAddr, path::PathBuf};
 /// See [`Command::Kubernetes`](super::Command::Kubernetes).
 #[derive(Debug, Subcommand)]
 pub(crate) enum KubernetesCommand {
-    /// Have pods leave nodes that are lost, once their volumes are shut out. Runs until SIGTERM or Ctrl-C.
+    /// Evict pods from lost nodes once their volumes are fenced. Runs until SIGTERM or Ctrl-C.
     Control(Box<ControlArgs>),
     /// Print the configuration file of the node in this pod.
     Prepare(Box<PrepareArgs>),
-    /// Succeed if something is so; else say why not.
+    /// Exit with 0 if a condition holds, and otherwise print why it does not.
     Check {
-        /// What.
+        /// The condition to check.
         #[arg(value_enum)]
         what: CheckArg,
         #[command(flatten)]
@@ -27,13 +27,14 @@ pub(crate) enum KubernetesCommand {
 /// See [`KubernetesCommand::Control`].
 #[derive(Debug, Args)]
 pub(crate) struct ControlArgs {
-    /// A node is lost when no other has heard of it for so long, and its kubelet is late, too.
+    /// Treat a node as lost once no other node has heard from it for this long and its kubelet's
+    /// heartbeat is also overdue.
     #[arg(long, value_name = "TIME", default_value = "10s")]
     pub(crate) gone_after: Span,
-    /// What is done with lost nodes.
+    /// How to handle lost nodes.
     #[arg(long, value_enum, default_value_t = LostNodes::OutOfService)]
     pub(crate) lost_nodes: LostNodes,
-    /// A Deployment in this namespace that is to have as many pods as --nodes.
+    /// A Deployment in this namespace to scale to the pod count of --nodes.
     #[arg(long, value_name = "NAME", requires = "nodes")]
     pub(crate) guards: Option<String>,
     /// The DaemonSet of the nodes.
@@ -46,41 +47,42 @@ pub(crate) struct ControlArgs {
 /// What is done with lost nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LostNodes {
-    /// they are marked out of service; those with volumes of other drivers only lose pods.
+    /// mark them out of service; on nodes with volumes of other drivers, only delete pods.
     OutOfService,
-    /// they are marked out of service, also where other drivers' volumes may still be written.
+    /// mark them out of service, even if volumes of other drivers may still be written.
     OutOfServiceAlways,
-    /// their pods that have volumes of Holdfast are deleted, with those volumes' attachments.
+    /// delete their pods that use Holdfast volumes, and those volumes' attachments.
     Pods,
-    /// nothing.
+    /// do nothing.
     Leave,
 }
 
 /// See [`KubernetesCommand::Prepare`].
 #[derive(Debug, Args)]
 pub(crate) struct PrepareArgs {
-    /// What Kubernetes calls this machine.
+    /// The Kubernetes name of this node.
     #[arg(long, value_parser = label)]
     pub(crate) name: String,
     /// This pod's address.
     #[arg(long)]
     pub(crate) ip: IpAddr,
-    /// Where every node listens for others.
+    /// The port on which every node listens for other nodes.
     #[arg(long, value_name = "PORT", default_value_t = 10819)]
     pub(crate) peer_port: u16,
-    /// Where every node has its management API.
+    /// The port of every node's management API.
     #[arg(long, value_name = "PORT", default_value_t = 10829)]
     pub(crate) api_port: u16,
-    /// Labels of all nodes' pods in this namespace.
+    /// Label selector for the node pods in this namespace.
     #[arg(long, value_name = "KEY=VALUE,…")]
     pub(crate) selector: String,
-    /// The ConfigMap in which the first node says that it forms the cluster.
+    /// The ConfigMap that records which node forms the cluster.
     #[arg(long, value_name = "NAME")]
     pub(crate) config_map: String,
-    /// A file beside the node's data, by which that node knows itself.
+    /// A file next to the node's data that identifies the node that forms the cluster.
     #[arg(long, value_name = "FILE")]
     pub(crate) lot: PathBuf,
-    /// Raw devices for replicas, such as '/dev/disk/by-id/nvme-*'; again for more [default: a directory]
+    /// Raw devices for replicas, such as '/dev/disk/by-id/nvme-*'; can be repeated [default: a
+    /// directory]
     #[arg(long, value_name = "PATTERN")]
     pub(crate) devices: Vec<String>,
 }
@@ -88,10 +90,10 @@ pub(crate) struct PrepareArgs {
 /// See [`KubernetesCommand::Check`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum CheckArg {
-    /// the replicas of the node that is asked hold everything.
+    /// all replicas on the contacted node are in sync.
     Level,
-    /// all volumes have all their replicas, and all voters work.
+    /// all volumes have all their replicas, and all metadata voters are working.
     Healthy,
-    /// there is no volume.
+    /// the cluster has no volumes.
     Empty,
 }

@@ -23,12 +23,12 @@ pub(crate) struct NodeArgs {
 /// All that a node is told.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct NodeSettings {
-    /// A TOML file with settings: `wal_segments = 8` is --wal-segments 8. Flags and the
-    /// environment come first.
+    /// A TOML configuration file, in which `wal_segments = 8` means --wal-segments 8. Flags and
+    /// environment variables override it.
     #[arg(long, value_name = "FILE", env = "HOLDFAST_CONFIG")]
     pub(crate) config: Option<PathBuf>,
 
-    /// Where the node keeps its identity, the metadata group's state and its sockets.
+    /// Directory for the node's identity, its metadata and its sockets.
     #[arg(long, value_name = "DIR", default_value = "./holdfast-data", env = "HOLDFAST_DATA_DIR")]
     pub(crate) data_dir: PathBuf,
 
@@ -36,14 +36,14 @@ pub(crate) struct NodeSettings {
     #[arg(long, value_name = "NAME", value_parser = label, env = "HOLDFAST_NAME")]
     pub(crate) name: Option<String>,
 
-    /// What fails together with this node: a rack, a room. Replicas go to different zones
-    /// as far as there are some [default: none]
+    /// The node's failure domain, such as a rack or room. Replicas are spread across zones where
+    /// possible [default: none]
     #[arg(long, value_name = "ZONE", value_parser = label, env = "HOLDFAST_ZONE")]
     pub(crate) zone: Option<String>,
 
-    /// Nodes that vote in the metadata group: 1, 3 or 5; it works while a majority of them
-    /// does. Further nodes follow and take the place of a voter that is removed, or is away for
-    /// --replace-after [default: 3, and 5 from five nodes on]
+    /// Number of voters in the metadata group: 1, 3 or 5. The group needs a majority of them. Other
+    /// nodes are learners, and replace a voter that is removed or is offline for --replace-after
+    /// [default: 3, or 5 with five or more nodes]
     #[arg(long, value_name = "N", value_parser = voters(), env = "HOLDFAST_VOTERS")]
     pub(crate) voters: Option<u8>,
 
@@ -80,34 +80,34 @@ pub(crate) struct NodeSettings {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct NetworkArgs {
-    /// Where other nodes connect. Unless the cluster is secure, only nodes
-    /// should be able to reach it.
+    /// Listen for other nodes on this address. Unless the cluster is secure, only nodes should be
+    /// able to reach it.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10819", value_parser = socket_address, env = "HOLDFAST_LISTEN")]
     pub(crate) listen: SocketAddr,
 
-    /// What other nodes are told to connect to [default: what --listen says]. Needed when
-    /// that is 0.0.0.0 or its like, or when there is a translation between.
+    /// Address advertised to other nodes [default: same as --listen]. Required behind NAT, or if
+    /// --listen is a wildcard address such as 0.0.0.0.
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_ADVERTISE")]
     pub(crate) advertise: Option<String>,
 
-    /// Where nodes of the cluster are found at the first start, and whenever they have new
-    /// addresses: the same list on each, with its own address or without. A majority of them
-    /// forms the cluster; later nodes name any that are there. Without seeds the node is a
-    /// cluster by itself.
+    /// Nodes to contact at the first start and after addresses change. Use the same list on every
+    /// node; it may include the node itself. A majority of the seeds forms the cluster, and nodes
+    /// that join later can name any running member. Without seeds, the node forms a single-node
+    /// cluster.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = host_and_port, env = "HOLDFAST_SEED")]
     pub(crate) seed: Vec<String>,
 
-    /// How a new node forms a cluster when none of its seeds is in one. Where lists of seeds differ from node to node,
-    /// one node does it alone, and all others never.
+    /// How a new node forms a cluster if none of its seeds belongs to one. If seed lists differ
+    /// between nodes, use `alone` on one node and `never` on all others.
     #[arg(long, value_enum, default_value_t = Form::Together, env = "HOLDFAST_FORM")]
     pub(crate) form: Form,
 
-    /// Serve NBD on this TCP address; port 0 takes any free port, `none` turns TCP off.
-    /// Unless the cluster is secure, whoever can connect can read and write.
+    /// Serve NBD on this TCP address; port 0 picks a free port, and `none` disables TCP. Unless the
+    /// cluster is secure, anyone who can connect can read and write.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10809", env = "HOLDFAST_NBD")]
     pub(crate) nbd: Listen,
 
-    /// What NBD clients are told to connect to [default: what --nbd says]
+    /// Address advertised to NBD clients [default: same as --nbd]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_NBD_ADVERTISE")]
     pub(crate) nbd_advertise: Option<String>,
 
@@ -115,21 +115,22 @@ pub(crate) struct NetworkArgs {
     #[arg(long, value_name = "PATH", env = "HOLDFAST_NBD_SOCKET")]
     pub(crate) nbd_socket: Option<PathBuf>,
 
-    /// Serve volumes as iSCSI targets on this TCP address, such as 0.0.0.0:3260; port 0 takes any free port,
-    /// `none` turns it off. Without --iscsi-secrets whoever can connect can read and write.
+    /// Serve volumes as iSCSI targets on this TCP address, such as 0.0.0.0:3260; port 0 picks a
+    /// free port, and `none` disables iSCSI. Without --iscsi-secrets, anyone who can connect can
+    /// read and write.
     #[arg(long, value_name = "IP:PORT", default_value = "none", env = "HOLDFAST_ISCSI")]
     pub(crate) iscsi: Listen,
 
-    /// What iSCSI initiators are told to connect to [default: what --iscsi says]
+    /// Address advertised to iSCSI initiators [default: same as --iscsi]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_ISCSI_ADVERTISE")]
     pub(crate) iscsi_advertise: Option<String>,
 
-    /// Serve the management API (HTTP) on this TCP address; `none` turns TCP off, and the
-    /// unix socket in the data directory stays. Unless the cluster is secure, whoever can connect can do everything.
+    /// Serve the management API (HTTP) on this TCP address; `none` leaves only the unix socket in
+    /// the data directory. Unless the cluster is secure, anyone who can connect has full control.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10829", env = "HOLDFAST_API")]
     pub(crate) api: Listen,
 
-    /// What clients are told to ask [default: what --api says]
+    /// Address advertised to API clients [default: same as --api]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_API_ADVERTISE")]
     pub(crate) api_advertise: Option<String>,
 }
@@ -137,11 +138,11 @@ pub(crate) struct NetworkArgs {
 /// See [`Forms`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
-    /// with a majority of its seeds.
+    /// form it with a majority of the seeds.
     Together,
-    /// by itself.
+    /// form it without the seeds.
     Alone,
-    /// it waits until one of them is.
+    /// wait until a seed belongs to a cluster.
     Never,
 }
 
@@ -159,14 +160,14 @@ impl From<Form> for Forms {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = DISKS)]
 pub(crate) struct DiskArgs {
-    /// A directory or raw block device for replicas; several are separated by commas
-    /// [default: DIR/disk]. A device is overwritten when it is empty, and refused when it is not.
+    /// Directories or raw block devices for replicas, separated by commas [default: DIR/disk]. An
+    /// empty device is formatted, and a device with other data is refused.
     #[arg(long, value_name = "PATH,…", value_delimiter = ',', env = "HOLDFAST_DISK")]
     pub(crate) disk: Vec<PathBuf>,
 
-    /// Overwrite a device although it is not empty. The fingerprint is in the message that
-    /// refuses it, and stands for what it holds: left in place, it fits no other device, nor
-    /// this one again.
+    /// Format a device even though it is not empty. The error that refuses the device shows its
+    /// fingerprint. The fingerprint identifies the current contents, so leaving it set cannot
+    /// format another device, or this one twice.
     #[arg(long, value_name = "FINGERPRINT,…", value_delimiter = ',', env = "HOLDFAST_OVERWRITE")]
     pub(crate) overwrite: Vec<Fingerprint>,
 }
@@ -183,16 +184,16 @@ fn voters() -> ValueParser {
 /// `holdfast node list|join|cordon|uncordon|drain|tag|untag|remove`
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Show the nodes of the cluster.
+    /// List the nodes of the cluster.
     List {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Make the node that is asked join a cluster.
+    /// Make the contacted node join a cluster.
     Join {
-        /// A node of the cluster, where other nodes connect to it (its --listen or --advertise).
+        /// The --listen or --advertise address of any node in that cluster.
         #[arg(value_name = "HOST:PORT", value_parser = host_and_port)]
         seed: String,
         #[command(flatten)]
@@ -200,70 +201,71 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Give a node no new replicas. It keeps those that it has.
+    /// Stop placing new replicas on a node. Its existing replicas stay.
     Cordon {
-        /// Its name or id.
+        /// The node's name or id.
         #[arg(value_name = "NODE")]
         node: String,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Use a node for everything again, also one that was being drained.
+    /// Return a cordoned or draining node to normal use.
     Uncordon {
-        /// Its name or id.
+        /// The node's name or id.
         #[arg(value_name = "NODE")]
         node: String,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Move a node's replicas and engines to other nodes while their volumes are in use, and say when it may go.
+    /// Move a node's replicas and engines to other nodes online, and wait until it can be removed.
     ///
-    /// The command fails if a replica or engine cannot move. The node keeps draining after a failure or an
-    /// interruption, until `holdfast node uncordon`. Clients that are connected
-    /// to the node stay so until they leave.
+    /// The command fails if a replica or engine cannot move. The node keeps draining after a
+    /// failure or an interruption, until `holdfast node uncordon`. Clients that are connected to
+    /// the node are not disconnected.
     Drain {
-        /// Its name or id.
+        /// The node's name or id.
         #[arg(value_name = "NODE")]
         node: String,
-        /// Do not wait for the end.
+        /// Start the drain and return immediately.
         #[arg(long)]
         no_wait: bool,
-        /// Only say what would move, and what could not.
+        /// Show what would move and what cannot, without changing anything.
         #[arg(long, visible_alias = "dry-run", conflicts_with = "no_wait")]
         preview: bool,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Tag a node, and so all its disks: volumes can ask for disks with certain tags.
+    /// Tag a node and all its disks. Volumes can require tags for their replicas.
     Tag {
-        /// Its name or id.
+        /// The node's name or id.
         #[arg(value_name = "NODE")]
         node: String,
-        /// Words such as ssd or room-2.
+        /// Tags, such as ssd or room-2.
         #[arg(value_name = "TAG", required = true)]
         tags: Vec<Tag>,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Take tags from a node. Replicas of volumes that ask for them move away.
+    /// Remove tags from a node. Replicas of volumes that require them move away.
     Untag {
-        /// Its name or id.
+        /// The node's name or id.
         #[arg(value_name = "NODE")]
         node: String,
-        /// Those that it is to have no longer.
+        /// The tags to remove.
         #[arg(value_name = "TAG", required = true)]
         tags: Vec<Tag>,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Take a node out of the cluster. It may hold no replica that counts and nothing that is attached.
+    /// Remove a node from the cluster. It must have no voting replicas and no attached volumes.
     ///
-    /// In a secure cluster its key is shut out, and all tokens for joining are revoked: it may have one.
+    /// In a secure cluster, this revokes the node's key and all join tokens, because the node may
+    /// hold one.
     Remove {
-        /// Its name or id.
+        /// The node's name or id.
         #[arg(value_name = "NODE")]
         node: String,
-        /// It is gone for good: drop its replicas that do not count, too.
+        /// The node is permanently lost: also drop its non-voting replicas.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

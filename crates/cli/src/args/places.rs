@@ -8,33 +8,34 @@ use holdfast_node::PlaceConfig;
 use std::{collections::BTreeMap, path::PathBuf, str::FromStr};
 
 /// Heading of what concerns the places of replicas.
-const PLACES: &str = "Where replicas go";
+const PLACES: &str = "Placement";
 
 /// What a node and its disks are tagged with, and how full they may get.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = PLACES)]
 pub(crate) struct PlaceArgs {
-    /// Words for this node and all its disks, such as ssd,room-2: volumes can ask for disks that have
-    /// them. `holdfast node tag` gives it more while it runs [default: none]
+    /// Tags for this node and all its disks, such as ssd,room-2. Volumes can require tags for their
+    /// replicas. `holdfast node tag` adds more at run time [default: none]
     #[arg(long, value_name = "TAG,…", value_delimiter = ',', env = "HOLDFAST_TAG")]
     pub(crate) tag: Vec<Tag>,
 
-    /// The same for one disk, such as /mnt/a=ssd; a disk can have several [default: none]
+    /// Tags for one disk, such as /mnt/a=ssd. A disk can have several [default: none]
     #[arg(long, value_name = "PATH=TAG,…", value_delimiter = ',', env = "HOLDFAST_DISK_TAG")]
     pub(crate) disk_tag: Vec<DiskTag>,
 
-    /// A disk on which so much is taken of what data can take gets no new replicas; 100: it always does.
-    /// The same on all nodes of a cluster; `holdfast disk limits` sets another for one disk.
+    /// Usage at which a disk gets no new replicas; 100 disables the limit. Use the same value on
+    /// all nodes. `holdfast disk limits` overrides it for one disk.
     #[arg(long, value_name = "PERCENT", default_value_t = FillLimits::default().nearly_full, value_parser = percent(), env = "HOLDFAST_NEARLY_FULL")]
     pub(crate) nearly_full: u8,
 
-    /// A disk on which so much is taken has replicas move to others while they are in use; 100: never.
-    /// The same on all nodes of a cluster.
+    /// Usage at which replicas move off a disk online; 100 disables the limit. Use the same value
+    /// on all nodes.
     #[arg(long, value_name = "PERCENT", default_value_t = FillLimits::default().full, value_parser = percent(), env = "HOLDFAST_FULL")]
     pub(crate) full: u8,
 
-    /// Whether replicas move by themselves when some disks are much fuller than others, as after a node
-    /// joined. `holdfast volume rebalance` has them move at any time. The same on all nodes of a cluster.
+    /// When to rebalance replicas if some disks are much fuller than others, for example after a
+    /// node joins. `holdfast volume rebalance` works in either mode. Use the same value on all
+    /// nodes.
     #[arg(long, value_enum, default_value_t = When::Auto, env = "HOLDFAST_REBALANCE")]
     pub(crate) rebalance: When,
 }
@@ -58,9 +59,9 @@ impl PlaceArgs {
 /// When disks are evened out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum When {
-    /// by itself
+    /// automatically
     Auto,
-    /// only when somebody asks for it
+    /// only on request
     Asked,
 }
 
@@ -80,7 +81,7 @@ impl FromStr for DiskTag {
                 let tag = tag.parse().map_err(|bad: holdfast_meta::BadTag| bad.to_string())?;
                 Ok(Self { path: path.into(), tag })
             }
-            _ => Err(format!("{text:?} names no disk and tag; write PATH=TAG, such as /mnt/a=ssd")),
+            _ => Err(format!("{text:?} is not a disk tag; write PATH=TAG, such as /mnt/a=ssd")),
         }
     }
 }
@@ -88,9 +89,9 @@ impl FromStr for DiskTag {
 /// How much zones count for a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ZonesArg {
-    /// replicas go to different zones as far as there are some
+    /// spread replicas across zones where possible
     Soft,
-    /// no two replicas are in one zone
+    /// never place two replicas in one zone
     Hard,
 }
 
@@ -125,13 +126,14 @@ impl FromStr for Wanted {
 pub(crate) struct PlaceVolumeArgs {
     /// The volume.
     pub(crate) name: VolumeName,
-    /// Tags that the disk of each replica, or its node, must have from now on; or none.
+    /// Tags that each replica's disk or node must have, or `none`.
     #[arg(long, value_name = "TAG,…|none")]
     pub(crate) tags: Option<Wanted>,
-    /// How much zones count.
+    /// Whether replicas must be in different zones.
     #[arg(long, value_enum)]
     pub(crate) zones: Option<ZonesArg>,
-    /// Whether a replica moves to the node that the volume is attached to, so that reads stay on that machine.
+    /// Whether to keep a replica on the node that the volume is attached to, so that reads are
+    /// local.
     #[arg(long, value_name = "true|false")]
     pub(crate) local: Option<bool>,
     #[command(flatten)]
@@ -143,9 +145,9 @@ pub(crate) struct PlaceVolumeArgs {
 /// `holdfast volume rebalance`
 #[derive(Debug, Args)]
 pub(crate) struct RebalanceArgs {
-    /// Only with the replicas of this volume [default: all]
+    /// Move only the replicas of this volume [default: all]
     pub(crate) name: Option<VolumeName>,
-    /// Only say what would move, and why.
+    /// Show what would move and why, without changing anything.
     #[arg(long, visible_alias = "dry-run")]
     pub(crate) preview: bool,
     #[command(flatten)]
@@ -161,13 +163,13 @@ pub(crate) struct DiskLimitsArgs {
     /// The disk's id.
     #[arg(value_name = "DISK")]
     pub(crate) disk: String,
-    /// From here on it gets no new replicas; 100: never [default: as it was]
+    /// Usage at which the disk gets no new replicas; 100 disables the limit [default: unchanged]
     #[arg(long, value_name = "PERCENT", value_parser = percent())]
     pub(crate) nearly_full: Option<u8>,
-    /// From here on replicas move away; 100: never [default: as it was]
+    /// Usage at which replicas move away; 100 disables the limit [default: unchanged]
     #[arg(long, value_name = "PERCENT", value_parser = percent())]
     pub(crate) full: Option<u8>,
-    /// As the settings of the nodes say.
+    /// Reset both limits to the nodes' settings.
     #[arg(long, conflicts_with_all = ["nearly_full", "full"])]
     pub(crate) default: bool,
     #[command(flatten)]

@@ -10,17 +10,18 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Security")]
 pub(crate) struct SecurityArgs {
-    /// Form a cluster that is secure from its first moment: by this node alone, and others join with a token. For one
-    /// that runs there is `holdfast cluster secure`; either stays so without this setting.
+    /// Form a new, secure cluster on this node alone; other nodes join with a token. For a running
+    /// cluster, use `holdfast cluster secure`. A secure cluster stays secure without this setting.
     #[arg(long, env = "HOLDFAST_SECURE")]
     pub(crate) secure: bool,
 
-    /// A file with the token by which this node joins a secure cluster (`holdfast token create`); it may be gone
-    /// once the node has joined [default: the token in HOLDFAST_JOIN_TOKEN, if any]
+    /// A file with the token for joining a secure cluster (`holdfast token create`). It can be
+    /// deleted once the node has joined [default: the token in HOLDFAST_JOIN_TOKEN, if any]
     #[arg(long, value_name = "FILE", env = "HOLDFAST_JOIN_TOKEN_FILE")]
     pub(crate) join_token_file: Option<PathBuf>,
 
-    /// In a secure cluster, serve NBD without TLS beyond loopback, too: whoever can connect can read and write.
+    /// In a secure cluster, also serve NBD without TLS on non-loopback addresses. Anyone who can
+    /// connect can read and write.
     #[arg(long, env = "HOLDFAST_NBD_PLAIN")]
     pub(crate) nbd_plain: bool,
 }
@@ -28,15 +29,15 @@ pub(crate) struct SecurityArgs {
 /// See [`Role`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RoleArg {
-    /// nodes join the cluster with it.
+    /// lets nodes join the cluster.
     Join,
-    /// everything.
+    /// full access.
     Admin,
-    /// volumes and where they are; no keys, tokens, or removal of nodes and disks.
+    /// manages volumes and placement, but not keys, tokens, or the removal of nodes and disks.
     Operator,
-    /// looking.
+    /// read-only access.
     Viewer,
-    /// seeing, attaching and detaching one volume.
+    /// shows, attaches and detaches one volume.
     User,
 }
 
@@ -55,17 +56,17 @@ impl From<RoleArg> for Role {
 /// `holdfast token …`
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token, and print it. The cluster keeps only its hash.
+    /// Create a token and print it. The cluster stores only its hash.
     Create {
-        /// Who has it, for the audit [default: made up]
+        /// The token's name in the audit log [default: generated]
         name: Option<String>,
-        /// What it is good for.
+        /// What the token permits.
         #[arg(long, value_enum, default_value_t = RoleArg::Join)]
         role: RoleArg,
-        /// That of a user.
+        /// The volume that a token with the role `user` may access.
         #[arg(long, value_name = "NAME")]
         volume: Option<VolumeName>,
-        /// After so long, such as 30m or 90d, or `never` [default: 1h for join, else 365d]
+        /// Lifetime, such as 30m, 90d or `never` [default: 1h for join, otherwise 365d]
         #[arg(long, value_name = "TIME")]
         expires: Option<Span>,
         #[command(flatten)]
@@ -80,20 +81,21 @@ pub(crate) enum TokenCommand {
 /// `holdfast client …`
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientCommand {
-    /// Make key and certificate with which a client opens volumes over NBD.
+    /// Create a key and certificate with which a client opens volumes over NBD.
     Create {
-        /// Who it is, for the audit.
+        /// The client's name in the audit log.
         name: String,
-        /// What it may open.
+        /// The volumes that the client may open.
         #[arg(long, value_name = "NAME,…", value_delimiter = ',', required = true)]
         volume: Vec<VolumeName>,
-        /// It may not write.
+        /// Allow only reads.
         #[arg(long)]
         read_only: bool,
-        /// After so long, such as 90d, or `never` [default: 365d]
+        /// Lifetime, such as 90d or `never` [default: 365d]
         #[arg(long, value_name = "TIME")]
         expires: Option<Span>,
-        /// Gets ca-cert.pem, client-cert.pem and client-key.pem, as libnbd and QEMU look for them.
+        /// Directory for ca-cert.pem, client-cert.pem and client-key.pem, the names that libnbd and
+        /// QEMU expect.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
         #[command(flatten)]
@@ -108,16 +110,16 @@ pub(crate) enum ClientCommand {
 /// What tokens and clients have in common.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GrantCommand {
-    /// Show all, without their secrets.
+    /// List all, without their secrets.
     List {
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Make one good for nothing, also on connections that are open.
+    /// Revoke one, with effect on open connections too.
     Revoke {
-        /// Its name.
+        /// The name of the token or client.
         name: String,
         #[command(flatten)]
         api: ApiArgs,

@@ -8,16 +8,16 @@ use std::{net::SocketAddr, str::FromStr};
 /// How to print what a command found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// For people.
+    /// Human-readable text.
     Table,
-    /// For scripts.
+    /// JSON for scripts.
     Json,
 }
 
 /// What carries disk I/O out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Backend {
-    /// io_uring if the system allows it, else threads.
+    /// io_uring if the system allows it, otherwise threads.
     Auto,
     /// io_uring with registered buffers, or fail.
     Uring,
@@ -60,7 +60,7 @@ impl FromStr for Span {
         };
         match number.and_then(|number| number.checked_mul(unit_ms)) {
             Some(ms) if ms > 0 => Ok(Self(ms)),
-            _ => Err(format!("{text:?} is no time; write 90s, 10m, 2h, 1d or never")),
+            _ => Err(format!("{text:?} is not a duration; write 90s, 10m, 2h, 1d or never")),
         }
     }
 }
@@ -76,7 +76,9 @@ impl FromStr for Listen {
         match text {
             "none" => Ok(Self(None)),
             _ => socket_address(text).map(|address| Self(Some(address))).map_err(|_| {
-                format!("{text:?} is no address; write IP:PORT, such as 127.0.0.1:10809, or none")
+                format!(
+                    "{text:?} is not an address; write IP:PORT, such as 127.0.0.1:10809, or none"
+                )
             }),
         }
     }
@@ -85,14 +87,16 @@ impl FromStr for Listen {
 /// An address to listen on.
 pub(crate) fn socket_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
-        format!("{text:?} is no address; write IP:PORT, such as 127.0.0.1:10819 or [::]:10819")
+        format!("{text:?} is not an address; write IP:PORT, such as 127.0.0.1:10819 or [::]:10819")
     })
 }
 
 /// An address that others connect to: a name or an IP, and a port.
 pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
     let wrong = || {
-        Err(format!("{text:?} is no address to connect to; write HOST:PORT, such as n1.lan:10819"))
+        Err(format!(
+            "{text:?} is not an address to connect to; write HOST:PORT, such as n1.lan:10819"
+        ))
     };
     let Some((host, port)) = text.rsplit_once(':') else { return wrong() };
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -111,7 +115,7 @@ pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
 pub(crate) fn size(text: &str) -> Result<u64, String> {
     match text.parse::<ByteSize>() {
         Ok(size) if size.as_u64() > 0 => Ok(size.as_u64()),
-        _ => Err(format!("{text:?} is no size; write a number and a unit, such as 10GiB")),
+        _ => Err(format!("{text:?} is not a size; write a number and a unit, such as 10GiB")),
     }
 }
 
@@ -125,7 +129,7 @@ pub(crate) fn block_size(text: &str) -> Result<u32, String> {
     match text {
         "512" => Ok(512),
         "4096" => Ok(4096),
-        _ => Err("a logical block has 512 or 4096 bytes".to_owned()),
+        _ => Err("the logical block size must be 512 or 4096 bytes".to_owned()),
     }
 }
 
@@ -137,7 +141,9 @@ pub(crate) fn label(text: &str) -> Result<String, String> {
     if good {
         Ok(text.to_owned())
     } else {
-        Err(format!("{text:?} does not do; use 1 to {BYTES_MAX} of A-Z, a-z, 0-9, '-', '.', '_'"))
+        Err(format!(
+            "{text:?} is not a valid name; use 1 to {BYTES_MAX} characters of A-Z, a-z, 0-9, '-', '.', '_'"
+        ))
     }
 }
 

@@ -22,11 +22,11 @@ impl FromStr for VolumeSize {
         let bytes = size(text)?;
         let whole = bytes
             .checked_next_multiple_of(BLOCK_BYTES)
-            .ok_or_else(|| format!("{text:?} is more than any volume has"))?;
+            .ok_or_else(|| format!("{text:?} is too large for a volume"))?;
         let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
         if !has_unit && whole != bytes {
             return Err(format!(
-                "{text} without a unit is a number of bytes, and a volume has a multiple of {BLOCK_BYTES}; \
+                "{text} without a unit is a number of bytes, and a volume's size must be a multiple of {BLOCK_BYTES}; \
                  write the unit, such as {text}GiB, or {whole}"
             ));
         }

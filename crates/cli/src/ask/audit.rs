@@ -26,6 +26,6 @@ pub(crate) async fn run(
         }
         table.to_string()
     })?;
-    name_absent(&client, "what was asked of it is missing").await;
+    name_absent(&client, "its audit entries are missing").await;
     Ok(ExitCode::SUCCESS)
 }

@@ -12,7 +12,7 @@ use std::{path::Path, process::ExitCode};
 pub(crate) async fn export(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, Failure> {
     let export = api.client().await?.export_cluster().await?;
     if let Some(stale) = &export.stale {
-        remark(&format!("it may be old: {stale}"));
+        remark(&format!("the export may be out of date: {stale}"));
     }
     keep(file, &export.text)
 }

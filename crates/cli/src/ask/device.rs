@@ -136,7 +136,7 @@ fn number(volume: &VolumeStatus) -> u64 {
 async fn give_way(client: &Client, name: &str) -> Result<(), NotHad> {
     let why = match client.volume(name).await {
         Ok(volume) if volume.clients.len() <= 1 => return Ok(()),
-        Ok(_) => NotHad::Used(format!("another machine has just asked for volume {name}").into()),
+        Ok(_) => NotHad::Used(format!("another machine has just requested volume {name}").into()),
         Err(error) => error.into(),
     };
     detach(name, true)?;
@@ -193,7 +193,7 @@ async fn own(
         if !args.take_over && (!is_here || is_used) {
             let used = if is_used { ", and in use" } else { "" };
             let why = format!(
-                "volume {name} is attached to {home}{used}; --take-over takes it from there, and whoever uses it can use it no more"
+                "volume {name} is attached to {home}{used}; pass --take-over to attach it here, which cuts off its clients there"
             );
             return Err(if is_here { NotHad::Used(why.into()) } else { NotHad::Never(why.into()) });
         }
@@ -236,7 +236,7 @@ async fn free(device: &Listed, token: &TokenArg) -> Result<(), Failure> {
     freeing.await.map_err(|error| {
         let why = "the device is gone, but its volume is still attached";
         let node = order.reader.as_ref().map(|node| format!(" --node {node}")).unwrap_or_default();
-        format!("{why}: {error}; `holdfast volume detach {name}{node}` frees it").into()
+        format!("{why}: {error}; `holdfast volume detach {name}{node}` detaches it").into()
     })
 }
 
@@ -261,11 +261,11 @@ fn state(device: &Listed) -> String {
     match &device.record.link {
         _ if !device.helper_lives => {
             let name = &device.record.order.source.volume;
-            format!("dead: its process was killed; `holdfast device attach {name}` takes it up")
+            format!("dead: its process was killed; `holdfast device attach {name}` recovers it")
         }
         Link::Connected => "connected".to_owned(),
         Link::Waiting { since, why } => {
-            format!("waits for {}: {why}", duration(now().saturating_sub(*since)))
+            format!("waiting for {}: {why}", duration(now().saturating_sub(*since)))
         }
         Link::Over { why } => format!("failed: {why}"),
     }

@@ -25,9 +25,9 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
         DiskCommand::Add { path, capacity, overwrite, take_over, api, output } => {
             // The node has a working directory of its own.
             let path = absolute(path)
-                .map_err(|error| format!("{} is no path: {error}", path.display()))?;
+                .map_err(|error| format!("{} is not a valid path: {error}", path.display()))?;
             let Some(path) = path.to_str() else {
-                return Err(format!("{} is no text that can be sent", path.display()).into());
+                return Err(format!("{} is not valid UTF-8", path.display()).into());
             };
             let add = AddDisk {
                 path: path.to_owned(),
@@ -122,7 +122,7 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
 /// What follows from how full a disk is, and what would help.
 fn warning(disk: &DiskStatus) -> Option<String> {
     let limits = disk.limits?;
-    let help = "add disks or nodes, or delete or discard what is not needed";
+    let help = "add disks or nodes, or delete volumes or discard unused blocks";
     match disk.fullness {
         DiskFullness::Room => None,
         DiskFullness::NearlyFull => {
@@ -131,7 +131,7 @@ fn warning(disk: &DiskStatus) -> Option<String> {
         }
         DiskFullness::Full => {
             let at = limits.full;
-            Some(format!("full ({at} %): replicas move to disks that have room; {help}"))
+            Some(format!("full ({at} %): replicas move to disks with free space; {help}"))
         }
     }
 }

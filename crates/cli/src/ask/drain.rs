@@ -47,7 +47,7 @@ pub(super) async fn wait(client: &Client, target: Target<'_>) -> Result<(), Fail
             left.extend(clients_left(client, &volumes, node).await?);
         }
         if left.is_empty() {
-            remark(&format!("nothing is left on {name}: it may go (holdfast {remove})"));
+            remark(&format!("nothing is left on {name}: it can be removed (holdfast {remove})"));
             return Ok(());
         }
         if !is_draining(client, target).await? {
@@ -152,7 +152,9 @@ async fn clients_left(
         if now.clients.iter().any(|client| client.through.as_deref() == Some(node)) {
             let at = now.attached.map_or_else(String::new, |at| at.node);
             let name = &volume.name;
-            return Ok(Some(format!("clients of {name}; have them connect to {at}, or end them")));
+            return Ok(Some(format!(
+                "clients of {name}; reconnect them to {at}, or disconnect them"
+            )));
         }
     }
     Ok(None)

@@ -36,7 +36,7 @@ pub(crate) async fn token(command: TokenCommand) -> Result<ExitCode, Failure> {
                 "--token-file or HOLDFAST_TOKEN"
             };
             remark(&format!(
-                "token {name} is shown this once, and expires {expires}; give it by {how}"
+                "token {name} is shown only once, and expires {expires}; pass it with {how}"
             ));
         }
         TokenCommand::Other(command) => other(GrantKind::Token, command).await?,
@@ -81,7 +81,7 @@ async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
         GrantCommand::Revoke { name, api } => {
             let client = api.client().await?;
             unless_gone(client.revoke(kind, &name).await, &[Reason::Other])?;
-            name_absent(&client, "it learns of this when it reaches the others again").await;
+            name_absent(&client, "the revocation takes effect there when it reconnects").await;
             Ok(())
         }
     }

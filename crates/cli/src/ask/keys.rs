@@ -19,14 +19,14 @@ pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
             })?;
             remark(match secured.token {
                 Some(_) => {
-                    "the cluster is secure; this admin's token is shown once, and is given by --token-file or HOLDFAST_TOKEN"
+                    "the cluster is secure; this admin token is shown only once; pass it with --token-file or HOLDFAST_TOKEN"
                 }
                 None => {
-                    "the cluster is secure; `holdfast token create --role admin` on a node makes a token for its API"
+                    "the cluster is secure; `holdfast token create --role admin` on a node creates an API token"
                 }
             });
             remark(
-                "clients on other machines stay connected; to connect again they need a certificate for NBD (holdfast client create), a secret for iSCSI",
+                "clients on other machines stay connected; to reconnect, they need a certificate for NBD (holdfast client create) or a secret for iSCSI",
             );
             secured.security.warnings.iter().for_each(|warning| remark(warning));
         }
@@ -37,7 +37,7 @@ pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
             let rotated = client.rotate_keys().await?;
             show(&rotated, output.output, |it| {
                 format!(
-                    "nodes and authority have new keys, of generation {}\n",
+                    "the nodes and the certificate authority have new keys, of generation {}\n",
                     it.security.generation
                 )
             })?;
@@ -45,7 +45,7 @@ pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
                 held.iter().flatten().filter(|it| !it.expired).map(|it| it.name.as_str()).collect();
             if !older.is_empty() {
                 remark(&format!(
-                    "these tokens and clients trust an earlier authority, and work through five rotations; after a theft replace them now: {}",
+                    "these tokens and clients trust an earlier certificate authority and stay valid for five rotations; if a key was stolen, replace them now: {}",
                     older.join(", ")
                 ));
             }

@@ -88,7 +88,7 @@ pub(super) fn words(tags: &[Tag]) -> Vec<String> {
 /// A row for each node.
 pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
     let mut table = Table::new(
-        &["NODE", "ZONE", "TAGS", "ROLE", "STATE", "NODES", "API", "NBD", "ISCSI", "ID"],
+        &["NODE", "ZONE", "TAGS", "ROLE", "STATE", "PEER", "API", "NBD", "ISCSI", "ID"],
         &[],
     );
     for node in nodes {
@@ -127,7 +127,7 @@ fn voters_missed(nodes: &[NodeStatus]) -> Option<String> {
     let (all, work) = (voters.clone().count(), voters.filter(|node| works(node)).count());
     let need = all / 2 + 1;
     (work < all).then(|| {
-        format!("{work} of {all} voters of the metadata group work; changes need {need} of them\n")
+        format!("{work} of {all} voters of the metadata group are working; changes need {need} of them\n")
     })
 }
 
@@ -138,7 +138,7 @@ fn works(node: &NodeStatus) -> bool {
 fn state(node: &NodeStatus) -> String {
     let online = match node.online {
         true if works(node) => "online",
-        true => "online, ailing",
+        true => "online, metadata fault",
         false => "offline",
     };
     match node.duty {
@@ -182,7 +182,7 @@ mod tests {
         let ails = node(NodeRole::Voter, true, Some("no room"));
         let gone = node(NodeRole::Learner, false, None);
         let text = nodes(&[leader, works, ails, gone]);
-        assert!(text.contains("online, ailing") && text.contains("n: no room"), "{text}");
-        assert!(text.contains("2 of 3 voters of the metadata group work"), "{text}");
+        assert!(text.contains("online, metadata fault") && text.contains("n: no room"), "{text}");
+        assert!(text.contains("2 of 3 voters of the metadata group are working"), "{text}");
     }
 }

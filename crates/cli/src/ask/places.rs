@@ -9,7 +9,7 @@ pub(super) fn moves(plan: &MovePlan) -> String {
     if plan.moves.is_empty() {
         text += "nothing moves\n";
     } else {
-        let mut table = Table::new(&["VOLUME", "FROM", "TO", "COPIES", "BECAUSE"], &[3]);
+        let mut table = Table::new(&["VOLUME", "FROM", "TO", "COPIES", "REASON"], &[3]);
         for step in &plan.moves {
             table.row([
                 step.volume.clone(),

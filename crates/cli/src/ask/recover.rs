@@ -30,13 +30,13 @@ fn left(recovery: &Recovery, output: &OutputArg) -> Result<(), Failure> {
 
 fn table(recovery: &Recovery) -> String {
     let headings =
-        ["REPLICA ON", "COUNTS", "ANSWERS", "EPOCH", "LAST", "COMMITTED", "LOG", "DISK", "ID"];
+        ["REPLICA ON", "ROLE", "REACHABLE", "EPOCH", "LAST LSN", "COMMITTED", "LOG", "DISK", "ID"];
     let mut table = Table::new(&headings, &[3, 4, 5]);
     let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
     for replica in &recovery.replicas {
-        let log = replica.log_whole.map(|whole| if whole { "whole" } else { "damaged" });
+        let log = replica.log_whole.map(|whole| if whole { "intact" } else { "damaged" });
         let role = match (replica.voter, replica.unlisted) {
-            (true, _) => "yes",
+            (true, _) => "voter",
             (false, false) => "learner",
             (false, true) => "unlisted",
         };
@@ -64,8 +64,8 @@ fn table(recovery: &Recovery) -> String {
         let from = if on_node.count() == 1 { &best.node } else { &best.id };
         let _ = writeln!(
             out,
-            "\nNothing was changed. When what is away comes back, nothing is lost. If it is gone for good, go on from the \
-             replica that\ngoes furthest; all others are given up, also when they come back:\n\n  \
+            "\nNothing was changed. If the missing replicas return, no data is lost.\nIf they are permanently lost, recover from the \
+             most up-to-date replica.\nAll other replicas are then discarded, even if they return:\n\n  \
              holdfast volume recover {} --accept-data-loss --from {}",
             recovery.volume, from
         );
@@ -76,12 +76,13 @@ fn table(recovery: &Recovery) -> String {
 /// What becomes of the volume with this replica.
 fn prospect(replica: &RemainingReplica, recovery: &Recovery) -> String {
     match (&replica.error, &replica.loss) {
-        (Some(error), _) => format!("nothing is known: {error}"),
-        (None, Some(loss)) => format!("going on from here loses {loss}"),
+        (Some(error), _) => format!("state unknown: {error}"),
+        (None, Some(loss)) => format!("data lost by recovering from this replica: {loss}"),
         (None, None) if recovery.needed => {
-            "the volume cannot go on from here: it was being filled, its blocks are of different times".to_owned()
+            "cannot be used for recovery: its rebuild was incomplete, so its data is inconsistent"
+                .to_owned()
         }
-        (None, None) => "is there".to_owned(),
+        (None, None) => "available".to_owned(),
     }
 }
 
@@ -120,11 +121,11 @@ mod tests {
             text.ends_with("holdfast volume recover db --accept-data-loss --from b\n"),
             "{text}"
         );
-        assert!(text.contains("a: nothing is known: away"), "{text}");
-        assert!(text.contains("b: going on from here loses unknown"), "{text}");
+        assert!(text.contains("a: state unknown: away"), "{text}");
+        assert!(text.contains("b: data lost by recovering from this replica: unknown"), "{text}");
         recovery.needed = false;
         recovery.replicas[1].loss = None;
         let text = table(&recovery);
-        assert!(!text.contains("accept-data-loss") && text.contains("b: is there"), "{text}");
+        assert!(!text.contains("accept-data-loss") && text.contains("b: available"), "{text}");
     }
 }

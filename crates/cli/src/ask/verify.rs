@@ -26,11 +26,11 @@ pub(crate) async fn run(
 }
 
 fn table(report: &VerifyReport) -> String {
-    let mut replicas = Table::new(&["REPLICA ON", "COUNTS", "BLOCKS", "COMPARED", "ID"], &[2]);
+    let mut replicas = Table::new(&["REPLICA ON", "ROLE", "BLOCKS", "COMPARED", "ID"], &[2]);
     for replica in &report.replicas {
         replicas.row([
             replica.node.clone(),
-            if replica.voter { "yes" } else { "learner" }.to_owned(),
+            if replica.voter { "voter" } else { "learner" }.to_owned(),
             replica.blocks.to_string(),
             match &replica.error {
                 None => "yes".to_owned(),

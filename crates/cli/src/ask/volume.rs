@@ -99,7 +99,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let plan = args.api.client().await?.rebalance(&wanted).await?;
             show(&plan, args.output.output, moves)?;
             if !args.preview && !plan.moves.is_empty() {
-                remark("they move a few at a time; see `holdfast events`");
+                remark("replicas move a few at a time; see `holdfast events`");
             }
         }
         VolumeCommand::Recover(args) => {
@@ -244,14 +244,14 @@ fn filled(fill: &FillStatus) -> String {
 fn scrubbed(scrub: &ScrubStatus) -> String {
     let last = match scrub.age_s {
         Some(age) => format!("done {} ago", duration(age)),
-        None => "not done here yet".to_owned(),
+        None => "not yet run on this node".to_owned(),
     };
     let mut text = match scrub.percent {
-        Some(percent) => format!("{percent} % done; before that {last}"),
+        Some(percent) => format!("{percent} % done; previous scrub {last}"),
         None => last,
     };
     if scrub.mended > 0 {
-        text += &format!(", {} bad copies of blocks written anew", scrub.mended);
+        text += &format!(", {} bad blocks repaired", scrub.mended);
     }
     if scrub.different > 0 {
         text += &format!(", REPLICAS DIFFER in {} blocks", scrub.different);
@@ -267,13 +267,13 @@ fn places(placement: &Placement) -> Option<String> {
         parts.push(format!("disks tagged {tags}"));
     }
     if placement.zones == ZoneRule::Hard {
-        parts.push("zones of their own".to_owned());
+        parts.push("one replica per zone".to_owned());
     }
     if placement.local {
-        parts.push("one where it is used".to_owned());
+        parts.push("one replica on the attached node".to_owned());
     }
     if let Some(problem) = &placement.problem {
-        parts.push(format!("NOT ALL: {problem}"));
+        parts.push(format!("NOT SATISFIED: {problem}"));
     }
     (!parts.is_empty()).then(|| parts.join("; "))
 }
@@ -308,13 +308,13 @@ fn volume(volume: &VolumeStatus, wide: bool) -> String {
     }
     for (replica, fill) in volume.replicas.iter().filter_map(|one| Some((one, one.fill.as_ref()?)))
     {
-        let _ = writeln!(out, "filling    {}: {}", replica.node, filled(fill));
+        let _ = writeln!(out, "rebuilding {}: {}", replica.node, filled(fill));
     }
     if let Some(places) = places(&volume.placement) {
-        let _ = writeln!(out, "places     {places}");
+        let _ = writeln!(out, "placement  {places}");
     }
     for (replica, to) in volume.replicas.iter().filter_map(|r| Some((r, r.moves_to.as_ref()?))) {
-        let to = if *to == replica.node { "another disk there" } else { to };
+        let to = if *to == replica.node { "another disk of that node" } else { to };
         let _ = writeln!(out, "moving     the replica on {} to {to}", replica.node);
     }
     if let Some(scrub) = &volume.scrub {
@@ -325,7 +325,7 @@ fn volume(volume: &VolumeStatus, wide: bool) -> String {
         let _ = writeln!(out, "attachment {}", volume.attachment);
     }
     if let Some(to) = &volume.moves_to {
-        let _ = writeln!(out, "moves      to {to}, while clients stay connected");
+        let _ = writeln!(out, "engine     moving to {to}, while clients stay connected");
     }
     if let Some(attached) = volume.attached.as_ref().filter(|attached| attached.shared) {
         let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();

@@ -99,7 +99,7 @@ impl Nodes {
                 }
                 // Nodes and their disks come one after the other.
                 Err(error) => {
-                    let what = format!("room for {replicas} replicas of {name}");
+                    let what = format!("free space for {replicas} replicas of {name}");
                     self.waiting.pause(&what, &error.to_string()).await;
                 }
             }
@@ -129,7 +129,7 @@ impl Nodes {
         loop {
             let reason = match self.any().await.volume(name).await {
                 Ok(volume) if volume.state == SERVING => return Ok(volume),
-                Ok(volume) => format!("it is {}", volume.state),
+                Ok(volume) => format!("its state is {}", volume.state),
                 Err(error) => error.to_string(),
             };
             self.waiting.pause(&format!("{name} to be served"), &reason).await;
@@ -163,7 +163,7 @@ fn check_geometry(args: &QuickStartArgs, held: VolumeStatus) -> Result<VolumeSta
         return Ok(held);
     }
     Err(format!(
-        "volume {} exists with {} bytes in blocks of {}; leave --size and --block-size out, or choose another --volume",
+        "volume {} exists with {} bytes in blocks of {}; omit --size and --block-size, or choose another --volume",
         held.name, held.size_bytes, held.logical_block_bytes
     )
     .into())
@@ -178,7 +178,7 @@ fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created:
     let Some(index) = index else {
         let node = attached.unwrap_or("another node");
         tracing::warn!(
-            "{} is attached on {node}, which is none of these nodes; `holdfast volume attach {} --node node1` brings it here",
+            "{} is attached on {node}, which is not a quick start node; run `holdfast volume attach {} --node node1` to serve it here",
             volume.name,
             volume.name
         );
@@ -207,7 +207,7 @@ fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created:
             format!("  holdfast status{option}"),
             format!("  holdfast replica verify {}{option}", volume.name),
             String::new(),
-            "Each node is a process: kill one, and it is started again.".to_owned(),
+            "Each node is a separate process, and is restarted if you kill it.".to_owned(),
         ],
     }
     .announce();

@@ -121,8 +121,8 @@ impl Child {
         self.due = Some(Instant::now() + pause);
         let node = &self.command.name;
         match pause.is_zero() {
-            true => tracing::warn!(node, how, "a node ended; starting it again"),
-            false => tracing::warn!(node, how, "a node ended; starting it again in {pause:?}"),
+            true => tracing::warn!(node, how, "a node exited; restarting it"),
+            false => tracing::warn!(node, how, "a node exited; restarting it in {pause:?}"),
         }
     }
 
@@ -153,12 +153,13 @@ fn pause(failures: u32) -> Duration {
 /// Ends this process when the thread that started it does, or at once when that has
 /// already happened. First thing that a child does.
 pub(crate) fn die_with(parent: i32) -> Result<(), Failure> {
-    set_parent_process_death_signal(Some(Signal::KILL))
-        .map_err(|error| format!("cannot ask to end with process {parent}: {error}"))?;
+    set_parent_process_death_signal(Some(Signal::KILL)).map_err(|error| {
+        format!("cannot set the parent-death signal for process {parent}: {error}")
+    })?;
     // Started by a link, the program would be called after the link; only `ps` minds.
     let _ = set_name(c"holdfast");
     if getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(parent) {
-        return Err(format!("process {parent}, which started this one, is gone").into());
+        return Err(format!("parent process {parent} is gone").into());
     }
     Ok(())
 }

@@ -110,7 +110,8 @@ fn write(receiver: &Receiver<Vec<u8>>, left_out: &AtomicU64) {
         let _ = out.write_all(&line);
         let missed = left_out.swap(0, Ordering::Relaxed);
         if missed > 0 {
-            let _ = writeln!(out, "({missed} log lines left out: nobody took them)");
+            let _ =
+                writeln!(out, "({missed} log lines dropped because standard error was blocked)");
         }
     }
 }

@@ -64,7 +64,9 @@ async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
             {
                 return Err(why);
             }
-            Err(NotHad::NotYet(why) | NotHad::Used(why)) => say(&mut said, format!("waits: {why}")),
+            Err(NotHad::NotYet(why) | NotHad::Used(why)) => {
+                say(&mut said, format!("waiting: {why}"))
+            }
         }
         sleep(AGAIN).await;
     }
@@ -80,12 +82,12 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
         match (&record.link, device.helper_lives, record.kind) {
             (Link::Over { why }, ..) => return Err(format!("the device has failed: {why}").into()),
             (Link::Connected, true, _) => say(&mut said, "connected".to_owned()),
-            (Link::Waiting { why, .. }, true, _) => say(&mut said, format!("waits: {why}")),
+            (Link::Waiting { why, .. }, true, _) => say(&mut said, format!("waiting: {why}")),
             // `device detach` forgets a device just after its process has ended.
             (_, false, _) if lived => {}
             (_, false, Kind::Nbd) => {
                 if let Err(why) = attach(&record.order) {
-                    say(&mut said, format!("waits: {why}"));
+                    say(&mut said, format!("waiting: {why}"));
                 }
             }
             (_, false, Kind::Fuse) => {
@@ -111,7 +113,9 @@ async fn leave(name: &str) -> Result<(), Failure> {
         left.send(())
     });
     if timeout(LAST_WRITES_MAX, leaving).await.is_err() {
-        remark("the device is still in use, or not served: what was not synced is given up");
+        remark(
+            "the device is still in use or its volume is unavailable; forcing the detach, which discards unsynced writes",
+        );
         detach(name, true)?;
     }
     Ok(())
@@ -142,6 +146,6 @@ fn notify(what: &str) {
         UnixDatagram::unbound()?.send_to_addr(what.as_bytes(), &address)
     };
     if let Err(error) = send() {
-        remark(&format!("cannot tell the service manager how the device is: {error}"));
+        remark(&format!("cannot send the device's state to the service manager: {error}"));
     }
 }
