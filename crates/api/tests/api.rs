@@ -146,7 +146,7 @@ async fn the_document_and_the_server_agree() {
             assert!(operation["summary"].is_string(), "{method} {path} says what it does");
         }
     }
-    assert_eq!(operations, 48, "one for each handler");
+    assert_eq!(operations, 51, "one for each handler");
     let schemas = document["components"]["schemas"].as_object().unwrap();
     for part in text.split("#/components/schemas/").skip(1) {
         let name = part.split('"').next().unwrap();
