@@ -246,7 +246,7 @@ impl ShardHandle {
         self.run(move |shard| async move { shard.add_disk(build) }).await?
     }
 
-    /// Removes a disk that holds no replicas.
+    /// Removes a disk that holds no replicas or has failed.
     pub async fn remove_disk(
         &self,
         disk: DiskId,

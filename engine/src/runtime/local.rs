@@ -245,7 +245,7 @@ impl Shard {
         {
             let mut core = inner.core.borrow_mut();
             let found = core.shelves().find(|(_, shelf)| shelf.disk_id() == disk);
-            match found.map(|(_, shelf)| shelf.volumes().is_empty()) {
+            match found.map(|(_, shelf)| shelf.volumes().is_empty() || shelf.failure().is_some()) {
                 None => return Err(DiskChangeError::NoDisk(disk)),
                 Some(false) => return Err(DiskChangeError::InUse(disk)),
                 Some(true) => core.drain(Some(disk)),

@@ -23,6 +23,9 @@ impl ShardCore {
         let place = self.places.find(disk)?;
         let mut shelf = self.places.take(place)?;
         self.server.disown(&mut shelf, now_ms);
+        for report in shelf.volumes() {
+            self.keep_promises(disk, report.volume, now_ms);
+        }
         self.find_copies();
         self.touch();
         Some((place, shelf))
@@ -78,14 +81,18 @@ impl ShardCore {
             server.delete(volume, shelf, now_ms);
             shelf.delete_volume(tag, volume);
         })?;
-        // Leases are tracked per node. The promises of this volume's replica on another local disk
-        // still apply.
+        self.keep_promises(disk, volume, now_ms);
+        Ok(tag)
+    }
+
+    /// Restores the promises of a volume's replicas on other local disks after the one on `disk`
+    /// has gone. Leases are tracked per node, so the server has dropped those promises too.
+    fn keep_promises(&mut self, disk: DiskId, volume: VolumeId, now_ms: u64) {
         for (_, shelf) in self.places.iter_mut().filter(|(_, shelf)| shelf.disk_id() != disk) {
             if shelf.volume_report(volume).is_some() {
                 self.server.adopt(shelf, now_ms);
             }
         }
-        Ok(tag)
     }
 
     /// Resets a replica that is about to be deleted ([`Shelf::abandon`]).

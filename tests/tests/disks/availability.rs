@@ -48,6 +48,19 @@ fn a_disk_whose_files_are_deleted_fails_and_is_replaced() {
         cluster.cli(2, &["disk", "add", disk.to_str().unwrap()]).unwrap();
         wait("three replicas", &|volume| volume["health"]["state"] == "healthy");
         cluster.identical(0).unwrap();
+
+        // Another node's disk fails, and is replaced and removed while the node keeps running.
+        let disks = cluster.json(0, &["disk", "list"]).unwrap();
+        let failed = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node2");
+        let failed = failed.unwrap()["id"].as_str().unwrap();
+        cluster.cli(1, &["disk", "add", dir.join("spare").to_str().unwrap()]).unwrap();
+        fs::remove_dir_all(cluster.dir(1).join("disk")).unwrap();
+        wait("a replica on the spare disk", &|volume| {
+            let mut replicas = volume["replicas"].as_array().unwrap().iter();
+            volume["health"]["state"] == "healthy" && replicas.all(|it| it["disk"] != failed)
+        });
+        cluster.cli(1, &["disk", "remove", failed]).unwrap();
+        cluster.identical(0).unwrap();
     });
 }
 

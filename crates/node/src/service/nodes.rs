@@ -222,16 +222,20 @@ async fn forget(member: &Member, path: PathBuf) {
     }
 }
 
-/// A disk that holds anything stays: given up by the catalogue, what is on it would be
-/// neither used nor taken back. Also what the catalogue counts for nothing, such as a learner.
+/// Refuses to remove a disk that holds a replica, even a learner, whose space would never be
+/// reclaimed. A failed disk cannot delete anything, so only replicas that a volume still lists count.
 fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBody> {
-    let Some(held) = disk.replicas.first() else { return Ok(()) };
+    let is_listed = |volume| {
+        catalogue.volume(volume).is_some_and(|it| it.set.all().any(|copy| copy.disk == disk.disk))
+    };
+    let held = disk.replicas.iter().find(|held| disk.failure.is_none() || is_listed(held.volume));
+    let Some(held) = held else { return Ok(()) };
     let name = catalogue.volume(held.volume).map(|volume| volume.name.to_string());
     let name = name.unwrap_or_else(|| held.volume.to_string());
     Err(ErrorBody::new(
         ErrorCode::Conflict,
         format!("the disk still holds a replica of volume {name}"),
-        "wait until that replica has moved to another disk; a failed disk can be removed after its node has restarted without it",
+        "wait until that replica has been moved to another disk or rebuilt there",
     ))
 }
 

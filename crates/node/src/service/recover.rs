@@ -268,7 +268,7 @@ fn in_words(kept: &Remnant, copies: &[Remnant]) -> String {
     let stays = kept.found.as_ref().map(|found| found.stays).unwrap_or_default();
     let (lsn, epoch) = (stays.lsn, stays.epoch);
     let mut said = format!(
-        "it continues from the replica on {}, after record {lsn} of epoch {epoch}",
+        "the volume continues from the replica on {}, at LSN {lsn} of epoch {epoch}",
         kept.node
     );
     let better = remains::best(copies)
