@@ -1,5 +1,5 @@
 #!/bin/bash
-# Follows "Several ways to one volume" of docs/iscsi.md with open-iscsi and multipathd: a file system under fio, which
+# Follows "Multipath" of docs/iscsi.md with open-iscsi and multipathd: a file system under fio, which
 # verifies, while the engine moves and its node is killed or stopped. Three nodes run outside, of which two are paths.
 # Needs root and qemu-system-x86_64; QEMU and ACCEL are as for prove-systemd.sh.
 #   debian.sh DIR linux-image-amd64,open-iscsi,multipath-tools,sg3-utils,fio && prove-multipath.sh PATH/TO/holdfast DIR

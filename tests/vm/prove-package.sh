@@ -1,5 +1,5 @@
 #!/bin/bash
-# Follows "What the node may do" of docs/hosts.md under a real systemd, beginning with a node that runs as root.
+# Follows "Administer the node" of docs/hosts.md under a real systemd, beginning with a node that runs as root.
 # Needs root, cargo-deb and qemu-system-x86_64; QEMU and ACCEL are as for prove-systemd.sh.
 #   debian.sh DIR && prove-package.sh PATH/TO/holdfast DIR
 # With OLDER=PATH/TO/holdfast it begins as that program.
