@@ -249,7 +249,8 @@ mod tests {
             "slow-sync=4..4",
         ] {
             let error = FaultConfig::parse(&format!("seed=1,{wrong}")).unwrap_err();
-            assert!(error.to_string().starts_with(&format!("{wrong:?}")), "{error}");
+            let named = format!("invalid disk fault {wrong:?}");
+            assert!(error.to_string().starts_with(&named), "{error}");
         }
     }
 }
