@@ -86,7 +86,7 @@ pub enum ClientError {
     NoAnswer {
         /// Who was asked.
         target: Target,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
     /// It answered with an error.

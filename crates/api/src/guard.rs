@@ -62,9 +62,9 @@ impl Caller {
 pub struct Deed {
     /// See [`AuditEntry`].
     pub who: String,
-    /// Likewise.
+    /// The address that the request came from.
     pub from: String,
-    /// Likewise.
+    /// The action that was requested.
     pub what: String,
 }
 
@@ -80,7 +80,7 @@ pub enum GrantKind {
     Client,
 }
 
-/// See the module.
+/// Authenticates callers and records their requests in the audit log.
 pub trait Guard: Send + Sync + 'static {
     /// For a client that begins with TLS.
     fn tls(&self) -> Option<Arc<ServerConfig>>;

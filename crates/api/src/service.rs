@@ -19,7 +19,7 @@ pub trait Service: crate::Guard {
     fn version(&self) -> Version;
     /// The node in numbers, in Prometheus' text format.
     fn metrics(&self) -> Answer<'_, String>;
-    /// Everything.
+    /// Returns the state of the nodes, disks and volumes.
     fn status(&self) -> Answer<'_, Status>;
 
     /// What has happened at this time, in milliseconds since 1970, or later: the latest last.

@@ -38,7 +38,7 @@ pub(crate) enum Layout {
 }
 
 impl Layout {
-    /// Looks.
+    /// Detects the layout of a data directory.
     pub(crate) fn of(data_dir: &Path) -> Self {
         if data_dir.join(holdfast_node::MARKER).is_file() {
             return Self::Node;

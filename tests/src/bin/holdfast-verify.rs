@@ -33,7 +33,7 @@ struct Args {
     /// Longest time from serving to the kill, milliseconds.
     #[arg(long, default_value_t = 1500)]
     round_max_ms: u64,
-    /// Connections.
+    /// Number of connections to the volume.
     #[arg(long, default_value_t = 4)]
     connections: usize,
     /// Operations in flight on each connection.

@@ -30,10 +30,10 @@ pub(crate) enum Ask {
     Release { volume: VolumeId, replica: ReplicaId },
     /// What do you hold at `at` of `count` slots from `from` on?
     Digest { volume: VolumeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
-    /// How do clients use this volume? Earlier versions answer that they do not understand.
+    /// Reports how clients use the volume. Older releases reject this request.
     Usage { volume: VolumeId },
-    /// How far are you with reading the replicas of this volume? `begin`: do it next. Earlier versions
-    /// answer that they do not understand.
+    /// Reports the progress of the volume's scrub, and schedules one if `begin` is set. Older
+    /// releases reject this request.
     Scrub { volume: VolumeId, begin: bool },
     /// Lists the events at or after `since_ms` (Unix time). Older releases reject this request.
     Events { since_ms: u64 },
@@ -64,11 +64,11 @@ pub(crate) enum Ask {
     Unwraps { volume: VolumeId, wrapped: String },
     /// Does this node enforce [reader tags](crate::readers)? Earlier releases cannot decode the question.
     Readers,
-    /// What does your wall clock read? Earlier releases answer that they do not understand.
+    /// Reports the node's wall clock. Older releases reject this request.
     Clock,
-    /// Do you support draining disks and moves within a node? Likewise.
+    /// Confirms support for disk drains and moves within a node. Older releases reject this request.
     DiskMoves,
-    /// Remove this empty disk of yours. Likewise.
+    /// Removes an unused disk of the node. Older releases reject this request.
     RemoveDisk { disk: DiskId },
 }
 
