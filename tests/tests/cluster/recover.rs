@@ -127,7 +127,7 @@ fn a_volume_goes_on_from_the_only_disk_that_is_left() {
         });
         let events = cluster.cli(0, &["events"]).unwrap();
         assert!(
-            events.contains("volume demo: recovered with possible data loss; it continues"),
+            events.contains("volume demo: recovered with possible data loss; the volume continues"),
             "{events}"
         );
         // Its node has deleted what it held.
