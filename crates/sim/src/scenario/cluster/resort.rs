@@ -101,6 +101,8 @@ impl World {
             self.command(&Command::Attach { volume: volume.id, node: new, read_only: false });
         }
         self.machines[node].id = new;
+        // The catalogue drops the learner of a move within the node when its disks are taken over.
+        self.follow_sets();
         self.counts.disks_taken_over += self.shape.disks as u64;
     }
 
