@@ -1,7 +1,10 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
 # The examples and their clients.
 
-pods=("${examples[@]/%/-0}")
+# The node on which the examples run, once they are started.
+home=''
+# The number of acknowledged writes of each example at its last check.
+declare -A checked
 
 # From now on examples start on this node. Those that run stay where they are.
 steer_to() {
@@ -47,13 +50,13 @@ spec:
         - {name: APPLICATION, value: $1}
         # So that hours of writes fit into the examples' volumes and memory.
         - {name: PAUSE_S, value: "0.1"}
+        - {name: TIMEOUT_S, value: "$timeout_s"}
         - {name: PASSWORD, valueFrom: {secretKeyRef: {name: $1, key: password}}}
       volumeMounts: [{name: clients, mountPath: /clients}]
   volumes: [{name: clients, configMap: {name: clients}}]
 END
 }
 
-client() { k exec "$1-client" -- bash /clients/client "${@:2}"; }
 new_password() { od -An -N16 -tx1 /dev/urandom | tr -d ' \n'; }
 runs_on() { [ "$(field "pod/$1" .spec.nodeName)" = "$2" ] && is_ready "pod/$1"; }
 
@@ -62,32 +65,73 @@ incarnations() { k get pods -o 'jsonpath={.items[*].status.containerStatuses[*].
 
 await_examples_on() {
     local name
-    for name in "${pods[@]}"; do eventually runs_on "$name" "$1"; done
+    for name in "${examples[@]}"; do eventually runs_on "$name-0" "$1"; done
+    home=$1
+}
+
+# have_examples [NODE]: starts the examples unless they run, and moves them to the node if one is given.
+# shellcheck disable=SC2120 # Other files pass the node.
+have_examples() {
+    if [ -z "$home" ]; then start_examples "${1-$victim}"; fi
+    if [ "$home" != "${1-$home}" ]; then move_examples "$1"; fi
+}
+
+move_examples() {
+    local pods=("${examples[@]/%/-0}")
+    steer_to "$1"
+    remove "${pods[@]/#/pod/}"
+    await_examples_on "$1"
+    check_examples "pod moved"
 }
 
 start_examples() {
     local name
     create_marked <"$here/../examples/sync-class.yaml"
     k create configmap clients --from-file "$here/clients"
-    steer_to "$refuge"
+    steer_to "$1"
     for name in "${examples[@]}"; do
         k create secret generic "$name" --from-literal "password=$(new_password)" --from-literal "root-password=$(new_password)"
         steerable "$name" | k create -f -
     done
-    await_examples_on "$refuge"
+    await_examples_on "$1"
     for name in "${examples[@]}"; do start_client "$name"; done
     for name in "${examples[@]}"; do eventually is_ready "pod/$name-client"; done
-    printf '%s\n' '| Application | After | Away, s | Acknowledged | Found |' '|---|---|--:|--:|--:|' >"$scratch/table"
     check_examples start
 }
 
-# check_examples AFTER: each takes writes again, and has all that it ever acknowledged.
-check_examples() {
-    local name figures failed=()
-    for name in "${examples[@]}"; do
-        client "$name" await 20
-        figures=$(client "$name" check) || failed+=("$name")
-        echo "| $name | $1 | ${figures// / | } |" | tee -a "$scratch/table"
+# figures EXAMPLE: waits for new writes, then prints the longest pause and the numbers of acknowledged and found writes.
+# The result goes through a file, because `kubectl exec` can succeed and yet lose a command's output.
+figures() {
+    local said
+    k exec "$1-client" -- bash -c \
+        ': >/tmp/figures; bash /clients/client await 20 && bash /clients/client check >/tmp/figures' >&2 || true
+    for _ in 1 2 3; do
+        said=$(k exec "$1-client" -- cat /tmp/figures) || true
+        if [[ $said =~ ^[0-9]+\.[0-9]\ [0-9]+\ [0-9]+$ ]]; then echo "$said" && return; fi
     done
-    [ ${#failed[@]} -eq 0 ] || fail "after $1, acknowledged writes were not found in ${failed[*]}"
+    fail "the client of $1 could not check its writes; its result is \"$said\""
+}
+
+# check_examples AFTER: each example takes writes again, and has every write that it ever acknowledged.
+check_examples() {
+    local name said pause acknowledged found failed=()
+    for name in "${examples[@]}"; do
+        said=$(figures "$name")
+        read -r pause acknowledged found <<<"$said"
+        record "$name" "$1" "$pause" "$acknowledged" "$found"
+        ((acknowledged > ${checked[$name]-0})) || fail "$name has acknowledged no write since the previous check"
+        checked[$name]=$acknowledged
+        [ "$found" = "$acknowledged" ] || failed+=("$name")
+    done
+    [ ${#failed[@]} -eq 0 ] || fail "after \"$1\", acknowledged writes are missing in ${failed[*]}"
+}
+
+# undisturbed WHAT COMMAND...: the examples write through the command, and none of their containers restarts.
+undisturbed() {
+    local before
+    have_examples
+    before=$(incarnations)
+    "${@:2}"
+    check_examples "$1"
+    [ "$(incarnations)" = "$before" ] || fail "\"$1\" restarted an application"
 }

@@ -7,8 +7,6 @@ SYSTEM=holdfast-system
 MARK=holdfast.internal/test
 # Has bash, coreutils and curl.
 TOOLS_IMAGE=docker.io/library/buildpack-deps:trixie-curl
-# Bounds every wait. It is generous, for images that have to be pulled.
-PATIENCE_S=900
 
 k() { kubectl --context "$context" --namespace $NAMESPACE "$@"; }
 system() { kubectl --context "$context" --namespace $SYSTEM "$@"; }
@@ -16,7 +14,23 @@ h() { helm --kube-context "$context" --namespace $SYSTEM "$@"; }
 
 # Creates an object outside the namespace, from the standard input.
 create_marked() { k label --local -f - "$MARK=yes" -o yaml | k create -f -; }
-remove() { k delete --timeout ${PATIENCE_S}s "$@"; }
+
+# remove KIND/NAME...: deletes objects and waits until they are gone or replaced. kubectl's own wait can miss the
+# deletion of a pod that its StatefulSet recreates at once, and then hangs.
+remove() {
+    local uids
+    uids=$(uids_of "$@")
+    k delete --wait=false "$@"
+    eventually are_replaced "$uids" "$@"
+}
+
+uids_of() { k get "$@" --ignore-not-found --no-headers -o custom-columns=:metadata.uid; }
+
+# are_replaced UIDS KIND/NAME...
+are_replaced() {
+    local now
+    now=$(uids_of "${@:2}") && ! grep -qxF "$1" <<<"${now:-none}"
+}
 
 # field OBJECT PATH
 field() { k get "$1" --ignore-not-found -o "jsonpath={$2}"; }
@@ -35,9 +49,9 @@ silent() {
 is_gone() { silent k get "$@" --ignore-not-found -o name; }
 
 eventually() {
-    local until=$((SECONDS + PATIENCE_S))
+    local until=$((SECONDS + timeout_s))
     until "$@"; do
-        ((SECONDS < until)) || fail "not within $PATIENCE_S s: $*"
+        ((SECONDS < until)) || fail "timed out after $timeout_s s: $*"
         sleep 1
     done
 }

@@ -9,66 +9,84 @@ refuse_a_used_cluster() {
     silent k get nodes "${nodes[@]}" -o 'jsonpath={.items[*].spec.unschedulable}' || fail "one of the nodes is cordoned"
 }
 
-# chart install|upgrade IMAGE [FLAG…]
+# chart install|upgrade IMAGE
 chart() {
-    h "$1" holdfast "$here/../chart" "${values[@]}" "${@:3}" --timeout "${PATIENCE_S}s" \
-        --set-string "image.repository=${2%:*},image.tag=${2##*:}"
+    h "$1" holdfast "$here/../chart" "${values[@]}" --wait --timeout "${timeout_s}s" \
+        --set-string "image.repository=${2%:*},image.tag=${2##*:}" >/dev/null
 }
 
 await_daemons() {
-    system rollout status --timeout "${PATIENCE_S}s" daemonset/holdfast-node
-    system rollout status --timeout "${PATIENCE_S}s" daemonset/holdfast-driver
+    local name
+    for name in $(system get daemonsets -o 'jsonpath={.items[?(@.spec.updateStrategy.type=="RollingUpdate")].metadata.name}'); do
+        system rollout status --timeout "${timeout_s}s" "daemonset/$name" >/dev/null
+    done
 }
 
-# Guards are ready when no volume lacks a replica.
-await_health() {
-    silent system get deployment/holdfast-guard --ignore-not-found -o name ||
-        eventually system wait --for condition=Ready pods -l app.kubernetes.io/component=guard
+# pod_of COMPONENT NODE
+pod_of() { system get pods -l "app.kubernetes.io/component=$1" --field-selector "spec.nodeName=$2" -o name; }
+
+is_healthy() { system exec "$(pod_of node "$spared")" -c node -- holdfast kubernetes check healthy 2>/dev/null; }
+
+# Returns when every volume has all its replicas.
+await_health() { eventually is_healthy; }
+
+# The nodes whose containers had a reason to restart.
+declare -A disturbed
+
+# On any other node, no container of Holdfast has restarted.
+check_restarts() {
+    local all node pod counts
+    all=$(system get pods -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status..restartCount}{"\n"}{end}')
+    while read -r pod node counts; do
+        [[ $counts = *[1-9]* && -z ${disturbed[$node]-} ]] || continue
+        system logs "$pod" --all-containers --previous --prefix --ignore-errors --tail 15 || true
+        fail "a container of $pod has restarted, although nothing happened to $node"
+    done <<<"$all"
 }
 
-install_release() {
-    # It may be there already, with a secret for pulling the image.
+step_install() {
+    # The namespace may exist already, with a secret for pulling the image.
     if is_gone "namespace/$SYSTEM"; then k create namespace "$SYSTEM"; fi
     k label --overwrite namespace "$SYSTEM" pod-security.kubernetes.io/enforce=privileged
-    chart install "$image" --wait
+    chart install "$image"
     await_daemons
     k create namespace "$NAMESPACE" --dry-run=client -o yaml | create_marked
     k label namespace "$NAMESPACE" pod-security.kubernetes.io/enforce=baseline
     eventually matches serviceaccount/default .metadata.name default
 }
 
-upgrade_while_writing() {
-    local before
-    before=$(incarnations)
-    # Without --wait: the pods of holdfast-devices are not replaced.
-    chart upgrade "${upgrade_image:-$image}"
-    if [ "${upgrade_image:-$image}" = "$image" ]; then system rollout restart daemonset/holdfast-{node,driver}; fi
+# A repeated upgrade alternates between the two images.
+upgrade() {
+    local previous=$image
+    image=${upgrade_image:-$image} upgrade_image=$previous
+    chart upgrade "$image"
+    if [ "$image" = "$previous" ]; then system rollout restart daemonsets; fi
     await_daemons
-    check_examples "helm upgrade"
-    [ "$(incarnations)" = "$before" ] || fail "the upgrade restarted an application"
 }
 
-uninstall_is_refused() {
-    if h uninstall holdfast --timeout "${PATIENCE_S}s"; then fail "Holdfast was uninstalled while it had volumes"; fi
-    # It was the chart's hook that refused, and nothing else that failed.
+step_upgrade() {
+    have_examples
+    await_health
+    undisturbed "helm upgrade" upgrade
+}
+
+refuse_uninstall() {
+    if h uninstall holdfast --timeout "${timeout_s}s"; then fail "Holdfast was uninstalled while it had volumes"; fi
     [[ $(system get pods -l app.kubernetes.io/component=uninstall -o 'jsonpath={.items[*].status.phase}') = *Failed* ]] ||
-        fail "helm uninstall failed, but not by the chart's hook"
-    system logs -l app.kubernetes.io/component=uninstall
-    h rollback holdfast 2
+        fail "helm uninstall failed, but not because of the chart's hook"
+    h rollback holdfast "$(h history holdfast --max 1 | awk 'NR == 2 { print $1 }')"
     await_daemons
-    check_examples "refused uninstall"
 }
 
-uninstall_release() {
-    remove namespace "$NAMESPACE"
-    # The chart's class may retain them.
-    local volume
-    for volume in $(field persistentvolumes ".items[?(@.spec.claimRef.namespace==\"$NAMESPACE\")].metadata.name"); do
-        reclaim "$volume" Delete || is_gone "persistentvolume/$volume"
-        eventually is_gone "persistentvolume/$volume"
-    done
-    remove storageclasses -l "$MARK"
-    h uninstall holdfast --wait --timeout "${PATIENCE_S}s"
+step_refused_uninstall() { undisturbed "refused uninstall" refuse_uninstall; }
+
+step_uninstall() {
+    local volumes
+    read -ra volumes <<<"$(field persistentvolumes ".items[?(@.spec.claimRef.namespace==\"$NAMESPACE\")].metadata.name")"
+    remove "namespace/$NAMESPACE"
+    delete_volumes "${volumes[@]}"
+    k delete storageclasses -l "$MARK"
+    h uninstall holdfast --wait --timeout "${timeout_s}s"
     is_gone csidriver/csi.holdfast.internal
-    echo "The namespace $SYSTEM and Holdfast's directories on the nodes stay."
+    echo "The namespace $SYSTEM and Holdfast's directories on the nodes remain."
 }

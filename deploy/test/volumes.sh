@@ -44,19 +44,25 @@ fill() { inside "$1" 'cd /data; head -c 32M /dev/urandom >file; sha256sum file >
 verify() { inside "$1" 'cd /data; sha256sum --check sum'; }
 has_grown() { [ "$(inside "$1" 'df -BM --output=size /data | tr -dc 0-9')" -gt 1536 ]; }
 
-file_system_grows_and_moves() {
+# class NAME PARAMETERS
+class() {
     create_marked <<END
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: holdfast-test-$1}
 provisioner: csi.holdfast.internal
-parameters: {csi.storage.k8s.io/fstype: $1}
+parameters: {$2}
 allowVolumeExpansion: true
 volumeBindingMode: WaitForFirstConsumer
 END
+}
+
+# grows_and_moves NAME FILE_SYSTEM [PARAMETERS]
+grows_and_moves() {
+    class "$1" "csi.storage.k8s.io/fstype: $2${3:+, $3}"
     claim "$1" ReadWriteOnce "holdfast-test-$1"
     ready_pod "$1" "$victim" "$(claimed "$1")"
-    inside "$1" "grep ' /data $1 ' /proc/mounts"
+    inside "$1" "grep ' /data $2 ' /proc/mounts"
     fill "$1"
     k patch "pvc/$1" -p '{"spec": {"resources": {"requests": {"storage": "2Gi"}}}}'
     eventually matches "pvc/$1" .status.capacity.storage '^2Gi$'
@@ -64,7 +70,25 @@ END
     remove "pod/$1"
     ready_pod "$1" "$refuge" "$(claimed "$1")"
     verify "$1"
-    remove "pod/$1" "pvc/$1"
+    remove "pod/$1" "pvc/$1" "storageclass/holdfast-test-$1"
+}
+
+step_file_systems() {
+    local name
+    for name in "${file_systems[@]}"; do grows_and_moves "$name" "$name"; done
+}
+
+step_luks() {
+    local secret=csi.storage.k8s.io/node-stage-secret
+    k create secret generic luks --from-literal "passphrase=$(new_password)"
+    grows_and_moves luks xfs "encryption: luks, $secret-name: luks, $secret-namespace: $NAMESPACE"
+    remove secret/luks
+}
+
+step_access_modes() {
+    read_write_once_pod
+    read_only_many
+    block_read_write_many
 }
 
 read_write_once_pod() {
@@ -118,13 +142,52 @@ block_read_write_many() {
     remove pod/block{0,1} pvc/shared
 }
 
-ephemeral_volume() {
+step_ephemeral() {
     local volume
-    ready_pod ephemeral "$victim" \
-        "ephemeral: {volumeClaimTemplate: {spec: $(claim_spec ReadWriteOnce "holdfast-test-${file_systems[0]}")}}"
+    class ephemeral ''
+    ready_pod ephemeral "$victim" "ephemeral: {volumeClaimTemplate: {spec: $(claim_spec ReadWriteOnce holdfast-test-ephemeral)}}"
     fill ephemeral
     verify ephemeral
     volume=$(field pvc/ephemeral-data .spec.volumeName)
     remove pod/ephemeral
     eventually is_gone pvc/ephemeral-data "persistentvolume/$volume"
+    remove storageclass/holdfast-test-ephemeral
+}
+
+# Times 20 claims, from their creation until all their pods are ready.
+step_claims() {
+    local i began elapsed volumes
+    for i in {1..20}; do
+        cat <<END
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: many$i, labels: {set: many}}, spec: $(claim_spec ReadWriteOnce)}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: many$i, labels: {set: many}}
+spec:
+  terminationGracePeriodSeconds: 1
+  containers: [{name: tools, image: "$TOOLS_IMAGE", command: [sleep, infinity], volumeMounts: [{name: data, mountPath: /data}]}]
+  volumes: [{name: data, $(claimed "many$i")}]
+END
+    done >"$scratch/many.yaml"
+    began=${EPOCHREALTIME/[.,]/}
+    k create -f "$scratch/many.yaml" >/dev/null
+    eventually are_many_ready
+    elapsed=$(((${EPOCHREALTIME/[.,]/} - began) / 100000))
+    record "20 claims" "creation, until their pods run" "$((elapsed / 10)).$((elapsed % 10))" '' ''
+    mapfile -t volumes < <(k get pvc -l set=many --no-headers -o custom-columns=:spec.volumeName)
+    k delete --wait=false pods,pvc -l set=many >/dev/null
+    delete_volumes "${volumes[@]}"
+}
+
+are_many_ready() {
+    [ "$(k get pods -l set=many -o 'jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}' | grep -o True | wc -l)" = 20 ]
+}
+
+# Waits until volumes whose claims were deleted are gone. The chart's class may be one that retains them.
+delete_volumes() {
+    [ $# -gt 0 ] || return 0
+    k patch persistentvolume "$@" -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}' &>/dev/null || true
+    eventually is_gone persistentvolumes "$@"
 }

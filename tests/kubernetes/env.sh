@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Where the tools of these tests are, and how Go builds them: once for all, and quickly rather than well.
-tools=$(realpath -m "$(dirname "${BASH_SOURCE[0]}")/../../target/kubernetes")
-export GOBIN=$tools/bin PATH=$tools/bin:$PATH CGO_ENABLED=0
-export GOFLAGS="-buildvcs=false '-gcflags=all=-N -l -dwarf=false' -ldflags=-s"
+# The cache that all working copies share, and how Go builds into it: quickly rather than well.
+export KUBE_CACHE=${KUBE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/holdfast-kube}
+export GOBIN=$KUBE_CACHE/bin CGO_ENABLED=0
+export GOFLAGS="${GOFLAGS-} -buildvcs=false '-gcflags=all=-N -l -dwarf=false' -ldflags=-s"
+export PATH=$KUBE_CACHE/tools/bin:$GOBIN:$PATH:/usr/sbin:/sbin

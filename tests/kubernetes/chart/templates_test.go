@@ -1,4 +1,4 @@
-// Package chart tests the chart: what its templates give, and what its containers do when they are run as it says.
+// Package chart tests what the templates of the chart render, and the image.
 package chart
 
 import (
@@ -13,7 +13,6 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 
-	"holdfast/tests/kubernetes/apiserver"
 	"holdfast/tests/kubernetes/rig"
 )
 
@@ -34,7 +33,7 @@ func render(t *testing.T, values ...string) (string, map[string]core.PodTemplate
 	manifest, err := helm("template", values...)
 	rig.Must(t, err)
 	pods := map[string]core.PodTemplateSpec{}
-	for _, object := range apiserver.Objects(t, manifest) {
+	for _, object := range objects(t, manifest) {
 		if template, found, _ := unstructured.NestedMap(object.Object, "spec", "template"); found {
 			var pod core.PodTemplateSpec
 			rig.Must(t, runtime.DefaultUnstructuredConverter.FromUnstructured(template, &pod))
@@ -112,7 +111,7 @@ func TestDefaultsAreSafe(t *testing.T) {
 		"NetworkPolicy holdfast-node metadata namespace":                           namespace,
 	} {
 		path := strings.Fields(what)
-		if !slices.ContainsFunc(apiserver.Objects(t, manifest), func(it *unstructured.Unstructured) bool {
+		if !slices.ContainsFunc(objects(t, manifest), func(it *unstructured.Unstructured) bool {
 			value, _, _ := unstructured.NestedFieldNoCopy(it.Object, path[2:]...)
 			return it.GetKind() == path[0] && it.GetName() == path[1] && value == wanted
 		}) {
