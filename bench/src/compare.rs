@@ -1,13 +1,13 @@
 //! The rounds: every job on every server in turn, in an order that alternates.
 
-use crate::blocks::{Group, alone, divide};
-use crate::figures::fio::Length;
+use crate::figures::fio::JobLength;
 use crate::figures::{measure, median};
+use crate::groups::{Group, alone, divide};
 use crate::install::PERF;
 use crate::job::fill;
 use crate::machine::describe;
 use crate::outcome::{Block, Column, Figures, Job, JobOutcome, JobResult, Machine, Outcome, Plan};
-use crate::subject::{Kind, Layout, Subject, holdfast};
+use crate::subject::{Layout, Subject, SubjectKind, holdfast};
 use holdfast_tests::{Error, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub(crate) const VOLUME_STEP_BYTES: u64 = 4 << 20;
 
 /// When system calls are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syscalls {
+pub enum SyscallCounting {
     /// In a short run behind the rounds, so that counting costs the other figures nothing.
     Apart,
     /// In the rounds.
@@ -30,15 +30,15 @@ pub enum Syscalls {
 
 /// What to compare.
 #[derive(Clone, Debug)]
-pub struct Choice {
+pub struct CompareOptions {
     /// How long, on how much.
     pub plan: Plan,
     /// The systems to compare.
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<SubjectKind>,
     /// The fio jobs to run on each.
     pub jobs: Vec<Job>,
     /// When system calls are counted.
-    pub syscalls: Syscalls,
+    pub syscalls: SyscallCounting,
     /// Whether each server is up alone, even where there is room for all.
     pub alone: bool,
     /// Whether to install what is missing.
@@ -52,11 +52,15 @@ pub struct Choice {
 ///
 /// # Errors
 /// When there is too little room, or files cannot be made or removed.
-pub fn compare(dir: &Path, choice: &Choice, progress: &mut dyn FnMut(&str)) -> Result<Outcome> {
+pub fn compare(
+    dir: &Path,
+    choice: &CompareOptions,
+    progress: &mut dyn FnMut(&str),
+) -> Result<Outcome> {
     let area_bytes = choice.plan.area_bytes;
     let mut absent = Vec::new();
     let mut present = Vec::new();
-    if choice.syscalls != Syscalls::Never
+    if choice.syscalls != SyscallCounting::Never
         && let Err(reason) = PERF.ensure(choice.install, progress)
     {
         progress(&format!("system calls will not be counted: {reason}"));
@@ -97,21 +101,21 @@ pub(crate) fn free_bytes(dir: &Path) -> Result<u64> {
 
 struct Run<'a> {
     dir: &'a Path,
-    choice: &'a Choice,
+    choice: &'a CompareOptions,
     machine: &'a Machine,
     progress: &'a mut dyn FnMut(&str),
 }
 
 /// What became of one server so far: for each job, in the order of the jobs.
-struct Entry {
-    kind: Kind,
+struct ServerResults {
+    kind: SubjectKind,
     column: Column,
     results: Vec<JobResult>,
     syscalls: Vec<Option<f64>>,
 }
 
-impl Entry {
-    fn new(kind: Kind, jobs: &[Job], machine: &Machine) -> Entry {
+impl ServerResults {
+    fn new(kind: SubjectKind, jobs: &[Job], machine: &Machine) -> ServerResults {
         let column = Column { version: kind.version(machine), ..kind.column() };
         let result = JobResult {
             column: column.id.clone(),
@@ -122,7 +126,7 @@ impl Entry {
             ratio_to_floor: None,
         };
         let results = vec![result; jobs.len()];
-        Entry { kind, column, results, syscalls: vec![None; jobs.len()] }
+        ServerResults { kind, column, results, syscalls: vec![None; jobs.len()] }
     }
 
     fn fail(&mut self, job: usize, error: &Error) {
@@ -146,8 +150,8 @@ impl Entry {
 impl Run<'_> {
     fn block(&mut self, group: Group) -> Result<Block> {
         let jobs = &self.choice.jobs;
-        let mut entries: Vec<Entry> =
-            group.kinds.iter().map(|kind| Entry::new(*kind, jobs, self.machine)).collect();
+        let mut entries: Vec<ServerResults> =
+            group.kinds.iter().map(|kind| ServerResults::new(*kind, jobs, self.machine)).collect();
         if group.interleaved {
             self.all_jobs(&mut entries)?;
         } else {
@@ -155,7 +159,7 @@ impl Run<'_> {
                 self.all_jobs(std::slice::from_mut(entry))?;
             }
         }
-        entries.iter_mut().for_each(Entry::close);
+        entries.iter_mut().for_each(ServerResults::close);
         let outcome = |(index, job): (usize, &Job)| {
             let there = entries.iter().filter(|entry| entry.column.absent.is_none());
             let results = there.map(|entry| entry.results[index].clone()).collect();
@@ -167,7 +171,7 @@ impl Run<'_> {
     }
 
     /// The jobs on one volume, then those on many, each on storage that is made for them.
-    fn all_jobs(&mut self, entries: &mut [Entry]) -> Result<()> {
+    fn all_jobs(&mut self, entries: &mut [ServerResults]) -> Result<()> {
         let mut volumes: Vec<u32> = self.choice.jobs.iter().map(|job| job.volumes).collect();
         volumes.sort_unstable();
         volumes.dedup();
@@ -175,12 +179,12 @@ impl Run<'_> {
     }
 
     /// All jobs on so many volumes, on servers that are started for them.
-    fn stage(&mut self, entries: &mut [Entry], volumes: u32) -> Result<()> {
+    fn stage(&mut self, entries: &mut [ServerResults], volumes: u32) -> Result<()> {
         let jobs = self.choice.jobs.iter().enumerate();
         let jobs: Vec<(usize, &Job)> = jobs.filter(|(_, job)| job.volumes == volumes).collect();
         let step = VOLUME_STEP_BYTES;
         let volume_bytes = self.choice.plan.area_bytes / u64::from(volumes) / step * step;
-        let mut running: Vec<(&mut Entry, Box<dyn Subject>)> = Vec::new();
+        let mut running: Vec<(&mut ServerResults, Box<dyn Subject>)> = Vec::new();
         for entry in entries {
             match self.start(entry.kind, volumes, volume_bytes) {
                 Ok(subject) => running.push((entry, subject)),
@@ -198,7 +202,7 @@ impl Run<'_> {
                     if round % 2 == 0 { turns.collect() } else { turns.rev().collect() };
                 for (entry, subject) in turns {
                     let length = self.length(job);
-                    let counts = self.choice.syscalls == Syscalls::Meanwhile;
+                    let counts = self.choice.syscalls == SyscallCounting::Meanwhile;
                     let heading = format!("round {}: {}", round + 1, job.title);
                     match measure(&**subject, job, volume_bytes, length, counts) {
                         Ok((figures, why_not)) => {
@@ -214,9 +218,9 @@ impl Run<'_> {
                 }
             }
         }
-        if self.choice.syscalls == Syscalls::Apart {
+        if self.choice.syscalls == SyscallCounting::Apart {
             (self.progress)("counting system calls");
-            let length = Length::seconds(COUNT_S.min(self.choice.plan.seconds));
+            let length = JobLength::seconds(COUNT_S.min(self.choice.plan.seconds));
             for (index, job) in &jobs {
                 for (entry, subject) in &mut running {
                     if entry.column.no_syscalls.is_some() {
@@ -233,33 +237,38 @@ impl Run<'_> {
             }
         }
         // All end before a directory goes: two may share one.
-        let ended: Vec<Kind> = running.into_iter().map(|(entry, _)| entry.kind).collect();
+        let ended: Vec<SubjectKind> = running.into_iter().map(|(entry, _)| entry.kind).collect();
         ended.into_iter().try_for_each(|kind| remove(&self.dir_of(kind)))
     }
 
-    fn dir_of(&self, kind: Kind) -> PathBuf {
+    fn dir_of(&self, kind: SubjectKind) -> PathBuf {
         self.dir.join(kind.dir())
     }
 
     /// Starts it and writes all of its volumes once.
-    fn start(&mut self, kind: Kind, volumes: u32, volume_bytes: u64) -> Result<Box<dyn Subject>> {
+    fn start(
+        &mut self,
+        kind: SubjectKind,
+        volumes: u32,
+        volume_bytes: u64,
+    ) -> Result<Box<dyn Subject>> {
         let dir = self.dir_of(kind);
         (self.progress)(&format!("{}: {volumes} of {} MiB", kind.id(), volume_bytes >> 20));
         fs::create_dir_all(&dir).map_err(Error::io("make a directory for a server"))?;
         let holdfast_args = self.choice.plan.holdfast_args.clone();
         let subject = kind.start(&Layout { dir, volumes, volume_bytes, holdfast_args })?;
-        measure(&*subject, &fill(volumes), volume_bytes, Length::Once, false)?;
+        measure(&*subject, &fill(volumes), volume_bytes, JobLength::Once, false)?;
         Ok(subject)
     }
 
-    fn length(&self, job: &Job) -> Length {
+    fn length(&self, job: &Job) -> JobLength {
         let plan = &self.choice.plan;
         if let Some(count) = plan.operations {
-            return Length::Operations(count);
+            return JobLength::Operations(count);
         }
         match if job.writes() { plan.logged_bytes } else { 0 } {
-            0 => Length::seconds(plan.seconds),
-            written_bytes => Length::Until {
+            0 => JobLength::seconds(plan.seconds),
+            written_bytes => JobLength::Until {
                 seconds: plan.seconds,
                 written_bytes,
                 seconds_max: plan.seconds_max.max(plan.seconds),
@@ -267,7 +276,7 @@ impl Run<'_> {
         }
     }
 
-    fn tell(&mut self, heading: &str, kind: Kind, figures: &Figures) {
+    fn tell(&mut self, heading: &str, kind: SubjectKind, figures: &Figures) {
         (self.progress)(&format!(
             "{heading:<48} {:<18} {:>8.0} IOPS {:>8.1} MB/s in {:>5.1} s",
             kind.id(),

@@ -27,12 +27,12 @@ pub type Round = Vec<(&'static str, f64)>;
 
 /// Four nodes, and a volume that is full of random bytes.
 #[derive(Debug)]
-pub struct Healing {
+pub struct RebuildBench {
     cluster: Cluster,
     mib: u64,
 }
 
-impl Healing {
+impl RebuildBench {
     /// Sets it up below `dir`, with a volume of so many GiB.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl Healing {
         self.drop_replica()?;
         let raw = self.raw_copy()?;
         let began = self.add_replica()?;
-        self.wait("three replicas", |volume| is_whole(volume, 3))?;
+        self.wait("three replicas", |volume| is_healthy(volume, 3))?;
         let rebuilt = self.mib as f64 / began.elapsed().as_secs_f64();
         // Two replicas count in both cases.
         self.drop_replica()?;
@@ -64,7 +64,7 @@ impl Healing {
         let alone = [0, 1].map(|kind| runs.iter().map(|run| run[kind]).fold(f64::MAX, f64::min));
         self.cluster.wait_applied(0, WAIT_MAX)?;
         self.add_replica()?;
-        self.wait("a rebuild", |volume| count(volume, is_filled) > 0 || is_whole(volume, 3))?;
+        self.wait("a rebuild", |volume| count(volume, is_filled) > 0 || is_healthy(volume, 3))?;
         // The speed is asked for during a second run, so that asking does not disturb the first.
         let (beside, yielding) = std::thread::scope(|scope| {
             let client = scope.spawn(|| [self.p99_ms(), self.p99_ms()]);
@@ -75,7 +75,7 @@ impl Healing {
             (beside, speed)
         });
         let (beside, yielding) = (beside?, yielding?);
-        self.wait("three replicas", |volume| is_whole(volume, 3))?;
+        self.wait("three replicas", |volume| is_healthy(volume, 3))?;
         Ok(vec![
             ("raw copy, MiB/s", raw),
             ("rebuild, MiB/s", rebuilt),
@@ -108,7 +108,7 @@ impl Healing {
             until("rebuild begun, s", |volume| count(volume, |_| true) == 4)?,
             until("whole again, s", |volume| volume["health"]["state"] == "healthy")?,
         ];
-        self.wait("three replicas", |volume| is_whole(volume, 3))?;
+        self.wait("three replicas", |volume| is_healthy(volume, 3))?;
         self.cluster.start(lost)?;
         self.cluster.wait_formed()?;
         sleep(SETTLE);
@@ -131,7 +131,7 @@ impl Healing {
 
     fn drop_replica(&self) -> Result<()> {
         self.cluster.cli(0, &["volume", "replicas", VOLUME, "2"])?;
-        self.wait("two replicas", |volume| is_whole(volume, 2))?;
+        self.wait("two replicas", |volume| is_healthy(volume, 2))?;
         self.cluster.wait_applied(0, WAIT_MAX)?;
         self.settle()
     }
@@ -219,7 +219,7 @@ fn is_filled(replica: &Value) -> bool {
     replica["fill"].is_object()
 }
 
-fn is_whole(volume: &Value, replicas: usize) -> bool {
+fn is_healthy(volume: &Value, replicas: usize) -> bool {
     volume["health"]["state"] == "healthy" && count(volume, |_| true) == replicas
 }
 

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::sync::Mutex;
 
 /// Seconds that apt-get waits for another one to finish, and for a server that does not answer.
-const APT_PATIENCE_S: u32 = 60;
+const APT_MAX_WAIT_S: u32 = 60;
 
 /// Whether the lists of packages are fresh; held while apt-get runs, which bears no second one.
 static LISTS_ARE_FRESH: Mutex<bool> = Mutex::new(false);
 
 /// What is needed for a part of the bench.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Needs {
+pub struct Prerequisites {
     /// Looked for in `PATH`.
     pub programs: &'static [&'static str],
     /// Where Debian has them.
@@ -23,24 +23,25 @@ pub struct Needs {
 }
 
 /// The client.
-pub const FIO: Needs = Needs { programs: &["fio"], packages: &["fio"] };
+pub const FIO: Prerequisites = Prerequisites { programs: &["fio"], packages: &["fio"] };
 /// qemu-nbd, and the drivers in it.
-pub const QEMU: Needs = Needs { programs: &["qemu-nbd"], packages: &["qemu-utils"] };
+pub const QEMU: Prerequisites =
+    Prerequisites { programs: &["qemu-nbd"], packages: &["qemu-utils"] };
 /// What lets QEMU use iSCSI targets. Its programs do not tell whether it is there; one of another package from the
 /// same library does as well.
-pub const QEMU_ISCSI: Needs =
-    Needs { programs: &["iscsi-inq"], packages: &["qemu-block-extra", "libiscsi-bin"] };
+pub const QEMU_ISCSI: Prerequisites =
+    Prerequisites { programs: &["iscsi-inq"], packages: &["qemu-block-extra", "libiscsi-bin"] };
 /// An iSCSI target in user space.
-pub const TGT: Needs = Needs { programs: &["tgtd", "tgtadm"], packages: &["tgt"] };
+pub const TGT: Prerequisites = Prerequisites { programs: &["tgtd", "tgtadm"], packages: &["tgt"] };
 /// What counts system calls.
-pub const PERF: Needs = Needs { programs: &["perf"], packages: &["linux-perf"] };
+pub const PERF: Prerequisites = Prerequisites { programs: &["perf"], packages: &["linux-perf"] };
 /// Ceph's daemons and tools; fio's engine for it is in fio.
-pub const CEPH: Needs = Needs {
+pub const CEPH: Prerequisites = Prerequisites {
     programs: &["ceph", "ceph-authtool", "ceph-mgr", "ceph-mon", "ceph-osd", "monmaptool", "rbd"],
     packages: &["ceph-common", "ceph-mgr", "ceph-mon", "ceph-osd"],
 };
 
-impl Needs {
+impl Prerequisites {
     /// The programs that are not in `PATH`.
     #[must_use]
     pub fn missing(&self) -> Vec<&'static str> {
@@ -67,7 +68,7 @@ impl Needs {
         if !install {
             return Err(without("nothing is installed with --no-install"));
         }
-        let apt = Needs { programs: &["apt-get"], packages: &[] };
+        let apt = Prerequisites { programs: &["apt-get"], packages: &[] };
         if !apt.missing().is_empty() {
             return Err(without("there is no apt-get to install them"));
         }
@@ -102,7 +103,7 @@ fn install_packages(packages: &[&str], say: &mut dyn FnMut(&str)) -> Result<(), 
 fn apt_get(args: &[&str]) -> Result<(), String> {
     let mut apt = command!("apt-get", "--quiet");
     for option in ["DPkg::Lock::Timeout", "Acquire::http::Timeout", "Acquire::https::Timeout"] {
-        apt.args(["-o", &format!("{option}={APT_PATIENCE_S}")]);
+        apt.args(["-o", &format!("{option}={APT_MAX_WAIT_S}")]);
     }
     apt.env("DEBIAN_FRONTEND", "noninteractive").args(args);
     let said = tools::run(&mut apt).map_err(|error| error.to_string())?;
@@ -117,11 +118,15 @@ fn apt_get(args: &[&str]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    const NONSENSE: Needs = Needs { programs: &["sh", "no-such-program"], packages: &["nothing"] };
+    const NONSENSE: Prerequisites =
+        Prerequisites { programs: &["sh", "no-such-program"], packages: &["nothing"] };
 
     #[test]
     fn finds_what_is_there_and_names_what_is_not() {
-        assert_eq!(Needs { programs: &["sh"], packages: &[] }.missing(), Vec::<&str>::new());
+        assert_eq!(
+            Prerequisites { programs: &["sh"], packages: &[] }.missing(),
+            Vec::<&str>::new()
+        );
         assert_eq!(NONSENSE.missing(), ["no-such-program"]);
     }
 

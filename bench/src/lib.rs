@@ -16,11 +16,11 @@
 //! - [`machine`], [`work_dir`]: where it runs;
 //! - [`install`]: programs that the bench runs and does not bring.
 
-pub mod blocks;
 pub mod ceph;
 pub mod compare;
 pub mod figures;
 pub mod floor;
+pub mod groups;
 pub mod heal;
 pub mod install;
 pub mod job;

@@ -2,13 +2,13 @@
 
 use bytesize::ByteSize;
 use clap::{Args, Parser, Subcommand};
-use holdfast_bench::compare::{Choice, Syscalls, compare};
+use holdfast_bench::compare::{CompareOptions, SyscallCounting, compare};
 use holdfast_bench::floor;
-use holdfast_bench::heal::{Healing, summary};
+use holdfast_bench::heal::{RebuildBench, summary};
 use holdfast_bench::outcome::{Job, Outcome, Plan};
 use holdfast_bench::scale::{MAPPED_MAX, Sizes, scale};
-use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, Kind};
-use holdfast_bench::sustain::{Ask, sustain};
+use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, SubjectKind};
+use holdfast_bench::sustain::{SustainOptions, sustain};
 use holdfast_bench::work_dir::WorkDir;
 use holdfast_bench::{job, machine, report, slices};
 use std::collections::BTreeSet;
@@ -94,7 +94,7 @@ struct CompareArgs {
     jobs: Vec<String>,
     /// Only these servers
     #[arg(long, value_delimiter = ',')]
-    peers: Vec<Kind>,
+    peers: Vec<SubjectKind>,
     /// A single Holdfast node too
     #[arg(long)]
     also_single: bool,
@@ -135,7 +135,7 @@ struct RatiosArgs {
     jobs: Vec<String>,
     /// Two to four servers; ratios are to the first
     #[arg(long, value_delimiter = ',', default_value = "floor,holdfast-x3")]
-    peers: Vec<Kind>,
+    peers: Vec<SubjectKind>,
     /// Where the servers keep their data meanwhile: a directory on the disk to measure
     #[arg(long, default_value = "target/bench")]
     dir: PathBuf,
@@ -154,8 +154,8 @@ struct SustainArgs {
     #[arg(long, default_value_t = ByteSize::b(SUSTAINED_AREA))]
     area: ByteSize,
     /// Only these servers
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Kind::HoldfastX3, Kind::Floor])]
-    peers: Vec<Kind>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [SubjectKind::HoldfastX3, SubjectKind::Floor])]
+    peers: Vec<SubjectKind>,
     /// Where the servers keep their data meanwhile: a directory on the disk to measure
     #[arg(long, default_value = "target/bench")]
     dir: PathBuf,
@@ -253,7 +253,7 @@ fn run_ratios(args: RatiosArgs) -> Result<(), String> {
         return Err("0.1 to 3600 seconds".to_owned());
     }
     let (jobs, area_bytes) = (select_jobs(&jobs)?, area.as_u64());
-    let ask = slices::Ask { kinds, jobs, rounds, seconds, area_bytes, holdfast_args };
+    let ask = slices::SliceOptions { kinds, jobs, rounds, seconds, area_bytes, holdfast_args };
     let work_dir = WorkDir::take(&dir).map_err(text)?;
     let rows = slices::run(work_dir.path(), &ask, &mut |step| eprintln!("{step}")).map_err(text)?;
     print!("{}", report::ratios(&ask.kinds, &rows));
@@ -265,7 +265,7 @@ fn run_sustain(args: SustainArgs) -> Result<(), String> {
     if !args.seconds.is_finite() || args.seconds < 1.0 {
         return Err("a second at least".to_owned());
     }
-    let ask = Ask {
+    let ask = SustainOptions {
         seconds: args.seconds,
         area_bytes: args.area.as_u64(),
         kinds: args.peers,
@@ -314,7 +314,7 @@ fn run_scale(args: &ScaleArgs) -> Result<(), String> {
 
 fn run_heal(args: &HealArgs) -> holdfast_tests::Result<()> {
     let work_dir = WorkDir::take(&args.dir)?;
-    let healing = Healing::start(work_dir.path(), args.gib)?;
+    let healing = RebuildBench::start(work_dir.path(), args.gib)?;
     let rebuilds: Result<Vec<_>, _> = (0..args.rounds).map(|_| healing.rebuild()).collect();
     print!("{}", summary(&rebuilds?));
     let losses: Result<Vec<_>, _> = (0..args.losses).map(|_| healing.loss()).collect();
@@ -333,7 +333,7 @@ fn run_report(outcomes: &[PathBuf], out: &Path) -> Result<(), String> {
 }
 
 impl CompareArgs {
-    fn choice(self) -> Result<Choice, String> {
+    fn choice(self) -> Result<CompareOptions, String> {
         if self.rounds == 0 || self.seconds <= 0.0 {
             return Err("at least one round of some seconds".to_owned());
         }
@@ -343,11 +343,11 @@ impl CompareArgs {
         };
         let mut kinds = self.peers;
         if kinds.is_empty() {
-            let usual = Kind::all().filter(|kind| kind.is_usual());
+            let usual = SubjectKind::all().filter(|kind| kind.is_usual());
             kinds.extend(usual.filter(|kind| !(self.smoke && kind.is_apart())));
         }
         if self.also_single {
-            kinds.push(Kind::HoldfastX1);
+            kinds.push(SubjectKind::HoldfastX1);
         }
         let plan = Plan {
             rounds: self.rounds,
@@ -360,8 +360,9 @@ impl CompareArgs {
         };
         if !self.smoke {
             let install = !self.no_install;
-            let syscalls = if self.no_syscalls { Syscalls::Never } else { Syscalls::Apart };
-            return Ok(Choice { plan, kinds, jobs, syscalls, alone: false, install });
+            let syscalls =
+                if self.no_syscalls { SyscallCounting::Never } else { SyscallCounting::Apart };
+            return Ok(CompareOptions { plan, kinds, jobs, syscalls, alone: false, install });
         }
         let plan = Plan {
             rounds: 1,
@@ -371,8 +372,8 @@ impl CompareArgs {
             holdfast_args: ["--wal-segment-mib", "4"].map(str::to_owned).to_vec(),
             ..plan
         };
-        let syscalls = Syscalls::Meanwhile;
-        Ok(Choice { plan, kinds, jobs, syscalls, alone: false, install: false })
+        let syscalls = SyscallCounting::Meanwhile;
+        Ok(CompareOptions { plan, kinds, jobs, syscalls, alone: false, install: false })
     }
 }
 

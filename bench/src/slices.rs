@@ -5,10 +5,10 @@
 //! second in turn. What a server does in the background falls into its own slices. Latencies mean nothing then.
 
 use crate::compare::VOLUME_STEP_BYTES;
-use crate::figures::{fio, fio::Length, measure, middle, rest};
+use crate::figures::{fio, fio::JobLength, measure, middle, rest};
 use crate::job::fill;
 use crate::outcome::Job;
-use crate::subject::{Kind, Layout, Subject};
+use crate::subject::{Layout, Subject, SubjectKind};
 use holdfast_tests::{Error, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -28,9 +28,9 @@ const END_WITHIN: Duration = Duration::from_secs(60);
 
 /// What to run.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct SliceOptions {
     /// Who; ratios are to the first.
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<SubjectKind>,
     /// The fio jobs to run.
     pub jobs: Vec<Job>,
     /// The number of rounds.
@@ -71,7 +71,7 @@ impl Row {
 ///
 /// # Errors
 /// When a server or fio fails.
-pub fn run(dir: &Path, ask: &Ask, progress: &mut dyn FnMut(&str)) -> Result<Vec<Row>> {
+pub fn run(dir: &Path, ask: &SliceOptions, progress: &mut dyn FnMut(&str)) -> Result<Vec<Row>> {
     let empty = |job: &Job| Row { job: job.clone(), rounds: Vec::new() };
     let mut rows: Vec<Row> = ask.jobs.iter().map(empty).collect();
     for rows in rows.chunk_by_mut(|one, next| one.job.volumes == next.job.volumes) {
@@ -83,7 +83,7 @@ pub fn run(dir: &Path, ask: &Ask, progress: &mut dyn FnMut(&str)) -> Result<Vec<
             let (dir, holdfast_args) = (stage.join(kind.dir()), ask.holdfast_args.clone());
             fs::create_dir_all(&dir).map_err(Error::io("make a directory for a server"))?;
             let subject = kind.start(&Layout { dir, volumes, volume_bytes, holdfast_args })?;
-            measure(&*subject, &fill(volumes), volume_bytes, Length::Once, false)?;
+            measure(&*subject, &fill(volumes), volume_bytes, JobLength::Once, false)?;
             subjects.push(subject);
         }
         for round in 1..=ask.rounds {
@@ -100,13 +100,13 @@ pub fn run(dir: &Path, ask: &Ask, progress: &mut dyn FnMut(&str)) -> Result<Vec<
 }
 
 /// A server and its fio. When this is dropped the server goes on, and fio does not.
-struct Turn {
+struct SlicedServer {
     fio: Child,
     servers: Vec<Pid>,
     awake: Duration,
 }
 
-impl Turn {
+impl SlicedServer {
     fn has_ended(&mut self) -> Result<bool> {
         Ok(self.fio.try_wait().map_err(Error::io("wait for fio"))?.is_some())
     }
@@ -137,7 +137,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for SlicedServer {
     fn drop(&mut self) {
         // These fail only for what has ended.
         self.servers.iter().for_each(|server| drop(send(*server, Signal::CONT)));
@@ -166,11 +166,11 @@ fn in_slices(
     for (nth, subject) in subjects.iter().enumerate() {
         let pids = subject.processes()?.into_iter();
         let servers = pids.filter_map(|process| Pid::from_raw(process.id.cast_signed())).collect();
-        let length = Length::seconds(length.as_secs_f64());
+        let length = JobLength::seconds(length.as_secs_f64());
         let mut fio = fio::command(job, subject.volumes(), volume_bytes, length, &["--thread"]);
         let out = fs::File::create(said(nth)).map_err(Error::io("make a file for fio"))?;
         let fio = fio.stdin(Stdio::null()).stdout(out).spawn().map_err(Error::io("run fio"))?;
-        let mut turn = Turn { fio, servers, awake: Duration::ZERO };
+        let mut turn = SlicedServer { fio, servers, awake: Duration::ZERO };
         turn.signal_fio(Signal::STOP)?;
         turns.push(turn);
     }

@@ -1,22 +1,22 @@
 //! One job for long: whether a server keeps its pace on an area that is much larger than what it may leave for later.
 
-use crate::blocks::fitting_area;
-use crate::compare::{Choice, Syscalls, VOLUME_STEP_BYTES, compare, free_bytes};
+use crate::compare::{CompareOptions, SyscallCounting, VOLUME_STEP_BYTES, compare, free_bytes};
+use crate::groups::fitting_area;
 use crate::job;
 use crate::outcome::{Outcome, Plan, Sustained};
-use crate::subject::{Kind, holdfast};
+use crate::subject::{SubjectKind, holdfast};
 use holdfast_tests::{Error, Result};
 use std::path::Path;
 
 /// What to run.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct SustainOptions {
     /// How long, on each server.
     pub seconds: f64,
     /// On how much, if the disk has room for it.
     pub area_bytes: u64,
     /// The systems to measure.
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<SubjectKind>,
     /// Further arguments for every Holdfast node.
     pub holdfast_args: Vec<String>,
     /// Whether to install what is missing.
@@ -30,7 +30,11 @@ pub struct Ask {
 ///
 /// # Errors
 /// When there is too little room, or files cannot be made or removed.
-pub fn sustain(dir: &Path, ask: &Ask, progress: &mut dyn FnMut(&str)) -> Result<Outcome> {
+pub fn sustain(
+    dir: &Path,
+    ask: &SustainOptions,
+    progress: &mut dyn FnMut(&str),
+) -> Result<Outcome> {
     let free_bytes = free_bytes(dir)?;
     let log_bytes = holdfast::log_bytes(&ask.holdfast_args);
     let area_bytes =
@@ -55,11 +59,11 @@ pub fn sustain(dir: &Path, ask: &Ask, progress: &mut dyn FnMut(&str)) -> Result<
         operations: None,
         holdfast_args: ask.holdfast_args.clone(),
     };
-    let choice = Choice {
+    let choice = CompareOptions {
         plan: plan.clone(),
         kinds: ask.kinds.clone(),
         jobs: vec![job::sustained()],
-        syscalls: Syscalls::Never,
+        syscalls: SyscallCounting::Never,
         alone: true,
         install: ask.install,
     };

@@ -19,7 +19,7 @@ use holdfast_types::{
     BlockNo, VolumeId,
     mutant::{Mutant, active},
 };
-use holdfast_wire::Stamp;
+use holdfast_wire::BlockAuth;
 use std::{fmt, sync::Arc};
 use zeroize::Zeroizing;
 
@@ -30,7 +30,7 @@ pub const VERSION_BYTES: usize = SALT_BYTES + 8;
 /// A working key encrypts 2^28 blocks, 1 TiB: that can be told from chance with an advantage below 2^-56.
 const COUNT_BITS: u32 = 28;
 /// Working keys that are kept ready. Making one takes about as long as decrypting a block.
-const WORKING_MAX: usize = 16;
+const WORKING_KEYS_MAX: usize = 16;
 
 /// The key of one volume. Its bytes are wiped when the last clone is dropped.
 #[derive(Clone, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl Salt {
 }
 
 /// A working key, with the salt and the upper bits of the count that it is for.
-struct Working(([u8; SALT_BYTES], u64), LessSafeKey);
+struct WorkingKey(([u8; SALT_BYTES], u64), LessSafeKey);
 
 fn expand(key: &[u8]) -> LessSafeKey {
     let Ok(key) = UnboundKey::new(&AES_256_GCM, key) else { unreachable!("it has 32 bytes") };
@@ -98,7 +98,7 @@ pub struct Cipher {
     salt: Salt,
     /// Of the block encrypted last. The first has 1, so that no stamp is that of a hole.
     count: u64,
-    working: Box<[Option<Working>; WORKING_MAX]>,
+    working: Box<[Option<WorkingKey>; WORKING_KEYS_MAX]>,
     /// The working key that gives way next.
     oldest: usize,
 }
@@ -112,9 +112,9 @@ impl Cipher {
     }
 
     /// Encrypts the next version of `block` in place.
-    pub fn encrypt(&mut self, block: BlockNo, data: &mut [u8]) -> Stamp {
+    pub fn encrypt(&mut self, block: BlockNo, data: &mut [u8]) -> BlockAuth {
         self.count += 1;
-        let mut stamp = Stamp::HOLE;
+        let mut stamp = BlockAuth::HOLE;
         stamp.0[..SALT_BYTES].copy_from_slice(&self.salt.0);
         stamp.0[SALT_BYTES..VERSION_BYTES].copy_from_slice(&self.count.to_le_bytes());
         let (key, nonce) = self.key_and_nonce(&stamp);
@@ -129,7 +129,7 @@ impl Cipher {
     /// Decrypts in place. `false`, and nothing of use in `data`, unless an engine of this volume has
     /// written just this, as that version of `block`.
     #[must_use]
-    pub fn decrypt(&mut self, block: BlockNo, stamp: &Stamp, data: &mut [u8]) -> bool {
+    pub fn decrypt(&mut self, block: BlockNo, stamp: &BlockAuth, data: &mut [u8]) -> bool {
         let (key, nonce) = self.key_and_nonce(stamp);
         let place = Aad::from(block.get().to_le_bytes());
         key.open_in_place_separate_tag(nonce, place, &stamp.0[VERSION_BYTES..], data).is_ok()
@@ -141,7 +141,7 @@ impl Cipher {
         u64::from_le_bytes(part(secret.as_ref(), 0))
     }
 
-    fn key_and_nonce(&mut self, stamp: &Stamp) -> (&LessSafeKey, Nonce) {
+    fn key_and_nonce(&mut self, stamp: &BlockAuth) -> (&LessSafeKey, Nonce) {
         let count = part(&stamp.0, SALT_BYTES);
         let name = (part(&stamp.0, 0), u64::from_le_bytes(count) >> COUNT_BITS);
         let kept =
@@ -149,12 +149,12 @@ impl Cipher {
         let at = kept.unwrap_or(self.oldest);
         if kept.is_none() {
             self.working[at] = None;
-            self.oldest = (at + 1) % WORKING_MAX;
+            self.oldest = (at + 1) % WORKING_KEYS_MAX;
         }
         let working = self.working[at].get_or_insert_with(|| {
             let (volume, upper) = (self.volume.to_bytes(), name.1.to_le_bytes());
             let key = self.key.derive(&[b"holdfast blocks 1", &volume, &name.0, &upper]);
-            Working(name, expand(key.as_ref()))
+            WorkingKey(name, expand(key.as_ref()))
         });
         let mut nonce = [0; NONCE_LEN];
         nonce[..count.len()].copy_from_slice(&count);

@@ -1,7 +1,7 @@
 //! What can go wrong when a shard is told to do something, each with its remedy.
 
 use crate::core::StopReason;
-use holdfast_replica::ShelfError;
+use holdfast_replica::DiskStoreError;
 use holdfast_types::{DiskId, ReplicaId, VolumeId};
 
 /// The shard's thread has ended.
@@ -97,9 +97,9 @@ pub enum ReplicaError {
     /// It is attached; deleting is refused.
     #[error("volume {0} is attached; detach it first")]
     Attached(VolumeId),
-    /// What the replica's shelf said.
+    /// What the replica's disk store said.
     #[error(transparent)]
-    Shelf(#[from] ShelfError),
+    DiskStore(#[from] DiskStoreError),
     /// The replica refuses.
     #[error(transparent)]
     Refused(#[from] holdfast_wire::Refusal),

@@ -16,7 +16,7 @@ use holdfast_types::{
     Epoch, NodeId, VolumeId,
     mutant::{self, Mutant},
 };
-use holdfast_wire::peer::{Grant, Renew, less_margin_ms};
+use holdfast_wire::peer::{LeaseGrant, LeaseRenewal, less_margin_ms};
 use std::collections::{HashMap, VecDeque};
 
 /// The milliseconds that the holder deducts from a lease in addition to the drift margin. Both
@@ -40,12 +40,12 @@ pub const fn held_ms(lease_ms: u64) -> u64 {
 /// clock time ([`holdfast_io::BootClock`]) and must never decrease.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseHolder {
-    peers: HashMap<NodeId, Peer>,
+    peers: HashMap<NodeId, PeerLease>,
     last_seq: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Peer {
+struct PeerLease {
     until_ms: u64,
     heard_ms: Option<u64>,
     /// Unanswered renewals as sequence number and send time, oldest first.
@@ -63,7 +63,7 @@ impl LeaseHolder {
 
     /// Builds a renewal to send to `to` now. It confirms the fenced volumes that earlier grants
     /// listed, so their engines must already have stopped.
-    pub fn renewal(&mut self, now_ms: u64, to: NodeId) -> Renew {
+    pub fn renewal(&mut self, now_ms: u64, to: NodeId) -> LeaseRenewal {
         // Sequence numbers start from the clock so that none is reused, even if this process
         // restarts while a grant is in flight.
         self.last_seq = now_ms.max(self.last_seq + 1);
@@ -72,14 +72,19 @@ impl LeaseHolder {
             peer.open.pop_front();
         }
         peer.open.push_back((self.last_seq, now_ms));
-        Renew { seq: self.last_seq, confirmed: std::mem::take(&mut peer.acted_upon) }
+        LeaseRenewal { seq: self.last_seq, confirmed: std::mem::take(&mut peer.acted_upon) }
     }
 
     /// Records a grant and returns the fenced volumes that it lists. Before it checks any lease or
     /// sends any renewal, the caller must stop each listed volume's engine if its epoch is lower
     /// than the listed one.
     #[must_use = "engines that were fenced off have to stop first"]
-    pub fn granted(&mut self, now_ms: u64, from: NodeId, grant: &Grant) -> Vec<(VolumeId, Epoch)> {
+    pub fn granted(
+        &mut self,
+        now_ms: u64,
+        from: NodeId,
+        grant: &LeaseGrant,
+    ) -> Vec<(VolumeId, Epoch)> {
         let Some(peer) = self.peers.get_mut(&from) else { return Vec::new() };
         // A grant that matches no open renewal extends nothing, but its fenced list is still valid.
         if let Some(at) = peer.open.iter().position(|(seq, _)| *seq == grant.seq) {

@@ -6,8 +6,8 @@ fn node(number: u128) -> NodeId {
     NodeId::from_u128(number)
 }
 
-fn grant(renew: &Renew, fenced: &[(VolumeId, Epoch)]) -> Grant {
-    Grant { seq: renew.seq, lease_ms: 1000, fenced: fenced.to_vec() }
+fn grant(renew: &LeaseRenewal, fenced: &[(VolumeId, Epoch)]) -> LeaseGrant {
+    LeaseGrant { seq: renew.seq, lease_ms: 1000, fenced: fenced.to_vec() }
 }
 
 #[test]
@@ -34,8 +34,11 @@ fn the_margin_is_never_less_than_it_says() {
 #[test]
 fn an_answer_to_nothing_asked_extends_nothing() {
     let mut holder = LeaseHolder::new();
-    let made_up =
-        Grant { seq: 7, lease_ms: 1000, fenced: vec![(VolumeId::from_u128(1), Epoch::new(2))] };
+    let made_up = LeaseGrant {
+        seq: 7,
+        lease_ms: 1000,
+        fenced: vec![(VolumeId::from_u128(1), Epoch::new(2))],
+    };
     assert!(holder.granted(10, node(1), &made_up).is_empty(), "of a node never asked");
     let renew = holder.renewal(10, node(1));
     assert_eq!(holder.granted(11, node(1), &made_up), made_up.fenced);
@@ -57,7 +60,7 @@ fn a_longer_lease_is_not_cut_by_a_shorter_one() {
     let first = holder.renewal(100, node(1));
     let _ = holder.granted(110, node(1), &grant(&first, &[]));
     let second = holder.renewal(200, node(1));
-    let none = Grant { seq: second.seq, lease_ms: 0, fenced: Vec::new() };
+    let none = LeaseGrant { seq: second.seq, lease_ms: 0, fenced: Vec::new() };
     let _ = holder.granted(210, node(1), &none);
     assert_eq!(holder.until_ms(node(1)), 100 + 871);
 }

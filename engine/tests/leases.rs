@@ -8,7 +8,7 @@
 use holdfast_engine::lease::{LeaseHolder, held_ms};
 use holdfast_replica::LeaseGranter;
 use holdfast_types::{Epoch, NodeId, VolumeId};
-use holdfast_wire::peer::{Grant, Renew};
+use holdfast_wire::peer::{LeaseGrant, LeaseRenewal};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::collections::VecDeque;
@@ -70,15 +70,15 @@ impl Release {
     }
 
     /// A grant as this release gives it.
-    fn given(self, grant: Grant) -> Grant {
+    fn given(self, grant: LeaseGrant) -> LeaseGrant {
         match self {
-            Self::First if grant.lease_ms > 0 => Grant { lease_ms: LEASE_MS, ..grant },
+            Self::First if grant.lease_ms > 0 => LeaseGrant { lease_ms: LEASE_MS, ..grant },
             _ => grant,
         }
     }
 
     /// A grant of which [`LeaseHolder`] makes as much as this release does of `grant`.
-    fn taken(self, grant: Grant) -> Grant {
+    fn taken(self, grant: LeaseGrant) -> LeaseGrant {
         if self == Self::This || grant.lease_ms == 0 {
             return grant;
         }
@@ -87,7 +87,7 @@ impl Release {
         while held_ms(lease_ms) < held {
             lease_ms += 1;
         }
-        Grant { lease_ms, ..grant }
+        LeaseGrant { lease_ms, ..grant }
     }
 }
 
@@ -111,14 +111,14 @@ struct Peer {
 
 #[derive(Clone)]
 enum ToGranter {
-    Renew(Renew),
+    Renew(LeaseRenewal),
     Fence(u64),
     Release(u64),
 }
 
 #[derive(Clone)]
 enum ToPeer {
-    Grant(Grant),
+    Grant(LeaseGrant),
     Promise { epoch: u64, owed_ms: u64 },
 }
 

@@ -4,13 +4,15 @@
 use client::Client;
 use holdfast_block::{BlockDevice, BlockError, Extent, Op, Reply};
 use holdfast_engine::runtime::{
-    AttachError, AttachVolume, DiskParts, MemberSpec, Replicas, Shard, ShardHandle, ShardParts,
+    AttachError, AttachVolume, DiskParts, MemberSpec, ReplicaList, Shard, ShardHandle, ShardParts,
     StateName, StopReason,
 };
 use holdfast_io::{
     BackendChoice, BootClock, BufPool, Clock as _, FaultConfig, FaultDisk, open_disk,
 };
-use holdfast_replica::{FormatOptions, NewVolume, Shelf, ShelfError, ShelfOptions, SpareSpace};
+use holdfast_replica::{
+    DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, NewVolume, SpareSpace,
+};
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -56,28 +58,28 @@ async fn start_with(
     let build = move || {
         let pool = BufPool::new(16 << 20);
         let mut disk = open_disk(&root, backend, std::slice::from_ref(&pool)).unwrap();
-        let options = || ShelfOptions {
+        let options = || DiskStoreOptions {
             unapplied_bytes_max: 16 << 20,
             payload_cache_bytes: 8 << 20,
             map_cache_bytes: 4 << 20,
             spare: SpareSpace::default(),
-            slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+            slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
         };
-        let mut opened = Shelf::open(&mut *disk, pool.clone(), options());
-        if matches!(opened, Err(ShelfError::NotFormatted)) {
+        let mut opened = DiskStore::open(&mut *disk, pool.clone(), options());
+        if matches!(opened, Err(DiskStoreError::NotFormatted)) {
             let format = FormatOptions { segment_bytes: 4 << 20, segments: 8, capacity_bytes };
-            Shelf::format(&mut *disk, &format).unwrap();
-            opened = Shelf::open(&mut *disk, pool.clone(), options());
+            DiskStore::format(&mut *disk, &format).unwrap();
+            opened = DiskStore::open(&mut *disk, pool.clone(), options());
         }
-        let (shelf, recovery) = opened?;
+        let (disk_store, recovery) = opened?;
         if let Some(faults) = faults {
             disk = Box::new(FaultDisk::new(disk, faults).unwrap());
         }
         let label = root.display().to_string();
         let (proposals, _) = tokio::sync::mpsc::channel(1);
-        Ok::<_, ShelfError>(ShardParts {
+        Ok::<_, DiskStoreError>(ShardParts {
             pool,
-            disks: vec![DiskParts { label, disk, shelf, recovery, locked_ms }],
+            disks: vec![DiskParts { label, disk, disk_store, recovery, locked_ms }],
             node: NODE,
             lease_ms,
             shrink_after_ms: 5000,
@@ -113,7 +115,7 @@ fn attach(disk: DiskId, n: u128, epoch: u64) -> AttachVolume {
         logical_block_bytes: 512,
         encryption: holdfast_engine::Encryption::Plain,
         read_only: false,
-        replicas: Replicas {
+        replicas: ReplicaList {
             generation: Generation::new(1),
             members: vec![MemberSpec {
                 replica: ReplicaId::from_u128(n + 100),

@@ -15,7 +15,7 @@ pub struct Export {
 }
 
 /// The directory of exports, asked during handshakes. Answers come from memory, except for
-/// [`Self::hear`] and [`Self::decide`].
+/// [`Self::refresh`] and [`Self::decide`].
 pub trait Exports: Send + Sync {
     /// All exports that may be listed, in the order to list them.
     fn list(&self) -> Vec<Export>;
@@ -38,20 +38,20 @@ pub trait Exports: Send + Sync {
     }
 
     /// Whether there may be an export of this name that this server has not heard of yet:
-    /// [`Self::hear`] has to find that out first.
-    fn is_unheard(&self, name: &str) -> bool {
+    /// [`Self::refresh`] has to find that out first.
+    fn may_be_stale(&self, name: &str) -> bool {
         let _ = name;
         false
     }
 
-    /// Returns when [`Self::is_unheard`] is false for this name.
-    fn hear<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+    /// Returns when [`Self::may_be_stale`] is false for this name.
+    fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         let _ = name;
         Box::pin(std::future::ready(()))
     }
 
     /// Why there is no export of this name, for people.
-    fn absent(&self, name: &str) -> String {
+    fn not_found_reason(&self, name: &str) -> String {
         let _ = name;
         "no export of this name is served here".to_owned()
     }

@@ -3,8 +3,8 @@
 
 use crate::{
     FsckOptions, FsckReport, PhysSlot, StoreError,
-    shelf::{Body, Meta, MetaOp},
-    store::{Store, fsck},
+    disk_store::{EntryBody, EntryMeta, MetaOp},
+    store::{SlotStore, fsck},
 };
 use holdfast_io::{BufPool, Disk};
 use holdfast_types::{BlockNo, Lsn, ReplicaId, VolumeId};
@@ -50,12 +50,12 @@ impl Inspection {
 
 /// Name of the file that a stopped disk's log is in.
 pub fn log_file(disk: &mut dyn Disk) -> Result<String, InspectError> {
-    Ok(Store::log_file(disk)?)
+    Ok(SlotStore::log_file(disk)?)
 }
 
 /// Reads a stopped disk's log from its last checkpoint on.
 pub fn read_log(disk: &mut dyn Disk) -> Result<Dump, InspectError> {
-    let info = Store::log_info(disk)?;
+    let info = SlotStore::log_info(disk)?;
     Ok(holdfast_wal::dump(disk, &BufPool::new(POOL_BYTES), info.ring, info.start)?)
 }
 
@@ -64,7 +64,7 @@ pub fn inspect(disk: &mut dyn Disk, deep: bool) -> Result<Inspection, InspectErr
     let log = read_log(disk)?;
     let names = fsck(disk, &FsckOptions::default())?;
     let volumes = names.volumes.iter().map(|v| (v.replica, v.volume)).collect();
-    let live = Live::of(&log, volumes);
+    let live = LogOwnedData::of(&log, volumes);
     let store = if deep {
         let skip = |volume: VolumeId, block: BlockNo| live.blocks.contains(&(volume, block));
         fsck(disk, &FsckOptions { deep, skip: &skip, external: &live.slots })?
@@ -83,40 +83,40 @@ pub fn inspect(disk: &mut dyn Disk, deep: bool) -> Result<Inspection, InspectErr
 /// What the log's records own: blocks that an apply may have begun to overwrite,
 /// and slots that only the log names.
 #[derive(Default)]
-struct Live {
+struct LogOwnedData {
     blocks: BTreeSet<(VolumeId, BlockNo)>,
     slots: Vec<PhysSlot>,
 }
 
-impl Live {
+impl LogOwnedData {
     fn of(log: &Dump, mut volumes: BTreeMap<ReplicaId, VolumeId>) -> Self {
         let mut live = Self::default();
         let entries = || log.frames.iter().flat_map(|frame| &frame.entries);
-        let metas = || entries().filter_map(|entry| Meta::decode(&entry.meta).ok());
+        let metas = || entries().filter_map(|entry| EntryMeta::decode(&entry.meta).ok());
         // Nothing is applied that the log does not say is committed; what is deleted is left
         // as it was.
         let mut committed: BTreeMap<ReplicaId, Lsn> = BTreeMap::new();
-        for Meta { replica, body, .. } in metas() {
+        for EntryMeta { replica, body, .. } in metas() {
             let upto = match body {
-                Body::Record { committed, .. } | Body::Note { committed } => committed,
-                Body::Delete { .. } => Lsn::new(u64::MAX),
+                EntryBody::Record { committed, .. } | EntryBody::Note { committed } => committed,
+                EntryBody::Delete { .. } => Lsn::new(u64::MAX),
                 _ => continue,
             };
             let known = committed.entry(replica).or_default();
             *known = upto.max(*known);
         }
-        for Meta { replica, body, .. } in metas() {
+        for EntryMeta { replica, body, .. } in metas() {
             match body {
-                Body::Create { volume, .. } => {
+                EntryBody::Create { volume, .. } => {
                     volumes.insert(replica, volume);
                 }
-                Body::Record { lsn, op: MetaOp::Write { range }, .. } => {
+                EntryBody::Record { lsn, op: MetaOp::Write { range }, .. } => {
                     let known = committed.get(&replica).is_some_and(|known| lsn <= *known);
                     let Some(volume) = volumes.get(&replica).filter(|_| known) else { continue };
                     let blocks = range.start.get()..range.end().get();
                     live.blocks.extend(blocks.map(|block| (*volume, BlockNo::new(block))));
                 }
-                Body::Record { op: MetaOp::Fresh { slots, .. }, .. } => {
+                EntryBody::Record { op: MetaOp::Fresh { slots, .. }, .. } => {
                     live.slots.extend(slots.iter().map(|slot| PhysSlot(*slot)));
                 }
                 _ => {}

@@ -2,7 +2,7 @@
 //! reads, so that a new engine can wait for them to stop.
 //!
 //! Leases are held per pair of nodes. The holder sends a renewal and the granter replies with a
-//! [`Grant`]. The granter honours the lease for `lease_ms` from the receipt of the renewal, but
+//! [`LeaseGrant`]. The granter honours the lease for `lease_ms` from the receipt of the renewal, but
 //! reports a shorter duration to allow for clock drift.
 //!
 //! When a replica promises a higher epoch to an engine on another node, the remainder of the old
@@ -28,7 +28,7 @@ use holdfast_types::{
     Epoch, NodeId, VolumeId,
     mutant::{self, Mutant},
 };
-use holdfast_wire::peer::{Grant, Renew, less_margin_ms};
+use holdfast_wire::peer::{LeaseGrant, LeaseRenewal, less_margin_ms};
 use std::collections::{BTreeMap, HashMap};
 
 /// Maximum number of fenced volumes listed in one grant, which bounds the message size. While more
@@ -45,8 +45,8 @@ pub struct LeaseGranter {
     node: NodeId,
     lease_ms: u64,
     started_ms: u64,
-    volumes: HashMap<VolumeId, Promised>,
-    holders: HashMap<NodeId, Holder>,
+    volumes: HashMap<VolumeId, LatestPromise>,
+    holders: HashMap<NodeId, LeaseGrantee>,
     /// Volumes whose local replica may have lost a promise, each with the time since which nothing
     /// has been granted for it.
     unfloored: HashMap<VolumeId, u64>,
@@ -54,15 +54,15 @@ pub struct LeaseGranter {
 
 /// The latest promise of a volume's replica.
 #[derive(Clone, Debug)]
-struct Promised {
+struct LatestPromise {
     epoch: Epoch,
-    to: To,
+    to: Promisee,
     /// Leases that earlier engines may still rely on.
-    debts: Vec<Debt>,
+    debts: Vec<OutstandingLease>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum To {
+enum Promisee {
     /// The promise predates the opening of the disk, so its recipient is unknown.
     Unknown,
     Node(NodeId),
@@ -71,7 +71,7 @@ enum To {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Debt {
+struct OutstandingLease {
     /// The lease holder. `None` stands for whichever node held it before the disk was opened.
     to: Option<NodeId>,
     until_ms: u64,
@@ -79,7 +79,7 @@ struct Debt {
 
 /// A node that has renewed its lease with this one.
 #[derive(Clone, Debug)]
-struct Holder {
+struct LeaseGrantee {
     granted_until_ms: u64,
     /// The fenced volumes that the node has not yet confirmed.
     fenced: BTreeMap<VolumeId, Epoch>,
@@ -109,9 +109,9 @@ impl LeaseGranter {
         }
         let debts = match mutant::active(Mutant::LeaseForgottenAtRestart) {
             true => Vec::new(),
-            false => vec![Debt { to: None, until_ms: since_ms + self.lease_ms }],
+            false => vec![OutstandingLease { to: None, until_ms: since_ms + self.lease_ms }],
         };
-        self.volumes.insert(volume, Promised { epoch, to: To::Unknown, debts });
+        self.volumes.insert(volume, LatestPromise { epoch, to: Promisee::Unknown, debts });
         for holder in self.holders.values_mut() {
             holder.fenced.insert(volume, epoch);
         }
@@ -155,9 +155,9 @@ impl LeaseGranter {
     /// promised a higher epoch, or the same epoch to another node.
     #[must_use]
     pub fn may_promise(&self, volume: VolumeId, epoch: Epoch, node: NodeId) -> bool {
-        let other = |promised: &Promised| match promised.to {
-            To::Node(to) => to != node,
-            To::Unknown | To::Nobody => false,
+        let other = |promised: &LatestPromise| match promised.to {
+            Promisee::Node(to) => to != node,
+            Promisee::Unknown | Promisee::Nobody => false,
         };
         !self.volumes.get(&volume).is_some_and(|promised| {
             epoch < promised.epoch || epoch == promised.epoch && other(promised)
@@ -171,9 +171,9 @@ impl LeaseGranter {
     pub fn promise(&mut self, now_ms: u64, volume: VolumeId, epoch: Epoch, node: NodeId) {
         assert!(self.may_promise(volume, epoch, node), "a promise was broken");
         // Neither adopted nor promised since: the replica is new, and owes nobody.
-        let blank = || Promised { epoch, to: To::Nobody, debts: Vec::new() };
+        let blank = || LatestPromise { epoch, to: Promisee::Nobody, debts: Vec::new() };
         let promised = self.volumes.entry(volume).or_insert_with(blank);
-        let before = std::mem::replace(&mut promised.to, To::Node(node));
+        let before = std::mem::replace(&mut promised.to, Promisee::Node(node));
         promised.epoch = epoch;
         promised.debts.retain(|debt| debt.until_ms > now_ms && debt.to != Some(node));
         // What the process before this one granted.
@@ -181,15 +181,15 @@ impl LeaseGranter {
         let mut owe = |to: NodeId, until_ms: u64| {
             let until_ms = until_ms.max(earliest_ms);
             if until_ms > now_ms {
-                promised.debts.push(Debt { to: Some(to), until_ms });
+                promised.debts.push(OutstandingLease { to: Some(to), until_ms });
             }
         };
         match before {
             // One engine of a volume on a node: the new one replaced the old one.
-            To::Node(old) if old == node => {}
+            Promisee::Node(old) if old == node => {}
             // This node's own engine is stopped in the same turn.
-            To::Node(old) if old == self.node => {}
-            To::Node(old) => {
+            Promisee::Node(old) if old == self.node => {}
+            Promisee::Node(old) => {
                 let holder = self.holders.get_mut(&old);
                 owe(old, holder.as_ref().map_or(0, |holder| holder.granted_until_ms));
                 // One that has not renewed yet is told when it does.
@@ -197,13 +197,13 @@ impl LeaseGranter {
                     holder.fenced.insert(volume, epoch);
                 }
             }
-            To::Unknown => {
+            Promisee::Unknown => {
                 for (id, holder) in self.holders.iter_mut().filter(|(id, _)| **id != node) {
                     owe(*id, holder.granted_until_ms);
                     holder.fenced.insert(volume, epoch);
                 }
             }
-            To::Nobody => {}
+            Promisee::Nobody => {}
         }
         if let Some(holder) = self.holders.get_mut(&node) {
             holder.fenced.remove(&volume);
@@ -227,23 +227,23 @@ impl LeaseGranter {
     pub fn release(&mut self, volume: VolumeId, epoch: Epoch, node: NodeId) {
         if let Some(promised) = self.volumes.get_mut(&volume)
             && promised.epoch == epoch
-            && promised.to == To::Node(node)
+            && promised.to == Promisee::Node(node)
         {
-            promised.to = To::Nobody;
+            promised.to = Promisee::Nobody;
         }
     }
 
     /// Answers a renewal that node `from` sent and this node received at `now_ms`.
-    pub fn renew(&mut self, now_ms: u64, from: NodeId, renew: &Renew) -> Grant {
+    pub fn renew(&mut self, now_ms: u64, from: NodeId, renew: &LeaseRenewal) -> LeaseGrant {
         if self.holders.len() >= HOLDERS_MAX && !self.holders.contains_key(&from) {
             self.holders.retain(|_, holder| holder.granted_until_ms > now_ms);
         }
         let volumes = &mut self.volumes;
         let holder = self.holders.entry(from).or_insert_with(|| {
             // It is not known to have been told of anything.
-            let others = volumes.iter().filter(|(_, promised)| promised.to != To::Node(from));
+            let others = volumes.iter().filter(|(_, promised)| promised.to != Promisee::Node(from));
             let fenced = others.map(|(volume, promised)| (*volume, promised.epoch)).collect();
-            Holder { granted_until_ms: 0, fenced }
+            LeaseGrantee { granted_until_ms: 0, fenced }
         });
         for (volume, epoch) in &renew.confirmed {
             if holder.fenced.get(volume).is_some_and(|fenced| fenced <= epoch) {
@@ -261,7 +261,7 @@ impl LeaseGranter {
             fenced.clear();
         }
         holder.granted_until_ms = holder.granted_until_ms.max(now_ms + lease_ms);
-        Grant { seq: renew.seq, lease_ms: less_margin_ms(lease_ms), fenced }
+        LeaseGrant { seq: renew.seq, lease_ms: less_margin_ms(lease_ms), fenced }
     }
 }
 

@@ -27,7 +27,8 @@ fn confirm(
     from: NodeId,
     confirmed: &[(VolumeId, Epoch)],
 ) -> Vec<(VolumeId, Epoch)> {
-    let grant = granter.renew(now_ms, from, &Renew { seq: 3, confirmed: confirmed.to_vec() });
+    let grant =
+        granter.renew(now_ms, from, &LeaseRenewal { seq: 3, confirmed: confirmed.to_vec() });
     assert_eq!((grant.seq, grant.lease_ms), (3, 875));
     grant.fenced
 }
@@ -58,10 +59,10 @@ fn a_lost_promise_extends_nothing_until_it_is_known_how_high_it_can_have_been() 
     let mut granter = LeaseGranter::new(B, 1000, 5000);
     granter.adopt(5000, VOLUME, epoch(1));
     granter.suspend(5000, VOLUME);
-    let grant = granter.renew(5100, A, &Renew { seq: 3, confirmed: Vec::new() });
+    let grant = granter.renew(5100, A, &LeaseRenewal { seq: 3, confirmed: Vec::new() });
     assert_eq!((grant.lease_ms, grant.fenced), (0, vec![(VOLUME, epoch(1))]));
     let confirmed = vec![(VOLUME, epoch(1))];
-    let grant = granter.renew(5200, A, &Renew { seq: 4, confirmed });
+    let grant = granter.renew(5200, A, &LeaseRenewal { seq: 4, confirmed });
     assert_eq!((grant.lease_ms, grant.fenced), (0, Vec::new()), "nothing true to list");
     granter.floor(VOLUME, epoch(2));
     assert_eq!(renew(&mut granter, 5300, A), [(VOLUME, epoch(2))]);
@@ -77,7 +78,7 @@ fn a_promise_that_is_lost_altogether_counts_as_the_floor() {
     granter.suspend(5000, VOLUME);
     granter.suspend(5000, OTHER);
     granter.floor(VOLUME, epoch(3));
-    assert_eq!(granter.renew(5100, A, &Renew { seq: 3, confirmed: Vec::new() }).lease_ms, 0);
+    assert_eq!(granter.renew(5100, A, &LeaseRenewal { seq: 3, confirmed: Vec::new() }).lease_ms, 0);
     granter.forget(OTHER);
     assert_eq!(renew(&mut granter, 5200, A), [(VOLUME, epoch(3))]);
     granter.promise(5300, VOLUME, epoch(4), C);
@@ -187,11 +188,11 @@ fn more_than_a_grant_can_list_extends_nothing() {
     for volume in 0..volumes {
         granter.adopt(0, VolumeId::from_u128(volume), epoch(1));
     }
-    let first = granter.renew(5000, A, &Renew { seq: 1, confirmed: Vec::new() });
+    let first = granter.renew(5000, A, &LeaseRenewal { seq: 1, confirmed: Vec::new() });
     assert_eq!((first.lease_ms, first.fenced.len()), (0, FENCED_PER_GRANT_MAX));
     granter.promise(5000, VOLUME, epoch(2), C);
     assert_eq!(granter.owed_ms(5000, VOLUME, epoch(2), C), 0);
-    let second = granter.renew(5100, A, &Renew { seq: 2, confirmed: first.fenced });
+    let second = granter.renew(5100, A, &LeaseRenewal { seq: 2, confirmed: first.fenced });
     assert_eq!(second.lease_ms, 875);
     assert_eq!(second.fenced.len(), 5 + 1, "the rest, and the one fenced since");
 }

@@ -4,7 +4,9 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are not recognised as tests")]
 
 use holdfast_io::{BackendChoice, BufPool, Disk, IoQueue, open_disk};
-use holdfast_replica::{Event, FormatOptions, NewVolume, Shelf, ShelfOptions, SpareSpace, Tag};
+use holdfast_replica::{
+    DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, SpareSpace, Tag,
+};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId,
     VolumeId, block_crc,
@@ -21,7 +23,7 @@ const OPEN_MAX_SECONDS: f64 = 30.0;
 
 struct Node {
     disk: Box<dyn Disk>,
-    shelf: Shelf,
+    disk_store: DiskStore,
     pool: BufPool,
     queue: IoQueue,
     events: Vec<Event>,
@@ -34,29 +36,29 @@ impl Node {
         if format {
             let options =
                 FormatOptions { segment_bytes: 64 << 20, segments: 16, capacity_bytes: None };
-            Shelf::format(&mut *disk, &options).unwrap();
+            DiskStore::format(&mut *disk, &options).unwrap();
         }
-        let options = ShelfOptions {
+        let options = DiskStoreOptions {
             unapplied_bytes_max: LIMIT_BYTES,
             payload_cache_bytes: 16 * MIB,
             map_cache_bytes: 16 * MIB,
             spare: SpareSpace::default(),
-            slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+            slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
         };
         let start = Instant::now();
-        let (shelf, report) = Shelf::open(&mut *disk, pool.clone(), options).unwrap();
+        let (disk_store, report) = DiskStore::open(&mut *disk, pool.clone(), options).unwrap();
         let took = start.elapsed().as_secs_f64();
-        let node = Self { disk, shelf, pool, queue: IoQueue::new(), events: Vec::new() };
+        let node = Self { disk, disk_store, pool, queue: IoQueue::new(), events: Vec::new() };
         (node, report.end, report.wal_bytes, took)
     }
 
     fn turn(&mut self) {
         let mut done = Vec::new();
         self.disk.wait(&mut done);
-        done.into_iter().for_each(|completion| self.shelf.complete(completion));
-        self.shelf.flush(&mut self.queue);
+        done.into_iter().for_each(|completion| self.disk_store.complete(completion));
+        self.disk_store.flush(&mut self.queue);
         self.disk.submit(&mut self.queue);
-        self.shelf.drain_events(&mut self.events);
+        self.disk_store.drain_events(&mut self.events);
     }
 
     fn until<T>(&mut self, pick: impl Fn(&Event) -> Option<T>) -> T {
@@ -71,7 +73,7 @@ impl Node {
     }
 
     fn append(&mut self, epoch: Epoch, prev_epoch: Epoch, prev: u64, records: Vec<Record>) {
-        self.shelf.append(Append {
+        self.disk_store.append(Append {
             volume: VOLUME,
             history: HISTORY,
             epoch,
@@ -88,7 +90,7 @@ impl Node {
         let (epoch_asked, node) = (Epoch::new(epoch), NodeId::from_u128(1));
         let fence =
             Fence { volume: VOLUME, history: HISTORY, epoch: epoch_asked, node, encrypted: false };
-        self.shelf.fence(Tag(1), &fence);
+        self.disk_store.fence(Tag(1), &fence);
         self.until(|event| match event {
             Event::Promised { result, .. } => Some(result.clone().unwrap()),
             _ => None,
@@ -113,16 +115,16 @@ fn restart_with_full_log(blocks: u64) {
         blocks: 1 << 20,
         encrypted: false,
     };
-    node.shelf.create_volume(Tag(0), &new);
+    node.disk_store.create_volume(Tag(0), &new);
     node.until(|event| matches!(event, Event::VolumeChanged { .. }).then_some(()));
     node.fence(1);
     let place = |lsn: u64| BlockRange::new(BlockNo::new(lsn * 7919 % ((1 << 20) - 16)), blocks);
     let mut last = 0;
-    while node.shelf.credits().wal_bytes >= blocks * BLOCK_BYTES as u64 {
+    while node.disk_store.credits().wal_bytes >= blocks * BLOCK_BYTES as u64 {
         let lsn = last + 1;
-        if node.shelf.credits().slots < 2 {
+        if node.disk_store.credits().slots < 2 {
             // The disk has to grow first, as an engine would have it.
-            node.shelf.reserve(Tag(2), VOLUME, place(lsn));
+            node.disk_store.reserve(Tag(2), VOLUME, place(lsn));
             let granted = node.until(|event| match event {
                 Event::Reserved { granted, .. } => Some(*granted),
                 _ => None,
@@ -159,12 +161,12 @@ fn restart_with_full_log(blocks: u64) {
     );
     assert!(wal_bytes >= LIMIT_BYTES / 4, "the log was hardly filled");
     assert!(took < OPEN_MAX_SECONDS, "{took} s");
-    let report = node.shelf.volumes().remove(0);
+    let report = node.disk_store.volumes().remove(0);
     assert_eq!((report.last_lsn, report.applied_lsn), (all, Lsn::ZERO), "served from the log");
     node.fence(2);
     // The new epoch's engine finds that the logs match, as it does with an empty append.
     node.append(Epoch::new(2), Epoch::new(1), last, Vec::new());
-    node.shelf.read(Tag(9), VOLUME, Epoch::new(2), all, place(last));
+    node.disk_store.read(Tag(9), VOLUME, Epoch::new(2), all, place(last));
     let data = node.until(|event| match event {
         Event::Read { tag: Tag(9), result } => Some(result.as_ref().unwrap().clone()),
         _ => None,

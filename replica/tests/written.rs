@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are not recognised as tests")]
 
 use holdfast_io::{BackendChoice, BufPool, Disk, IoQueue, Op, open_disk};
-use holdfast_replica::{Event, FormatOptions, NewVolume, Shelf, ShelfOptions, SpareSpace, Tag};
+use holdfast_replica::{
+    DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, SpareSpace, Tag,
+};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, RECORD_BLOCKS_MAX,
     ReplicaId, SLOT_BLOCKS, VolumeId, block_crc,
@@ -29,7 +31,7 @@ const TOGETHER: u64 = 16;
 /// A replica and the smallest engine: it hears of a commit when the record is durable.
 struct Rig {
     disk: Box<dyn Disk>,
-    shelf: Shelf,
+    disk_store: DiskStore,
     pool: BufPool,
     queue: IoQueue,
     events: Vec<Event>,
@@ -46,18 +48,18 @@ impl Rig {
         let mut disk = open_disk(root, BackendChoice::Auto, std::slice::from_ref(&pool)).unwrap();
         let segment_bytes = (64 * MIB / SCALE) as u32;
         let format = FormatOptions { segment_bytes, segments: 16, capacity_bytes: None };
-        Shelf::format(&mut *disk, &format).unwrap();
-        let options = ShelfOptions {
+        DiskStore::format(&mut *disk, &format).unwrap();
+        let options = DiskStoreOptions {
             unapplied_bytes_max: 256 * MIB / SCALE,
             payload_cache_bytes: 64 * MIB / SCALE,
             map_cache_bytes: 64 * MIB,
             spare: SpareSpace::default(),
-            slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+            slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
         };
-        let (shelf, _) = Shelf::open(&mut *disk, pool.clone(), options).unwrap();
+        let (disk_store, _) = DiskStore::open(&mut *disk, pool.clone(), options).unwrap();
         let mut rig = Self {
             disk,
-            shelf,
+            disk_store,
             pool,
             queue: IoQueue::new(),
             events: Vec::new(),
@@ -73,7 +75,7 @@ impl Rig {
             blocks,
             encrypted: false,
         };
-        rig.shelf.create_volume(Tag(0), &new);
+        rig.disk_store.create_volume(Tag(0), &new);
         rig.until(|event| matches!(event, Event::VolumeChanged { .. }));
         let fence = Fence {
             volume: VOLUME,
@@ -82,7 +84,7 @@ impl Rig {
             node: NodeId::from_u128(1),
             encrypted: false,
         };
-        rig.shelf.fence(Tag(1), &fence);
+        rig.disk_store.fence(Tag(1), &fence);
         rig.until(|event| matches!(event, Event::Promised { .. }));
         rig.append(vec![RecordOp::EpochStart]);
         rig
@@ -91,8 +93,8 @@ impl Rig {
     fn turn(&mut self) {
         let mut done = Vec::new();
         self.disk.wait(&mut done);
-        done.into_iter().for_each(|completion| self.shelf.complete(completion));
-        self.shelf.flush(&mut self.queue);
+        done.into_iter().for_each(|completion| self.disk_store.complete(completion));
+        self.disk_store.flush(&mut self.queue);
         for (token, op) in self.queue.drain().collect::<Vec<_>>() {
             if let Op::Write { bufs, .. } = &op {
                 let owner = char::from((token.0 >> 56) as u8);
@@ -105,7 +107,7 @@ impl Rig {
             self.queue.push(token, op);
         }
         self.disk.submit(&mut self.queue);
-        self.shelf.drain_events(&mut self.events);
+        self.disk_store.drain_events(&mut self.events);
         for event in &self.events {
             if let Event::Ack(ack) = event {
                 self.acked = self.acked.max(ack.durable_lsn.get());
@@ -128,7 +130,7 @@ impl Rig {
             self.last += 1;
             Record { lsn: Lsn::new(self.last), epoch: EPOCH, op }
         });
-        self.shelf.append(Append {
+        self.disk_store.append(Append {
             volume: VOLUME,
             history: HISTORY,
             epoch: EPOCH,
@@ -154,15 +156,19 @@ impl Rig {
     fn batch(&mut self, ranges: &[(u64, u64)], depth: u64) {
         let need: u64 = ranges.iter().map(|(_, count)| BLOCK + count * BLOCK).sum();
         loop {
-            let credits = self.shelf.credits();
+            let credits = self.disk_store.credits();
             if credits.wal_bytes >= need && credits.slots >= 8 * ranges.len() as u64 {
                 break;
             }
             if credits.slots < 8 * ranges.len() as u64 {
                 let (block, count) = ranges[0];
-                self.shelf.reserve(Tag(2), VOLUME, BlockRange::new(BlockNo::new(block), count));
+                self.disk_store.reserve(
+                    Tag(2),
+                    VOLUME,
+                    BlockRange::new(BlockNo::new(block), count),
+                );
                 self.until(|event| matches!(event, Event::Reserved { .. }));
-                self.shelf.unreserve_all(VOLUME);
+                self.disk_store.unreserve_all(VOLUME);
             } else {
                 self.events.clear();
                 self.turn();
@@ -173,7 +179,7 @@ impl Rig {
         loop {
             self.events.clear();
             self.turn();
-            self.shelf.advance_commit(VOLUME, Lsn::new(self.acked));
+            self.disk_store.advance_commit(VOLUME, Lsn::new(self.acked));
             if self.last - self.acked <= depth {
                 break;
             }
@@ -190,9 +196,9 @@ impl Rig {
             self.events.clear();
             self.turn();
         }
-        self.shelf.advance_commit(VOLUME, Lsn::new(self.acked));
-        self.shelf.drain();
-        while !self.shelf.is_drained() {
+        self.disk_store.advance_commit(VOLUME, Lsn::new(self.acked));
+        self.disk_store.drain();
+        while !self.disk_store.is_drained() {
             self.events.clear();
             self.turn();
         }
@@ -269,6 +275,6 @@ fn writing_the_same_place_again_and_again_takes_little_space() {
     for i in 0..800 {
         rig.batch(&[(i * count % 1024, count)], 0);
     }
-    let used = rig.shelf.disk_space().used_bytes / MIB;
+    let used = rig.disk_store.disk_space().used_bytes / MIB;
     assert!(used < 120, "{used} MiB for 4 that were written fifty times");
 }

@@ -14,7 +14,7 @@ pub use secure::wrapping_key;
 
 use crate::daemon::{Daemon, binary};
 use crate::netns::Network;
-use crate::released::Released;
+use crate::released::FileReleaseGuard;
 use crate::{Error, Result};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -112,7 +112,7 @@ impl Node {
 pub struct Cluster {
     root: PathBuf,
     nodes: Vec<Node>,
-    _released: Released,
+    _released: FileReleaseGuard,
     setup: Setup,
     network: Option<Network>,
 }
@@ -135,7 +135,7 @@ impl Cluster {
             daemon: Mutex::new(None),
         });
         let (root, nodes) = (dir.to_owned(), nodes.collect());
-        Ok(Cluster { _released: Released(root.clone()), root, nodes, setup, network })
+        Ok(Cluster { _released: FileReleaseGuard(root.clone()), root, nodes, setup, network })
     }
 
     /// A formed cluster with the volume [`VOLUME`] of `bytes`, attached on the first node.
@@ -144,7 +144,7 @@ impl Cluster {
     /// With the logs, when it does not come up.
     pub fn with_volume(dir: &Path, setup: Setup, bytes: u64) -> Result<Cluster> {
         let cluster = Cluster::prepare(dir, setup)?;
-        cluster.form(|index| cluster.start(index))?;
+        cluster.bootstrap(|index| cluster.start(index))?;
         cluster.create_volume(&["--size", &bytes.to_string()])?;
         Ok(cluster)
     }
@@ -153,7 +153,7 @@ impl Cluster {
     ///
     /// # Errors
     /// With the logs, when they do not become one.
-    pub fn form(&self, start: impl Fn(usize) -> Result<()>) -> Result<()> {
+    pub fn bootstrap(&self, start: impl Fn(usize) -> Result<()>) -> Result<()> {
         if self.setup.secure {
             self.found(&start)?;
         } else {

@@ -113,7 +113,7 @@ impl Drop for Device<'_> {
 ///
 /// # Errors
 /// When it cannot be run.
-pub fn elsewhere(cluster: &Cluster, index: usize, words: &[&str]) -> Result<tools::Said> {
+pub fn elsewhere(cluster: &Cluster, index: usize, words: &[&str]) -> Result<tools::ToolOutput> {
     let script = "mount -t tmpfs none /run/holdfast && exec \"$@\"";
     let mut command = crate::command!("unshare", "--mount", "sh", "-c", script, "sh");
     command.arg(binary()?).arg("device").args(words).arg("--data-dir").arg(cluster.dir(index));

@@ -2,7 +2,7 @@
 //!
 //! It lives in the test's own process and keeps the volume in memory. Honest,
 //! it is a correct server with random delays, so that what a kill leaves of the
-//! requests in flight is random too; and each [`Lie`] breaks one promise.
+//! requests in flight is random too; and each [`ServerBug`] breaks one promise.
 
 use crate::nbd::{Endpoint, wire::*};
 use crate::verify::rounds::Server;
@@ -30,7 +30,7 @@ const LIE_ONE_IN: u32 = 50;
 
 /// The promise to break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lie {
+pub enum ServerBug {
     /// The server keeps every guarantee.
     Honest,
     /// A crash takes back the last acknowledged write.
@@ -62,7 +62,7 @@ struct Undo {
 }
 
 struct State {
-    lie: Lie,
+    lie: ServerBug,
     image: Vec<u8>,
     at_start: Vec<u8>,
     rng: ChaCha8Rng,
@@ -74,7 +74,7 @@ struct State {
 }
 
 impl State {
-    fn lies(&mut self, lie: Lie) -> bool {
+    fn lies(&mut self, lie: ServerBug) -> bool {
         self.lie == lie && self.rng.random_ratio(1, LIE_ONE_IN)
     }
 
@@ -86,25 +86,25 @@ impl State {
     }
 
     fn write(&mut self, at: usize, data: &[u8]) -> Undo {
-        if self.lies(Lie::TearsSectors) {
+        if self.lies(ServerBug::TearsSectors) {
             let kept = data.len() - SECTOR_BYTES / 2;
             return self.replace(at, &data[..kept]);
         }
-        if self.lies(Lie::Misplaces) && at + BLOCK + data.len() <= self.image.len() {
+        if self.lies(ServerBug::Misplaces) && at + BLOCK + data.len() <= self.image.len() {
             return self.replace(at + BLOCK, data);
         }
         let undo = self.replace(at, data);
-        if self.lie == Lie::ReadsTheOldValue && self.old.is_none() {
+        if self.lie == ServerBug::ReadsTheOldValue && self.old.is_none() {
             self.old = Some(Undo { at, before: undo.before.clone() });
         }
         undo
     }
 
     fn discard(&mut self, at: usize, len: usize) -> Undo {
-        if self.lies(Lie::ForgetsZeroes) {
+        if self.lies(ServerBug::ForgetsZeroes) {
             return Undo { at, before: Vec::new() };
         }
-        if self.lies(Lie::DiscardsTooMuch) {
+        if self.lies(ServerBug::DiscardsTooMuch) {
             return self.replace(at, &vec![0; len]);
         }
         let first = at.next_multiple_of(BLOCK);
@@ -116,7 +116,7 @@ impl State {
     }
 
     fn zero(&mut self, at: usize, len: usize) -> Undo {
-        if self.lies(Lie::ForgetsZeroes) {
+        if self.lies(ServerBug::ForgetsZeroes) {
             return Undo { at, before: Vec::new() };
         }
         self.replace(at, &vec![0; len])
@@ -135,13 +135,13 @@ impl State {
 
     fn crash(&mut self) {
         match self.lie {
-            Lie::LosesTheLastAcknowledgedWrite => {
+            ServerBug::LosesTheLastAcknowledgedWrite => {
                 if let Some(undo) = self.last_acknowledged.take() {
                     self.replace(undo.at, &undo.before);
                 }
             }
-            Lie::RestoresAnOldImage => self.image.clone_from(&self.at_start),
-            Lie::ChangesBackLater => {
+            ServerBug::RestoresAnOldImage => self.image.clone_from(&self.at_start),
+            ServerBug::ChangesBackLater => {
                 if let Some(undo) = self.pending_change_back.take() {
                     self.replace(undo.at, &undo.before);
                 }
@@ -154,16 +154,16 @@ impl State {
 }
 
 /// The server.
-pub struct Liar {
+pub struct FaultyServer {
     state: Rc<RefCell<State>>,
     socket: PathBuf,
     tasks: JoinSet<()>,
 }
 
-impl Liar {
+impl FaultyServer {
     /// A server of `bytes` zeroes on a socket at `socket`.
     #[must_use]
-    pub fn new(lie: Lie, bytes: usize, socket: PathBuf, seed: u64) -> Liar {
+    pub fn new(lie: ServerBug, bytes: usize, socket: PathBuf, seed: u64) -> FaultyServer {
         let state = State {
             lie,
             image: vec![0; bytes],
@@ -173,7 +173,7 @@ impl Liar {
             pending_change_back: None,
             old: None,
         };
-        Liar { state: Rc::new(RefCell::new(state)), socket, tasks: JoinSet::new() }
+        FaultyServer { state: Rc::new(RefCell::new(state)), socket, tasks: JoinSet::new() }
     }
 
     fn end(&mut self) -> Result<()> {
@@ -184,7 +184,7 @@ impl Liar {
     }
 }
 
-impl Server for Liar {
+impl Server for FaultyServer {
     fn start(&mut self) -> Result<()> {
         let listener =
             UnixListener::bind(&self.socket).map_err(Error::io("bind the liar's socket"))?;
@@ -306,10 +306,10 @@ async fn answer(request: Request, state: Rc<RefCell<State>>, write: Rc<Mutex<Own
     let mut undo = None;
     {
         let state = &mut *state.borrow_mut();
-        if state.lies(Lie::Hangs) {
+        if state.lies(ServerBug::Hangs) {
             return;
         }
-        if state.lies(Lie::FailsRequests) {
+        if state.lies(ServerBug::FailsRequests) {
             kind = REPLY_ERROR;
             body.extend(5u32.to_be_bytes());
             body.extend(0u16.to_be_bytes());

@@ -1,7 +1,7 @@
 //! A daemon with a directory and ports of its own, for one test.
 
 use crate::daemon::{Daemon, Options, Serving, binary};
-use crate::released::Released;
+use crate::released::FileReleaseGuard;
 use crate::{Error, Result, tools};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +15,7 @@ pub struct Fixture {
     pub serving: Serving,
     /// How it was started.
     pub options: Options,
-    _released: Released,
+    _released: FileReleaseGuard,
     dir: tempfile::TempDir,
 }
 
@@ -39,7 +39,13 @@ impl Fixture {
             .map_err(Error::io("make a directory"))?;
         let options = options(dir.path().join("data"));
         let (daemon, serving) = Daemon::start(&options)?;
-        Ok(Fixture { daemon, serving, _released: Released(options.data_dir.clone()), options, dir })
+        Ok(Fixture {
+            daemon,
+            serving,
+            _released: FileReleaseGuard(options.data_dir.clone()),
+            options,
+            dir,
+        })
     }
 
     /// URI over TCP.
@@ -92,7 +98,7 @@ impl Fixture {
     ///
     /// # Errors
     /// When it cannot be run.
-    pub fn holdfast(&self, words: &[&str]) -> Result<tools::Said> {
+    pub fn holdfast(&self, words: &[&str]) -> Result<tools::ToolOutput> {
         let mut command = Command::new(binary()?);
         command.args(words).arg("--data-dir").arg(self.data_dir());
         tools::run(&mut command)

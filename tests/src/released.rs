@@ -17,9 +17,9 @@ const POLL: Duration = Duration::from_millis(5);
 /// Waits when it is dropped: after the daemons, and before their directory goes. It has a data directory, or
 /// one with those of `node1`, `node2` and so on.
 #[derive(Debug)]
-pub(crate) struct Released(pub(crate) PathBuf);
+pub(crate) struct FileReleaseGuard(pub(crate) PathBuf);
 
-impl Drop for Released {
+impl Drop for FileReleaseGuard {
     fn drop(&mut self) {
         let deadline = Instant::now() + WAIT_MAX;
         let nodes = (1..).map(|nth| self.0.join(format!("node{nth}")));
@@ -61,7 +61,7 @@ mod tests {
                 lets_go.store(true, Ordering::SeqCst);
                 drop(data);
             });
-            drop(Released(dir.path().to_owned()));
+            drop(FileReleaseGuard(dir.path().to_owned()));
             assert!(lets_go.load(Ordering::SeqCst));
         });
     }

@@ -20,7 +20,7 @@ pub struct SmallDisk {
     mount: PathBuf,
     ballast: File,
     /// Bytes that it has for the ballast and the disk.
-    room: u64,
+    usable_bytes: u64,
     /// Length of the ballast that [`SmallDisk::set_ballast`] gave last, bytes.
     base: u64,
 }
@@ -49,7 +49,7 @@ impl SmallDisk {
         let ballast = OpenOptions::new().create_new(true).write(true).open(&path);
         let ballast = ballast.map_err(Error::io("make a ballast"));
         match ballast.and_then(|ballast| Ok((ballast, free(&mount)?))) {
-            Ok((ballast, room)) => Ok(SmallDisk { mount, ballast, room, base: 0 }),
+            Ok((ballast, room)) => Ok(SmallDisk { mount, ballast, usable_bytes: room, base: 0 }),
             Err(error) => {
                 unmount(&mount)?;
                 Err(error)
@@ -71,8 +71,8 @@ impl SmallDisk {
 
     /// Bytes that it has for the ballast and the disk together.
     #[must_use]
-    pub fn room(&self) -> u64 {
-        self.room
+    pub fn usable_bytes(&self) -> u64 {
+        self.usable_bytes
     }
 
     /// The ballast takes so many bytes from now on; whatever it took beyond that is free again.

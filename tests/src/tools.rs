@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 /// What a program printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct ToolOutput {
     /// Its exit code; -1 when a signal ended it.
     pub code: i32,
     /// Standard output.
@@ -18,7 +18,7 @@ pub struct Said {
 ///
 /// # Errors
 /// When it cannot be started, for one that is not installed.
-pub fn run(command: &mut Command) -> Result<Said> {
+pub fn run(command: &mut Command) -> Result<ToolOutput> {
     let shown = shown(command);
     let output = command.output().map_err(Error::io(format!("run {shown}")))?;
     Ok(said(&output))
@@ -30,7 +30,7 @@ pub fn run(command: &mut Command) -> Result<Said> {
 /// With all that it printed, when it does not.
 pub fn succeed(command: &mut Command) -> Result<String> {
     let shown = shown(command);
-    let Said { code, out, err } = run(command)?;
+    let ToolOutput { code, out, err } = run(command)?;
     if code != 0 {
         return Err(Error::Tool(format!("{shown}\nexit code {code}\n{out}\n{err}")));
     }
@@ -47,8 +47,8 @@ macro_rules! command {
     }};
 }
 
-fn said(output: &Output) -> Said {
-    Said {
+fn said(output: &Output) -> ToolOutput {
+    ToolOutput {
         code: output.status.code().unwrap_or(-1),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),

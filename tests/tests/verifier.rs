@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use holdfast_tests::faulty_server::{Liar, Lie};
+use holdfast_tests::faulty_server::{FaultyServer, ServerBug};
 use holdfast_tests::nbd::Endpoint;
 use holdfast_tests::verify::client::Target;
 use holdfast_tests::verify::{self, Load, Plan, Report, Server};
@@ -17,7 +17,7 @@ const VOLUME_BYTES: usize = 8 << 20;
 /// Fewer operations than this are no test of a sound server.
 const OPERATIONS_MIN: u64 = 1000;
 
-fn verify(lie: Lie, rounds: u64, seed: u64) -> Report {
+fn verify(lie: ServerBug, rounds: u64, seed: u64) -> Report {
     let dir = tempfile::tempdir().unwrap();
     let plan = Plan {
         rounds,
@@ -31,14 +31,14 @@ fn verify(lie: Lie, rounds: u64, seed: u64) -> Report {
         round_max: Duration::from_millis(60),
         progress_every: 0,
     };
-    let mut server = Liar::new(lie, VOLUME_BYTES, dir.path().join("nbd.sock"), seed);
+    let mut server = FaultyServer::new(lie, VOLUME_BYTES, dir.path().join("nbd.sock"), seed);
     let report = verify::run_alone(&mut server, plan).unwrap();
     println!("{lie:?}, seed {seed}: {report}");
     report
 }
 
 /// A lie that needs luck gets three tries.
-fn finds(lie: Lie) -> Report {
+fn finds(lie: ServerBug) -> Report {
     for seed in 1..=3 {
         let report = verify(lie, 40, seed);
         if report.verdict(1).is_err() {
@@ -50,7 +50,7 @@ fn finds(lie: Lie) -> Report {
 
 #[test]
 fn an_honest_server_passes() {
-    let report = verify(Lie::Honest, 60, 7);
+    let report = verify(ServerBug::Honest, 60, 7);
     report.verdict(OPERATIONS_MIN).unwrap();
     assert!(report.crashes > 20 && report.crashes_starting > 0 && report.stops > 0, "{report}");
     assert!(report.unanswered > 100, "kills must meet operations in flight: {report}");
@@ -59,7 +59,7 @@ fn an_honest_server_passes() {
 
 #[test]
 fn too_few_operations_are_a_failure() {
-    let report = verify(Lie::Honest, 1, 1);
+    let report = verify(ServerBug::Honest, 1, 1);
     assert!(report.verdict(u64::MAX).unwrap_err().contains("fewer than"));
 }
 
@@ -67,7 +67,7 @@ macro_rules! lies {
     ($($test:ident: $lie:ident, $count:ident;)*) => {$(
         #[test]
         fn $test() {
-            assert!(finds(Lie::$lie).$count > 0);
+            assert!(finds(ServerBug::$lie).$count > 0);
         }
     )*};
 }
@@ -157,7 +157,8 @@ fn a_client_that_moves_all_the_time_accuses_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, async {
-        let mut server = Liar::new(Lie::Honest, VOLUME_BYTES, dir.path().join("nbd.sock"), 9);
+        let mut server =
+            FaultyServer::new(ServerBug::Honest, VOLUME_BYTES, dir.path().join("nbd.sock"), 9);
         server.start().unwrap();
         let here = server.ready().await.unwrap();
         let other = dir.path().join("other.sock");

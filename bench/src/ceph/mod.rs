@@ -29,7 +29,7 @@ pub const COPIES: u32 = 3;
 pub const SETUP: &str = "three BlueStore OSDs on written files, size 3, min_size 2; no cephx, debug log, scrubbing, \
      exclusive lock or client cache; 256 MiB of data and 768 MiB of metadata cached by each OSD";
 /// What must be installed; fio's engine for it comes with fio.
-pub const NEEDS: install::Needs = install::CEPH;
+pub const NEEDS: install::Prerequisites = install::CEPH;
 /// What BlueStore needs beside the data: RocksDB, its log, and room to allocate in.
 const OSD_BESIDES_BYTES: u64 = 1 << 30;
 /// What the monitor's store and the logs take.
@@ -44,7 +44,7 @@ pub struct Ceph {
 
 /// Bytes of disk that it takes for `area_bytes`.
 #[must_use]
-pub fn room_bytes(area_bytes: u64) -> u64 {
+pub fn required_space_bytes(area_bytes: u64) -> u64 {
     u64::from(COPIES) * osd_bytes(area_bytes) + LOGS_BYTES
 }
 

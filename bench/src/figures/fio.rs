@@ -30,7 +30,7 @@ const INTERRUPTED: i32 = 128;
 
 /// How long a job goes on.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Length {
+pub enum JobLength {
     /// Once over every volume.
     Once,
     /// So many requests on every connection, or the volume once.
@@ -46,21 +46,21 @@ pub enum Length {
     },
 }
 
-impl Length {
+impl JobLength {
     /// For `seconds` and no longer.
     #[must_use]
-    pub fn seconds(seconds: f64) -> Length {
-        Length::Until { seconds, written_bytes: 0, seconds_max: seconds }
+    pub fn seconds(seconds: f64) -> JobLength {
+        JobLength::Until { seconds, written_bytes: 0, seconds_max: seconds }
     }
 
     /// Whether fio is to be asked how far it is.
     fn is_watched(self) -> bool {
-        matches!(self, Length::Until { written_bytes: 1.., .. })
+        matches!(self, JobLength::Until { written_bytes: 1.., .. })
     }
 
     /// Whether fio has done enough and would go on.
     fn is_over(self, job: &Value) -> bool {
-        let Length::Until { seconds, written_bytes, seconds_max } = self else { return false };
+        let JobLength::Until { seconds, written_bytes, seconds_max } = self else { return false };
         let ran_s = job["mixed"]["runtime"].as_f64().unwrap_or(0.0) / 1e3;
         let written = job["write"]["io_bytes"].as_u64().unwrap_or(0);
         let is_enough = ran_s + STATUS_SLACK_S >= seconds && written >= written_bytes;
@@ -72,7 +72,12 @@ impl Length {
 ///
 /// # Errors
 /// When fio fails, or a server does not answer it.
-pub fn run(job: &Job, volumes: &[FioTarget], volume_bytes: u64, length: Length) -> Result<Figures> {
+pub fn run(
+    job: &Job,
+    volumes: &[FioTarget],
+    volume_bytes: u64,
+    length: JobLength,
+) -> Result<Figures> {
     let logs = job.by_second.then(|| Logs::prepare(job)).transpose()?;
     let further: Vec<_> = logs.iter().flat_map(Logs::arguments).collect();
     let fio = command(job, volumes, volume_bytes, length, &further);
@@ -90,7 +95,7 @@ pub(crate) fn command(
     job: &Job,
     volumes: &[FioTarget],
     volume_bytes: u64,
-    length: Length,
+    length: JobLength,
     further: &[impl AsRef<OsStr>],
 ) -> Command {
     let mut fio = Command::new("fio");
@@ -116,7 +121,7 @@ pub(crate) fn figures_in(text: &str, job: &Job) -> Result<Figures> {
     }
 }
 
-fn arguments(job: &Job, volume_bytes: u64, length: Length) -> Vec<String> {
+fn arguments(job: &Job, volume_bytes: u64, length: JobLength) -> Vec<String> {
     let part = volume_bytes / u64::from(job.connections);
     let mut args = vec![
         format!("--rw={}", job.rw),
@@ -140,9 +145,9 @@ fn arguments(job: &Job, volume_bytes: u64, length: Length) -> Vec<String> {
         args.push(format!("--fsync={}", job.fsync_every));
     }
     match length {
-        Length::Once => {}
-        Length::Operations(count) => args.push(format!("--number_ios={count}")),
-        Length::Until { seconds_max, .. } => {
+        JobLength::Once => {}
+        JobLength::Operations(count) => args.push(format!("--number_ios={count}")),
+        JobLength::Until { seconds_max, .. } => {
             args.push("--time_based".to_owned());
             args.push(format!("--runtime={}ms", (seconds_max * 1e3).ceil()));
         }
@@ -151,7 +156,7 @@ fn arguments(job: &Job, volume_bytes: u64, length: Length) -> Vec<String> {
 }
 
 /// The last that fio says of itself, having ended it in time.
-fn answer(mut fio: Command, length: Length) -> Result<Value> {
+fn answer(mut fio: Command, length: JobLength) -> Result<Value> {
     fio.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = fio.spawn().map_err(Error::io("run fio"))?;
     let (Some(stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
@@ -187,10 +192,10 @@ fn answer(mut fio: Command, length: Length) -> Result<Value> {
 }
 
 /// Reads document after document, and interrupts fio when one says that it has done enough.
-fn follow(child: &Child, lines: &Receiver<String>, length: Length) -> Result<Option<Value>> {
+fn follow(child: &Child, lines: &Receiver<String>, length: JobLength) -> Result<Option<Value>> {
     let mut deadline = match length {
-        Length::Once | Length::Operations(_) => None,
-        Length::Until { seconds_max, .. } => {
+        JobLength::Once | JobLength::Operations(_) => None,
+        JobLength::Until { seconds_max, .. } => {
             Some(Instant::now() + Duration::from_secs_f64(seconds_max) + END_WITHIN)
         }
     };
@@ -293,7 +298,7 @@ mod tests {
     #[test]
     fn goes_on_until_both_are_reached() {
         let job = &document()["jobs"][0];
-        let until = |seconds, written_bytes, seconds_max| Length::Until {
+        let until = |seconds, written_bytes, seconds_max| JobLength::Until {
             seconds,
             written_bytes,
             seconds_max,
@@ -304,14 +309,14 @@ mod tests {
         assert!(!length(3.0, 8192).is_over(job));
         // It ends by itself.
         assert!(!until(2.0, 8192, 2.0).is_over(job));
-        assert!(!Length::seconds(2.0).is_over(job));
+        assert!(!JobLength::seconds(2.0).is_over(job));
     }
 
     #[test]
     fn connections_share_the_volume() {
         let jobs = job::all();
         let many = jobs.iter().find(|job| job.connections == 4).unwrap();
-        let args = arguments(many, 1 << 20, Length::seconds(0.3));
+        let args = arguments(many, 1 << 20, JobLength::seconds(0.3));
         for arg in ["--size=262144", "--offset_increment=262144", "--numjobs=4", "--runtime=300ms"]
         {
             assert!(args.iter().any(|other| other == arg), "{arg} in {args:?}");

@@ -10,10 +10,10 @@ pub mod syscalls;
 use crate::outcome::{Figures, Job, Latency, ProcessFigures};
 use crate::sampling::{Process, Sample};
 use crate::subject::Subject;
-use fio::Length;
+use fio::JobLength;
 use holdfast_tests::{Error, Result};
 use std::time::{Duration, Instant};
-use syscalls::Counting;
+use syscalls::SyscallCounter;
 
 /// Processes that write nothing for so long have written all.
 const QUIET: Duration = Duration::from_millis(200);
@@ -29,17 +29,17 @@ pub fn measure(
     subject: &dyn Subject,
     job: &Job,
     volume_bytes: u64,
-    length: Length,
+    length: JobLength,
     counts: bool,
 ) -> Result<(Figures, Option<String>)> {
     let processes = subject.processes()?;
     processes.iter().for_each(Process::forget_peak);
     let before = sample(&processes)?;
-    let counting = counts.then(|| Counting::start(&processes));
+    let counting = counts.then(|| SyscallCounter::start(&processes));
     let mut figures = fio::run(job, subject.volumes(), volume_bytes, length)?;
     rest(subject, figures.written_bytes > 0)?;
     let mut why_not = None;
-    match counting.map(|counting| counting.and_then(Counting::end)) {
+    match counting.map(|counting| counting.and_then(SyscallCounter::end)) {
         None => {}
         Some(Ok(calls)) => {
             figures.syscalls_per_op = Some(calls as f64 / figures.operations as f64);

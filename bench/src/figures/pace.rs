@@ -17,7 +17,7 @@ const SECOND_MS: u64 = 1000;
 /// What fio puts before the names of its logs.
 const PREFIX: &str = "pace";
 /// Time, direction and block size stand before the counts of a histogram.
-const BEFORE_COUNTS: usize = 3;
+const HISTOGRAM_PREFIX_FIELDS: usize = 3;
 
 /// Where fio leaves the logs of one job.
 pub(super) struct Logs(TempDir);
@@ -67,7 +67,7 @@ fn moments(log: &str) -> Result<Vec<u64>> {
 
 /// Until when, and how many completed since the line before.
 fn counts(log: &str) -> Result<Vec<(u64, u64)>> {
-    let count = |line| match numbers(line)?.split_at_checked(BEFORE_COUNTS) {
+    let count = |line| match numbers(line)?.split_at_checked(HISTOGRAM_PREFIX_FIELDS) {
         Some((before, counts)) if !counts.is_empty() => Ok((before[0], counts.iter().sum())),
         _ => Err(bad(line)),
     };

@@ -10,19 +10,19 @@ const TRACEPOINT: &str = "raw_syscalls:sys_enter";
 
 /// A count that goes on.
 #[derive(Debug)]
-pub struct Counting {
+pub struct SyscallCounter {
     perf: Child,
     /// Ends the count when closed.
     stdin: Option<ChildStdin>,
     stderr: ChildStderr,
 }
 
-impl Counting {
+impl SyscallCounter {
     /// Starts to count what `processes` call; it has begun when this returns.
     ///
     /// # Errors
     /// In words for the report, when it cannot be counted here.
-    pub fn start(processes: &[Process]) -> Result<Counting, String> {
+    pub fn start(processes: &[Process]) -> Result<SyscallCounter, String> {
         if processes.is_empty() {
             return Err("there is no server process".to_owned());
         }
@@ -39,7 +39,7 @@ impl Counting {
         let mut line = String::new();
         let begun = stdin.write_all(b"\n").is_ok()
             && BufReader::new(stdout).read_line(&mut line).is_ok_and(|length| length > 0);
-        let counting = Counting { perf, stdin: Some(stdin), stderr };
+        let counting = SyscallCounter { perf, stdin: Some(stdin), stderr };
         if begun { Ok(counting) } else { Err(counting.why()) }
     }
 
@@ -67,7 +67,7 @@ impl Counting {
     }
 }
 
-impl Drop for Counting {
+impl Drop for SyscallCounter {
     fn drop(&mut self) {
         self.stdin = None;
         // Both fail only when it is gone already.
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn says_why_it_does_not_count() {
-        assert!(Counting::start(&[]).unwrap_err().contains("no server"));
-        assert!(Counting::start(&[Process::new("none", u32::MAX)]).is_err());
+        assert!(SyscallCounter::start(&[]).unwrap_err().contains("no server"));
+        assert!(SyscallCounter::start(&[Process::new("none", u32::MAX)]).is_err());
     }
 }

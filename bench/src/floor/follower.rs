@@ -1,7 +1,7 @@
 //! A node that logs what the primary sends, and says so.
 
 use super::{
-    drive::Node,
+    event_loop::Node,
     link::{Link, LinkId, Links},
     log::{Log, Serial},
     primary::{BATCH_HEADER_BYTES, number},

@@ -20,7 +20,7 @@ const PIECES_MAX: usize = 16;
 /// A payload, in pieces.
 pub(super) type Payload = SmallVec<[Buf; 4]>;
 /// Where received bytes go, in order.
-pub(super) type Room<'a> = SmallVec<[IoSliceMut<'a>; PIECES_MAX + 1]>;
+pub(super) type ReceiveBuffers<'a> = SmallVec<[IoSliceMut<'a>; PIECES_MAX + 1]>;
 
 /// The receiving side of one socket.
 pub(super) struct Inbox {
@@ -28,18 +28,18 @@ pub(super) struct Inbox {
     buffer: Box<[u8]>,
     start: usize,
     end: usize,
-    filling: Option<Filling>,
+    filling: Option<PartialPayload>,
     /// Bytes of the room last given that belong to a payload.
     direct: usize,
 }
 
-struct Filling {
+struct PartialPayload {
     pieces: SmallVec<[BufMut; 4]>,
     len: usize,
     filled: usize,
 }
 
-impl Filling {
+impl PartialPayload {
     fn rest(&mut self) -> impl Iterator<Item = &mut [u8]> {
         let mut skip = self.filled;
         self.pieces.iter_mut().filter_map(move |piece| {
@@ -80,7 +80,7 @@ impl Inbox {
             pieces.push(self.pool.alloc(piece));
             left -= piece;
         }
-        self.filling = Some(Filling { pieces, len, filled: 0 });
+        self.filling = Some(PartialPayload { pieces, len, filled: 0 });
     }
 
     /// The payload, once all of it has come.
@@ -105,14 +105,14 @@ impl Inbox {
     }
 
     /// Room for one read. Never empty, once all that has come was taken.
-    pub(super) fn room(&mut self) -> Room<'_> {
+    pub(super) fn receive_buffers(&mut self) -> ReceiveBuffers<'_> {
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
             self.end -= self.start;
             self.start = 0;
         }
         self.direct = 0;
-        let mut room = Room::new();
+        let mut room = ReceiveBuffers::new();
         let mut behind = RECEIVE_BYTES;
         if let Some(filling) = &mut self.filling {
             let missing = filling.len - filling.filled;

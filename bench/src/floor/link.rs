@@ -10,7 +10,7 @@ use std::{io, os::fd::OwnedFd};
 pub(super) struct LinkId(pub(super) u64);
 
 /// What is at the other end.
-pub(super) enum Kind {
+pub(super) enum PeerKind {
     /// A client of this number.
     Client(super::primary::Client),
     /// The follower of this place.
@@ -23,7 +23,7 @@ pub(super) enum Kind {
 pub(super) struct Link {
     pub(super) id: LinkId,
     pub(super) fd: OwnedFd,
-    pub(super) kind: Kind,
+    pub(super) kind: PeerKind,
     pub(super) inbox: Inbox,
     pub(super) outbox: Outbox,
     /// Reading may yield something.
@@ -35,7 +35,7 @@ pub(super) struct Link {
 impl Link {
     /// One read, if there may be something; whether there was. An error is the end of it.
     pub(super) fn receive(&mut self) -> io::Result<bool> {
-        let mut room = self.inbox.room();
+        let mut room = self.inbox.receive_buffers();
         let wanted: usize = room.iter().map(|place| place.len()).sum();
         let outcome = rustix::io::readv(&self.fd, &mut room);
         drop(room);
@@ -79,7 +79,7 @@ pub(super) struct Links {
 
 impl Links {
     /// Adds a socket; says which it is.
-    pub(super) fn add(&mut self, fd: OwnedFd, kind: Kind, inbox: Inbox) -> LinkId {
+    pub(super) fn add(&mut self, fd: OwnedFd, kind: PeerKind, inbox: Inbox) -> LinkId {
         self.last += 1;
         let id = LinkId(self.last);
         let outbox = Outbox::default();
@@ -89,7 +89,7 @@ impl Links {
 
     /// Bytes that wait for the follower that is most behind.
     pub(super) fn backlog(&self) -> usize {
-        let followers = self.all.iter().filter(|link| matches!(link.kind, Kind::Follower(_)));
+        let followers = self.all.iter().filter(|link| matches!(link.kind, PeerKind::Follower(_)));
         followers.map(|link| link.outbox.bytes()).max().unwrap_or_default()
     }
 

@@ -28,7 +28,7 @@ pub(super) const LOG_TOKEN: u64 = 0x4c << 56;
 /// How many batches there were, from the first.
 pub(super) type Serial = u64;
 
-struct Flight {
+struct InFlightFrame {
     serial: u64,
     last: Serial,
     ended: bool,
@@ -43,7 +43,7 @@ pub(super) struct Log {
     at: u64,
     waiting: VecDeque<Payload>,
     waiting_bytes: usize,
-    flights: VecDeque<Flight>,
+    flights: VecDeque<InFlightFrame>,
     next_flight: u64,
     appended: Serial,
     framed: Serial,
@@ -121,7 +121,7 @@ impl Log {
             }
             let serial = self.next_flight;
             self.next_flight += 1;
-            self.flights.push_back(Flight { serial, last: self.framed, ended: false });
+            self.flights.push_back(InFlightFrame { serial, last: self.framed, ended: false });
             let write = Op::Write { file: self.file, offset: self.at, bufs, durable: true };
             queue.push(Token(LOG_TOKEN | serial), write);
             self.at += len;

@@ -17,7 +17,7 @@
 //! It is also the cheap place to try an idea about transport before the product is changed:
 //! [`Variant`].
 
-mod drive;
+mod event_loop;
 mod follower;
 mod inbox;
 mod link;

@@ -1,12 +1,12 @@
 //! One process of the floor.
 
 use super::{
-    drive::{Manner, drive},
+    event_loop::{LoopOptions, drive},
     follower::Follower,
     inbox::Inbox,
-    link::{Kind, Links},
+    link::{Links, PeerKind},
     log::{LOG_BYTES_MAX, LOG_BYTES_MIN, Log, write_file},
-    primary::{DATA_FILE, FOLLOWERS, Primary, Served},
+    primary::{DATA_FILE, FOLLOWERS, FloorExports, Primary},
     start::Variant,
 };
 use clap::Args;
@@ -56,7 +56,7 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
     let mut disk = open_disk(&args.dir, BackendChoice::Auto, std::slice::from_ref(&pool))?;
     let ring_bytes = args.bytes.clamp(LOG_BYTES_MIN, LOG_BYTES_MAX);
     let log = Log::create(disk.as_mut(), &pool, ring_bytes, args.variant)?;
-    let manner = Manner {
+    let manner = LoopOptions {
         spin: Duration::from_micros(args.variant.spin_us),
         sockets_first: args.variant.sockets_first,
     };
@@ -65,20 +65,20 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         say(&listener.local_addr()?.to_string())?;
         let (stream, _) = listener.accept()?;
-        let primary = join(&mut links, stream, Kind::Primary, &pool)?;
+        let primary = join(&mut links, stream, PeerKind::Primary, &pool)?;
         return drive(&mut Follower::new(log, primary), links, disk.as_mut(), manner);
     };
     let data = write_file(disk.as_mut(), &pool, DATA_FILE, args.bytes)?;
     let mut followers = Vec::new();
     for (place, address) in args.follower.iter().enumerate() {
         let stream = TcpStream::connect(address)?;
-        followers.push(join(&mut links, stream, Kind::Follower(place), &pool)?);
+        followers.push(join(&mut links, stream, PeerKind::Follower(place), &pool)?);
     }
     let followers: [_; FOLLOWERS] = followers
         .try_into()
         .map_err(|_| io::Error::other(format!("a primary has {FOLLOWERS} followers")))?;
     let listener = UnixListener::bind(socket)?;
-    let served = Served { count: args.exports, bytes: args.bytes };
+    let served = FloorExports { count: args.exports, bytes: args.bytes };
     let mut primary = Primary::new(pool, listener, served, log, data, followers);
     say(READY)?;
     drive(&mut primary, links, disk.as_mut(), manner)
@@ -87,7 +87,7 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
 fn join(
     links: &mut Links,
     stream: TcpStream,
-    kind: Kind,
+    kind: PeerKind,
     pool: &BufPool,
 ) -> io::Result<super::link::LinkId> {
     stream.set_nodelay(true)?;

@@ -3,18 +3,18 @@
 //! a file. There is no order to keep, nothing to look up and nothing to check.
 
 use super::{
-    drive::Node,
+    event_loop::Node,
     inbox::{Inbox, PIECE_BYTES_MAX, Payload},
-    link::{Kind, Link, LinkId, Links},
+    link::{Link, LinkId, Links, PeerKind},
     log::{LOG_TOKEN, Log, Serial},
 };
 use holdfast_block::{Extent, Geometry};
 use holdfast_frontend::{
     Export, Exports,
     nbd::{
-        HandshakeEnd, Negotiated, Negotiation, Progress,
+        HandshakeEnd, HandshakeProgress, Negotiated, Negotiation,
         reply::{Echo, Encoder},
-        request::{Command, Rules, Verdict},
+        request::{Command, RequestValidator, RequestVerdict},
     },
 };
 use holdfast_io::{Buf, BufPool, Completion, FileId, IoQueue, Op, OpResult, Token};
@@ -57,14 +57,14 @@ const READ_TOKEN: u64 = 0x52 << 56;
 const READ_SHIFT: u32 = 16;
 
 /// The exports, all of them on the one file: `0`, `1`, and so on.
-pub(super) struct Served {
+pub(super) struct FloorExports {
     /// How many.
     pub(super) count: u32,
     /// Of each.
     pub(super) bytes: u64,
 }
 
-impl Exports for Served {
+impl Exports for FloorExports {
     fn list(&self) -> Vec<Export> {
         let geometry = Geometry {
             size_bytes: self.bytes,
@@ -84,7 +84,7 @@ impl Exports for Served {
 
 /// A client's side of a connection.
 pub(super) struct Client {
-    rules: Rules,
+    rules: RequestValidator,
     encoder: Encoder,
     /// The write of which the payload is coming.
     writing: Option<Echo>,
@@ -107,7 +107,7 @@ struct Read {
 pub(super) struct Primary {
     pool: BufPool,
     listener: UnixListener,
-    served: Served,
+    served: FloorExports,
     log: Log,
     data: FileId,
     followers: [LinkId; FOLLOWERS],
@@ -128,7 +128,7 @@ impl Primary {
     pub(super) fn new(
         pool: BufPool,
         listener: UnixListener,
-        served: Served,
+        served: FloorExports,
         log: Log,
         data: FileId,
         followers: [LinkId; FOLLOWERS],
@@ -221,7 +221,7 @@ impl Primary {
     }
 
     fn requests(&mut self, link: &mut Link) -> io::Result<()> {
-        let Link { id, kind: Kind::Client(client), inbox, outbox, .. } = link else {
+        let Link { id, kind: PeerKind::Client(client), inbox, outbox, .. } = link else {
             return Ok(());
         };
         loop {
@@ -237,22 +237,24 @@ impl Primary {
             let header = client.rules.parse(header).ok_or(io::ErrorKind::InvalidData)?;
             let echo = Echo { cookie: header.cookie, offset: header.offset };
             inbox.consume(bytes);
-            match client.rules.judge(&header) {
-                Verdict::Execute(Command::Write { len }) => {
+            match client.rules.validate(&header) {
+                RequestVerdict::Execute(Command::Write { len }) => {
                     inbox.begin(len as usize);
                     client.writing = Some(echo);
                 }
-                Verdict::Execute(Command::Read { len, .. }) => self.read(*id, client, echo, len),
+                RequestVerdict::Execute(Command::Read { len, .. }) => {
+                    self.read(*id, client, echo, len)
+                }
                 // What was acknowledged is durable.
-                Verdict::Execute(Command::Flush | Command::Nothing) => {
+                RequestVerdict::Execute(Command::Flush | Command::Nothing) => {
                     outbox.push(&client.encoder.done(echo));
                 }
                 // A bridge asks before it reads; the file has no holes.
-                Verdict::Execute(Command::Status { len, one }) => {
+                RequestVerdict::Execute(Command::Status { len, one }) => {
                     let (all, mut reply) = ([Extent { len, allocated: true }], Vec::new());
                     outbox.push(client.encoder.status(echo, &all, len, one, &mut reply));
                 }
-                Verdict::Disconnect => return Err(io::ErrorKind::UnexpectedEof.into()),
+                RequestVerdict::Disconnect => return Err(io::ErrorKind::UnexpectedEof.into()),
                 _ => return Err(io::ErrorKind::Unsupported.into()),
             }
         }
@@ -268,28 +270,28 @@ impl Node for Primary {
         let (mut stream, _) = self.listener.accept()?;
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(HANDSHAKE_WAIT))?;
-        let Ok(negotiated) = shake_hands(&mut stream, &self.served) else {
+        let Ok(negotiated) = handshake(&mut stream, &self.served) else {
             // Whoever only looked whether someone listens.
             return Ok(());
         };
         stream.set_nonblocking(true)?;
         let client = Client {
-            rules: Rules::of(&negotiated),
+            rules: RequestValidator::of(&negotiated),
             encoder: Encoder::new(negotiated.mode),
             writing: None,
         };
         let inbox = Inbox::new(self.pool.clone(), &negotiated.leftover);
-        links.add(stream.into(), Kind::Client(client), inbox);
+        links.add(stream.into(), PeerKind::Client(client), inbox);
         Ok(())
     }
 
     fn takes(&self, link: &Link, backlog: usize) -> bool {
         let crowded = self.log.is_full() || backlog > BACKLOG_BYTES_MAX;
-        !(crowded && matches!(link.kind, Kind::Client(_)))
+        !(crowded && matches!(link.kind, PeerKind::Client(_)))
     }
 
     fn received(&mut self, link: &mut Link) -> io::Result<()> {
-        let Kind::Follower(place) = link.kind else { return self.requests(link) };
+        let PeerKind::Follower(place) = link.kind else { return self.requests(link) };
         while let Some(header) = link.inbox.header(ACK_BYTES) {
             self.acknowledged[place] = number(header);
             link.inbox.consume(ACK_BYTES);
@@ -326,7 +328,7 @@ impl Node for Primary {
     }
 }
 
-fn shake_hands(stream: &mut UnixStream, served: &Served) -> Result<Negotiated, HandshakeEnd> {
+fn handshake(stream: &mut UnixStream, served: &FloorExports) -> Result<Negotiated, HandshakeEnd> {
     let mut negotiation = Negotiation::new(OPTIONS_MAX);
     loop {
         let progress = negotiation.step(served);
@@ -334,7 +336,7 @@ fn shake_hands(stream: &mut UnixStream, served: &Served) -> Result<Negotiated, H
         negotiation.sent();
         match progress {
             None => {}
-            Some(Progress::NeedMore) => {
+            Some(HandshakeProgress::NeedMore) => {
                 let mut chunk = [0; 4096];
                 let got = match stream.read(&mut chunk) {
                     // Others' writes complete meanwhile, and that interrupts.
@@ -346,10 +348,10 @@ fn shake_hands(stream: &mut UnixStream, served: &Served) -> Result<Negotiated, H
                 }
                 negotiation.received(&chunk[..got]);
             }
-            Some(Progress::StartTls) => unreachable!("no TLS is offered"),
-            Some(Progress::Undecided(_)) => unreachable!("whoever comes is served"),
-            Some(Progress::Done(negotiated)) => return Ok(negotiated),
-            Some(Progress::End(end)) => return Err(end),
+            Some(HandshakeProgress::StartTls) => unreachable!("no TLS is offered"),
+            Some(HandshakeProgress::Undecided(_)) => unreachable!("whoever comes is served"),
+            Some(HandshakeProgress::Done(negotiated)) => return Ok(negotiated),
+            Some(HandshakeProgress::End(end)) => return Err(end),
         }
     }
 }

@@ -45,7 +45,7 @@ fn any_cuts_of_the_stream_bring_the_same_messages() {
             assert_eq!(stream.len(), total);
             let mut moved = 0;
             let mut rest = &stream[..step.min(total)];
-            for place in &mut inbox.room() {
+            for place in &mut inbox.receive_buffers() {
                 let len = place.len().min(rest.len());
                 place[..len].copy_from_slice(&rest[..len]);
                 rest = &rest[len..];

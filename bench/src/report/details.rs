@@ -2,7 +2,7 @@
 
 use super::grid::Grid;
 use super::summary::{present, ratios};
-use super::{references, words};
+use super::{references, units};
 use crate::outcome::{Block, Figures, JobOutcome, JobResult};
 
 const MIB: f64 = (1 << 20) as f64;
@@ -25,29 +25,29 @@ pub(super) fn servers(block: &Block, job: &JobOutcome) -> Grid {
         let latency = figures.latency;
         let mut row = vec![
             column.title.clone(),
-            words::count(figures.iops),
+            units::count(figures.iops),
             range(result),
-            words::figure(figures.megabytes_per_s),
+            units::figure(figures.megabytes_per_s),
         ];
         row.extend(ratios(block, job, column));
         row.extend([
-            words::figure(latency.mean_us),
-            words::figure(latency.p50_us),
-            words::figure(latency.p99_us),
-            words::figure(latency.p99_9_us),
-            words::figure(latency.p99_9_us / latency.p50_us),
+            units::figure(latency.mean_us),
+            units::figure(latency.p50_us),
+            units::figure(latency.p99_us),
+            units::figure(latency.p99_9_us),
+            units::figure(latency.p99_9_us / latency.p50_us),
         ]);
         if flushes {
             let flush = figures.flush;
-            row.push(words::figure_or_none(flush.map(|flush| flush.p50_us)));
-            row.push(words::figure_or_none(flush.map(|flush| flush.p99_us)));
-            row.push(words::figure_or_none(flush.map(|flush| flush.p99_9_us)));
+            row.push(units::figure_or_none(flush.map(|flush| flush.p50_us)));
+            row.push(units::figure_or_none(flush.map(|flush| flush.p99_us)));
+            row.push(units::figure_or_none(flush.map(|flush| flush.p99_9_us)));
         }
         row.extend([
-            words::figure_or_none(figures.cpu_us_per_op),
-            words::figure(figures.client_cpu_us_per_op),
-            words::figure_or_none(figures.syscalls_per_op),
-            words::figure_or_none(figures.written_per_byte),
+            units::figure_or_none(figures.cpu_us_per_op),
+            units::figure(figures.client_cpu_us_per_op),
+            units::figure_or_none(figures.syscalls_per_op),
+            units::figure_or_none(figures.written_per_byte),
             memory(figures),
         ]);
         grid.row(row);
@@ -65,9 +65,9 @@ pub(super) fn processes(block: &Block, job: &JobOutcome) -> Grid {
             grid.row(vec![
                 column.title.clone(),
                 process.name.clone(),
-                words::figure(process.cpu_us_per_op),
-                words::figure_or_none(process.written_per_byte),
-                words::count(process.peak_rss_bytes as f64 / MIB),
+                units::figure(process.cpu_us_per_op),
+                units::figure_or_none(process.written_per_byte),
+                units::count(process.peak_rss_bytes as f64 / MIB),
             ]);
         }
     }
@@ -78,15 +78,15 @@ pub(super) fn processes(block: &Block, job: &JobOutcome) -> Grid {
 fn range(result: &JobResult) -> String {
     let all = || result.samples.iter().map(|figures| figures.iops);
     match (all().reduce(f64::min), all().reduce(f64::max)) {
-        (Some(least), Some(most)) => format!("{}–{}", words::count(least), words::count(most)),
-        _ => words::NONE.to_owned(),
+        (Some(least), Some(most)) => format!("{}–{}", units::count(least), units::count(most)),
+        _ => units::NONE.to_owned(),
     }
 }
 
 fn memory(figures: &Figures) -> String {
     match figures.processes.is_empty() {
-        true => words::NONE.to_owned(),
-        false => words::count(figures.peak_rss_bytes as f64 / MIB),
+        true => units::NONE.to_owned(),
+        false => units::count(figures.peak_rss_bytes as f64 / MIB),
     }
 }
 

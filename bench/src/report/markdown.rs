@@ -1,8 +1,8 @@
 //! The report.
 
 use super::grid::Grid;
-use super::summary::Names;
-use super::{details, plots, scale, summary, sustained, words};
+use super::summary::HeaderStyle;
+use super::{details, plots, scale, summary, sustained, units};
 use crate::outcome::{Block, Machine, Outcome, Plan, ScaleOutcome, Sustained};
 
 /// All of it, with the plots by their names.
@@ -17,7 +17,7 @@ pub(super) fn report(outcome: &Outcome) -> String {
     }
     for (index, block) in outcome.blocks.iter().enumerate() {
         text += &format!("\n## {}\n\n", block.title);
-        text += &summary::grid(block, Names::Long).markdown();
+        text += &summary::grid(block, HeaderStyle::Long).markdown();
         text += &format!("\n{}\n\n", summary::legend(block));
         text += &format!("![Rates]({})\n\n", plots::rates_file(index));
         text += &format!("![Latencies]({})\n", plots::latencies_file(index));
@@ -48,11 +48,11 @@ fn machine(machine: &Machine) -> String {
     let [one, five, fifteen] = machine.load;
     let rows = [
         ("processor", format!("{} × {}", machine.cores, machine.cpu)),
-        ("memory", words::size(machine.memory_bytes)),
+        ("memory", units::size(machine.memory_bytes)),
         ("kernel", machine.kernel.clone()),
         ("disk", machine.disk.clone()),
         ("load at the start", format!("{one:.2}, {five:.2}, {fifteen:.2}")),
-        ("started", format!("{} UTC", words::time(machine.started_unix_s))),
+        ("started", format!("{} UTC", units::time(machine.started_unix_s))),
         ("commit", machine.commit.clone().unwrap_or_else(|| "unknown".to_owned())),
     ];
     let versions = machine.versions.iter().map(|(name, version)| (name.as_str(), version.clone()));
@@ -70,7 +70,7 @@ fn plan(plan: &Plan) -> String {
     }
     let rounds = times(plan.rounds);
     let seconds = plan.seconds;
-    let (area, logged) = (words::size(plan.area_bytes), words::size(plan.logged_bytes));
+    let (area, logged) = (units::size(plan.area_bytes), units::size(plan.logged_bytes));
     let mut text = format!(
         "Every job ran {rounds} for at least {seconds} s on {area} that had been written before; jobs with writes \
          until {logged} were written, or for {} s. What a server did in the background afterwards counts: its CPU time and \
@@ -106,7 +106,7 @@ fn columns(block: &Block) -> Grid {
             column.title.clone(),
             column.copies.to_string(),
             if column.durable { "yes" } else { "no" }.to_owned(),
-            column.version.clone().unwrap_or_else(|| words::NONE.to_owned()),
+            column.version.clone().unwrap_or_else(|| units::NONE.to_owned()),
             setup,
         ]);
     }
@@ -132,10 +132,10 @@ fn sustained_section(index: usize, outcome: &Sustained) -> String {
         "\n## {}\n\nEach server by itself, on {} that had been written before.{} A second counts the operations that completed \
          in it; a stall is a time in which none did.\n\n",
         sustained::title(outcome),
-        words::size(plan.area_bytes),
+        units::size(plan.area_bytes),
         started_with(plan)
     );
-    text += &sustained::grid(outcome, Names::Long).markdown();
+    text += &sustained::grid(outcome, HeaderStyle::Long).markdown();
     text += &format!("\n![Operations by the second]({})\n", plots::sustained_file(index));
     for job in &block.jobs {
         text += &format!("\n{}", details::servers(block, job).markdown());

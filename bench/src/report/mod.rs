@@ -19,13 +19,13 @@ mod scale;
 mod slices;
 mod summary;
 mod sustained;
-mod words;
+mod units;
 
 pub use merge::{load, merge};
 pub use slices::ratios;
 
 use crate::outcome::{BASELINE, Block, Column, FLOOR, Outcome};
-use crate::subject::Kind;
+use crate::subject::SubjectKind;
 use holdfast_tests::{Error, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ const REPORT: &str = "report.md";
 pub fn terminal(outcome: &Outcome) -> String {
     let mut text = String::new();
     for block in &outcome.blocks {
-        let table = summary::grid(block, summary::Names::Short);
+        let table = summary::grid(block, summary::HeaderStyle::Short);
         text += &format!("{}\n\n{}", block.title, table.text());
         text += &format!("{}\n", summary::legend(block));
         for column in &block.columns {
@@ -49,7 +49,7 @@ pub fn terminal(outcome: &Outcome) -> String {
         text += "\n";
     }
     for sustained in &outcome.sustained {
-        let table = sustained::grid(sustained, summary::Names::Short);
+        let table = sustained::grid(sustained, summary::HeaderStyle::Short);
         text += &format!("{}\n\n{}\n", sustained::title(sustained), table.text());
     }
     if let Some(scale) = &outcome.scale {
@@ -88,8 +88,8 @@ fn references(block: &Block) -> Vec<&Column> {
     let other = || summary::present(block).find(|column| !column.id.starts_with(OURS));
     let mut references = Vec::from_iter(find(BASELINE).or_else(other));
     references.extend(find(FLOOR).filter(|floor| !references.contains(floor)));
-    if find(Kind::HoldfastTls.id()).or(find(Kind::HoldfastEncrypted.id())).is_some() {
-        references.extend(find(Kind::HoldfastX3.id()));
+    if find(SubjectKind::HoldfastTls.id()).or(find(SubjectKind::HoldfastEncrypted.id())).is_some() {
+        references.extend(find(SubjectKind::HoldfastX3.id()));
     }
     references
 }

@@ -1,7 +1,7 @@
 //! How cost grows, as tables.
 
 use super::grid::Grid;
-use super::words;
+use super::units;
 use crate::outcome::{Curve, ScaleOutcome};
 
 /// The single figures.
@@ -10,8 +10,8 @@ pub(super) fn facts(scale: &ScaleOutcome) -> Grid {
     for fact in &scale.facts {
         grid.row(vec![
             fact.title.clone(),
-            words::figure(fact.value),
-            words::figure_or_none(fact.below),
+            units::figure(fact.value),
+            units::figure_or_none(fact.below),
             fact.unit.clone(),
         ]);
     }
@@ -29,8 +29,8 @@ pub(super) fn points(curve: &Curve) -> Grid {
     for x in xs {
         let y =
             |points: &[(f64, f64)]| points.iter().find(|point| point.0 == x).map(|point| point.1);
-        let ys = curve.series.iter().map(|series| words::figure_or_none(y(&series.points)));
-        let x = if x.fract() == 0.0 { words::count(x) } else { words::figure(x) };
+        let ys = curve.series.iter().map(|series| units::figure_or_none(y(&series.points)));
+        let x = if x.fract() == 0.0 { units::count(x) } else { units::figure(x) };
         grid.row(std::iter::once(x).chain(ys).collect());
     }
     grid

@@ -1,11 +1,11 @@
 //! Servers that ran in slices, as a table.
 
-use super::{grid::Grid, words::count};
-use crate::{slices::Row, subject::Kind};
+use super::{grid::Grid, units::count};
+use crate::{slices::Row, subject::SubjectKind};
 
 /// Each server's operations a second, and how they compare with the first one's.
 #[must_use]
-pub fn ratios(kinds: &[Kind], rows: &[Row]) -> String {
+pub fn ratios(kinds: &[SubjectKind], rows: &[Row]) -> String {
     let others = kinds.iter().skip(1).flat_map(|kind| [kind.id(), "ratio"]);
     let first = kinds.first().map(|kind| kind.id());
     let mut grid = Grid::new(["job"].into_iter().chain(first).chain(others));

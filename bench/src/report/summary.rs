@@ -1,7 +1,7 @@
 //! One row for each job: rates side by side, and how they compare.
 
 use super::grid::Grid;
-use super::{references, words};
+use super::{references, units};
 use crate::outcome::{Block, Column, Figures, Job, JobOutcome};
 
 /// From this size on an operation counts by its bytes.
@@ -9,7 +9,7 @@ const LARGE_BYTES: u64 = 1 << 20;
 
 /// How columns are headed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Names {
+pub(super) enum HeaderStyle {
     /// By their ids, for a terminal.
     Short,
     /// By their titles.
@@ -32,21 +32,21 @@ pub(super) fn present(block: &Block) -> impl Iterator<Item = &Column> {
 }
 
 /// The table.
-pub(super) fn grid(block: &Block, names: Names) -> Grid {
+pub(super) fn grid(block: &Block, names: HeaderStyle) -> Grid {
     let mut head = vec!["job".to_owned(), String::new()];
     head.extend(present(block).map(|column| match names {
-        Names::Short => column.id.clone(),
-        Names::Long => column.title.clone(),
+        HeaderStyle::Short => column.id.clone(),
+        HeaderStyle::Long => column.title.clone(),
     }));
     let mut grid = Grid::new(head).words(2);
     for job in &block.jobs {
         let mut row = vec![job.job.title.clone(), unit(&job.job).to_owned()];
         row.extend(present(block).map(|column| {
-            let Some(result) = job.of(&column.id) else { return words::NONE.to_owned() };
+            let Some(result) = job.of(&column.id) else { return units::NONE.to_owned() };
             let Some(figures) = &result.median else { return "failed".to_owned() };
-            let rate = words::count(rate(&job.job, figures));
+            let rate = units::count(rate(&job.job, figures));
             let ratios = ratios(block, job, column);
-            match ratios.iter().all(|ratio| ratio == words::NONE) {
+            match ratios.iter().all(|ratio| ratio == units::NONE) {
                 true => rate,
                 false => format!("{rate} ({})", ratios.join(", ")),
             }
@@ -60,7 +60,7 @@ pub(super) fn grid(block: &Block, names: Names) -> Grid {
 pub(super) fn ratios(block: &Block, job: &JobOutcome, column: &Column) -> Vec<String> {
     let ratio = |to: &Column| job.ratio(&column.id, &to.id).filter(|_| to.id != column.id);
     let ratios = references(block).into_iter().map(ratio);
-    ratios.map(|ratio| ratio.map_or_else(|| words::NONE.to_owned(), words::ratio)).collect()
+    ratios.map(|ratio| ratio.map_or_else(|| units::NONE.to_owned(), units::ratio)).collect()
 }
 
 /// What the numbers in it are.
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn says_how_they_compare() {
-        let text = grid(&sample::block(), Names::Short).text();
+        let text = grid(&sample::block(), HeaderStyle::Short).text();
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         assert_eq!(
             lines,
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn compares_with_the_floor_too() {
         let block = sample::with_floor();
-        let text = grid(&block, Names::Short).text();
+        let text = grid(&block, HeaderStyle::Short).text();
         let line = text.lines().nth(1).unwrap();
         for cell in ["3,000 (1.50×, 0.60×)", "2,000 (–, 0.40×)", "5,000 (2.50×, –)"] {
             assert!(line.contains(cell), "no {cell} in {line}");
@@ -120,6 +120,6 @@ mod tests {
         for result in block.jobs.iter_mut().flat_map(|job| &mut job.results) {
             result.column = result.column.replace("qemu-nbd", "ceph");
         }
-        assert!(grid(&block, Names::Short).text().contains("3,000 (1.50×)"));
+        assert!(grid(&block, HeaderStyle::Short).text().contains("3,000 (1.50×)"));
     }
 }

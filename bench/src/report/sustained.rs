@@ -1,8 +1,8 @@
 //! One job for long: its pace as a table and as a curve.
 
 use super::grid::Grid;
-use super::summary::{Names, present};
-use super::words;
+use super::summary::{HeaderStyle, present};
+use super::units;
 use crate::outcome::{Column, Curve, FLOOR, Pace, Series, Sustained};
 
 /// What ran, and how long.
@@ -12,7 +12,7 @@ pub(super) fn title(sustained: &Sustained) -> String {
 }
 
 /// A row for each server.
-pub(super) fn grid(sustained: &Sustained, names: Names) -> Grid {
+pub(super) fn grid(sustained: &Sustained, names: HeaderStyle) -> Grid {
     let mut grid = Grid::new([
         "server",
         "IOPS",
@@ -24,18 +24,18 @@ pub(super) fn grid(sustained: &Sustained, names: Names) -> Grid {
     ]);
     let block = &sustained.block;
     for column in present(block) {
-        let name = if names == Names::Short { &column.id } else { &column.title };
+        let name = if names == HeaderStyle::Short { &column.id } else { &column.title };
         let jobs = block.jobs.iter();
         let median = jobs.clone().find_map(|job| job.of(&column.id)?.median.as_ref());
         let to_floor = jobs.clone().find_map(|job| job.ratio(&column.id, FLOOR));
         let pace = pace(sustained, column);
-        let count = |value: Option<f64>| value.map_or_else(|| words::NONE.to_owned(), words::count);
+        let count = |value: Option<f64>| value.map_or_else(|| units::NONE.to_owned(), units::count);
         grid.row(vec![
             name.clone(),
             count(median.map(|figures| figures.iops)),
             to_floor
                 .filter(|_| column.id != FLOOR)
-                .map_or_else(|| words::NONE.to_owned(), words::ratio),
+                .map_or_else(|| units::NONE.to_owned(), units::ratio),
             count(pace.map(|pace| pace.median_iops)),
             count(pace.map(|pace| pace.lowest_iops as f64)),
             count(pace.map(|pace| pace.longest_stall_ms as f64)),
@@ -80,7 +80,7 @@ mod tests {
         let [line] = &curve.series[..] else { panic!("{curve:?}") };
         assert_eq!(line.name, "Holdfast, 3 replicas");
         assert_eq!(line.points, [(0.0, 3_000.0), (1.0, 1_200.0), (2.0, 3_100.0)]);
-        let text = grid(&sustained, Names::Short).text();
+        let text = grid(&sustained, HeaderStyle::Short).text();
         assert!(text.contains("holdfast-x3") && text.contains("640"), "{text}");
     }
 }

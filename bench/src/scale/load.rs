@@ -1,11 +1,11 @@
 //! Volumes under load beside each other.
 
 use super::Sizes;
-use crate::figures::fio::{Length, run};
+use crate::figures::fio::{JobLength, run};
 use crate::job;
 use crate::outcome::{Curve, Fact, Job, ScaleOutcome, Series};
 use crate::subject::holdfast::SMALL_LOG;
-use crate::subject::{Kind, Layout};
+use crate::subject::{Layout, SubjectKind};
 use holdfast_tests::{Error, Result};
 use std::path::Path;
 use std::thread;
@@ -37,11 +37,11 @@ pub(super) fn measure(
         volume_bytes: sizes.volume_bytes,
         holdfast_args: SMALL_LOG.map(str::to_owned).to_vec(),
     };
-    let nodes = Kind::HoldfastX3.start(&layout)?;
+    let nodes = SubjectKind::HoldfastX3.start(&layout)?;
     let (volumes, bytes) = (nodes.volumes(), sizes.volume_bytes);
-    run(&job::fill(most), volumes, bytes, Length::Once)?;
+    run(&job::fill(most), volumes, bytes, JobLength::Once)?;
     nodes.settle()?;
-    let length = Length::seconds(sizes.seconds);
+    let length = JobLength::seconds(sizes.seconds);
 
     let mut series = Vec::new();
     for (name, rw) in [("4k random write", "randwrite"), ("4k random read", "randread")] {
@@ -76,7 +76,7 @@ pub(super) fn measure(
     say("a volume beside a saturated one".to_owned());
     let beside = thread::scope(|scope| {
         let load = scope.spawn(|| {
-            let length = Length::seconds(sizes.seconds + 2.0 * AROUND.as_secs_f64());
+            let length = JobLength::seconds(sizes.seconds + 2.0 * AROUND.as_secs_f64());
             run(&random("randwrite", SATURATED_DEPTH, 1), busy, bytes, length)
         });
         thread::sleep(AROUND);

@@ -88,7 +88,7 @@ const TARGET: &str = "iqn.2025-12.internal.holdfast:bench";
 
 /// What tgt does beyond reading and writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promises {
+pub enum TgtGuarantees {
     /// A write is answered from the device's cache.
     None,
     /// A write is answered when it is durable, and the disk is thin.
@@ -141,12 +141,12 @@ impl Daemon {
         tools::succeed(command.args(words)).map(drop)
     }
 
-    fn offer(&self, file: &Path, lun: &str, promises: Promises) -> Result<()> {
+    fn offer(&self, file: &Path, lun: &str, promises: TgtGuarantees) -> Result<()> {
         let file = file.display().to_string();
         let unit = ["new", "--mode", "logicalunit", "--tid", "1", "--lun", lun, "-b", &file];
         let (flags, thin) = match promises {
-            Promises::None => ("direct", "thin_provisioning=0"),
-            Promises::AsHoldfast => ("direct:sync", "thin_provisioning=1"),
+            TgtGuarantees::None => ("direct", "thin_provisioning=0"),
+            TgtGuarantees::AsHoldfast => ("direct:sync", "thin_provisioning=1"),
         };
         self.tell(&[&unit[..], &["--bstype", "rdwr", "--bsoflags", flags]].concat())?;
         self.tell(&[
@@ -168,7 +168,7 @@ impl Tgt {
     ///
     /// # Errors
     /// When the target or a bridge does not listen.
-    pub fn start(layout: &Layout, promises: Promises) -> Result<Tgt> {
+    pub fn start(layout: &Layout, promises: TgtGuarantees) -> Result<Tgt> {
         let (daemon, port) = Daemon::start()?;
         let deadline = Instant::now() + LISTEN_WITHIN;
         while let Err(error) = daemon.tell(&["new", "--mode", "target", "--tid", "1", "-T", TARGET])

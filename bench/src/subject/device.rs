@@ -9,29 +9,29 @@ use std::sync::Arc;
 
 /// Three nodes with a replica each, and a way to their volumes.
 #[derive(Debug)]
-pub struct Reached {
+pub struct DeviceSubject {
     nodes: Arc<Nodes>,
     volumes: Vec<FioTarget>,
     /// The volumes that have a device.
     attached: Vec<String>,
 }
 
-impl Reached {
+impl DeviceSubject {
     /// Starts the nodes, or uses those that are up there.
     ///
     /// # Errors
     /// When they do not serve.
-    pub fn by_libnbd(layout: &Layout) -> Result<Reached> {
+    pub fn by_libnbd(layout: &Layout) -> Result<DeviceSubject> {
         let nodes = Nodes::shared(layout, Nodes::three_for_devices)?;
-        Ok(Reached { volumes: nodes.volumes().to_vec(), nodes, attached: Vec::new() })
+        Ok(DeviceSubject { volumes: nodes.volumes().to_vec(), nodes, attached: Vec::new() })
     }
 
     /// The same, with a device of the best kind that this kernel has for each volume.
     ///
     /// # Errors
     /// Also without root, and where the machine has a device of the same name.
-    pub fn by_devices(layout: &Layout) -> Result<Reached> {
-        let mut reached = Reached::by_libnbd(layout)?;
+    pub fn by_devices(layout: &Layout) -> Result<DeviceSubject> {
+        let mut reached = DeviceSubject::by_libnbd(layout)?;
         for (name, volume) in reached.nodes.names.iter().zip(&mut reached.volumes) {
             let path = Path::new("/dev/holdfast").join(name);
             if path.is_symlink() {
@@ -47,7 +47,7 @@ impl Reached {
     }
 }
 
-impl Subject for Reached {
+impl Subject for DeviceSubject {
     fn volumes(&self) -> &[FioTarget] {
         &self.volumes
     }
@@ -71,7 +71,7 @@ impl Subject for Reached {
     }
 }
 
-impl Drop for Reached {
+impl Drop for DeviceSubject {
     fn drop(&mut self) {
         for name in &self.attached {
             let detach = ["device", "detach", name, "--force", "--keep-attached"];

@@ -92,7 +92,7 @@ impl Nodes {
 
     /// Three that speak only TLS with each other.
     pub(super) fn three_with_tls(layout: &Layout) -> Result<Nodes> {
-        let cluster = Nodes::form(layout, Setup { first_address: address::TLS, ..setup() })?;
+        let cluster = Nodes::bootstrap(layout, Setup { first_address: address::TLS, ..setup() })?;
         cluster.cli(HERE, &["cluster", "secure"])?;
         Nodes::with_volumes(layout, cluster, &[])
     }
@@ -102,7 +102,8 @@ impl Nodes {
         let key = layout.dir.join("wrapping.key");
         write_key(&key).map_err(Error::io("write a wrapping key"))?;
         let setup = setup().with(["--wrapping-key", &format!("file:{}", key.display())]);
-        let cluster = Nodes::form(layout, Setup { first_address: address::ENCRYPTION, ..setup })?;
+        let cluster =
+            Nodes::bootstrap(layout, Setup { first_address: address::ENCRYPTION, ..setup })?;
         Nodes::with_volumes(layout, cluster, &["--encrypted"])
     }
 
@@ -150,10 +151,10 @@ impl Nodes {
     }
 
     fn start(layout: &Layout, setup: Setup) -> Result<Nodes> {
-        Nodes::with_volumes(layout, Nodes::form(layout, setup)?, &[])
+        Nodes::with_volumes(layout, Nodes::bootstrap(layout, setup)?, &[])
     }
 
-    fn form(layout: &Layout, setup: Setup) -> Result<Cluster> {
+    fn bootstrap(layout: &Layout, setup: Setup) -> Result<Cluster> {
         let is_log = |arg: &String| arg.starts_with("--wal-");
         let log: &[&str] = if layout.holdfast_args.iter().any(is_log) { &[] } else { &LOG };
         let setup = setup.with(log).with(&layout.holdfast_args);

@@ -1,6 +1,6 @@
 //! The servers that are compared, each on storage of its own.
 //!
-//! - [`Kind`]: who there is, and what is said of them in the report;
+//! - [`SubjectKind`]: who there is, and what is said of them in the report;
 //! - [`Subject`]: one that runs.
 
 pub mod bridged;
@@ -11,10 +11,10 @@ pub mod qemu;
 pub mod raw;
 
 use crate::ceph::{self, Ceph};
-use crate::install::{FIO, Needs, QEMU, QEMU_ISCSI, TGT};
+use crate::install::{FIO, Prerequisites, QEMU, QEMU_ISCSI, TGT};
 use crate::outcome::{BASELINE, Column, FLOOR, Machine};
 use crate::sampling::Process;
-use bridged::{Bridged, Promises, Protocol, Tgt};
+use bridged::{Bridged, Protocol, Tgt, TgtGuarantees};
 use clap::ValueEnum;
 use holdfast_tests::Result;
 use std::fmt::Debug;
@@ -95,7 +95,7 @@ impl Layout {
 
 /// Who can take part, in the order of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Kind {
+pub enum SubjectKind {
     /// Three Holdfast nodes with a replica each.
     HoldfastX3,
     /// The same in a secure cluster: with TLS between nodes.
@@ -134,34 +134,34 @@ pub enum Kind {
     Device,
 }
 
-impl Kind {
+impl SubjectKind {
     /// All of them.
-    pub fn all() -> impl Iterator<Item = Kind> {
-        Kind::value_variants().iter().copied()
+    pub fn all() -> impl Iterator<Item = SubjectKind> {
+        SubjectKind::value_variants().iter().copied()
     }
 
     /// Stable name.
     #[must_use]
     pub fn id(self) -> &'static str {
         match self {
-            Kind::HoldfastX3 => "holdfast-x3",
-            Kind::HoldfastX1 => "holdfast-x1",
-            Kind::HoldfastTls => "holdfast-tls",
-            Kind::HoldfastEncrypted => "holdfast-encrypted",
-            Kind::Floor => FLOOR,
-            Kind::FloorCrc => "floor-crc",
-            Kind::Raw => "raw",
-            Kind::QemuNbd => BASELINE,
-            Kind::Quorum => "quorum",
-            Kind::Ceph => "ceph",
-            Kind::NbdBridge => "nbd-bridge",
-            Kind::IscsiBridge => "iscsi-bridge",
-            Kind::IscsiX1Bridge => "iscsi-x1-bridge",
-            Kind::FloorBridge => "floor-bridge",
-            Kind::TgtAlikeBridge => "tgt-alike-bridge",
-            Kind::TgtBridge => "tgt-bridge",
-            Kind::Libnbd => "libnbd",
-            Kind::Device => "device",
+            SubjectKind::HoldfastX3 => "holdfast-x3",
+            SubjectKind::HoldfastX1 => "holdfast-x1",
+            SubjectKind::HoldfastTls => "holdfast-tls",
+            SubjectKind::HoldfastEncrypted => "holdfast-encrypted",
+            SubjectKind::Floor => FLOOR,
+            SubjectKind::FloorCrc => "floor-crc",
+            SubjectKind::Raw => "raw",
+            SubjectKind::QemuNbd => BASELINE,
+            SubjectKind::Quorum => "quorum",
+            SubjectKind::Ceph => "ceph",
+            SubjectKind::NbdBridge => "nbd-bridge",
+            SubjectKind::IscsiBridge => "iscsi-bridge",
+            SubjectKind::IscsiX1Bridge => "iscsi-x1-bridge",
+            SubjectKind::FloorBridge => "floor-bridge",
+            SubjectKind::TgtAlikeBridge => "tgt-alike-bridge",
+            SubjectKind::TgtBridge => "tgt-bridge",
+            SubjectKind::Libnbd => "libnbd",
+            SubjectKind::Device => "device",
         }
     }
 
@@ -169,71 +169,73 @@ impl Kind {
     #[must_use]
     pub fn column(self) -> Column {
         let (title, copies, durable, setup) = match self {
-            Kind::HoldfastX3 => {
+            SubjectKind::HoldfastX3 => {
                 let setup = "three node processes, TCP on loopback between them, default settings";
                 ("Holdfast, 3 replicas", 3, true, setup)
             }
-            Kind::HoldfastTls => {
+            SubjectKind::HoldfastTls => {
                 let setup = "three more nodes, after `holdfast cluster secure`";
                 ("with TLS between nodes", 3, true, setup)
             }
-            Kind::HoldfastEncrypted => {
+            SubjectKind::HoldfastEncrypted => {
                 let setup = "three more nodes, without TLS; volumes created with `--encrypted`";
                 ("with encryption", 3, true, setup)
             }
-            Kind::HoldfastX1 => ("Holdfast, 1 replica", 1, true, "one process, default settings"),
-            Kind::Floor => {
+            SubjectKind::HoldfastX1 => {
+                ("Holdfast, 1 replica", 1, true, "one process, default settings")
+            }
+            SubjectKind::Floor => {
                 let setup = "three processes of the bench that send, log and acknowledge, and do nothing \
                              else; what is written is not read back";
                 ("floor, 3 copies", 3, true, setup)
             }
-            Kind::FloorCrc => {
+            SubjectKind::FloorCrc => {
                 ("floor with checksums", 3, true, "the floor, and CRC-32 of every block")
             }
-            Kind::Raw => (
+            SubjectKind::Raw => (
                 "raw file",
                 1,
                 false,
                 "fio io_uring, O_DIRECT, on the files of qemu-nbd; no server",
             ),
-            Kind::QemuNbd => {
+            SubjectKind::QemuNbd => {
                 ("qemu-nbd", 1, false, "a raw file for each volume, cache=none, aio=io_uring")
             }
-            Kind::Quorum => {
+            SubjectKind::Quorum => {
                 let setup = "quorum driver, vote-threshold=2, read-pattern=fifo, over three qemu-nbd \
                              (cache=none, aio=io_uring) on unix sockets";
                 ("QEMU quorum, 3 copies", 3, false, setup)
             }
-            Kind::Ceph => ("Ceph RBD, 3 copies", ceph::COPIES, true, ceph::SETUP),
-            Kind::NbdBridge => (
+            SubjectKind::Ceph => ("Ceph RBD, 3 copies", ceph::COPIES, true, ceph::SETUP),
+            SubjectKind::NbdBridge => (
                 "Holdfast over NBD, bridged",
                 3,
                 true,
                 "three nodes, and a qemu-nbd in front of each volume",
             ),
-            Kind::IscsiBridge => {
+            SubjectKind::IscsiBridge => {
                 let setup = "the same volumes over iSCSI, and the same qemu-nbd in front";
                 ("Holdfast over iSCSI, bridged", 3, true, setup)
             }
-            Kind::IscsiX1Bridge => {
+            SubjectKind::IscsiX1Bridge => {
                 let setup = "one node, and the same qemu-nbd in front";
                 ("Holdfast over iSCSI, 1 replica, bridged", 1, true, setup)
             }
-            Kind::FloorBridge => {
+            SubjectKind::FloorBridge => {
                 ("floor, bridged", 3, true, "the floor over NBD, and the same qemu-nbd in front")
             }
-            Kind::TgtAlikeBridge => {
+            SubjectKind::TgtAlikeBridge => {
                 let setup = "tgtd on a raw file for each volume (rdwr, O_DIRECT, O_SYNC, thin), and the same qemu-nbd in front";
                 ("tgt over iSCSI, durable and thin, bridged", 1, true, setup)
             }
-            Kind::TgtBridge => {
+            SubjectKind::TgtBridge => {
                 let setup = "tgtd on a raw file for each volume (rdwr, O_DIRECT), and the same qemu-nbd in front";
                 ("tgt over iSCSI, bridged", 1, false, setup)
             }
-            Kind::Libnbd => {
+            SubjectKind::Libnbd => {
                 ("Holdfast by libnbd", 3, true, "three nodes, fio on the first one's socket")
             }
-            Kind::Device => {
+            SubjectKind::Device => {
                 let setup = "the same volumes by `holdfast device attach`; fio io_uring, O_DIRECT";
                 ("Holdfast as a device", 3, true, setup)
             }
@@ -254,10 +256,10 @@ impl Kind {
     #[must_use]
     pub fn dir(self) -> &'static str {
         match self {
-            Kind::Raw | Kind::QemuNbd => "plain",
+            SubjectKind::Raw | SubjectKind::QemuNbd => "plain",
             // One cluster for both.
-            Kind::NbdBridge | Kind::IscsiBridge => "bridged",
-            Kind::Libnbd | Kind::Device => "device",
+            SubjectKind::NbdBridge | SubjectKind::IscsiBridge => "bridged",
+            SubjectKind::Libnbd | SubjectKind::Device => "device",
             kind => kind.id(),
         }
     }
@@ -266,21 +268,24 @@ impl Kind {
     #[must_use]
     pub fn version(self, machine: &Machine) -> Option<String> {
         let program = match self {
-            Kind::HoldfastX3
-            | Kind::HoldfastTls
-            | Kind::HoldfastEncrypted
-            | Kind::HoldfastX1
-            | Kind::IscsiX1Bridge
-            | Kind::NbdBridge
-            | Kind::IscsiBridge
-            | Kind::Libnbd
-            | Kind::Device => "holdfast",
-            Kind::Floor | Kind::FloorCrc | Kind::FloorBridge => {
+            SubjectKind::HoldfastX3
+            | SubjectKind::HoldfastTls
+            | SubjectKind::HoldfastEncrypted
+            | SubjectKind::HoldfastX1
+            | SubjectKind::IscsiX1Bridge
+            | SubjectKind::NbdBridge
+            | SubjectKind::IscsiBridge
+            | SubjectKind::Libnbd
+            | SubjectKind::Device => "holdfast",
+            SubjectKind::Floor | SubjectKind::FloorCrc | SubjectKind::FloorBridge => {
                 return Some(env!("CARGO_PKG_VERSION").to_owned());
             }
-            Kind::Raw => "fio",
-            Kind::QemuNbd | Kind::Quorum | Kind::TgtAlikeBridge | Kind::TgtBridge => "qemu-nbd",
-            Kind::Ceph => return ceph::version(),
+            SubjectKind::Raw => "fio",
+            SubjectKind::QemuNbd
+            | SubjectKind::Quorum
+            | SubjectKind::TgtAlikeBridge
+            | SubjectKind::TgtBridge => "qemu-nbd",
+            SubjectKind::Ceph => return ceph::version(),
         };
         let (_, version) = machine.versions.iter().find(|(name, _)| name == program)?;
         Some(version.clone())
@@ -289,7 +294,7 @@ impl Kind {
     /// Whether it does all of its rounds while no other server is up.
     #[must_use]
     pub fn is_apart(self) -> bool {
-        self == Kind::Ceph
+        self == SubjectKind::Ceph
     }
 
     /// Whether it takes part without being asked for.
@@ -297,29 +302,39 @@ impl Kind {
     pub fn is_usual(self) -> bool {
         matches!(
             self,
-            Kind::HoldfastX3 | Kind::Floor | Kind::Raw | Kind::QemuNbd | Kind::Quorum | Kind::Ceph
+            SubjectKind::HoldfastX3
+                | SubjectKind::Floor
+                | SubjectKind::Raw
+                | SubjectKind::QemuNbd
+                | SubjectKind::Quorum
+                | SubjectKind::Ceph
         )
     }
 
     /// The programs that it takes.
     #[must_use]
-    pub fn needs(self) -> &'static [Needs] {
+    pub fn needs(self) -> &'static [Prerequisites] {
         match self {
-            Kind::HoldfastX3 | Kind::HoldfastX1 | Kind::Floor | Kind::FloorCrc | Kind::Raw => {
-                &[FIO]
-            }
-            Kind::HoldfastTls | Kind::HoldfastEncrypted | Kind::Libnbd | Kind::Device => &[FIO],
-            Kind::QemuNbd | Kind::Quorum => &[FIO, QEMU],
-            Kind::Ceph => &[FIO, ceph::NEEDS],
-            Kind::NbdBridge | Kind::FloorBridge => &[FIO, QEMU],
-            Kind::IscsiBridge | Kind::IscsiX1Bridge => &[FIO, QEMU, QEMU_ISCSI],
-            Kind::TgtAlikeBridge | Kind::TgtBridge => &[FIO, QEMU, QEMU_ISCSI, TGT],
+            SubjectKind::HoldfastX3
+            | SubjectKind::HoldfastX1
+            | SubjectKind::Floor
+            | SubjectKind::FloorCrc
+            | SubjectKind::Raw => &[FIO],
+            SubjectKind::HoldfastTls
+            | SubjectKind::HoldfastEncrypted
+            | SubjectKind::Libnbd
+            | SubjectKind::Device => &[FIO],
+            SubjectKind::QemuNbd | SubjectKind::Quorum => &[FIO, QEMU],
+            SubjectKind::Ceph => &[FIO, ceph::NEEDS],
+            SubjectKind::NbdBridge | SubjectKind::FloorBridge => &[FIO, QEMU],
+            SubjectKind::IscsiBridge | SubjectKind::IscsiX1Bridge => &[FIO, QEMU, QEMU_ISCSI],
+            SubjectKind::TgtAlikeBridge | SubjectKind::TgtBridge => &[FIO, QEMU, QEMU_ISCSI, TGT],
         }
     }
 
     /// Bytes of disk that it takes for `area_bytes`, rounded up, where a Holdfast node has a log of `log_bytes`.
     #[must_use]
-    pub fn room_bytes(self, area_bytes: u64, log_bytes: u64) -> u64 {
+    pub fn required_space_bytes(self, area_bytes: u64, log_bytes: u64) -> u64 {
         /// What is written to fresh slots before old ones are free, twice what may be unapplied.
         const HOLDFAST_BESIDES: u64 = 512 << 20;
         /// Maps and checkpoints are below one part in so many.
@@ -328,14 +343,21 @@ impl Kind {
         const FLOOR_LOGS: u64 = 3 * (512 << 20);
         let holdfast = area_bytes + area_bytes / HOLDFAST_MAPS + log_bytes + HOLDFAST_BESIDES;
         match self {
-            Kind::HoldfastX3 | Kind::NbdBridge | Kind::IscsiBridge => 3 * holdfast,
-            Kind::Libnbd | Kind::Device => 3 * holdfast,
-            Kind::HoldfastTls | Kind::HoldfastEncrypted => 3 * holdfast,
-            Kind::HoldfastX1 | Kind::IscsiX1Bridge => holdfast,
-            Kind::Floor | Kind::FloorCrc | Kind::FloorBridge => area_bytes + FLOOR_LOGS,
-            Kind::Raw | Kind::QemuNbd | Kind::TgtAlikeBridge | Kind::TgtBridge => area_bytes,
-            Kind::Quorum => 3 * area_bytes,
-            Kind::Ceph => ceph::room_bytes(area_bytes),
+            SubjectKind::HoldfastX3 | SubjectKind::NbdBridge | SubjectKind::IscsiBridge => {
+                3 * holdfast
+            }
+            SubjectKind::Libnbd | SubjectKind::Device => 3 * holdfast,
+            SubjectKind::HoldfastTls | SubjectKind::HoldfastEncrypted => 3 * holdfast,
+            SubjectKind::HoldfastX1 | SubjectKind::IscsiX1Bridge => holdfast,
+            SubjectKind::Floor | SubjectKind::FloorCrc | SubjectKind::FloorBridge => {
+                area_bytes + FLOOR_LOGS
+            }
+            SubjectKind::Raw
+            | SubjectKind::QemuNbd
+            | SubjectKind::TgtAlikeBridge
+            | SubjectKind::TgtBridge => area_bytes,
+            SubjectKind::Quorum => 3 * area_bytes,
+            SubjectKind::Ceph => ceph::required_space_bytes(area_bytes),
         }
     }
 
@@ -345,25 +367,27 @@ impl Kind {
     /// When it does not serve.
     pub fn start(self, layout: &Layout) -> Result<Box<dyn Subject>> {
         Ok(match self {
-            Kind::HoldfastX3 => Box::new(holdfast::Nodes::three(layout)?),
-            Kind::HoldfastTls => Box::new(holdfast::Nodes::three_with_tls(layout)?),
-            Kind::HoldfastEncrypted => Box::new(holdfast::Nodes::three_with_encryption(layout)?),
-            Kind::HoldfastX1 => Box::new(holdfast::Nodes::one(layout)?),
-            Kind::Floor | Kind::FloorCrc => {
-                Box::new(floor::Floor::start(layout, self == Kind::FloorCrc)?)
+            SubjectKind::HoldfastX3 => Box::new(holdfast::Nodes::three(layout)?),
+            SubjectKind::HoldfastTls => Box::new(holdfast::Nodes::three_with_tls(layout)?),
+            SubjectKind::HoldfastEncrypted => {
+                Box::new(holdfast::Nodes::three_with_encryption(layout)?)
             }
-            Kind::FloorBridge => Box::new(floor::Floor::bridged(layout)?),
-            Kind::Raw => Box::new(raw::Raw::new(layout)?),
-            Kind::QemuNbd => Box::new(qemu::Plain::start(layout)?),
-            Kind::Quorum => Box::new(qemu::Quorum::start(layout)?),
-            Kind::Ceph => Box::new(Ceph::start(layout)?),
-            Kind::NbdBridge => Box::new(Bridged::start(layout, Protocol::Nbd)?),
-            Kind::IscsiBridge => Box::new(Bridged::start(layout, Protocol::Iscsi)?),
-            Kind::IscsiX1Bridge => Box::new(Bridged::single(layout)?),
-            Kind::TgtAlikeBridge => Box::new(Tgt::start(layout, Promises::AsHoldfast)?),
-            Kind::TgtBridge => Box::new(Tgt::start(layout, Promises::None)?),
-            Kind::Libnbd => Box::new(device::Reached::by_libnbd(layout)?),
-            Kind::Device => Box::new(device::Reached::by_devices(layout)?),
+            SubjectKind::HoldfastX1 => Box::new(holdfast::Nodes::one(layout)?),
+            SubjectKind::Floor | SubjectKind::FloorCrc => {
+                Box::new(floor::Floor::start(layout, self == SubjectKind::FloorCrc)?)
+            }
+            SubjectKind::FloorBridge => Box::new(floor::Floor::bridged(layout)?),
+            SubjectKind::Raw => Box::new(raw::Raw::new(layout)?),
+            SubjectKind::QemuNbd => Box::new(qemu::Plain::start(layout)?),
+            SubjectKind::Quorum => Box::new(qemu::Quorum::start(layout)?),
+            SubjectKind::Ceph => Box::new(Ceph::start(layout)?),
+            SubjectKind::NbdBridge => Box::new(Bridged::start(layout, Protocol::Nbd)?),
+            SubjectKind::IscsiBridge => Box::new(Bridged::start(layout, Protocol::Iscsi)?),
+            SubjectKind::IscsiX1Bridge => Box::new(Bridged::single(layout)?),
+            SubjectKind::TgtAlikeBridge => Box::new(Tgt::start(layout, TgtGuarantees::AsHoldfast)?),
+            SubjectKind::TgtBridge => Box::new(Tgt::start(layout, TgtGuarantees::None)?),
+            SubjectKind::Libnbd => Box::new(device::DeviceSubject::by_libnbd(layout)?),
+            SubjectKind::Device => Box::new(device::DeviceSubject::by_devices(layout)?),
         })
     }
 }

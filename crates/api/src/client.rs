@@ -1,9 +1,9 @@
 //! Asks the API of a running node.
 
-mod expecting;
-mod places;
+mod placement;
+mod preconditions;
 mod security;
-mod uses;
+mod sharing;
 
 use crate::types::{
     AddDisk, AttachVolume, Changed, ClusterExport, CreateVolume, DiskStatus, ErrorBody, Event,
@@ -27,24 +27,24 @@ use tokio::{net::TcpStream, time::timeout};
 /// Longest wait for a connection: the node is near, or not there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for an answer to a question. A node gives its peers two seconds for theirs.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for a change. The node gives up before and says why.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Longest wait for a comparison, which reads every replica to the end.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// Largest answer accepted.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Where an API answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum ApiEndpoint {
     /// `api.sock` in a data directory.
     Unix(PathBuf),
     /// `HOST:PORT`.
     Tcp(String),
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for ApiEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(path) => path.display().fmt(f),
@@ -53,7 +53,7 @@ impl fmt::Display for Target {
     }
 }
 
-impl FromStr for Target {
+impl FromStr for ApiEndpoint {
     type Err = String;
 
     /// `HOST:PORT`, `http://HOST:PORT` or `unix:/PATH`.
@@ -77,7 +77,7 @@ pub enum ClientError {
     #[error("no node answers at {target} ({source}); is `holdfast` running there?")]
     NotRunning {
         /// Who was asked.
-        target: Target,
+        target: ApiEndpoint,
         /// What the system said.
         source: io::Error,
     },
@@ -85,7 +85,7 @@ pub enum ClientError {
     #[error("the node at {target} gave no usable answer: {reason}")]
     NoAnswer {
         /// Who was asked.
-        target: Target,
+        target: ApiEndpoint,
         /// The cause of the failure.
         reason: String,
     },
@@ -97,7 +97,7 @@ pub enum ClientError {
 /// A client of one node. Every question takes a connection of its own.
 #[derive(Clone, Debug)]
 pub struct Client {
-    target: Target,
+    target: ApiEndpoint,
     expect: Expect,
     token: Option<Token>,
 }
@@ -105,67 +105,67 @@ pub struct Client {
 impl Client {
     /// Asks the node at `target`.
     #[must_use]
-    pub fn new(target: Target) -> Self {
+    pub fn new(target: ApiEndpoint) -> Self {
         Self { target, expect: Expect::default(), token: None }
     }
 
     /// Asks the node that runs on the data directory `data_dir`.
     #[must_use]
     pub fn of_dir(data_dir: &Path) -> Self {
-        Self::new(Target::Unix(data_dir.join(crate::SOCKET_NAME)))
+        Self::new(ApiEndpoint::Unix(data_dir.join(crate::SOCKET_NAME)))
     }
 
     /// Who is asked.
     #[must_use]
-    pub fn target(&self) -> &Target {
+    pub fn target(&self) -> &ApiEndpoint {
         &self.target
     }
 
     /// `GET /readyz`: whether the node serves; the error says what it waits for.
     pub async fn ready(&self) -> Result<(), ClientError> {
-        self.ask(Method::GET, "/readyz", NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, "/readyz", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `GET /v1/version`.
     pub async fn version(&self) -> Result<Version, ClientError> {
-        self.ask(Method::GET, "/v1/version", NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, "/v1/version", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `GET /v1/status`.
     pub async fn status(&self) -> Result<Status, ClientError> {
-        self.ask(Method::GET, "/v1/status", NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, "/v1/status", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `GET /v1/events?since_ms=`.
     pub async fn events(&self, since_ms: u64) -> Result<Vec<Event>, ClientError> {
         let path = format!("/v1/events?since_ms={since_ms}");
-        self.ask(Method::GET, &path, NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, &path, NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `GET /v1/cluster/export`.
     pub async fn export_cluster(&self) -> Result<ClusterExport, ClientError> {
-        self.ask(Method::GET, "/v1/cluster/export", NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, "/v1/cluster/export", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `GET /v1/volumes`.
     pub async fn volumes(&self) -> Result<Vec<VolumeStatus>, ClientError> {
-        self.ask(Method::GET, "/v1/volumes", NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, "/v1/volumes", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `GET /v1/volumes/{name}`.
     pub async fn volume(&self, name: &str) -> Result<VolumeStatus, ClientError> {
-        self.ask(Method::GET, &volume(name, ""), NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, &volume(name, ""), NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes`.
     pub async fn create_volume(&self, create: &CreateVolume) -> Result<Changed, ClientError> {
-        self.ask(Method::POST, "/v1/volumes", Some(create), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, "/v1/volumes", Some(create), CHANGE_TIMEOUT).await
     }
 
     /// `DELETE /v1/volumes/{name}`.
     pub async fn delete_volume(&self, name: &str) -> Result<(), ClientError> {
         let path = self.change(name, "").await?;
-        self.ask(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
+        self.send_request(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/resize`.
@@ -175,7 +175,7 @@ impl Client {
         resize: &ResizeVolume,
     ) -> Result<Changed, ClientError> {
         let path = self.change(name, "/resize").await?;
-        self.ask(Method::POST, &path, Some(resize), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &path, Some(resize), CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/attach`.
@@ -185,13 +185,13 @@ impl Client {
         attach: &AttachVolume,
     ) -> Result<Changed, ClientError> {
         let path = self.change(name, "/attach").await?;
-        self.ask(Method::POST, &path, Some(attach), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &path, Some(attach), CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/detach`.
     pub async fn detach_volume(&self, name: &str) -> Result<Changed, ClientError> {
         let path = self.change(name, "/detach").await?;
-        self.ask(Method::POST, &path, NO_BODY, CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &path, NO_BODY, CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/move`.
@@ -200,7 +200,7 @@ impl Client {
         name: &str,
         wanted: &MoveVolume,
     ) -> Result<Changed, ClientError> {
-        self.ask(Method::POST, &volume(name, "/move"), Some(wanted), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &volume(name, "/move"), Some(wanted), CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/relay`.
@@ -209,7 +209,7 @@ impl Client {
         name: &str,
         wanted: &RelayVolume,
     ) -> Result<Changed, ClientError> {
-        self.ask(Method::POST, &volume(name, "/relay"), Some(wanted), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &volume(name, "/relay"), Some(wanted), CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/replicas`.
@@ -218,12 +218,12 @@ impl Client {
         name: &str,
         set: &SetReplicas,
     ) -> Result<Changed, ClientError> {
-        self.ask(Method::POST, &volume(name, "/replicas"), Some(set), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &volume(name, "/replicas"), Some(set), CHANGE_TIMEOUT).await
     }
 
     /// `GET /v1/volumes/{name}/recover`.
     pub async fn recovery(&self, name: &str) -> Result<Recovery, ClientError> {
-        self.ask(Method::GET, &volume(name, "/recover"), NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, &volume(name, "/recover"), NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/recover`.
@@ -232,69 +232,74 @@ impl Client {
         name: &str,
         recover: &RecoverVolume,
     ) -> Result<Changed, ClientError> {
-        self.ask(Method::POST, &volume(name, "/recover"), Some(recover), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &volume(name, "/recover"), Some(recover), CHANGE_TIMEOUT)
+            .await
     }
 
     /// `GET /v1/strays`.
-    pub async fn strays(&self) -> Result<Vec<StrayVolume>, ClientError> {
-        self.ask(Method::GET, "/v1/strays", NO_BODY, ANSWER_TIMEOUT).await
+    pub async fn orphans(&self) -> Result<Vec<StrayVolume>, ClientError> {
+        self.send_request(Method::GET, "/v1/strays", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `POST /v1/strays/{volume}`.
     pub async fn adopt_volume(&self, volume: &str) -> Result<Changed, ClientError> {
         let path = format!("/v1/strays/{}", segment(volume));
-        self.ask(Method::POST, &path, NO_BODY, CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &path, NO_BODY, CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/scrub`.
     pub async fn scrub_volume(&self, name: &str) -> Result<Changed, ClientError> {
-        self.ask(Method::POST, &volume(name, "/scrub"), NO_BODY, CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &volume(name, "/scrub"), NO_BODY, CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/volumes/{name}/verify`.
     pub async fn verify_volume(&self, name: &str) -> Result<VerifyReport, ClientError> {
-        self.ask(Method::POST, &volume(name, "/verify"), NO_BODY, VERIFY_TIMEOUT).await
+        self.send_request(Method::POST, &volume(name, "/verify"), NO_BODY, VERIFY_TIMEOUT).await
     }
 
     /// `GET /v1/nodes`.
     pub async fn nodes(&self) -> Result<Vec<NodeStatus>, ClientError> {
-        self.ask(Method::GET, "/v1/nodes", NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, "/v1/nodes", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `POST /v1/nodes/join`.
     pub async fn join(&self, join: &JoinCluster) -> Result<Vec<NodeStatus>, ClientError> {
-        self.ask(Method::POST, "/v1/nodes/join", Some(join), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, "/v1/nodes/join", Some(join), CHANGE_TIMEOUT).await
     }
 
     /// `POST /v1/nodes/{name}/duty`.
-    pub async fn set_duty(&self, node: &str, duty: NodeDuty) -> Result<NodeStatus, ClientError> {
+    pub async fn set_scheduling_state(
+        &self,
+        node: &str,
+        duty: NodeDuty,
+    ) -> Result<NodeStatus, ClientError> {
         let path = format!("/v1/nodes/{}/duty", segment(node));
-        self.ask(Method::POST, &path, Some(&SetDuty { duty }), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, &path, Some(&SetDuty { duty }), CHANGE_TIMEOUT).await
     }
 
     /// `DELETE /v1/nodes/{name}?force=`.
     pub async fn remove_node(&self, node: &str, force: bool) -> Result<(), ClientError> {
         let path = format!("/v1/nodes/{}?force={force}", segment(node));
-        self.ask(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
+        self.send_request(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
     }
 
     /// `GET /v1/disks`.
     pub async fn disks(&self) -> Result<Vec<DiskStatus>, ClientError> {
-        self.ask(Method::GET, "/v1/disks", NO_BODY, ANSWER_TIMEOUT).await
+        self.send_request(Method::GET, "/v1/disks", NO_BODY, RESPONSE_TIMEOUT).await
     }
 
     /// `POST /v1/disks`.
     pub async fn add_disk(&self, add: &AddDisk) -> Result<DiskStatus, ClientError> {
-        self.ask(Method::POST, "/v1/disks", Some(add), CHANGE_TIMEOUT).await
+        self.send_request(Method::POST, "/v1/disks", Some(add), CHANGE_TIMEOUT).await
     }
 
     /// `DELETE /v1/disks/{id}`.
     pub async fn remove_disk(&self, disk: &str) -> Result<(), ClientError> {
         let path = format!("/v1/disks/{}", segment(disk));
-        self.ask(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
+        self.send_request(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
     }
 
-    async fn ask<B: Serialize, T: DeserializeOwned>(
+    async fn send_request<B: Serialize, T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -332,8 +337,10 @@ impl Client {
     async fn connect(&self) -> Result<Stream, ClientError> {
         let connect = async {
             match &self.target {
-                Target::Unix(path) => Stream::connect(&Address::Unix(path.clone())).await,
-                Target::Tcp(address) => TcpStream::connect(address).await.and_then(Stream::tcp),
+                ApiEndpoint::Unix(path) => Stream::connect(&Address::Unix(path.clone())).await,
+                ApiEndpoint::Tcp(address) => {
+                    TcpStream::connect(address).await.and_then(Stream::tcp)
+                }
             }
         };
         let connected = timeout(CONNECT_TIMEOUT, connect).await;
@@ -386,7 +393,8 @@ async fn exchange(
     let answer = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        let body =
+            Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
         Ok((status, body))
     };
     // The connection only moves while it is polled.
@@ -408,12 +416,12 @@ mod tests {
 
     #[test]
     fn targets_are_read_as_written() {
-        let tcp = |address: &str| Ok(Target::Tcp(address.to_owned()));
+        let tcp = |address: &str| Ok(ApiEndpoint::Tcp(address.to_owned()));
         assert_eq!("node1:10829".parse(), tcp("node1:10829"));
         assert_eq!("http://[::1]:7/".parse(), tcp("[::1]:7"));
-        assert_eq!("unix:/run/api.sock".parse(), Ok(Target::Unix("/run/api.sock".into())));
+        assert_eq!("unix:/run/api.sock".parse(), Ok(ApiEndpoint::Unix("/run/api.sock".into())));
         for bad in ["", "unix:", "node1", ":10829", "node1:http", "/run/api.sock"] {
-            assert!(bad.parse::<Target>().is_err(), "{bad}");
+            assert!(bad.parse::<ApiEndpoint>().is_err(), "{bad}");
         }
     }
 

@@ -3,10 +3,10 @@
 
 mod access;
 mod browser;
-pub(crate) mod places;
+pub(crate) mod placement;
 mod query;
 pub(crate) mod security;
-pub(crate) mod uses;
+pub(crate) mod sharing;
 
 use crate::{
     Caller, Service,
@@ -27,12 +27,12 @@ use axum::{
     routing::{delete, get, post},
 };
 use holdfast_trust::{FAILURES_SPAN_S, redact};
-use query::{Listed, Page, Since, query};
+use query::{ListResult, PageQuery, SinceQuery, query};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-type Daemon = State<Arc<dyn Service>>;
-type Said<T> = Result<Json<T>, ErrorBody>;
+type ServiceState = State<Arc<dyn Service>>;
+type JsonResult<T> = Result<Json<T>, ErrorBody>;
 
 /// Every path of the API; [`crate::server`] serves it on a listener.
 pub fn router(service: Arc<dyn Service>) -> Router {
@@ -45,18 +45,18 @@ pub fn router(service: Arc<dyn Service>) -> Router {
         .route("/v1/status", get(status))
         .route("/v1/events", get(events))
         .route("/v1/cluster/export", get(export_cluster))
-        .route("/v1/cluster/rebalance", post(places::rebalance))
+        .route("/v1/cluster/rebalance", post(placement::rebalance))
         .route("/v1/volumes", get(list_volumes).post(create_volume))
         .route("/v1/volumes/{name}", get(show_volume).delete(delete_volume))
         .route("/v1/volumes/{name}/resize", post(resize_volume))
         .route("/v1/volumes/{name}/attach", post(attach_volume))
         .route("/v1/volumes/{name}/detach", post(detach_volume))
-        .route("/v1/volumes/{name}/share", post(uses::share_volume))
-        .route("/v1/volumes/{name}/release", post(uses::release_volume))
+        .route("/v1/volumes/{name}/share", post(sharing::share_volume))
+        .route("/v1/volumes/{name}/release", post(sharing::release_volume))
         .route("/v1/volumes/{name}/move", post(move_volume))
         .route("/v1/volumes/{name}/relay", post(relay_volume))
         .route("/v1/volumes/{name}/replicas", post(set_replicas))
-        .route("/v1/volumes/{name}/placement", post(places::set_placement))
+        .route("/v1/volumes/{name}/placement", post(placement::set_placement))
         .route("/v1/volumes/{name}/recover", get(show_recovery).post(recover_volume))
         .route("/v1/volumes/{name}/scrub", post(scrub_volume))
         .route("/v1/volumes/{name}/verify", post(verify_volume))
@@ -66,17 +66,17 @@ pub fn router(service: Arc<dyn Service>) -> Router {
         .route("/v1/nodes/join", post(join_cluster))
         .route("/v1/nodes/{node}", delete(remove_node))
         .route("/v1/nodes/{node}/duty", post(set_duty))
-        .route("/v1/nodes/{node}/tags", post(places::tag_node))
-        .route("/v1/nodes/{node}/drain", get(places::preview_drain))
+        .route("/v1/nodes/{node}/tags", post(placement::tag_node))
+        .route("/v1/nodes/{node}/drain", get(placement::preview_drain))
         .route("/v1/disks", get(list_disks).post(add_disk))
         .route("/v1/disks/{disk}", delete(remove_disk))
-        .route("/v1/disks/{disk}/tags", post(places::tag_disk))
-        .route("/v1/disks/{disk}/limits", post(places::set_disk_limits))
+        .route("/v1/disks/{disk}/tags", post(placement::tag_disk))
+        .route("/v1/disks/{disk}/limits", post(placement::set_disk_limits))
         .route(
             "/v1/disks/{disk}/drain",
-            get(places::preview_disk_drain)
-                .post(places::drain_disk)
-                .delete(places::cancel_disk_drain),
+            get(placement::preview_disk_drain)
+                .post(placement::drain_disk)
+                .delete(placement::cancel_disk_drain),
         )
         .route("/v1/cluster/secure", post(security::secure_cluster))
         .route("/v1/cluster/rotate-keys", post(security::rotate_keys))
@@ -138,21 +138,21 @@ pub(crate) async fn healthz() -> StatusCode {
 /// Readiness check: succeeds when the node is part of a cluster and is serving.
 #[utoipa::path(get, path = "/readyz", tag = "health",
     responses((status = 200), (status = 503, body = ErrorBody)))]
-pub(crate) async fn readyz(State(daemon): Daemon) -> Said<()> {
+pub(crate) async fn readyz(State(daemon): ServiceState) -> JsonResult<()> {
     daemon.ready().await.map(Json)
 }
 
 /// Returns this node's metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", tag = "health",
     responses((status = 200, body = String, content_type = "text/plain"), (status = "default", body = ErrorBody)))]
-pub(crate) async fn metrics(State(daemon): Daemon) -> Result<impl IntoResponse, ErrorBody> {
+pub(crate) async fn metrics(State(daemon): ServiceState) -> Result<impl IntoResponse, ErrorBody> {
     let page = daemon.metrics().await?;
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page))
 }
 
 /// Returns this node's program and protocol versions.
 #[utoipa::path(get, path = "/v1/version", tag = "cluster", responses((status = 200, body = Version)))]
-pub(crate) async fn version(State(daemon): Daemon) -> Json<Version> {
+pub(crate) async fn version(State(daemon): ServiceState) -> Json<Version> {
     Json(daemon.version())
 }
 
@@ -161,9 +161,9 @@ pub(crate) async fn version(State(daemon): Daemon) -> Json<Version> {
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
     responses((status = 200, body = Status), (status = "default", body = ErrorBody)))]
 pub(crate) async fn status(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Extension(caller): Extension<Caller>,
-) -> Said<Status> {
+) -> JsonResult<Status> {
     let mut status = daemon.status().await?;
     if caller.role == Role::User {
         status.volumes.retain(|it| {
@@ -176,39 +176,42 @@ pub(crate) async fn status(
 }
 
 /// Lists events, oldest first, with at most 1000 from each node.
-#[utoipa::path(get, path = "/v1/events", tag = "cluster", params(Since),
+#[utoipa::path(get, path = "/v1/events", tag = "cluster", params(SinceQuery),
     responses(
         (status = 200, body = Vec<Event>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
-pub(crate) async fn events(State(daemon): Daemon, uri: Uri) -> Listed<Event> {
-    let Since { since_ms, limit, after } = query(&uri, Since::REMEDY)?;
+pub(crate) async fn events(State(daemon): ServiceState, uri: Uri) -> ListResult<Event> {
+    let SinceQuery { since_ms, limit, after } = query(&uri, SinceQuery::REMEDY)?;
     let key = |event: &Event| format!("{:020}\0{}\0{:020}", event.at_ms, event.node, event.number);
-    Page { limit, after }.of(daemon.events(since_ms).await?, key)
+    PageQuery { limit, after }.of(daemon.events(since_ms).await?, key)
 }
 
 /// Exports the catalogue as a file from which a lost metadata group can be recovered.
 #[utoipa::path(get, path = "/v1/cluster/export", tag = "cluster",
     responses((status = 200, body = ClusterExport), (status = "default", body = ErrorBody)))]
-pub(crate) async fn export_cluster(State(daemon): Daemon) -> Said<ClusterExport> {
+pub(crate) async fn export_cluster(State(daemon): ServiceState) -> JsonResult<ClusterExport> {
     daemon.export().await.map(Json)
 }
 
 /// Lists all volumes.
-#[utoipa::path(get, path = "/v1/volumes", tag = "volumes", params(Page),
+#[utoipa::path(get, path = "/v1/volumes", tag = "volumes", params(PageQuery),
     responses(
         (status = 200, body = Vec<VolumeStatus>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
-pub(crate) async fn list_volumes(State(daemon): Daemon, uri: Uri) -> Listed<VolumeStatus> {
-    let page: Page = query(&uri, Page::REMEDY)?;
+pub(crate) async fn list_volumes(
+    State(daemon): ServiceState,
+    uri: Uri,
+) -> ListResult<VolumeStatus> {
+    let page: PageQuery = query(&uri, PageQuery::REMEDY)?;
     page.of(daemon.volumes().await?, |volume| format!("{}\0{}", volume.name, volume.id))
 }
 
 /// Creates a volume. Returns when a quorum of its replicas is ready.
 #[utoipa::path(post, path = "/v1/volumes", tag = "volumes", request_body = CreateVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
-pub(crate) async fn create_volume(State(daemon): Daemon, body: Bytes) -> Said<Changed> {
+pub(crate) async fn create_volume(State(daemon): ServiceState, body: Bytes) -> JsonResult<Changed> {
     let asked = parse(&body)?;
     daemon.create_volume(asked).await.map(Json)
 }
@@ -217,9 +220,9 @@ pub(crate) async fn create_volume(State(daemon): Daemon, body: Bytes) -> Said<Ch
 #[utoipa::path(get, path = "/v1/volumes/{name}", tag = "volumes", params(("name" = String, Path)),
     responses((status = 200, body = VolumeStatus), (status = "default", body = ErrorBody)))]
 pub(crate) async fn show_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
-) -> Said<VolumeStatus> {
+) -> JsonResult<VolumeStatus> {
     daemon.volume(name).await.map(Json)
 }
 
@@ -227,10 +230,10 @@ pub(crate) async fn show_volume(
 #[utoipa::path(delete, path = "/v1/volumes/{name}", tag = "volumes", params(("name" = String, Path), Expect),
     responses((status = 200), (status = "default", body = ErrorBody)))]
 pub(crate) async fn delete_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     uri: Uri,
-) -> Said<()> {
+) -> JsonResult<()> {
     let expect = query(&uri, EXPECT)?;
     daemon.delete_volume(name, expect).await.map(Json)
 }
@@ -240,11 +243,11 @@ pub(crate) async fn delete_volume(
     params(("name" = String, Path), Expect), request_body = ResizeVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn resize_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     uri: Uri,
     body: Bytes,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     let expect = query(&uri, EXPECT)?;
     let asked = parse(&body)?;
     daemon.resize_volume(name, expect, asked).await.map(Json)
@@ -255,11 +258,11 @@ pub(crate) async fn resize_volume(
     params(("name" = String, Path), Expect), request_body = AttachVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn attach_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     uri: Uri,
     body: Bytes,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     let expect = query(&uri, EXPECT)?;
     let asked = parse(&body)?;
     daemon.attach_volume(name, expect, asked).await.map(Json)
@@ -270,10 +273,10 @@ pub(crate) async fn attach_volume(
     params(("name" = String, Path), Expect),
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn detach_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     uri: Uri,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     let expect = query(&uri, EXPECT)?;
     daemon.detach_volume(name, expect).await.map(Json)
 }
@@ -283,10 +286,10 @@ pub(crate) async fn detach_volume(
     params(("name" = String, Path)), request_body = MoveVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn move_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     body: Bytes,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     let asked = parse(&body)?;
     daemon.move_volume(name, asked).await.map(Json)
 }
@@ -296,10 +299,10 @@ pub(crate) async fn move_volume(
     params(("name" = String, Path)), request_body = RelayVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn relay_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     body: Bytes,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     let asked = parse(&body)?;
     daemon.relay_volume(name, asked).await.map(Json)
 }
@@ -309,10 +312,10 @@ pub(crate) async fn relay_volume(
     params(("name" = String, Path)), request_body = SetReplicas,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn set_replicas(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     body: Bytes,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     let asked = parse(&body)?;
     daemon.set_replicas(name, asked).await.map(Json)
 }
@@ -322,9 +325,9 @@ pub(crate) async fn set_replicas(
     params(("name" = String, Path)),
     responses((status = 200, body = Recovery), (status = "default", body = ErrorBody)))]
 pub(crate) async fn show_recovery(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
-) -> Said<Recovery> {
+) -> JsonResult<Recovery> {
     daemon.recovery(name).await.map(Json)
 }
 
@@ -334,23 +337,23 @@ pub(crate) async fn show_recovery(
     params(("name" = String, Path)), request_body = RecoverVolume,
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn recover_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
     body: Bytes,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     let asked = parse(&body)?;
     daemon.recover_volume(name, asked).await.map(Json)
 }
 
 /// Lists orphaned volumes, which have replicas on disks but are missing from the recovered catalogue.
-#[utoipa::path(get, path = "/v1/strays", tag = "volumes", params(Page),
+#[utoipa::path(get, path = "/v1/strays", tag = "volumes", params(PageQuery),
     responses(
         (status = 200, body = Vec<StrayVolume>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
-pub(crate) async fn list_strays(State(daemon): Daemon, uri: Uri) -> Listed<StrayVolume> {
-    let page: Page = query(&uri, Page::REMEDY)?;
-    page.of(daemon.strays().await?, |stray| stray.id.clone())
+pub(crate) async fn list_strays(State(daemon): ServiceState, uri: Uri) -> ListResult<StrayVolume> {
+    let page: PageQuery = query(&uri, PageQuery::REMEDY)?;
+    page.of(daemon.orphans().await?, |stray| stray.id.clone())
 }
 
 /// Adopts an orphaned volume by id or name. It can be attached once a majority of its replicas is available.
@@ -358,9 +361,9 @@ pub(crate) async fn list_strays(State(daemon): Daemon, uri: Uri) -> Listed<Stray
     params(("volume" = String, Path)),
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
 pub(crate) async fn adopt_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(volume): Path<String>,
-) -> Said<Changed> {
+) -> JsonResult<Changed> {
     daemon.adopt_volume(volume).await.map(Json)
 }
 
@@ -368,7 +371,10 @@ pub(crate) async fn adopt_volume(
 #[utoipa::path(post, path = "/v1/volumes/{name}/scrub", tag = "volumes",
     params(("name" = String, Path)),
     responses((status = 200, body = Changed), (status = "default", body = ErrorBody)))]
-pub(crate) async fn scrub_volume(State(daemon): Daemon, Path(name): Path<String>) -> Said<Changed> {
+pub(crate) async fn scrub_volume(
+    State(daemon): ServiceState,
+    Path(name): Path<String>,
+) -> JsonResult<Changed> {
     daemon.scrub_volume(name).await.map(Json)
 }
 
@@ -378,27 +384,30 @@ pub(crate) async fn scrub_volume(State(daemon): Daemon, Path(name): Path<String>
     params(("name" = String, Path)),
     responses((status = 200, body = VerifyReport), (status = "default", body = ErrorBody)))]
 pub(crate) async fn verify_volume(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(name): Path<String>,
-) -> Said<VerifyReport> {
+) -> JsonResult<VerifyReport> {
     daemon.verify_volume(name).await.map(Json)
 }
 
 /// Lists all nodes.
-#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(Page),
+#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(PageQuery),
     responses(
         (status = 200, body = Vec<NodeStatus>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
-pub(crate) async fn list_nodes(State(daemon): Daemon, uri: Uri) -> Listed<NodeStatus> {
-    let page: Page = query(&uri, Page::REMEDY)?;
+pub(crate) async fn list_nodes(State(daemon): ServiceState, uri: Uri) -> ListResult<NodeStatus> {
+    let page: PageQuery = query(&uri, PageQuery::REMEDY)?;
     page.of(daemon.nodes().await?, |node| format!("{}\0{}", node.name, node.id))
 }
 
 /// Joins this node to a cluster.
 #[utoipa::path(post, path = "/v1/nodes/join", tag = "nodes", request_body = JoinCluster,
     responses((status = 200, body = Vec<NodeStatus>), (status = "default", body = ErrorBody)))]
-pub(crate) async fn join_cluster(State(daemon): Daemon, body: Bytes) -> Said<Vec<NodeStatus>> {
+pub(crate) async fn join_cluster(
+    State(daemon): ServiceState,
+    body: Bytes,
+) -> JsonResult<Vec<NodeStatus>> {
     let asked = parse(&body)?;
     daemon.join(asked).await.map(Json)
 }
@@ -408,12 +417,12 @@ pub(crate) async fn join_cluster(State(daemon): Daemon, body: Bytes) -> Said<Vec
     params(("node" = String, Path)), request_body = SetDuty,
     responses((status = 200, body = NodeStatus), (status = "default", body = ErrorBody)))]
 pub(crate) async fn set_duty(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(node): Path<String>,
     body: Bytes,
-) -> Said<NodeStatus> {
+) -> JsonResult<NodeStatus> {
     let asked = parse(&body)?;
-    daemon.set_duty(node, asked).await.map(Json)
+    daemon.set_scheduling_state(node, asked).await.map(Json)
 }
 
 /// Removes a node from the cluster, by name or id.
@@ -421,10 +430,10 @@ pub(crate) async fn set_duty(
     params(("node" = String, Path), ("force" = Option<bool>, Query, description = "Set if the node is permanently lost")),
     responses((status = 200), (status = "default", body = ErrorBody)))]
 pub(crate) async fn remove_node(
-    State(daemon): Daemon,
+    State(daemon): ServiceState,
     Path(node): Path<String>,
     RawQuery(query): RawQuery,
-) -> Said<()> {
+) -> JsonResult<()> {
     let force = match query.as_deref() {
         None | Some("" | "force=false") => false,
         Some("force=true" | "force" | "force=") => true,
@@ -437,20 +446,20 @@ pub(crate) async fn remove_node(
 }
 
 /// Lists all disks.
-#[utoipa::path(get, path = "/v1/disks", tag = "disks", params(Page),
+#[utoipa::path(get, path = "/v1/disks", tag = "disks", params(PageQuery),
     responses(
         (status = 200, body = Vec<DiskStatus>, headers(("holdfast-continue" = String, description = "Continuation token for the next page"))),
         (status = "default", body = ErrorBody),
     ))]
-pub(crate) async fn list_disks(State(daemon): Daemon, uri: Uri) -> Listed<DiskStatus> {
-    let page: Page = query(&uri, Page::REMEDY)?;
+pub(crate) async fn list_disks(State(daemon): ServiceState, uri: Uri) -> ListResult<DiskStatus> {
+    let page: PageQuery = query(&uri, PageQuery::REMEDY)?;
     page.of(daemon.disks().await?, |disk| format!("{}\0{}\0{}", disk.node, disk.path, disk.id))
 }
 
 /// Adds a disk to this node, and formats it if it is blank.
 #[utoipa::path(post, path = "/v1/disks", tag = "disks", request_body = AddDisk,
     responses((status = 200, body = DiskStatus), (status = "default", body = ErrorBody)))]
-pub(crate) async fn add_disk(State(daemon): Daemon, body: Bytes) -> Said<DiskStatus> {
+pub(crate) async fn add_disk(State(daemon): ServiceState, body: Bytes) -> JsonResult<DiskStatus> {
     let asked = parse(&body)?;
     daemon.add_disk(asked).await.map(Json)
 }
@@ -458,6 +467,9 @@ pub(crate) async fn add_disk(State(daemon): Daemon, body: Bytes) -> Said<DiskSta
 /// Removes a disk that holds no replicas.
 #[utoipa::path(delete, path = "/v1/disks/{disk}", tag = "disks", params(("disk" = String, Path)),
     responses((status = 200), (status = "default", body = ErrorBody)))]
-pub(crate) async fn remove_disk(State(daemon): Daemon, Path(disk): Path<String>) -> Said<()> {
+pub(crate) async fn remove_disk(
+    State(daemon): ServiceState,
+    Path(disk): Path<String>,
+) -> JsonResult<()> {
     daemon.remove_disk(disk).await.map(Json)
 }

@@ -1,12 +1,12 @@
 //! Serves the API, plain and by TLS on one port, and bounds what a connection may take.
 
 use crate::{
-    Origin, Service, routes,
+    RequestOrigin, Service, routes,
     types::{ErrorBody, ErrorCode},
 };
 use axum::Router;
 use holdfast_io::net::{Address, Listener, Stream};
-use holdfast_link::handshakes::{Aside, Handshakes, Ticket};
+use holdfast_link::handshakes::{HandshakeLimiter, HandshakeTicket, SuspendedHandshake};
 use hyper::{
     Request,
     body::Incoming,
@@ -38,41 +38,41 @@ const FINISH_MAX: Duration = Duration::from_secs(2);
 const HEADER_WAIT: Duration = Duration::from_secs(10);
 /// Many times what any client sends.
 pub(crate) const HEADER_BYTES_MAX: usize = 32 << 10;
-/// Connections of a listener that have asked for something that they may. Others count as [`Handshakes`], and take
+/// Connections of a listener that have asked for something that they may. Others count as [`HandshakeLimiter`], and take
 /// no place from these.
 const CONNECTIONS_MAX: usize = 512;
 
 /// A connection, as its requests know it.
 #[derive(Clone, Debug)]
-pub struct Visit {
-    pub(crate) origin: Origin,
-    seat: Option<Arc<Seat>>,
+pub struct ConnectionContext {
+    pub(crate) origin: RequestOrigin,
+    slot: Option<Arc<ConnectionSlot>>,
 }
 
 #[derive(Debug)]
-struct Seat {
-    stranger: Ticket,
+struct ConnectionSlot {
+    unauthenticated: HandshakeTicket,
     all: Arc<Semaphore>,
-    taken: OnceLock<(Aside, OwnedSemaphorePermit)>,
+    taken: OnceLock<(SuspendedHandshake, OwnedSemaphorePermit)>,
 }
 
 /// One that no listener counts.
-impl From<Origin> for Visit {
-    fn from(origin: Origin) -> Self {
-        Self { origin, seat: None }
+impl From<RequestOrigin> for ConnectionContext {
+    fn from(origin: RequestOrigin) -> Self {
+        Self { origin, slot: None }
     }
 }
 
-impl Visit {
+impl ConnectionContext {
     /// Its client is a stranger no more.
-    pub(crate) fn settle(&self) -> Result<(), ErrorBody> {
-        if let Some(seat) = self.seat.as_ref().filter(|seat| seat.taken.get().is_none()) {
-            let permit = seat.all.clone().try_acquire_owned().map_err(|_| {
+    pub(crate) fn mark_authenticated(&self) -> Result<(), ErrorBody> {
+        if let Some(slot) = self.slot.as_ref().filter(|slot| slot.taken.get().is_none()) {
+            let permit = slot.all.clone().try_acquire_owned().map_err(|_| {
                 let message =
                     format!("the API has reached its limit of {CONNECTIONS_MAX} connections");
                 ErrorBody::new(ErrorCode::Unavailable, message, "try again")
             })?;
-            seat.taken.get_or_init(|| (seat.stranger.step_aside(), permit));
+            slot.taken.get_or_init(|| (slot.unauthenticated.step_aside(), permit));
         }
         Ok(())
     }
@@ -85,7 +85,7 @@ pub async fn serve(
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let router = routes::router(service.clone());
-    let (strangers, all) = (Handshakes::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let (strangers, all) = (HandshakeLimiter::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     let stopping = watch::Sender::new(());
     let mut stop = pin!(stop);
     loop {
@@ -98,8 +98,8 @@ pub async fn serve(
             continue;
         };
         let mut place = strangers.enter();
-        let seat = Some(Arc::new(Seat {
-            stranger: place.ticket(),
+        let slot = Some(Arc::new(ConnectionSlot {
+            unauthenticated: place.ticket(),
             all: all.clone(),
             taken: OnceLock::new(),
         }));
@@ -111,7 +111,8 @@ pub async fn serve(
                 _ = stopped.changed() => return,
             };
             if let Ok(Ok(origin)) = opened {
-                connection(stream, Visit { origin, seat }, router, stopped.changed()).await;
+                connection(stream, ConnectionContext { origin, slot }, router, stopped.changed())
+                    .await;
             }
         };
         tokio::spawn(async move {
@@ -130,20 +131,24 @@ pub async fn serve(
     Ok(())
 }
 
-async fn open(stream: &mut Stream, from: Address, service: &dyn Service) -> io::Result<Origin> {
-    let Address::Tcp(from) = from else { return Ok(Origin::Socket(stream.peer_uid())) };
+async fn open(
+    stream: &mut Stream,
+    from: Address,
+    service: &dyn Service,
+) -> io::Result<RequestOrigin> {
+    let Address::Tcp(from) = from else { return Ok(RequestOrigin::Socket(stream.peer_uid())) };
     if !stream.begins_with_tls().await? {
-        return Ok(Origin::Plain(from));
+        return Ok(RequestOrigin::Plain(from));
     }
     stream.accept_tls(service.tls().ok_or(io::ErrorKind::Unsupported)?).await?;
-    Ok(Origin::Tls(from))
+    Ok(RequestOrigin::Tls(from))
 }
 
 /// Answers one client until it leaves, or until `stop` and the end of its request. HTTP/1 only: `axum::serve` would
 /// speak HTTP/2 as well, because the CSI driver has that compiled in.
 pub async fn connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    visit: Visit,
+    visit: ConnectionContext,
     router: Router,
     stop: impl Future,
 ) {

@@ -9,10 +9,10 @@ mod error;
 mod event;
 mod expect;
 mod health;
-mod place;
+mod orphan;
+mod placement;
 mod recovery;
 mod security;
-mod stray;
 mod verify;
 mod volume;
 
@@ -26,7 +26,8 @@ pub use error::{ErrorBody, ErrorCode, Reason};
 pub use event::Event;
 pub use expect::Expect;
 pub use health::{FillStatus, Health, HealthState, ScrubStatus};
-pub use place::{
+pub use orphan::StrayVolume;
+pub use placement::{
     ChangeTags, DiskFullness, DiskLimits, MovePlan, Placement, PlannedMove, RebalanceCluster,
     SetDiskLimits, SetPlacement, StuckReplica, ZoneRule,
 };
@@ -35,6 +36,5 @@ pub use security::{
     AuditEntry, CreateClient, CreateToken, GrantStatus, NewClient, NewToken, Rewrapped, Role,
     Secret, Secured, SecurityStatus,
 };
-pub use stray::StrayVolume;
 pub use verify::{Difference, Verdict, VerifiedReplica, VerifyReport};
 pub use volume::{Attachment, ClientStatus, Counters, ReplicaStatus, VolumePhase, VolumeStatus};

@@ -66,13 +66,16 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
     assert_eq!(code(client.recovery("pg").await), ErrorCode::NotFound);
     let recover = RecoverVolume { accept_data_loss: true, from: "node2".to_owned() };
     client.recover_volume("pg", &recover).await.unwrap();
-    assert!(client.strays().await.unwrap().is_empty());
+    assert!(client.orphans().await.unwrap().is_empty());
     assert_eq!(code(client.adopt_volume("p g").await), ErrorCode::NotFound);
     assert_eq!(code(client.scrub_volume("pg").await), ErrorCode::Conflict);
     assert_eq!(code(client.verify_volume("pg").await), ErrorCode::Timeout);
     assert_eq!(client.nodes().await.unwrap(), []);
     client.join(&JoinCluster { seed: "h:1".to_owned() }).await.unwrap();
-    assert_eq!(code(client.set_duty("node 3", NodeDuty::Draining).await), ErrorCode::NotFound);
+    assert_eq!(
+        code(client.set_scheduling_state("node 3", NodeDuty::Draining).await),
+        ErrorCode::NotFound
+    );
     client.remove_node("node 3", true).await.unwrap();
     client.remove_node("node3", false).await.unwrap();
     assert_eq!(client.disks().await.unwrap(), []);

@@ -22,14 +22,14 @@ const CLIENTS_MAX: usize = 8192;
 
 /// Names one connection of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct ClientIdentity {
     /// A random number that the client keeps across its connections.
     pub client: u64,
     /// A number that increases with every connection of the client.
     pub generation: u64,
 }
 
-impl Identity {
+impl ClientIdentity {
     /// Returns the identity of a new client, before its first connection.
     #[must_use]
     pub fn random() -> Self {
@@ -40,16 +40,20 @@ impl Identity {
 
 /// The newest generation of each client of one device, and the session that carries it.
 #[derive(Debug, Default)]
-pub struct Generations {
+pub struct SessionGenerations {
     newest: BTreeMap<u64, (u64, Weak<Session>)>,
 }
 
-impl Generations {
+impl SessionGenerations {
     /// Makes `session` the only one that carries the client, and closes the one that did before.
     ///
     /// # Errors
     /// Returns [`BlockError::Superseded`] if an open session carries this generation or a newer one.
-    pub fn admit(&mut self, identity: Identity, session: &Rc<Session>) -> Result<(), BlockError> {
+    pub fn admit(
+        &mut self,
+        identity: ClientIdentity,
+        session: &Rc<Session>,
+    ) -> Result<(), BlockError> {
         self.newest.retain(|_, (_, held)| held.upgrade().is_some_and(|held| !held.is_closed()));
         let this = Rc::downgrade(session);
         if let Some((generation, held)) = self.newest.get(&identity.client) {
@@ -88,12 +92,12 @@ mod tests {
 
     #[test]
     fn a_newer_generation_closes_the_older_and_an_older_is_refused() {
-        let (mut table, [old, new, late, other]) = (Generations::default(), sessions());
-        table.admit(Identity { client: 1, generation: 1 }, &old).unwrap();
-        table.admit(Identity { client: 2, generation: 9 }, &other).unwrap();
-        table.admit(Identity { client: 1, generation: 3 }, &new).unwrap();
+        let (mut table, [old, new, late, other]) = (SessionGenerations::default(), sessions());
+        table.admit(ClientIdentity { client: 1, generation: 1 }, &old).unwrap();
+        table.admit(ClientIdentity { client: 2, generation: 9 }, &other).unwrap();
+        table.admit(ClientIdentity { client: 1, generation: 3 }, &new).unwrap();
         for generation in [2, 3] {
-            let refused = table.admit(Identity { client: 1, generation }, &late);
+            let refused = table.admit(ClientIdentity { client: 1, generation }, &late);
             assert_eq!(refused, Err(BlockError::Superseded));
         }
         assert_eq!([old, new, other].map(|session| session.is_closed()), [true, false, false]);
@@ -101,13 +105,13 @@ mod tests {
 
     #[test]
     fn a_relay_stays_open_for_new_generations_but_carries_a_bounded_number_of_clients() {
-        let (mut table, [relay]) = (Generations::default(), sessions());
-        table.admit(Identity { client: 0, generation: 1 }, &relay).unwrap();
+        let (mut table, [relay]) = (SessionGenerations::default(), sessions());
+        table.admit(ClientIdentity { client: 0, generation: 1 }, &relay).unwrap();
         for client in 0..CLIENTS_MAX as u64 {
-            table.admit(Identity { client, generation: 2 }, &relay).unwrap();
+            table.admit(ClientIdentity { client, generation: 2 }, &relay).unwrap();
         }
         assert!(!relay.is_closed());
-        table.admit(Identity { client: u64::MAX, generation: 1 }, &relay).unwrap();
+        table.admit(ClientIdentity { client: u64::MAX, generation: 1 }, &relay).unwrap();
         assert!(relay.is_closed());
     }
 }

@@ -6,12 +6,12 @@
 //! steady state, this layer takes no locks and does not allocate per request.
 
 mod generations;
-mod late;
+mod late_writes;
 mod request;
 mod session;
 
-pub use generations::{Generations, Identity};
-pub use late::{Arrival, Peer, Writer, Writers};
+pub use generations::{ClientIdentity, SessionGenerations};
+pub use late_writes::{ArrivalOrder, PeerProbe, Writer, Writers};
 pub use request::{BlockError, Context, Extent, Op, Payload, Priority, Reply, Request, Segments};
 pub use session::{Completion, Session, SessionId};
 

@@ -1,6 +1,6 @@
 //! Requests and replies.
 
-use crate::Identity;
+use crate::ClientIdentity;
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{BLOCK_BYTES, RECORD_BYTES_MAX};
 use smallvec::SmallVec;
@@ -40,9 +40,9 @@ pub enum Op {
     /// Completes when all previously completed writes are durable. Acknowledged writes already are,
     /// so a flush causes no disk I/O.
     Flush,
-    /// Fences the client's earlier connections ([`Generations`](crate::Generations)). When it
+    /// Fences the client's earlier connections ([`SessionGenerations`](crate::SessionGenerations)). When it
     /// succeeds, each of their writes has taken effect or never will.
-    Identify(Identity),
+    Identify(ClientIdentity),
     /// Deallocates a range. Whole blocks read as zeroes afterwards, and partially covered blocks
     /// keep their contents.
     Discard {
@@ -90,7 +90,7 @@ pub struct Context {
     pub priority: Priority,
     /// The I/O timeout. The request fails with [`BlockError::TimedOut`] once the replicas that it
     /// needs have been unavailable for this long. With `None` it waits indefinitely.
-    pub patience: Option<Duration>,
+    pub io_timeout: Option<Duration>,
 }
 
 /// A request of a session.

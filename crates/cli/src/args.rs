@@ -13,7 +13,7 @@ mod device;
 mod expect;
 mod kubernetes;
 mod node;
-mod places;
+mod placement;
 mod quick_start;
 mod security;
 mod store;
@@ -30,13 +30,13 @@ pub(crate) use device::{DeviceAttachArgs, DeviceCommand};
 pub(crate) use expect::ExpectArgs;
 pub(crate) use kubernetes::{CheckArg, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs};
 pub(crate) use node::{NodeArgs, NodeCommand, NodeSettings};
-pub(crate) use places::{
-    DiskLimitsArgs, PlaceArgs, PlaceVolumeArgs, RebalanceArgs, Wanted, ZonesArg,
+pub(crate) use placement::{
+    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, ZonesArg,
 };
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};
 pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};
 pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
-pub(crate) use values::{Listen, Output, Span};
+pub(crate) use values::{DurationArg, Listen, Output};
 pub(crate) use volume_size::VolumeSize;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -136,7 +136,7 @@ pub(crate) enum Command {
     Audit {
         /// Show entries from this long ago, such as 3d (at most the first 1000 per node and kind).
         #[arg(long, value_name = "TIME", conflicts_with = "last")]
-        since: Option<Span>,
+        since: Option<DurationArg>,
         /// Number of recent entries to show.
         #[arg(long, value_name = "N", default_value_t = 50)]
         last: usize,

@@ -21,7 +21,7 @@ const NOT_IN_FILE: [&str; 1] = ["config"];
 
 /// Why the program does not get to its work.
 #[derive(Debug)]
-pub(crate) enum NotParsed {
+pub(crate) enum ParseFailure {
     /// The command line or the environment; knows how to show itself.
     Usage {
         /// What is wrong.
@@ -37,14 +37,14 @@ pub(crate) enum NotParsed {
 /// still know where each value came from.
 pub(crate) fn parse(
     args: impl IntoIterator<Item = OsString>,
-) -> Result<(Cli, ArgMatches), NotParsed> {
+) -> Result<(Cli, ArgMatches), ParseFailure> {
     let args: Vec<OsString> = args.into_iter().collect();
-    let usage = |error| NotParsed::Usage { variable: source_of(&error, &args), error };
+    let usage = |error| ParseFailure::Usage { variable: source_of(&error, &args), error };
     let (cli, matches) = parse_with(Cli::with_short_help(), &args).map_err(usage)?;
     let Some(path) = config_path(&cli) else {
         return Ok((cli, matches));
     };
-    let in_file = |reason: String| NotParsed::File(format!("{}: {reason}", path.display()));
+    let in_file = |reason: String| ParseFailure::File(format!("{}: {reason}", path.display()));
     let text = text::read(path, text::SMALL_BYTES_MAX)
         .map_err(|error| in_file(format!("cannot read the configuration: {error} (--config)")))?;
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
@@ -148,8 +148,8 @@ mod tests {
                 Some(crate::args::Command::Node(node)) => Ok(node.settings),
                 other => panic!("{other:?}"),
             },
-            Err(NotParsed::File(text)) => Err(text),
-            Err(NotParsed::Usage { error, .. }) => panic!("{error}"),
+            Err(ParseFailure::File(text)) => Err(text),
+            Err(ParseFailure::Usage { error, .. }) => panic!("{error}"),
         }
     }
 
@@ -191,7 +191,7 @@ mod tests {
         }
         let gone = parse(["holdfast", "node", "--config", "/no/such"].map(Into::into));
         assert!(
-            matches!(&gone, Err(NotParsed::File(text)) if text.contains("/no/such")),
+            matches!(&gone, Err(ParseFailure::File(text)) if text.contains("/no/such")),
             "{gone:?}"
         );
     }

@@ -19,7 +19,7 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
         client: args.api.given_or_found().await?,
         controls: args.part != CsiPart::Node,
         mounts,
-        needs_keeper: args.keeper,
+        needs_supervisor: args.supervisor,
         gone_after: Duration::from_millis(args.gone_after.0),
     };
     let socket = config.socket.display().to_string();

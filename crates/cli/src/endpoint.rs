@@ -6,7 +6,7 @@ use crate::{
 };
 use holdfast_api::{
     SOCKET_NAME,
-    client::{Client, ClientError, Target},
+    client::{ApiEndpoint, Client, ClientError},
 };
 use std::{
     io::ErrorKind,
@@ -19,7 +19,7 @@ use std::{
 /// where `none` turns TCP off: then its socket is asked, as when nothing is said.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
-    target: Option<Target>,
+    target: Option<ApiEndpoint>,
     /// `https://` was said.
     needs_tls: bool,
 }
@@ -38,7 +38,7 @@ impl FromStr for Endpoint {
             if path.is_empty() {
                 return Err("unix: needs a path, such as unix:/run/holdfast/api.sock".to_owned());
             }
-            return Ok(of(Some(Target::Unix(path.into()))));
+            return Ok(of(Some(ApiEndpoint::Unix(path.into()))));
         }
         let address =
             text.strip_prefix("http://").or(text.strip_prefix("https://")).unwrap_or(text);
@@ -55,7 +55,8 @@ impl Endpoint {
         let Some(target) = self.target else { return Ok(None) };
         let token = secrets::token(token.token_file.as_deref(), "HOLDFAST_TOKEN");
         // By the socket it is only for second opinions of other nodes.
-        let token = if matches!(target, Target::Unix(_)) { token.unwrap_or(None) } else { token? };
+        let token =
+            if matches!(target, ApiEndpoint::Unix(_)) { token.unwrap_or(None) } else { token? };
         match token {
             None if self.needs_tls => {
                 Err("https needs a token: give HOLDFAST_TOKEN or --token-file".to_owned())
@@ -83,7 +84,7 @@ impl ApiArgs {
         }
         let dir = &self.dir.data_dir;
         for socket in sockets(dir) {
-            let client = Client::new(Target::Unix(socket.clone()));
+            let client = Client::new(ApiEndpoint::Unix(socket.clone()));
             match client.version().await {
                 Err(ClientError::NotRunning { source, .. })
                     if source.kind() == ErrorKind::PermissionDenied =>
@@ -135,12 +136,12 @@ mod tests {
     fn urls_and_paths_are_told_apart() {
         let parsed = |text: &str| text.parse::<Endpoint>().map(|endpoint| endpoint.target);
         for path in ["/run/x.sock", "unix:/run/x.sock", "unix:///run/x.sock"] {
-            assert_eq!(parsed(path), Ok(Some(Target::Unix("/run/x.sock".into()))), "{path}");
+            assert_eq!(parsed(path), Ok(Some(ApiEndpoint::Unix("/run/x.sock".into()))), "{path}");
         }
-        assert_eq!(parsed("data/api.sock"), Ok(Some(Target::Unix("data/api.sock".into()))));
+        assert_eq!(parsed("data/api.sock"), Ok(Some(ApiEndpoint::Unix("data/api.sock".into()))));
         assert_eq!(parsed("none"), Ok(None));
         for tcp in ["n1:10829", "http://n1:10829", "http://n1:10829/", "https://n1:10829"] {
-            assert_eq!(parsed(tcp), Ok(Some(Target::Tcp("n1:10829".into()))), "{tcp}");
+            assert_eq!(parsed(tcp), Ok(Some(ApiEndpoint::Tcp("n1:10829".into()))), "{tcp}");
         }
         for bad in ["", "unix:", "n1", "ftp://x", ":1"] {
             assert!(parsed(bad).is_err(), "{bad}: {:?}", parsed(bad));

@@ -2,17 +2,17 @@
 
 use crate::{
     args::{ClientArgs, FaultArg, Medium, NodeSettings, QuickStartArgs, StoreArgs, TimingArgs},
+    banner::{self, ServedVolume},
     failure::Failure,
-    fitting_log,
-    greeting::{self, Served},
     layout::Layout,
     secrets,
     stop::StopSignals,
+    wal_sizing,
 };
 use holdfast_io::{net::Address, signature::Fingerprint};
 use holdfast_node::{
-    Config, DiskConfig, IscsiConfig, LogShape, PlaceConfig, Ready, ScrubConfig, SecurityConfig,
-    StoreConfig, TimingConfig, VolumeConfig, uri,
+    Config, DiskConfig, IscsiConfig, PlacementConfig, Ready, ScrubConfig, SecurityConfig,
+    StoreConfig, TimingConfig, VolumeConfig, WalLayout, uri,
 };
 use holdfast_types::text::printable;
 use std::{
@@ -37,8 +37,8 @@ const KILLED: i32 = 130;
 /// The quick start of a single node, with its volume.
 pub(crate) async fn single(mut args: QuickStartArgs) -> Result<ExitCode, Failure> {
     Layout::check(&args.dir.data_dir, 1)?;
-    greeting::begin(1, &args.dir.data_dir);
-    let fitting = fitting_log::segment_mib(&args.store, args.size);
+    banner::begin(1, &args.dir.data_dir);
+    let fitting = wal_sizing::segment_mib(&args.store, args.size);
     args.store.wal_segment_mib = args.store.wal_segment_mib.or(fitting);
     let security = secrets::of_single(&args.clients).map_err(Failure::usage)?;
     run(Config { security, ..single_config(args) }, announce_volume).await
@@ -101,13 +101,13 @@ fn single_config(args: QuickStartArgs) -> Config {
         listen: None,
         advertise: None,
         seeds: Vec::new(),
-        forms: holdfast_meta::Forms::Together,
+        bootstrap: holdfast_meta::BootstrapMode::Together,
         nbd: args.single.nbd.map_or(Some(nbd_default), |nbd| nbd.0),
         nbd_advertise: None,
         nbd_socket: args.single.nbd_socket,
         iscsi: IscsiConfig {
             listen: args.single.iscsi.map_or(Some(iscsi_default), |iscsi| iscsi.0),
-            may_be_taken: args.single.iscsi.is_none(),
+            optional: args.single.iscsi.is_none(),
             advertise: None,
             removable: args.clients.iscsi_medium == Medium::Removable,
             secrets: args.clients.iscsi_secrets.clone(),
@@ -120,7 +120,7 @@ fn single_config(args: QuickStartArgs) -> Config {
         disks: disks(&args.dir.data_dir, &disk, &args.store),
         data_dir: args.dir.data_dir,
         store: store(args.store, args.single.overwrite.into_iter().collect(), args.fault),
-        places: PlaceConfig::default(),
+        placement: PlacementConfig::default(),
         timing: timing(&args.timing),
         voters: Some(1),
         volume: Some(VolumeConfig {
@@ -157,13 +157,13 @@ fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
         listen: Some(network.listen),
         advertise: network.advertise,
         seeds: network.seed,
-        forms: network.form.into(),
+        bootstrap: network.form.into(),
         nbd: network.nbd.0,
         nbd_advertise: network.nbd_advertise,
         nbd_socket: network.nbd_socket,
         iscsi: IscsiConfig {
             listen: network.iscsi.0,
-            may_be_taken: false,
+            optional: false,
             advertise: network.iscsi_advertise,
             removable: settings.clients.iscsi_medium == Medium::Removable,
             secrets: settings.clients.iscsi_secrets.clone(),
@@ -175,7 +175,7 @@ fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
         disks: disks(&settings.data_dir, &settings.disks.disk, &settings.store),
         data_dir: settings.data_dir,
         store: store(settings.store, settings.disks.overwrite, settings.fault),
-        places: settings.places.config(),
+        placement: settings.places.config(),
         timing: timing(&settings.timing),
         voters: settings.voters,
         volume: None,
@@ -194,7 +194,7 @@ fn disks(data_dir: &Path, given: &[PathBuf], store: &StoreArgs) -> Vec<DiskConfi
 }
 
 fn store(args: StoreArgs, overwrite: Vec<Fingerprint>, fault: FaultArg) -> StoreConfig {
-    let log = args.log_shape().map(|(segment_mib, segments)| LogShape {
+    let log = args.log_shape().map(|(segment_mib, segments)| WalLayout {
         segment_bytes: segment_mib * MIB as u32,
         segments,
     });
@@ -234,12 +234,12 @@ fn announce_volume(ready: &Ready) {
         }
     }
     let Some(unix) = unix else { unreachable!("the unix socket is always served") };
-    Served {
+    ServedVolume {
         volume: &volume.name,
         size_bytes: volume.size_bytes,
         logical_block_bytes: volume.logical_block_bytes,
         created: volume.created,
-        place: format!("in {}; disk I/O: {}", ready.data_dir.display(), ready.backend),
+        data_location: format!("in {}; disk I/O: {}", ready.data_dir.display(), ready.backend),
         tcp,
         iscsi: volume.iscsi.clone(),
         unix,

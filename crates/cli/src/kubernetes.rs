@@ -6,7 +6,7 @@ use crate::{
     print::print,
     stop::StopSignals,
 };
-use holdfast_kubernetes::{Check, Error, Guards, Lost, Means, Prepare};
+use holdfast_kubernetes::{Check, Error, EvictionMethod, FailoverConfig, Guards, Prepare};
 use std::{process::ExitCode, time::Duration};
 
 impl From<Error> for Failure {
@@ -40,14 +40,14 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
 
 async fn control(args: ControlArgs) -> Result<(), Failure> {
     let means = match args.lost_nodes {
-        LostNodes::OutOfService => Some(Means::OutOfService),
-        LostNodes::OutOfServiceAlways => Some(Means::OutOfServiceAlways),
-        LostNodes::Pods => Some(Means::Pods),
+        LostNodes::OutOfService => Some(EvictionMethod::OutOfService),
+        LostNodes::OutOfServiceAlways => Some(EvictionMethod::OutOfServiceAlways),
+        LostNodes::Pods => Some(EvictionMethod::Pods),
         LostNodes::Leave => None,
     };
     let client = args.api.given_or_found().await?;
     let gone_after = Duration::from_millis(args.gone_after.0);
-    let lost = means.map(|means| Lost { client, gone_after, means });
+    let lost = means.map(|means| FailoverConfig { client, gone_after, means });
     let guards = args.guards.zip(args.nodes);
     let guards = guards.map(|(deployment, daemon_set)| Guards { deployment, daemon_set });
     let mut stop = StopSignals::new()?;

@@ -6,25 +6,24 @@
 //! says what to do.
 
 mod args;
-mod ask;
+mod banner;
+mod commands;
 mod config_file;
+mod config_reference;
 mod csi;
 mod endpoint;
 mod environment;
 mod failure;
-mod fitting_log;
 mod foreground;
-mod greeting;
+mod free_space;
 mod inspect;
 mod kubernetes;
 mod layout;
 mod log_fields;
 mod offline;
-mod page;
 mod print;
 mod quick_start;
 mod recover;
-mod room;
 mod secrets;
 mod shell;
 mod size;
@@ -32,12 +31,13 @@ mod stop;
 mod supervisor;
 mod table;
 mod wal;
+mod wal_sizing;
 
 use args::{Cli, ClusterCommand, Command, DeviceCommand, ReplicaCommand, WalCommand};
 use clap::{ArgMatches, CommandFactory};
-use config_file::NotParsed;
+use config_file::ParseFailure;
 use failure::Failure;
-use holdfast_node::recover::Places;
+use holdfast_node::recover::SearchPaths;
 use holdfast_types::text::printable_lines;
 use std::{io::IsTerminal, process::ExitCode};
 use tracing_subscriber::EnvFilter;
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
     }
     let (cli, matches) = match config_file::parse(std::env::args_os()) {
         Ok(parsed) => parsed,
-        Err(NotParsed::Usage { error, variable }) => {
+        Err(ParseFailure::Usage { error, variable }) => {
             let text = error.render().to_string();
             if printable_lines(&holdfast_trust::redact(&text)) == text {
                 // Who closed our standard error does not want to be told.
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
             }
             std::process::exit(error.exit_code());
         }
-        Err(NotParsed::File(message)) => return Failure::usage(message).report(),
+        Err(ParseFailure::File(message)) => return Failure::usage(message).report(),
     };
     match start(cli, &matches) {
         Ok(code) => code,
@@ -142,31 +142,31 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     match command {
         Command::Node(node) => match node.command {
             None => foreground::node(node.settings).await,
-            Some(command) => ask::node(&command).await,
+            Some(command) => commands::node(&command).await,
         },
-        Command::Volume(command) => ask::volume(&command).await,
-        Command::Device(command) => ask::device(&command).await,
-        Command::Disk(command) => ask::disk(&command).await,
+        Command::Volume(command) => commands::volume(&command).await,
+        Command::Device(command) => commands::device(&command).await,
+        Command::Disk(command) => commands::disk(&command).await,
         Command::Csi(args) => csi::run(&args).await,
         Command::Kubernetes(command) => kubernetes::run(command).await,
         Command::Replica(ReplicaCommand::Verify { name, api, output }) => {
-            ask::verify(&name, &api, output.output).await
+            commands::verify(&name, &api, output.output).await
         }
         Command::Replica(ReplicaCommand::Inspect { disk, deep, output }) => {
             Ok(inspect::run(&disk, deep, output)?)
         }
         Command::Events { last, follow, output, api } => {
-            ask::events(last, follow, &api, output).await
+            commands::events(last, follow, &api, output).await
         }
         Command::Audit { last, since, output, api } => {
-            ask::audit(last, since, &api, output.output).await
+            commands::audit(last, since, &api, output.output).await
         }
-        Command::SupportBundle { file, api } => ask::bundle(file.as_deref(), &api).await,
-        Command::Token(command) => ask::token(command).await,
-        Command::Client(command) => ask::client(command).await,
-        Command::Cluster(ClusterCommand::Keys(command)) => ask::keys(command).await,
+        Command::SupportBundle { file, api } => commands::bundle(file.as_deref(), &api).await,
+        Command::Token(command) => commands::token(command).await,
+        Command::Client(command) => commands::client(command).await,
+        Command::Cluster(ClusterCommand::Keys(command)) => commands::keys(command).await,
         Command::Cluster(ClusterCommand::Export { file, api }) => {
-            ask::export(file.as_deref(), &api).await
+            commands::export(file.as_deref(), &api).await
         }
         Command::Cluster(ClusterCommand::Recover {
             dir,
@@ -176,11 +176,11 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
             majority_is_lost,
         }) => {
             let (file, disks, log_disk) = (from.as_deref(), &disk[..], wal_disk.as_deref());
-            let places = Places { file, disks, log_disk };
+            let places = SearchPaths { file, disks, log_disk };
             Ok(recover::run(&dir.data_dir, places, majority_is_lost).await?)
         }
-        Command::Status { api, output } => ask::status(&api, output.output).await,
-        Command::Version { api, output } => ask::version(&api, output.output).await,
+        Command::Status { api, output } => commands::status(&api, output.output).await,
+        Command::Version { api, output } => commands::version(&api, output.output).await,
         Command::Wal(WalCommand::Dump { disk, output }) => Ok(wal::dump(&disk, output)?),
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -189,7 +189,7 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         Command::ConfigurationPage => {
-            print::print(|out| out.write_all(page::configuration().as_bytes()))?;
+            print::print(|out| out.write_all(config_reference::configuration().as_bytes()))?;
             Ok(ExitCode::SUCCESS)
         }
     }

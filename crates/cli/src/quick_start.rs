@@ -8,12 +8,13 @@ use crate::{
         CLIENT_MEMORY_MIB_MIN, ClientArgs, FaultArg, NodeSettings, QuickStartArgs, SingleArgs,
         StoreArgs, TimingArgs,
     },
+    banner,
     failure::Failure,
-    fitting_log, greeting,
+    free_space,
     layout::{Layout, NodesDir, node_dir, node_name},
-    room,
     stop::StopSignals,
     supervisor::{NodeCommand, Supervisor},
+    wal_sizing,
 };
 use clap::{ArgMatches, Args, Command, parser::ValueSource};
 use holdfast_io::net::{Address, Listener};
@@ -37,13 +38,13 @@ pub(crate) async fn run(args: &QuickStartArgs, matches: &ArgMatches) -> Result<E
     let signals = StopSignals::new()?;
     let dir = &args.dir.data_dir;
     Layout::check(dir, args.nodes)?;
-    greeting::begin(args.nodes, dir);
+    banner::begin(args.nodes, dir);
     let ports = Ports { address: args.address, nodes: args.nodes };
     // Before anything is written: a port that is taken is the commonest mistake. Nodes
     // that were killed with their parent a moment ago may not have given theirs back yet.
     let _held = NodesDir::open(dir, args.nodes, async |again| {
         if !again {
-            room::check(dir, args.nodes, log_bytes(args))?;
+            free_space::check(dir, args.nodes, log_bytes(args))?;
         }
         ports.check(if again { PORTS_FREE_MAX } else { Duration::ZERO }).await
     })
@@ -55,7 +56,7 @@ pub(crate) async fn run(args: &QuickStartArgs, matches: &ArgMatches) -> Result<E
 
 fn log_bytes(args: &QuickStartArgs) -> u64 {
     let mut store = args.store.clone();
-    store.wal_segment_mib = store.wal_segment_mib.or(fitting_log::segment_mib(&store, args.size));
+    store.wal_segment_mib = store.wal_segment_mib.or(wal_sizing::segment_mib(&store, args.size));
     let (segment_mib, segments) = store.log_shape().unwrap_or_default();
     (u64::from(segment_mib) * u64::from(segments)) << 20
 }
@@ -172,7 +173,7 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
     for (name, value) in handed_on(matches) {
         option(&name, value);
     }
-    if let Some(fitting) = fitting_log::segment_mib(&args.store, args.size) {
+    if let Some(fitting) = wal_sizing::segment_mib(&args.store, args.size) {
         option("--wal-segment-mib", fitting.to_string().into());
     }
     NodeCommand { name, args: words, without_env: settings_env() }

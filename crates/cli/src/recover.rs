@@ -3,12 +3,12 @@
 use crate::{offline, print::print, size, table::Table};
 use holdfast_node::{
     DataDir,
-    recover::{Places, Survey, Voter, survey},
+    recover::{RecoverySurvey, SearchPaths, VoterStatus, survey},
 };
 use std::{fmt::Write, os::unix::fs::MetadataExt as _, path::Path, process::ExitCode};
 
 /// Says what is there; with `go`, makes a new group of it.
-pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<ExitCode, String> {
+pub(crate) async fn run(dir: &Path, places: SearchPaths<'_>, go: bool) -> Result<ExitCode, String> {
     // What is written here only its writer can read.
     let owner =
         dir.join(holdfast_node::MARKER).metadata().or_else(|_| dir.metadata()).map(|it| it.uid());
@@ -37,7 +37,7 @@ pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<Exit
     };
     print(|out| out.write_all(holdfast_types::text::printable_lines(&text).as_bytes()))?;
     if go {
-        survey.carry_out(&data).map_err(|error| error.to_string())?;
+        survey.execute(&data).map_err(|error| error.to_string())?;
         let dir = dir.display();
         print(|out| {
             writeln!(
@@ -50,7 +50,7 @@ pub(crate) async fn run(dir: &Path, places: Places<'_>, go: bool) -> Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-fn shown(survey: &Survey) -> String {
+fn shown(survey: &RecoverySurvey) -> String {
     let export = survey.export();
     let catalogue = export.catalogue();
     let name = |id| match catalogue.node(id) {
@@ -70,10 +70,10 @@ fn shown(survey: &Survey) -> String {
     let mut voters = Table::new(&["VOTER", "PEER", "STATE"], &[]);
     for (id, (at, voter)) in &survey.voters {
         let state = match voter {
-            Voter::Here => "this node",
-            Voter::Works => "reachable, and has a leader",
-            Voter::Answers => "reachable, and has no leader",
-            Voter::Silent => "unreachable",
+            VoterStatus::Here => "this node",
+            VoterStatus::Works => "reachable, and has a leader",
+            VoterStatus::Answers => "reachable, and has no leader",
+            VoterStatus::Silent => "unreachable",
         };
         voters.row([name(*id), at.clone(), state.to_owned()]);
     }

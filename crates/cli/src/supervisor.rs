@@ -104,7 +104,7 @@ impl Supervisor {
         })
     }
 
-    /// Stops all children at once; a second signal, or the end of patience, kills them.
+    /// Stops all children at once; a second signal, or the end of I/O timeout, kills them.
     async fn stop(mut self, mut signals: StopSignals) -> Result<ExitCode, Failure> {
         for child in &mut self.children {
             child.signal(Signal::TERM);

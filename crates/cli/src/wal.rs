@@ -5,7 +5,7 @@ use crate::{
     offline,
     print::print,
 };
-use holdfast_replica::{Meta, inspect::read_log};
+use holdfast_replica::{EntryMeta, inspect::read_log};
 use holdfast_wal::{Dump, DumpEntry, DumpFrame};
 use serde_json::{Value, json};
 use std::{
@@ -24,7 +24,7 @@ pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, Stri
 }
 
 fn describe(entry: &DumpEntry) -> String {
-    match Meta::decode(&entry.meta) {
+    match EntryMeta::decode(&entry.meta) {
         Ok(meta) => meta.to_string(),
         Err(error) => format!("cannot decode: {error}"),
     }

@@ -12,7 +12,7 @@ use tonic::Status;
 
 /// How a volume is to be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Usage {
+pub(crate) struct VolumeUsageMode {
     /// On several nodes at once.
     pub(crate) shared: bool,
     /// Nobody writes.
@@ -20,19 +20,19 @@ pub(crate) struct Usage {
     /// Shown to one container only.
     pub(crate) alone: bool,
     /// As a directory; else as a device.
-    pub(crate) files: Option<Files>,
+    pub(crate) files: Option<FilesystemUsage>,
 }
 
 /// A volume with a file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Files {
+pub(crate) struct FilesystemUsage {
     /// For an empty volume.
     pub(crate) fs: Fs,
     /// Those of mount(8).
     pub(crate) options: Vec<String>,
 }
 
-impl Usage {
+impl VolumeUsageMode {
     /// What a request asks for, if a volume can be used so.
     pub(crate) fn of(capability: Option<&VolumeCapability>) -> Result<Self, Status> {
         let capability = capability.ok_or_else(|| missing("volume capability"))?;
@@ -65,7 +65,7 @@ impl Usage {
                         )));
                     }
                 };
-                Some(Files { fs, options: mount.mount_flags.clone() })
+                Some(FilesystemUsage { fs, options: mount.mount_flags.clone() })
             }
         };
         Ok(Self { shared, read_only, alone, files })
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
     use crate::proto::volume_capability::{AccessMode, BlockVolume, MountVolume};
 
-    fn used(mode: Mode, fs_type: Option<&str>) -> Result<Usage, Status> {
+    fn used(mode: Mode, fs_type: Option<&str>) -> Result<VolumeUsageMode, Status> {
         let mount =
             |fs_type: &str| MountVolume { fs_type: fs_type.to_owned(), ..MountVolume::default() };
         let access_type = match fs_type {
@@ -93,7 +93,7 @@ mod tests {
             None => AccessType::Block(BlockVolume {}),
         };
         let access_mode = Some(AccessMode { mode: mode as i32 });
-        Usage::of(Some(&VolumeCapability { access_mode, access_type: Some(access_type) }))
+        VolumeUsageMode::of(Some(&VolumeCapability { access_mode, access_type: Some(access_type) }))
     }
 
     #[test]
@@ -104,7 +104,7 @@ mod tests {
         }
         assert!(used(Mode::MultiNodeReaderOnly, Some("xfs")).is_ok_and(|usage| usage.read_only));
         assert!(used(Mode::SingleNodeWriter, Some("ntfs")).is_err());
-        assert!(used(Mode::Unknown, None).is_err() && Usage::of(None).is_err());
-        assert!(Usage::of_all(&[]).is_err());
+        assert!(used(Mode::Unknown, None).is_err() && VolumeUsageMode::of(None).is_err());
+        assert!(VolumeUsageMode::of_all(&[]).is_err());
     }
 }

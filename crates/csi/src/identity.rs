@@ -13,12 +13,12 @@ use holdfast_api::client::Client;
 use tonic::{Request, Response, Status};
 
 /// The CSI identity service, which reports the driver's name, capabilities and readiness.
-pub(crate) struct Identities {
+pub(crate) struct IdentityService {
     pub(crate) client: Client,
 }
 
 #[tonic::async_trait]
-impl Identity for Identities {
+impl Identity for IdentityService {
     async fn get_plugin_info(
         &self,
         _: Request<GetPluginInfoRequest>,

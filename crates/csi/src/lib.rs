@@ -24,7 +24,7 @@ mod proto;
 mod serve;
 mod status;
 mod topology;
-mod turns;
+mod volume_locks;
 
 pub use serve::{Config, serve};
 

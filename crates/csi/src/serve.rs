@@ -1,9 +1,9 @@
 //! The driver's socket.
 
 use crate::{
-    controller::Controllers,
-    identity::Identities,
-    node::Nodes,
+    controller::ControllerService,
+    identity::IdentityService,
+    node::NodeService,
     proto::{
         controller_server::ControllerServer, identity_server::IdentityServer,
         node_server::NodeServer,
@@ -26,8 +26,8 @@ pub struct Config {
     pub controls: bool,
     /// Show volumes to containers of this machine.
     pub mounts: bool,
-    /// Make no device before this machine has a keeper for it.
-    pub needs_keeper: bool,
+    /// Make no device before this machine has a supervisor for it.
+    pub needs_supervisor: bool,
     /// Take a volume from a node that has not answered anybody for so long.
     pub gone_after: Duration,
 }
@@ -39,15 +39,15 @@ pub struct Config {
 pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<()> {
     let listener = listen(&config).await?;
     tracing::info!(socket = %config.socket.display(), "the CSI driver is listening");
-    let Config { client, controls, mounts, needs_keeper, gone_after, socket } = config;
-    if mounts && !needs_keeper {
+    let Config { client, controls, mounts, needs_supervisor, gone_after, socket } = config;
+    if mounts && !needs_supervisor {
         std::thread::spawn(holdfast_device::take_up);
     }
     let controller =
-        controls.then(|| ControllerServer::new(Controllers::new(client.clone(), gone_after)));
-    let node = mounts.then(|| NodeServer::new(Nodes::new(client.clone(), needs_keeper)));
+        controls.then(|| ControllerServer::new(ControllerService::new(client.clone(), gone_after)));
+    let node = mounts.then(|| NodeServer::new(NodeService::new(client.clone(), needs_supervisor)));
     let served = Server::builder()
-        .add_service(IdentityServer::new(Identities { client }))
+        .add_service(IdentityServer::new(IdentityService { client }))
         .add_optional_service(controller)
         .add_optional_service(node)
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), end)

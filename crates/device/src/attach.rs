@@ -1,11 +1,11 @@
 //! Makes devices, and takes up those whose helper died.
 
 use crate::{
-    Error, Kind, Link, Listed, Order,
+    DeviceKind, DeviceSpec, Error, LinkState, ListedDevice,
     detach::{LOOK_EVERY, clear, tell},
-    keeper::{self, Request},
     luks,
     registry::{self, Lock, file},
+    supervisor::{self, Request},
 };
 use rustix::process::{Signal, geteuid};
 use std::{
@@ -30,7 +30,7 @@ const TAKE_UP_AGAIN: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attached {
     /// The device that exposes the volume.
-    pub device: Listed,
+    pub device: ListedDevice,
     /// It was not there before.
     pub is_new: bool,
 }
@@ -48,13 +48,13 @@ pub fn needs_root() -> Result<(), Error> {
 ///
 /// # Errors
 /// Without root; when the volume cannot be reached, or the kernel has no such devices.
-pub fn attach(order: &Order) -> Result<Attached, Error> {
+pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
     needs_root()?;
     let volume = &order.source.volume;
     let _turn = Lock::turn(volume)?;
     if let Some(known) = registry::find(volume) {
         let of = &known.record.order;
-        let is_over = matches!(known.record.link, Link::Over { .. });
+        let is_over = matches!(known.record.link, LinkState::Over { .. });
         if known.helper_lives && !is_over {
             if of.volume_id != order.volume_id {
                 return Err(Error::OtherVolume(volume.clone()));
@@ -68,7 +68,7 @@ pub fn attach(order: &Order) -> Result<Attached, Error> {
             }
         }
         // The kernel's own client waits without its helper; a new one takes it up.
-        let goes_on = known.record.kind == Kind::Nbd && !known.helper_lives && !is_over;
+        let goes_on = known.record.kind == DeviceKind::Nbd && !known.helper_lives && !is_over;
         if !(goes_on && of.source.is_same(&order.source)) {
             clear(&known, true)?;
         }
@@ -83,7 +83,7 @@ pub fn attach(order: &Order) -> Result<Attached, Error> {
 
 /// Gives new helpers to the devices that outlive theirs, from now on.
 pub fn take_up() -> ! {
-    let is_orphan = |device: &Listed| device.works() && !device.helper_lives;
+    let is_orphan = |device: &ListedDevice| device.works() && !device.helper_lives;
     loop {
         // Cheaply: there may be hundreds, and each is looked for among thousands of mounts.
         let dead = registry::volumes().into_iter().filter(|volume| !registry::lives(volume));
@@ -107,15 +107,15 @@ pub fn take_up() -> ! {
     }
 }
 
-pub(crate) fn start(order: &Order) -> Result<(), Error> {
-    match keeper::is_there() {
-        true => keeper::ask(&Request::Start(order.clone())),
+pub(crate) fn start(order: &DeviceSpec) -> Result<(), Error> {
+    match supervisor::is_there() {
+        true => supervisor::ask(&Request::Start(order.clone())),
         false => spawn(order),
     }
 }
 
 /// Has the helper look at a volume that has grown.
-fn grow(device: &Listed, size_bytes: u64) -> Result<(), Error> {
+fn grow(device: &ListedDevice, size_bytes: u64) -> Result<(), Error> {
     let is_smaller = || {
         let size =
             File::open(&device.record.device).and_then(|mut file| file.seek(SeekFrom::End(0)));
@@ -139,7 +139,7 @@ fn grow(device: &Listed, size_bytes: u64) -> Result<(), Error> {
 }
 
 /// Starts a helper as a child of this process, which has to be `holdfast`.
-pub(crate) fn spawn(order: &Order) -> Result<(), Error> {
+pub(crate) fn spawn(order: &DeviceSpec) -> Result<(), Error> {
     let volume = &order.source.volume;
     let cannot = || Error::system("start the device's helper process");
     let mut command = Command::new(THIS_PROGRAM);

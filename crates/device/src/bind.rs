@@ -1,7 +1,7 @@
 //! Shows a device, or the file system on it, in further places: what Kubernetes calls publishing.
 
 use crate::Error;
-use holdfast_io::mounted;
+use holdfast_io::mountinfo;
 use rustix::{
     fs::{FileType, stat, statvfs},
     io::Errno,
@@ -24,7 +24,7 @@ pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> 
     if is_same(source, target).map_err(cannot())? {
         return Ok(());
     }
-    if let Some(there) = mounted::on(target) {
+    if let Some(there) = mountinfo::on(target) {
         return Err(Error::Taken { dir: target.to_owned(), other: there.what });
     }
     if !read_only {
@@ -70,7 +70,7 @@ pub fn unbind(target: &Path) -> Result<(), Error> {
 
 fn remove(target: &Path) -> Result<(), Error> {
     let cannot = || Error::system(format!("unmount and remove {}", target.display()));
-    while mounted::on(target).is_some() {
+    while mountinfo::on(target).is_some() {
         unmount(target, UnmountFlags::empty()).map_err(io::Error::from).map_err(cannot())?;
     }
     let gone = match fs::symlink_metadata(target) {
@@ -87,7 +87,7 @@ fn remove(target: &Path) -> Result<(), Error> {
 /// Where a device itself is shown, as a file.
 #[must_use]
 pub fn bound(device: &Path) -> Vec<PathBuf> {
-    let files = mounted::all().unwrap_or_default().into_iter().filter(|there| {
+    let files = mountinfo::all().unwrap_or_default().into_iter().filter(|there| {
         there.dir != device
             && there.dir.is_absolute()
             && there.root.file_name() == device.file_name()

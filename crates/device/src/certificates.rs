@@ -1,6 +1,6 @@
 //! STARTTLS to a node of a secure cluster, with the files that `holdfast client create` wrote.
 
-use holdfast_frontend::nbd::Greeting;
+use holdfast_frontend::nbd::ClientHandshake;
 use holdfast_io::{
     net::{Stream, tls},
     text,
@@ -20,14 +20,14 @@ const AUTHORITY_FILE: &str = "ca-cert.pem";
 const CERTIFICATE_FILE: &str = "client-cert.pem";
 const KEY_FILE: &str = "client-key.pem";
 
-/// Takes a new connection as far as [`Greeting::within_tls`]. The files are read each time, so that they can be
+/// Takes a new connection as far as [`ClientHandshake::within_tls`]. The files are read each time, so that they can be
 /// replaced under a device.
 pub(crate) async fn start_tls(stream: &mut Stream, dir: &Path) -> Result<(), String> {
     let config = config(dir)?;
-    let mut heard = [0; Greeting::BEFORE_TLS_BYTES];
-    stream.write_all(&Greeting::ask_for_tls()).await.map_err(|error| error.to_string())?;
+    let mut heard = [0; ClientHandshake::BEFORE_TLS_BYTES];
+    stream.write_all(&ClientHandshake::ask_for_tls()).await.map_err(|error| error.to_string())?;
     stream.read_exact(&mut heard).await.map_err(|error| error.to_string())?;
-    if !Greeting::grants_tls(&heard) {
+    if !ClientHandshake::grants_tls(&heard) {
         return Err(
             "the server does not offer TLS; omit the certificates if the cluster is not secure"
                 .to_owned(),
@@ -74,10 +74,10 @@ fn unusable(dir: &Path, file: &str, why: impl Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::{NoLink, Source};
+    use crate::source::{ConnectFailure, Source};
     use holdfast_frontend::{
         Export, Exports,
-        nbd::{Limits, Mode, StartTls, negotiate_tls},
+        nbd::{HandshakeLimits, Mode, StartTls, negotiate_tls},
     };
     use holdfast_io::net::Listener;
     use rustls::server::WebPkiClientVerifier;
@@ -92,7 +92,7 @@ mod tests {
             Vec::new()
         }
 
-        fn absent(&self, name: &str) -> String {
+        fn not_found_reason(&self, name: &str) -> String {
             format!("inside, for {name}")
         }
     }
@@ -134,10 +134,14 @@ mod tests {
             let source = Source { address, volume: "db".to_owned(), attachment: 7, certificates };
             let serve = async {
                 let mut stream = listener.accept().await.unwrap().0;
-                negotiate_tls(&mut stream, &Inside, &Limits::default(), node.map(offer)).await
+                negotiate_tls(&mut stream, &Inside, &HandshakeLimits::default(), node.map(offer))
+                    .await
             };
             let why = tokio::join!(source.connect(Mode::Extended), serve).0.unwrap_err();
-            assert!(matches!(&why, NoLink::Away(why) if why.contains(told)), "{why:?}");
+            assert!(
+                matches!(&why, ConnectFailure::Unavailable(why) if why.contains(told)),
+                "{why:?}"
+            );
         }
     }
 }

@@ -1,14 +1,16 @@
 //! What a volume holds: it is formatted only when that is nothing at all.
 
 use crate::{
-    Error, Listed, luks,
-    source::{NoLink, Source},
+    Error, ListedDevice, luks,
+    source::{ConnectFailure, Source},
 };
-use holdfast_block::{BlockDevice as _, Context, Geometry, Identity, Op, Priority, Reply, Request};
+use holdfast_block::{
+    BlockDevice as _, ClientIdentity, Context, Geometry, Op, Priority, Reply, Request,
+};
 use holdfast_frontend::{Relay, nbd::Mode};
 use holdfast_io::{
     BufPool,
-    signature::{Ends, Found, find},
+    signature::{DetectedSignature, HeadAndTail, find},
 };
 use std::{
     cell::RefCell, fs::File, future::poll_fn, io, os::unix::fs::FileExt as _, time::Instant,
@@ -20,13 +22,13 @@ pub(crate) enum Contents {
     /// Nothing was ever written, or all was discarded.
     Nothing,
     /// What is known by its signature.
-    Known(Vec<Found>),
+    Known(Vec<DetectedSignature>),
     /// Something else.
     Unknown,
 }
 
 /// Looks at the volume that `device` shows.
-pub(crate) async fn of(device: &Listed) -> Result<Contents, Error> {
+pub(crate) async fn of(device: &ListedDevice) -> Result<Contents, Error> {
     let source = &device.record.order.source;
     let from = if device.plain.is_some() { luks::HEADER_BYTES } else { 0 };
     let failed = || Error::system(format!("probe the contents of volume {}", source.volume));
@@ -35,7 +37,7 @@ pub(crate) async fn of(device: &Listed) -> Result<Contents, Error> {
     }
     let ends = File::open(device.top()).and_then(|device| {
         let size = io::Seek::seek(&mut &device, io::SeekFrom::End(0))?;
-        Ends::read(size, |at, bytes| {
+        HeadAndTail::read(size, |at, bytes| {
             let mut data = vec![0; bytes];
             let within = size.saturating_sub(at).min(bytes as u64) as usize;
             device.read_exact_at(&mut data[..within], at)?;
@@ -49,7 +51,7 @@ pub(crate) async fn of(device: &Listed) -> Result<Contents, Error> {
 /// Whether no replica keeps anything for the volume from that byte on. A zero that was written is something.
 async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
     let (_, agreed) = source.connect(Mode::Extended).await.map_err(|error| match error {
-        NoLink::Away(why) | NoLink::Over(why) => why,
+        ConnectFailure::Unavailable(why) | ConnectFailure::AttachmentEnded(why) => why,
     })?;
     let geometry = Geometry {
         size_bytes: agreed.size_bytes,
@@ -58,11 +60,11 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
         max_request_bytes: agreed.payload_bytes_max,
         read_only: true,
     };
-    let relay = Relay::new(BufPool::new(0), geometry, Identity::random());
+    let relay = Relay::new(BufPool::new(0), geometry, ClientIdentity::random());
     let last = RefCell::new(String::new());
     let connect = async || match source.connect(Mode::Extended).await {
         Ok((stream, _)) => Ok(stream),
-        Err(NoLink::Away(why) | NoLink::Over(why)) => {
+        Err(ConnectFailure::Unavailable(why) | ConnectFailure::AttachmentEnded(why)) => {
             last.borrow_mut().clone_from(&why);
             Err(why)
         }
@@ -74,7 +76,7 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
             let context = Context {
                 arrived: Instant::now(),
                 priority: Priority::Normal,
-                patience: Some(PATIENCE),
+                io_timeout: Some(IO_TIMEOUT),
             };
             let op = Op::Status { offset: at, len: agreed.size_bytes - at, one: false };
             relay.submit(&session, Request { tag: 0, context, op });
@@ -99,4 +101,4 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
 }
 
 /// How long a volume may be away while it is looked at.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
+const IO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);

@@ -1,18 +1,18 @@
 //! Gives devices back, and cleans up after helpers that died.
 
 use crate::{
-    Error, Kind, Link, Listed,
+    DeviceKind, Error, LinkState, ListedDevice,
     attach::needs_root,
     attach::start,
     filesystem::unmount,
-    keeper::{self, Request},
     luks,
     netlink::{Nbd, index_of},
     registry::{self, Lock},
-    source::NoLink,
+    source::ConnectFailure,
+    supervisor::{self, Request},
 };
 use holdfast_frontend::nbd::Mode as Format;
-use holdfast_io::loops;
+use holdfast_io::loop_device;
 use rustix::{
     fs::{Mode, OFlags, open},
     io::Errno,
@@ -34,7 +34,7 @@ pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
     /// The device, as it was.
-    pub device: Listed,
+    pub device: ListedDevice,
 }
 
 /// Unmounts a volume's device and takes it away. `force` gives up what is not written, and does not
@@ -53,7 +53,7 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
         registry::forget(volume);
         return Ok(None);
     };
-    if let Link::Waiting { why, .. } = &device.record.link
+    if let LinkState::Waiting { why, .. } = &device.record.link
         && device.helper_lives
         && !force
     {
@@ -66,24 +66,24 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
 
 /// Takes a device away, in an order in which nothing is lost unless `force` is given. Without its volume there is
 /// nothing that could be kept.
-pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
+pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     let record = &device.record;
     let in_use = |why: &str| Error::InUse { device: device.name.clone(), why: why.to_owned() };
     let force = match record.kind {
-        _ if force || matches!(record.link, Link::Over { .. }) => true,
+        _ if force || matches!(record.link, LinkState::Over { .. }) => true,
         _ if device.helper_lives => false,
-        Kind::Fuse => true,
-        Kind::Nbd => match connect_directly(device) {
+        DeviceKind::Fuse => true,
+        DeviceKind::Nbd => match connect_directly(device) {
             Ok(true) => false,
             Ok(false) => return clear(&with_new_helper(device)?, false),
-            Err(NoLink::Over(_)) => true,
-            Err(NoLink::Away(why)) => {
+            Err(ConnectFailure::AttachmentEnded(_)) => true,
+            Err(ConnectFailure::Unavailable(why)) => {
                 return Err(in_use(&format!("its I/O is waiting for the volume: {why}")));
             }
         },
     };
     // Its requests would wait for a helper, and an unmount with them.
-    let ends_first = force && record.kind == Kind::Nbd && !device.helper_lives;
+    let ends_first = force && record.kind == DeviceKind::Nbd && !device.helper_lives;
     if ends_first {
         end_without_helper(device);
     } else if force {
@@ -128,7 +128,7 @@ pub(crate) fn clear(device: &Listed, force: bool) -> Result<(), Error> {
     Ok(())
 }
 
-fn with_new_helper(device: &Listed) -> Result<Listed, Error> {
+fn with_new_helper(device: &ListedDevice) -> Result<ListedDevice, Error> {
     let order = &device.record.order;
     start(order)?;
     let taken_up = registry::find(&order.source.volume).filter(|device| device.helper_lives);
@@ -136,11 +136,11 @@ fn with_new_helper(device: &Listed) -> Result<Listed, Error> {
         .ok_or_else(|| Error::Helper("the device's helper process exited immediately".to_owned()))
 }
 
-fn end_without_helper(device: &Listed) {
+fn end_without_helper(device: &ListedDevice) {
     let path = &device.record.device;
     let gone = match index_of(path) {
         Some(index) => Nbd::open().and_then(|nbd| nbd.disconnect(index)),
-        None => loops::lift(path),
+        None => loop_device::lift(path),
     };
     // It may be another's by now, or nobody's.
     if let Err(error) = gone {
@@ -150,11 +150,11 @@ fn end_without_helper(device: &Listed) {
 
 /// Connects the kernel's NBD client to the node, so that what it still has is written without a helper.
 /// False if the node serves the volume through TLS, which that client does not speak.
-fn connect_directly(device: &Listed) -> Result<bool, NoLink> {
+fn connect_directly(device: &ListedDevice) -> Result<bool, ConnectFailure> {
     let record = &device.record;
     let connect = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| NoLink::Away(error.to_string()))?.block_on(async {
+        runtime.map_err(|error| ConnectFailure::Unavailable(error.to_string()))?.block_on(async {
             let (stream, _) = record.order.source.connect(Format::Simple).await?;
             if stream.is_tls() {
                 return Ok(false);
@@ -162,7 +162,7 @@ fn connect_directly(device: &Listed) -> Result<bool, NoLink> {
             let taken = Nbd::open().and_then(|nbd| {
                 nbd.reconnect(index_of(&record.device).ok_or(Errno::NODEV)?, stream.as_fd())
             });
-            taken.map(|()| true).map_err(|error| NoLink::Over(error.to_string()))
+            taken.map(|()| true).map_err(|error| ConnectFailure::AttachmentEnded(error.to_string()))
         })
     };
     // The caller's thread may have a runtime already.
@@ -170,14 +170,14 @@ fn connect_directly(device: &Listed) -> Result<bool, NoLink> {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-pub(crate) fn tell(device: &Listed, told: Signal) {
+pub(crate) fn tell(device: &ListedDevice, told: Signal) {
     let volume = &device.record.order.source.volume;
-    if !keeper::is_there() {
+    if !supervisor::is_there() {
         return signal(volume, told);
     }
     // Whoever tells something waits for what follows from it, and says when it does not.
     if let Err(error) =
-        keeper::ask(&Request::Tell { volume: volume.clone(), signal: told.as_raw() })
+        supervisor::ask(&Request::Tell { volume: volume.clone(), signal: told.as_raw() })
     {
         tracing::debug!(volume, %error, "cannot signal the device's helper process");
     }

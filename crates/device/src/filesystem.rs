@@ -1,14 +1,14 @@
 //! File systems on devices: made where there is nothing, checked where there is one, mounted.
 
 use crate::{
-    Error, Listed,
+    Error, ListedDevice,
     contents::{self, Contents},
     mkfs,
     program::run,
 };
 use holdfast_io::{
-    mounted,
-    signature::{Found, Usage},
+    mountinfo,
+    signature::{DetectedSignature, SignatureUsage},
 };
 use serde::Serialize;
 use std::{
@@ -61,15 +61,15 @@ pub struct Mount {
 ///
 /// # Errors
 /// The volume holds something that is no file system, or a damaged one; something else is mounted there.
-pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> {
+pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, Error> {
     let path = device.top();
     let cannot = || Error::system(format!("mount on {}", mount.dir.display()));
     std::fs::create_dir_all(&mount.dir).map_err(cannot())?;
     let dir = mount.dir.canonicalize().map_err(cannot())?;
-    if mounted::of_device(path).iter().any(|there| there.dir == dir) {
+    if mountinfo::of_device(path).iter().any(|there| there.dir == dir) {
         return Ok(None);
     }
-    if let Some(there) = mounted::on(&dir) {
+    if let Some(there) = mountinfo::on(&dir) {
         return Err(Error::Taken { dir, other: there.what });
     }
     let not_empty = |found: String| Error::NotEmpty {
@@ -86,10 +86,10 @@ pub async fn mount(device: &Listed, mount: &Mount) -> Result<Option<Fs>, Error> 
         }
         Contents::Unknown => return Err(not_empty("data that is not a file system".to_owned())),
         Contents::Known(found) => match &found[..] {
-            [Found { usage: Usage::FileSystem, name, .. }] => {
+            [DetectedSignature { usage: SignatureUsage::FileSystem, name, .. }] => {
                 // It may be mounted elsewhere already, and is well then.
                 kind = name;
-                if !mount.read_only && mounted::of_device(path).is_empty() {
+                if !mount.read_only && mountinfo::of_device(path).is_empty() {
                     check(name, path)?;
                 }
                 None
@@ -127,8 +127,8 @@ fn without_log(kind: &str) -> &'static str {
 ///
 /// # Errors
 /// Nothing is mounted there, or it cannot grow.
-pub fn grow(device: &Listed, dir: &Path) -> Result<(), Error> {
-    let there = mounted::on(dir).ok_or_else(|| {
+pub fn grow(device: &ListedDevice, dir: &Path) -> Result<(), Error> {
+    let there = mountinfo::on(dir).ok_or_else(|| {
         Error::system(format!("grow the file system on {}", dir.display()))(
             io::ErrorKind::NotFound.into(),
         )

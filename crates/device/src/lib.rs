@@ -2,7 +2,7 @@
 //!
 //! A device belongs to a *helper*, a process of its own ([`helper`]), which outlives the node that
 //! serves the volume. While nobody serves it, I/O waits. What the device is made of is the best that the
-//! kernel has ([`Kind`]):
+//! kernel has ([`DeviceKind`]):
 //!
 //! ```text
 //! NBD    application ─ /dev/nbd0 ─ socket ─ helper ─ NBD ─ node
@@ -13,7 +13,7 @@
 //! elsewhere, the node refuses its number, and the device answers everything with errors from then on.
 //!
 //! Commands ([`attach()`], [`detach()`], [`list`]) and helpers know of each other by files in
-//! `/run/holdfast/device` ([`Record`]).
+//! `/run/holdfast/device` ([`DeviceRecord`]).
 
 mod attach;
 mod bind;
@@ -24,14 +24,14 @@ mod error;
 mod filesystem;
 mod fuse;
 pub mod helper;
-pub mod keeper;
 mod luks;
 mod mkfs;
 mod netlink;
-mod order;
 mod program;
 mod registry;
 mod source;
+mod spec;
+pub mod supervisor;
 
 pub use attach::{Attached, attach, needs_root, take_up};
 pub use bind::{bind, bound, unbind};
@@ -39,5 +39,7 @@ pub use detach::{Detached, detach};
 pub use error::Error;
 pub use filesystem::{Fs, Mount, grow, mount};
 pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
-pub use registry::{Kind, Link, Listed, Order, Record, find, list, now};
+pub use registry::{
+    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, list, now,
+};
 pub use source::Source;

@@ -1,7 +1,7 @@
 //! Volumes that this machine encrypts: LUKS2, by cryptsetup(8) and the kernel's dm-crypt. Nodes see only ciphertext.
 
 use crate::{
-    Error, Listed, Record,
+    DeviceRecord, Error, ListedDevice,
     contents::{self, Contents},
     program::{feed, run},
     registry,
@@ -25,12 +25,12 @@ fn cryptsetup(action: &str) -> Command {
 }
 
 /// That of an earlier attachment may still be open somewhere.
-fn mapping(record: &Record) -> String {
+fn mapping(record: &DeviceRecord) -> String {
     format!("holdfast-{}-{}", record.order.source.volume, record.order.source.attachment)
 }
 
 /// The device with the plain text, if the volume is unlocked.
-pub(crate) fn plain(record: &Record) -> Option<PathBuf> {
+pub(crate) fn plain(record: &DeviceRecord) -> Option<PathBuf> {
     let holders = Path::new("/sys/block").join(record.device.file_name()?).join("holders");
     let ours = fs::read_dir(holders).ok()?.flatten().find(|holder| {
         let name = fs::read_to_string(holder.path().join("dm/name"));
@@ -43,11 +43,15 @@ pub(crate) fn plain(record: &Record) -> Option<PathBuf> {
 ///
 /// # Errors
 /// The passphrase is another, or the volume holds something that is not encrypted.
-pub async fn unlock(device: Listed, passphrase: &[u8], read_only: bool) -> Result<Listed, Error> {
+pub async fn unlock(
+    device: ListedDevice,
+    passphrase: &[u8],
+    read_only: bool,
+) -> Result<ListedDevice, Error> {
     if device.plain.is_some() {
         return Ok(device);
     }
-    let Record { device: path, order, .. } = &device.record;
+    let DeviceRecord { device: path, order, .. } = &device.record;
     match contents::of(&device).await? {
         Contents::Nothing if !read_only => {
             let mut format = cryptsetup("luksFormat");
@@ -68,11 +72,11 @@ pub async fn unlock(device: Listed, passphrase: &[u8], read_only: bool) -> Resul
 }
 
 /// Has the plain text be as large as the volume allows.
-pub(crate) fn grow(record: &Record) -> Result<(), Error> {
+pub(crate) fn grow(record: &DeviceRecord) -> Result<(), Error> {
     run(cryptsetup("resize").arg(mapping(record)), &[0])
 }
 
 /// Takes the plain text away; if `in_use` is borne, as soon as nobody has it open.
-pub(crate) fn lock(record: &Record, in_use: bool) -> Result<(), Error> {
+pub(crate) fn lock(record: &DeviceRecord, in_use: bool) -> Result<(), Error> {
     run(cryptsetup("close").args(in_use.then_some("--deferred")).arg(mapping(record)), &[0])
 }

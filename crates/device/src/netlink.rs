@@ -64,7 +64,7 @@ mod attribute {
 
 /// What a device is to be like.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct NbdDeviceConfig {
     pub(crate) size_bytes: u64,
     pub(crate) block_bytes: u32,
     /// Transmission flags of the export.
@@ -100,7 +100,11 @@ impl Nbd {
     }
 
     /// Makes a device with this connection. Gives its number.
-    pub(crate) fn connect(&self, socket: BorrowedFd<'_>, shape: Shape) -> io::Result<u32> {
+    pub(crate) fn connect(
+        &self,
+        socket: BorrowedFd<'_>,
+        shape: NbdDeviceConfig,
+    ) -> io::Result<u32> {
         let mut ask = Message::new(self.family, command::CONNECT);
         ask.put(attribute::SIZE_BYTES, &shape.size_bytes.to_ne_bytes());
         ask.put(attribute::BLOCK_SIZE_BYTES, &u64::from(shape.block_bytes).to_ne_bytes());
@@ -162,9 +166,9 @@ impl Nbd {
             let (bytes, _) = recv(&self.socket, &mut buffer[..], RecvFlags::empty())?;
             for message in messages(&buffer[..bytes]) {
                 match message {
-                    Heard::End(0) => return Ok(said),
-                    Heard::End(error) => return Err(io::Error::from_raw_os_error(-error)),
-                    Heard::Said { attributes, .. } => said = attributes.to_vec(),
+                    NetlinkReply::End(0) => return Ok(said),
+                    NetlinkReply::End(error) => return Err(io::Error::from_raw_os_error(-error)),
+                    NetlinkReply::Payload { attributes, .. } => said = attributes.to_vec(),
                 }
             }
         }
@@ -183,7 +187,7 @@ impl DeadLinks {
             match recv(self.0.get_ref(), &mut buffer[..], RecvFlags::empty()) {
                 Ok((bytes, _)) => {
                     let about = |heard| match heard {
-                        Heard::Said { command: command::LINK_DEAD, attributes } => {
+                        NetlinkReply::Payload { command: command::LINK_DEAD, attributes } => {
                             find(attributes, attribute::INDEX) == Some(&index.to_ne_bytes())
                         }
                         _ => false,
@@ -260,24 +264,26 @@ impl Message {
 
 /// One message of the kernel.
 #[derive(Debug, PartialEq, Eq)]
-enum Heard<'a> {
+enum NetlinkReply<'a> {
     /// The end of an answer; 0, or the negative number of an error.
     End(i32),
-    Said {
+    Payload {
         command: u8,
         attributes: &'a [u8],
     },
 }
 
-fn messages(mut bytes: &[u8]) -> impl Iterator<Item = Heard<'_>> {
+fn messages(mut bytes: &[u8]) -> impl Iterator<Item = NetlinkReply<'_>> {
     std::iter::from_fn(move || {
         let len = u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?) as usize;
         let message = bytes.get(..len).filter(|message| message.len() >= HEADER_BYTES)?;
         bytes = bytes.get(len.next_multiple_of(4)..).unwrap_or(&[]);
         let kind = u16::from_ne_bytes([message[4], message[5]]);
         Some(match kind {
-            NLMSG_ERROR => Heard::End(i32::from_ne_bytes(message[16..20].try_into().ok()?)),
-            _ => Heard::Said { command: message[16], attributes: &message[HEADER_BYTES..] },
+            NLMSG_ERROR => NetlinkReply::End(i32::from_ne_bytes(message[16..20].try_into().ok()?)),
+            _ => {
+                NetlinkReply::Payload { command: message[16], attributes: &message[HEADER_BYTES..] }
+            }
         })
     })
 }
@@ -308,7 +314,7 @@ mod tests {
             list.nest(attribute::SOCKET, |item| item.put(attribute::SOCKET_FD, &[9; 4]));
         });
         let bytes = [message.finish(), vec![0; 2]].concat();
-        let [Heard::Said { command: command::CONNECT, attributes }] =
+        let [NetlinkReply::Payload { command: command::CONNECT, attributes }] =
             messages(&bytes).collect::<Vec<_>>()[..]
         else {
             panic!("{bytes:?}");

@@ -3,15 +3,15 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `NAME.json` | the [`Record`] |
+//! | `NAME.json` | the [`DeviceRecord`] |
 //! | `NAME.lock` | locked while the helper lives, however it ends |
 //! | `NAME.client` | the client id of all helpers of the volume on this machine, in decimal |
 //! | `NAME.turn` | locked while a command changes the device |
 //! | `NAME.log` | the helper's log, unless a service manager has it |
 
 use crate::{Error, Source, luks};
-use holdfast_block::Identity;
-use holdfast_io::mounted;
+use holdfast_block::ClientIdentity;
+use holdfast_io::mountinfo;
 use rustix::{
     fs::{FlockOperation, flock},
     time::{ClockId, clock_gettime},
@@ -32,14 +32,14 @@ pub(crate) const NAMES: &str = "/dev/holdfast";
 /// What a device is made of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum DeviceKind {
     /// The kernel's NBD client, which has its sockets from the helper.
     Nbd,
     /// A loop device over a file that the helper serves.
     Fuse,
 }
 
-impl Kind {
+impl DeviceKind {
     /// As it is written in tables.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -52,7 +52,7 @@ impl Kind {
 
 /// What a helper is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct DeviceSpec {
     /// Where the volume is served, and under which attachment.
     pub source: Source,
     /// The volume's id.
@@ -62,7 +62,7 @@ pub struct Order {
     /// The management API where the volume was attached.
     pub api: String,
     /// What the device is to be made of; `None`: the best that there is.
-    pub kind: Option<Kind>,
+    pub kind: Option<DeviceKind>,
     /// I/O waits for so many seconds for a node that serves the volume, and then fails; `None`: for ever.
     pub wait_s: Option<u64>,
     /// The node that serves this device read-only while another node holds the attachment.
@@ -73,7 +73,7 @@ pub struct Order {
 /// Between a device and its volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "state")]
-pub enum Link {
+pub enum LinkState {
     /// A node serves it.
     Connected,
     /// I/O waits.
@@ -92,27 +92,27 @@ pub enum Link {
 
 /// A device, as its helper last described it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct DeviceRecord {
     /// What the helper was asked for.
-    pub order: Order,
+    pub order: DeviceSpec,
     /// Its process.
     pub helper: u32,
     /// What the device is made of.
-    pub kind: Kind,
+    pub kind: DeviceKind,
     /// Its node, `/dev/nbd0` or `/dev/loop0`.
     pub device: PathBuf,
     /// How it is.
-    pub link: Link,
+    pub link: LinkState,
 }
 
 /// A device and what others have made of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Listed {
+pub struct ListedDevice {
     /// Its name, `/dev/holdfast/NAME`.
     pub name: PathBuf,
     /// What its helper said.
     #[serde(flatten)]
-    pub record: Record,
+    pub record: DeviceRecord,
     /// Whether the helper lives.
     pub helper_lives: bool,
     /// Where it is mounted.
@@ -122,7 +122,7 @@ pub struct Listed {
     pub plain: Option<PathBuf>,
 }
 
-impl Listed {
+impl ListedDevice {
     /// What applications and file systems use.
     #[must_use]
     pub fn top(&self) -> &Path {
@@ -132,8 +132,8 @@ impl Listed {
     /// Whether I/O is done, or waits. The kernel's NBD client waits for another helper.
     #[must_use]
     pub fn works(&self) -> bool {
-        (self.helper_lives || self.record.kind == Kind::Nbd)
-            && !matches!(self.record.link, Link::Over { .. })
+        (self.helper_lives || self.record.kind == DeviceKind::Nbd)
+            && !matches!(self.record.link, LinkState::Over { .. })
     }
 }
 
@@ -189,18 +189,18 @@ fn open(volume: &str, kind: &str) -> io::Result<File> {
 /// The kernel may still retransmit the writes of a helper that was killed. Its successor fences
 /// them by using the same client id. Generations start at the nanoseconds since boot, which no
 /// predecessor can have reached by reconnecting.
-pub(crate) fn identity(volume: &str) -> io::Result<Identity> {
+pub(crate) fn identity(volume: &str) -> io::Result<ClientIdentity> {
     let path = file(volume, "client");
     let client = match fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) {
         Some(client) => client,
         None => {
-            let client = Identity::random().client;
+            let client = ClientIdentity::random().client;
             fs::write(&path, client.to_string())?;
             client
         }
     };
     let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).map_err(io::Error::other)?;
-    Ok(Identity { client, generation: uptime.as_nanos() as u64 })
+    Ok(ClientIdentity { client, generation: uptime.as_nanos() as u64 })
 }
 
 /// Whether the helper of a volume's device lives.
@@ -213,7 +213,7 @@ pub(crate) fn lives(volume: &str) -> bool {
     }
 }
 
-impl Record {
+impl DeviceRecord {
     /// For all to see, in one step.
     pub(crate) fn publish(&self) -> io::Result<()> {
         let volume = &self.order.source.volume;
@@ -225,18 +225,19 @@ impl Record {
 
 /// The device of a volume.
 #[must_use]
-pub fn find(volume: &str) -> Option<Listed> {
-    let record: Record = serde_json::from_slice(&fs::read(file(volume, "json")).ok()?).ok()?;
+pub fn find(volume: &str) -> Option<ListedDevice> {
+    let record: DeviceRecord =
+        serde_json::from_slice(&fs::read(file(volume, "json")).ok()?).ok()?;
     let helper_lives = lives(volume);
     let plain = luks::plain(&record);
-    let mounted = mounted::of_device(plain.as_ref().unwrap_or(&record.device));
+    let mounted = mountinfo::of_device(plain.as_ref().unwrap_or(&record.device));
     let mounted = mounted.into_iter().map(|mount| mount.dir).collect();
-    Some(Listed { name: name_of(volume), record, helper_lives, mounted, plain })
+    Some(ListedDevice { name: name_of(volume), record, helper_lives, mounted, plain })
 }
 
 /// All devices of this machine, by name.
 #[must_use]
-pub fn list() -> Vec<Listed> {
+pub fn list() -> Vec<ListedDevice> {
     volumes().iter().filter_map(|name| find(name)).collect()
 }
 

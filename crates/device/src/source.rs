@@ -1,7 +1,7 @@
 //! Where the volume is served, and how it is asked for there.
 
 use crate::certificates::start_tls;
-use holdfast_frontend::nbd::{Agreed, Greeting, Mode, proto::option_reply};
+use holdfast_frontend::nbd::{AgreedExport, ClientHandshake, Mode, proto::option_reply};
 use holdfast_io::net::{Address, Stream};
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, path::PathBuf, time::Duration};
@@ -33,11 +33,11 @@ pub struct Source {
 
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NoLink {
+pub(crate) enum ConnectFailure {
     /// Not now.
-    Away(String),
+    Unavailable(String),
     /// And there never will be.
-    Over(String),
+    AttachmentEnded(String),
 }
 
 impl Source {
@@ -85,17 +85,21 @@ impl Source {
     }
 
     /// A connection on which the volume is served.
-    pub(crate) async fn connect(&self, mode: Mode) -> Result<(Stream, Agreed), NoLink> {
+    pub(crate) async fn connect(
+        &self,
+        mode: Mode,
+    ) -> Result<(Stream, AgreedExport), ConnectFailure> {
         let connecting = async {
             match self.address.strip_prefix("unix:") {
                 Some(path) => Stream::connect(&Address::Unix(PathBuf::from(path))).await,
                 None => Stream::dial(&self.address).await,
             }
         };
-        let away = |error: String| NoLink::Away(format!("{}: {error}", self.address));
+        let away =
+            |error: String| ConnectFailure::Unavailable(format!("{}: {error}", self.address));
         let mut stream = match timeout(CONNECT_MAX, connecting).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(NoLink::Away(error.to_string())),
+            Ok(Err(error)) => return Err(ConnectFailure::Unavailable(error.to_string())),
             Err(_) => return Err(away("the connection attempt timed out after 5 s".to_owned())),
         };
         match timeout(GREETING_MAX, self.greet(&mut stream, mode)).await {
@@ -109,13 +113,13 @@ impl Source {
         &self,
         stream: &mut Stream,
         mode: Mode,
-    ) -> Result<Result<Agreed, NoLink>, String> {
+    ) -> Result<Result<AgreedExport, ConnectFailure>, String> {
         let mut said = Vec::new();
         let mut greeting = match &self.certificates {
-            None => Greeting::new(&self.export(), mode, &mut said),
+            None => ClientHandshake::new(&self.export(), mode, &mut said),
             Some(dir) => {
                 start_tls(stream, dir).await?;
-                Greeting::within_tls(&self.export(), mode, &mut said)
+                ClientHandshake::within_tls(&self.export(), mode, &mut said)
             }
         };
         stream.write_all(&said).await.map_err(|error| error.to_string())?;
@@ -130,8 +134,8 @@ impl Source {
                     let over = refusal.kind == option_reply::ERR_UNKNOWN
                         && refusal.reason.starts_with(&self.end());
                     return Ok(Err(match over {
-                        true => NoLink::Over(refusal.reason),
-                        false => NoLink::Away(refusal.reason),
+                        true => ConnectFailure::AttachmentEnded(refusal.reason),
+                        false => ConnectFailure::Unavailable(refusal.reason),
                     }));
                 }
                 None => {}
@@ -193,7 +197,7 @@ mod tests {
     }
 
     /// What comes of a node's refusal of this kind with this text.
-    async fn refused(kind: u32, reason: &str) -> NoLink {
+    async fn refused(kind: u32, reason: &str) -> ConnectFailure {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let source = Source { address, volume: "db".to_owned(), attachment: 7, certificates: None };
@@ -217,14 +221,17 @@ mod tests {
     #[tokio::test]
     async fn only_one_refusal_is_for_good() {
         let over = "attachment 7 of volume db is over: it is attached to node2";
-        assert_eq!(refused(option_reply::ERR_UNKNOWN, over).await, NoLink::Over(over.to_owned()));
+        assert_eq!(
+            refused(option_reply::ERR_UNKNOWN, over).await,
+            ConnectFailure::AttachmentEnded(over.to_owned())
+        );
         for (kind, reason) in [
             (option_reply::ERR_POLICY, over),
             (option_reply::ERR_UNKNOWN, "attachment 70 of volume db is over"),
             (option_reply::ERR_UNKNOWN, "no volume db here"),
             (option_reply::ERR_POLICY, "volume db waits for a majority"),
         ] {
-            assert_eq!(refused(kind, reason).await, NoLink::Away(reason.to_owned()));
+            assert_eq!(refused(kind, reason).await, ConnectFailure::Unavailable(reason.to_owned()));
         }
     }
 }

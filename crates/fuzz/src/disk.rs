@@ -100,7 +100,7 @@ impl MemDisk {
     pub fn execute(&mut self, op: Op) -> Result<OpResult, DiskError> {
         match op {
             Op::Read { file, offset, mut buf } => {
-                self.place("read", file, offset, buf.len() as u64)?;
+                self.checked_range_end("read", file, offset, buf.len() as u64)?;
                 for (number, chunk) in (offset / BLOCK as u64..).zip(buf.chunks_exact_mut(BLOCK)) {
                     match self.image.files[file.0 as usize].blocks.get(&number) {
                         Some(block) => chunk.copy_from_slice(&block[..]),
@@ -111,7 +111,7 @@ impl MemDisk {
             }
             Op::Write { file, offset, bufs, .. } => {
                 let len: usize = bufs.iter().map(|buf| buf.len()).sum();
-                let end = self.place("write", file, offset, len as u64)?;
+                let end = self.checked_range_end("write", file, offset, len as u64)?;
                 self.grow("write", file, offset, end)?;
                 let chunks = bufs.iter().flat_map(|buf| buf.chunks_exact(BLOCK));
                 for (number, chunk) in (offset / BLOCK as u64..).zip(chunks) {
@@ -122,12 +122,12 @@ impl MemDisk {
             }
             Op::Sync { .. } => Ok(OpResult::Done),
             Op::Allocate { file, offset, len } => {
-                let end = self.place("allocate", file, offset, len)?;
+                let end = self.checked_range_end("allocate", file, offset, len)?;
                 self.grow("allocate", file, offset, end)?;
                 Ok(OpResult::Done)
             }
             Op::Discard { file, offset, len } => {
-                let end = self.place("discard", file, offset, len)?;
+                let end = self.checked_range_end("discard", file, offset, len)?;
                 let blocks = &mut self.image.files[file.0 as usize].blocks;
                 blocks.retain(|at, _| !(offset..end).contains(&(at * BLOCK as u64)));
                 Ok(OpResult::Done)
@@ -136,7 +136,7 @@ impl MemDisk {
     }
 
     /// The end of a range, if it is one that a file could have.
-    fn place(
+    fn checked_range_end(
         &self,
         op: &'static str,
         file: FileId,

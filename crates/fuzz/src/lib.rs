@@ -15,12 +15,12 @@ pub mod disk;
 pub mod forge;
 mod input;
 mod labels;
-mod parties;
+mod peers;
 mod rig;
 mod target;
 mod targets;
 
 pub use input::Input;
 pub use labels::Labels;
-pub use target::{INPUT_BYTES_MAX, Taken, Target};
+pub use target::{INPUT_BYTES_MAX, RunCost, Target};
 pub use targets::{TARGETS, by_name};

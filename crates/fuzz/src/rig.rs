@@ -1,4 +1,4 @@
-//! A replica shelf on a disk in memory, with calls that wait for their answers.
+//! A replica disk store on a disk in memory, with calls that wait for their answers.
 
 use crate::{
     disk::{BLOCK, Image, MemDisk},
@@ -7,15 +7,15 @@ use crate::{
 };
 use holdfast_io::{Disk as _, IoQueue};
 use holdfast_replica::{
-    Event, FormatOptions, NewVolume, ReadError, RecoveryReport, Shelf, ShelfError, ShelfOptions,
-    SpareSpace, Tag,
+    DiskStore, DiskStoreError, DiskStoreOptions, Event, FormatOptions, NewVolume, ReadError,
+    RecoveryReport, SpareSpace, Tag,
 };
 use holdfast_types::{
     BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, VolumeId,
 };
 use holdfast_wire::{Append, Fence, Promise, Record, RecordOp, Refusal, StreamSession};
 
-/// Turns after which a shelf that is still busy hangs: each disk operation takes one.
+/// Turns after which a disk store that is still busy hangs: each disk operation takes one.
 const TURNS_MAX: usize = 20_000;
 
 /// The history of every volume.
@@ -24,20 +24,20 @@ pub(crate) fn history() -> HistoryId {
 }
 
 /// How a disk is run: small, so that little is a lot.
-fn options() -> ShelfOptions {
-    ShelfOptions {
+fn options() -> DiskStoreOptions {
+    DiskStoreOptions {
         unapplied_bytes_max: 1 << 20,
         payload_cache_bytes: 256 << 10,
         map_cache_bytes: 256 << 10,
         spare: SpareSpace::default(),
-        slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+        slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     }
 }
 
-/// A shelf with its disk.
+/// A disk store with its disk.
 pub(crate) struct Rig {
     pub(crate) disk: MemDisk,
-    pub(crate) shelf: Shelf,
+    pub(crate) disk_store: DiskStore,
     events: Vec<Event>,
     queue: IoQueue,
     next_tag: u64,
@@ -49,7 +49,7 @@ impl Rig {
         let mut disk = MemDisk::new(Image::default());
         let format =
             FormatOptions { segment_bytes: 1 << 20, segments: 4, capacity_bytes: Some(64 << 20) };
-        if let Err(error) = Shelf::format(&mut disk, &format) {
+        if let Err(error) = DiskStore::format(&mut disk, &format) {
             panic!("an empty disk is laid out: {error}");
         }
         match Self::open(disk) {
@@ -59,11 +59,11 @@ impl Rig {
     }
 
     /// Opens a disk.
-    pub(crate) fn open(mut disk: MemDisk) -> Result<(Self, RecoveryReport), ShelfError> {
-        match Shelf::open(&mut disk, shared_pool(), options()) {
-            Ok((shelf, report)) => {
+    pub(crate) fn open(mut disk: MemDisk) -> Result<(Self, RecoveryReport), DiskStoreError> {
+        match DiskStore::open(&mut disk, shared_pool(), options()) {
+            Ok((disk_store, report)) => {
                 let (events, queue) = (Vec::new(), IoQueue::new());
-                Ok((Self { disk, shelf, events, queue, next_tag: 1 }, report))
+                Ok((Self { disk, disk_store, events, queue, next_tag: 1 }, report))
             }
             Err(error) => Err(error),
         }
@@ -80,11 +80,11 @@ impl Rig {
         let mut done = Vec::new();
         self.disk.poll(&mut done);
         for completion in done {
-            self.shelf.complete(completion);
+            self.disk_store.complete(completion);
         }
-        self.shelf.flush(&mut self.queue);
+        self.disk_store.flush(&mut self.queue);
         self.disk.submit(&mut self.queue);
-        self.shelf.drain_events(&mut self.events);
+        self.disk_store.drain_events(&mut self.events);
     }
 
     /// Turns until nothing is in flight.
@@ -114,15 +114,15 @@ impl Rig {
 
     /// Applies and checkpoints what is committed; whether that came to an end.
     pub(crate) fn drain(&mut self) -> bool {
-        self.shelf.drain();
+        self.disk_store.drain();
         self.settle();
-        self.shelf.is_drained()
+        self.disk_store.is_drained()
     }
 
     pub(crate) fn create(&mut self, volume: VolumeId, blocks: u64) {
         let tag = self.tag();
         let replica = ReplicaId::from_u128(u128::from_be_bytes(volume.to_bytes()) ^ 0xff00);
-        self.shelf.create_volume(
+        self.disk_store.create_volume(
             tag,
             &NewVolume { volume, replica, history: history(), blocks, encrypted: false },
         );
@@ -136,7 +136,8 @@ impl Rig {
     ) -> Option<Result<Promise, Refusal>> {
         let tag = self.tag();
         let (epoch, node) = (Epoch::new(epoch), NodeId::from_u128(1));
-        self.shelf.fence(tag, &Fence { volume, history: history(), epoch, node, encrypted: false });
+        self.disk_store
+            .fence(tag, &Fence { volume, history: history(), epoch, node, encrypted: false });
         self.wait(|event| match event {
             Event::Promised { tag: of, result } if *of == tag => Some(result.clone()),
             _ => None,
@@ -152,7 +153,7 @@ impl Rig {
         range: BlockRange,
     ) -> Option<Result<Vec<u8>, ReadError>> {
         let tag = self.tag();
-        self.shelf.read(tag, volume, Epoch::new(epoch), Lsn::new(at), range);
+        self.disk_store.read(tag, volume, Epoch::new(epoch), Lsn::new(at), range);
         self.wait(|event| match event {
             Event::Read { tag: of, result } if *of == tag => Some(result.as_ref().map_or_else(
                 |error| Err(error.clone()),
@@ -176,7 +177,7 @@ impl Rig {
             .zip(ops)
             .map(|(lsn, op)| Record { lsn: Lsn::new(lsn), epoch, op })
             .collect();
-        self.shelf.append(Append {
+        self.disk_store.append(Append {
             volume,
             history: history(),
             epoch,

@@ -23,7 +23,7 @@ pub struct Target {
 
 /// What a run took.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Taken {
+pub struct RunCost {
     /// Heap held at most, in bytes.
     pub heap_bytes: u64,
 }
@@ -34,7 +34,7 @@ impl Target {
     /// # Panics
     /// If the input breaks something: the bound on memory, a property that the target checks, or an
     /// assertion of the code that is driven.
-    pub fn check(&self, input: &[u8], labels: &mut Labels) -> Taken {
+    pub fn check(&self, input: &[u8], labels: &mut Labels) -> RunCost {
         let input = &input[..input.len().min(INPUT_BYTES_MAX)];
         let taken = allocation_counter::measure(|| (self.run)(input, labels));
         assert!(
@@ -45,7 +45,7 @@ impl Target {
             input.len(),
             self.heap_bytes_max
         );
-        Taken { heap_bytes: taken.bytes_max }
+        RunCost { heap_bytes: taken.bytes_max }
     }
 }
 

@@ -6,10 +6,10 @@ mod credentials;
 mod gate;
 mod iscsi;
 mod nbd;
-mod roll;
 mod scsi;
 mod store;
 mod tls;
+mod trust_store;
 mod wal;
 mod wire;
 
@@ -28,7 +28,7 @@ pub static TARGETS: [Target; 12] = [
     tls::TARGET,
     gate::TARGET,
     credentials::TARGET,
-    roll::TARGET,
+    trust_store::TARGET,
 ];
 
 /// The target of this name.

@@ -26,7 +26,7 @@
 mod buddy;
 mod memory;
 
-use self::memory::{Arena, Memory, ZEROES_BYTES};
+use self::memory::{Arena, BufferRef, ZEROES_BYTES};
 use std::{
     fmt,
     ops::{Deref, DerefMut, Range},
@@ -117,7 +117,7 @@ impl BufPool {
 /// A buffer with one owner, which may write to it. Length is a multiple of [`ALIGN`].
 pub struct BufMut {
     /// Invariant: unique.
-    memory: Memory,
+    memory: BufferRef,
 }
 
 impl BufMut {
@@ -137,7 +137,7 @@ impl BufMut {
 /// A shared, read-only view of a buffer, or of a part of it.
 #[derive(Clone)]
 pub struct Buf {
-    memory: Memory,
+    memory: BufferRef,
     at: usize,
     len: usize,
 }
@@ -165,7 +165,7 @@ impl Buf {
     #[must_use]
     pub fn zeroes(len: usize) -> Buf {
         assert!(len <= ZEROES_BYTES, "{len} zeroes");
-        Buf { memory: Memory::zeroes(), at: 0, len }
+        Buf { memory: BufferRef::zeroes(), at: 0, len }
     }
 
     /// The arena that it lies in, or `None` for the heap and [`Self::zeroes`].

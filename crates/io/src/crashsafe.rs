@@ -42,7 +42,7 @@ pub fn sync_dir(directory: &Path) -> io::Result<()> {
 /// What the system says, with the path. The temporary file may be left over.
 pub fn atomic_write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let cannot = |error: io::Error| explain(&error, "cannot write", path);
-    let (directory, temporary) = places(path)?;
+    let (directory, temporary) = parent_and_temp_path(path)?;
     // 1. The new content under another name, in place of what a crash left there.
     match fs::unlink(&temporary) {
         Ok(()) | Err(Errno::NOENT) => {}
@@ -97,7 +97,7 @@ fn parent(path: &Path) -> PathBuf {
     }
 }
 
-fn places(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
+fn parent_and_temp_path(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
     let Some(name) = path.file_name() else {
         let message = format!("{} names no file", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, message));

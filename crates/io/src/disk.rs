@@ -128,7 +128,7 @@ pub struct Completion {
     pub result: Result<OpResult, DiskError>,
     /// With an error of [`DiskErrorKind::NoSpace`]: the write, to be submitted again when
     /// there is room.
-    pub unwritten: Option<Box<Unwritten>>,
+    pub unwritten: Option<Box<UnfinishedWrite>>,
 }
 
 /// A failed operation.
@@ -151,7 +151,7 @@ pub struct DiskError {
 /// An [`Op::Write`] that found no space. Some of it may have reached the disk; no
 /// flush has failed, so that the same bytes can be written again.
 #[derive(Clone, Debug)]
-pub struct Unwritten {
+pub struct UnfinishedWrite {
     /// As submitted.
     pub file: FileId,
     /// As submitted.
@@ -239,7 +239,7 @@ pub trait Disk {
 
     /// Bytes that the root still has, if data that is overwritten takes some of them:
     /// there a write can lack space though all of it was allocated.
-    fn room(&mut self) -> Option<u64> {
+    fn free_space(&mut self) -> Option<u64> {
         None
     }
 

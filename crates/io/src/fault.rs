@@ -15,20 +15,22 @@
 //! writes before it, and a durable write for the write phase of a flush.
 
 mod config;
-mod held;
+mod delayed;
 mod withheld;
 
-pub use config::{FAULTS_ENV, Fault, FaultConfig, FaultError, OpKind, Rule, When};
+pub use config::{
+    FAULTS_ENV, FaultConfig, FaultError, FaultRule, FaultTrigger, InjectedFault, OpKind,
+};
 
 use self::{
-    held::Held,
-    withheld::{Seq, Withheld},
+    delayed::DelayedCompletions,
+    withheld::{Seq, WithheldWrites},
 };
 use crate::{
     buf::BufPool,
     disk::{
         BackingFile, Completion, Disk, DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult,
-        OpenMode, Token, Unwritten,
+        OpenMode, Token, UnfinishedWrite,
     },
 };
 use rustix::event::{
@@ -53,15 +55,15 @@ pub struct FaultDisk {
     names: Vec<String>,
     /// Copies of withheld blocks; the shard's own arena is not for them.
     pool: BufPool,
-    places: BTreeMap<FileId, Place>,
+    file_states: BTreeMap<FileId, FileState>,
     next_seq: u64,
     /// What was passed to `inner`, by the token it has there.
-    passed: HashMap<u64, Passed>,
+    passed: HashMap<u64, ForwardedOp>,
     next_token: u64,
     queue: IoQueue,
     inner_done: Vec<Completion>,
     /// Completions to hand on.
-    held: Held,
+    held: DelayedCompletions,
     /// Operations under way whose completion will be held back.
     slow: HashMap<Token, Duration>,
     outstanding: usize,
@@ -71,8 +73,8 @@ pub struct FaultDisk {
 
 /// The state of one file; of a device, of all its files.
 #[derive(Default)]
-struct Place {
-    withheld: Withheld,
+struct FileState {
+    withheld: WithheldWrites,
     /// Durable writes under way below.
     durable: usize,
     flush: Option<Flush>,
@@ -89,7 +91,7 @@ struct Flush {
     failed: Option<DiskError>,
 }
 
-enum Passed {
+enum ForwardedOp {
     Plain(Token),
     Read { token: Token, over: Vec<(usize, crate::Buf)> },
     Durable { token: Token, place: FileId, seq: Seq, range: Range<u64> },
@@ -104,7 +106,7 @@ impl FaultDisk {
     /// No file descriptors left.
     pub fn new(inner: Box<dyn Disk>, config: FaultConfig) -> io::Result<Self> {
         assert_eq!(inner.in_flight(), 0, "a disk in use");
-        let held = Held::new()?;
+        let held = DelayedCompletions::new()?;
         let wake = match inner.wake_fd() {
             None => None,
             Some(inner) => {
@@ -123,7 +125,7 @@ impl FaultDisk {
             seen: [0; OpKind::ALL.len()],
             names: Vec::new(),
             pool: BufPool::new(0),
-            places: BTreeMap::new(),
+            file_states: BTreeMap::new(),
             next_seq: 0,
             passed: HashMap::new(),
             next_token: 0,
@@ -137,12 +139,12 @@ impl FaultDisk {
     }
 
     /// Where the file's withheld writes are kept.
-    fn place_of(&self, file: FileId) -> FileId {
+    fn state_key(&self, file: FileId) -> FileId {
         if self.inner.is_device() { FileId(0) } else { file }
     }
 
-    fn place(&mut self, place: FileId) -> &mut Place {
-        self.places.entry(place).or_default()
+    fn file_state(&mut self, place: FileId) -> &mut FileState {
+        self.file_states.entry(place).or_default()
     }
 
     fn seq(&mut self) -> Seq {
@@ -150,7 +152,7 @@ impl FaultDisk {
         Seq(self.next_seq)
     }
 
-    fn pass(&mut self, op: Op, passed: Passed) {
+    fn pass(&mut self, op: Op, passed: ForwardedOp) {
         self.next_token += 1;
         self.passed.insert(self.next_token, passed);
         self.queue.push(Token(self.next_token), op);
@@ -184,20 +186,20 @@ impl FaultDisk {
         let (mut hit, mut hold) = (None, Duration::ZERO);
         for rule in self.config.rules.iter().filter(|rule| rule.kind == kind) {
             let now = match rule.when {
-                When::Nth(n) => n == seen,
-                When::Between(first, end) => (first..end).contains(&seen),
-                When::OneIn(n) => self.rng.below(n) == 0,
+                FaultTrigger::Nth(n) => n == seen,
+                FaultTrigger::Between(first, end) => (first..end).contains(&seen),
+                FaultTrigger::OneIn(n) => self.rng.below(n) == 0,
             };
             match rule.fault {
                 _ if !now => {}
-                Fault::Slow => {
+                InjectedFault::Slow => {
                     hold = Duration::from_millis(1 + self.rng.below(self.config.hold_ms.max(1)));
                 }
                 // A sync that lacks space has lost data.
-                Fault::NoSpace if kind != OpKind::Sync => {
+                InjectedFault::NoSpace if kind != OpKind::Sync => {
                     hit = hit.or(Some(DiskErrorKind::NoSpace));
                 }
-                Fault::Io | Fault::NoSpace => hit = hit.or(Some(DiskErrorKind::Io)),
+                InjectedFault::Io | InjectedFault::NoSpace => hit = hit.or(Some(DiskErrorKind::Io)),
             }
         }
         let error = hit.map(|error| DiskError {
@@ -222,39 +224,39 @@ impl FaultDisk {
             if let Op::Write { file, offset, bufs, durable } = op
                 && error.kind == DiskErrorKind::NoSpace
             {
-                unwritten = Some(Box::new(Unwritten { file, offset, bufs, durable }));
+                unwritten = Some(Box::new(UnfinishedWrite { file, offset, bufs, durable }));
             }
             self.hand_over(Completion { token, result: Err(error), unwritten });
             return;
         }
         if !self.config.withhold {
-            self.pass(op, Passed::Plain(token));
+            self.pass(op, ForwardedOp::Plain(token));
             return;
         }
         match op {
             Op::Write { file, offset, bufs, durable: false } => {
-                let (place, seq, pool) = (self.place_of(file), self.seq(), self.pool.clone());
-                self.place(place).withheld.write(&pool, seq, offset, &bufs);
+                let (place, seq, pool) = (self.state_key(file), self.seq(), self.pool.clone());
+                self.file_state(place).withheld.write(&pool, seq, offset, &bufs);
                 self.finish(token, Ok(OpResult::Written(bufs)));
             }
             Op::Read { file, offset, buf } => {
-                let place = self.place_of(file);
-                let over = self.place(place).withheld.over(offset..offset + buf.len() as u64);
-                self.pass(Op::Read { file, offset, buf }, Passed::Read { token, over });
+                let place = self.state_key(file);
+                let over = self.file_state(place).withheld.over(offset..offset + buf.len() as u64);
+                self.pass(Op::Read { file, offset, buf }, ForwardedOp::Read { token, over });
             }
             Op::Write { file, durable: true, .. } | Op::Sync { file } => {
-                let place = self.place_of(file);
-                self.place(place).waiting.push_back((token, op));
+                let place = self.state_key(file);
+                self.file_state(place).waiting.push_back((token, op));
                 self.advance(place);
             }
-            Op::Allocate { .. } | Op::Discard { .. } => self.pass(op, Passed::Plain(token)),
+            Op::Allocate { .. } | Op::Discard { .. } => self.pass(op, ForwardedOp::Plain(token)),
         }
     }
 
     /// Starts what waits, in order, as far as it may.
     fn advance(&mut self, place: FileId) {
         loop {
-            let state = self.place(place);
+            let state = self.file_state(place);
             let writing = state.flush.as_ref().is_some_and(|flush| flush.writes > 0);
             let may = match state.waiting.front() {
                 None => false,
@@ -270,7 +272,7 @@ impl FaultDisk {
                     state.durable += 1;
                     let seq = self.seq();
                     let range = offset..offset + bytes(&bufs);
-                    let passed = Passed::Durable { token, place, seq, range };
+                    let passed = ForwardedOp::Durable { token, place, seq, range };
                     self.pass(Op::Write { file, offset, bufs, durable }, passed);
                 }
                 _ => unreachable!("only durable writes and syncs wait"),
@@ -281,21 +283,21 @@ impl FaultDisk {
     /// First the withheld writes; when all are done, the sync.
     fn flush(&mut self, place: FileId, token: Token, file: FileId) {
         let seq = self.seq();
-        let state = self.place(place);
+        let state = self.file_state(place);
         let runs = state.withheld.runs();
         let writes = runs.len();
         state.flush = Some(Flush { token, file, seq, writes, failed: None });
         for (offset, bufs) in runs {
             let write = Op::Write { file, offset, bufs, durable: false };
-            self.pass(write, Passed::FlushWrite { place });
+            self.pass(write, ForwardedOp::FlushWrite { place });
         }
         if writes == 0 {
-            self.pass(Op::Sync { file }, Passed::FlushSync { place });
+            self.pass(Op::Sync { file }, ForwardedOp::FlushSync { place });
         }
     }
 
     fn flush_written(&mut self, place: FileId, result: Result<OpResult, DiskError>) {
-        let state = self.place(place);
+        let state = self.file_state(place);
         let Some(flush) = &mut state.flush else {
             unreachable!("a write of no flush");
         };
@@ -310,7 +312,7 @@ impl FaultDisk {
         match flush.failed.take() {
             None => {
                 state.withheld.settle(0..u64::MAX, flush.seq);
-                self.pass(Op::Sync { file }, Passed::FlushSync { place });
+                self.pass(Op::Sync { file }, ForwardedOp::FlushSync { place });
             }
             Some(error) => {
                 let token = flush.token;
@@ -328,8 +330,8 @@ impl FaultDisk {
             unreachable!("a completion of nothing that was passed");
         };
         match passed {
-            Passed::Plain(token) => self.hand_over(Completion { token, result, unwritten }),
-            Passed::Read { token, over } => {
+            ForwardedOp::Plain(token) => self.hand_over(Completion { token, result, unwritten }),
+            ForwardedOp::Read { token, over } => {
                 let result = result.map(|result| match result {
                     OpResult::Read(mut buf) => {
                         for (at, block) in over {
@@ -341,8 +343,8 @@ impl FaultDisk {
                 });
                 self.finish(token, result);
             }
-            Passed::Durable { token, place, seq, range } => {
-                let state = self.place(place);
+            ForwardedOp::Durable { token, place, seq, range } => {
+                let state = self.file_state(place);
                 state.durable -= 1;
                 if result.is_ok() {
                     state.withheld.settle(range, seq);
@@ -350,9 +352,9 @@ impl FaultDisk {
                 self.hand_over(Completion { token, result, unwritten });
                 self.advance(place);
             }
-            Passed::FlushWrite { place } => self.flush_written(place, result),
-            Passed::FlushSync { place } => {
-                let Some(flush) = self.place(place).flush.take() else {
+            ForwardedOp::FlushWrite { place } => self.flush_written(place, result),
+            ForwardedOp::FlushSync { place } => {
+                let Some(flush) = self.file_state(place).flush.take() else {
                     unreachable!("a sync of no flush");
                 };
                 self.finish(flush.token, result);
@@ -410,7 +412,7 @@ impl Disk for FaultDisk {
         if self.inner.is_device() {
             return Ok(len);
         }
-        Ok(len.max(self.place(file).withheld.end()))
+        Ok(len.max(self.file_state(file).withheld.end()))
     }
 
     fn flushes(&self, file: FileId) -> bool {
@@ -425,8 +427,8 @@ impl Disk for FaultDisk {
         self.inner.available()
     }
 
-    fn room(&mut self) -> Option<u64> {
-        self.inner.room()
+    fn free_space(&mut self) -> Option<u64> {
+        self.inner.free_space()
     }
 
     fn holes(&mut self, file: FileId) -> Option<Vec<Range<u64>>> {

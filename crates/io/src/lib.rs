@@ -8,15 +8,15 @@
 
 pub mod buf;
 pub mod clock;
-pub mod counting;
+pub mod counting_allocator;
 pub mod crashsafe;
 pub mod dirlock;
 pub mod disk;
 pub mod fault;
 mod group;
 pub mod limits;
-pub mod loops;
-pub mod mounted;
+pub mod loop_device;
+pub mod mountinfo;
 pub mod net;
 pub mod netlink;
 pub mod signature;
@@ -28,7 +28,7 @@ pub use clock::{BootClock, Clock, ManualClock};
 pub use dirlock::DirLock;
 pub use disk::{
     BackendChoice, BackingFault, BackingFile, Completion, Disk, DiskError, DiskErrorKind, DiskWake,
-    FileId, FileIdentity, IoQueue, LOG_DISK_PREFIX, Op, OpResult, OpenMode, Token, Unwritten,
+    FileId, FileIdentity, IoQueue, LOG_DISK_PREFIX, Op, OpResult, OpenMode, Token, UnfinishedWrite,
     open_disk, open_disk_with_log, read_start,
 };
 pub use fault::{FAULTS_ENV, FaultConfig, FaultDisk};

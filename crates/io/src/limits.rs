@@ -56,7 +56,7 @@ fn memory_in(root: &Path) -> Option<MemoryLimit> {
     let machine = total_bytes(&read("proc/meminfo"))
         .map(|bytes| MemoryLimit { bytes, source: LimitSource::Machine });
     let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
-    let limits = mounts.lines().filter_map(Mount::parse).flat_map(|mount| {
+    let limits = mounts.lines().filter_map(CgroupMount::parse).flat_map(|mount| {
         let group = groups.lines().find_map(|line| mount.group(line)).unwrap_or_default();
         mount.limits(root, group)
     });
@@ -71,14 +71,14 @@ fn total_bytes(meminfo: &str) -> Option<u64> {
 }
 
 /// A mounted hierarchy of control groups that may limit memory.
-struct Mount<'a> {
+struct CgroupMount<'a> {
     /// The group that is at the mount point: a container sees a part of the hierarchy only.
     top: &'a str,
     at: &'a str,
     is_v2: bool,
 }
 
-impl<'a> Mount<'a> {
+impl<'a> CgroupMount<'a> {
     /// A line of `/proc/self/mountinfo`; see proc_pid_mountinfo(5).
     fn parse(line: &'a str) -> Option<Self> {
         let (mount, system) = line.split_once(" - ")?;

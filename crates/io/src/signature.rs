@@ -6,21 +6,21 @@
 //! `blkid` and `wipefs` (util-linux) know, under the same names; one that is short, and so
 //! may be there by chance, comes with a check of what is around it.
 //!
-//! Looking does no I/O: [`Ends`] holds what was read.
+//! Looking does no I/O: [`HeadAndTail`] holds what was read.
 
 mod attached;
 mod containers;
-mod ends;
-mod files;
+mod filesystems;
 mod fingerprint;
+mod head_and_tail;
 mod partitions;
 mod raid;
 #[cfg(test)]
 mod tests;
 
-pub use attached::{Attachment, forget_partitions};
-pub use ends::{Ends, HEAD_BYTES, TAIL_BYTES};
-pub use fingerprint::{Fingerprint, Leave};
+pub use attached::{DeviceInstance, forget_partitions};
+pub use fingerprint::{Fingerprint, WipeConsent};
+pub use head_and_tail::{HEAD_BYTES, HeadAndTail, TAIL_BYTES};
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ pub const COPIES: [u64; 2] = [64 << 20, 256 << 30];
 
 /// What data is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
+pub enum SignatureUsage {
     /// A partition table.
     Partitions,
     /// A file system, or a part of one.
@@ -45,23 +45,23 @@ pub enum Usage {
 
 /// Something that a device holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct DetectedSignature {
     /// Its name, as `blkid` and `lsblk -f` have it.
     pub name: &'static str,
     /// What it is for.
-    pub usage: Usage,
+    pub usage: SignatureUsage,
     /// Byte offset of what it is known by.
     pub offset: u64,
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for DetectedSignature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.usage {
-            Usage::Partitions => "a partition table",
-            Usage::FileSystem => "a file system",
-            Usage::Member => "a member of a RAID, volume group or the like",
-            Usage::Encrypted => "an encrypted volume",
-            Usage::Swap => "swap space",
+            SignatureUsage::Partitions => "a partition table",
+            SignatureUsage::FileSystem => "a file system",
+            SignatureUsage::Member => "a member of a RAID, volume group or the like",
+            SignatureUsage::Encrypted => "an encrypted volume",
+            SignatureUsage::Swap => "swap space",
         };
         write!(f, "{what} ({})", self.name)
     }
@@ -69,9 +69,10 @@ impl fmt::Display for Found {
 
 /// Everything that is known by its signature, each name once, in the order of the places.
 #[must_use]
-pub fn find(ends: &Ends) -> Vec<Found> {
-    let tables = [partitions::TABLE, raid::TABLE, containers::TABLE, files::TABLE];
-    let mut found: Vec<Found> = tables.into_iter().flatten().filter_map(|m| m.look(ends)).collect();
+pub fn find(ends: &HeadAndTail) -> Vec<DetectedSignature> {
+    let tables = [partitions::TABLE, raid::TABLE, containers::TABLE, filesystems::TABLE];
+    let mut found: Vec<DetectedSignature> =
+        tables.into_iter().flatten().filter_map(|m| m.look(ends)).collect();
     found.sort_by_key(|found| found.offset);
     // A GPT has a boot sector that protects it.
     let has_gpt = found.iter().any(|found| found.name == "gpt");
@@ -88,16 +89,16 @@ pub fn find(ends: &Ends) -> Vec<Found> {
 #[derive(Clone, Copy)]
 struct Magic {
     name: &'static str,
-    usage: Usage,
-    place: Place,
+    usage: SignatureUsage,
+    location: MagicOffset,
     bytes: &'static [u8],
     /// Whether what is around the constant, which is at the offset given, fits.
-    check: fn(&Ends, u64) -> bool,
+    check: fn(&HeadAndTail, u64) -> bool,
 }
 
 /// Where a constant is.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum MagicOffset {
     /// Bytes from the start.
     Start(u64),
     /// The device's size, rounded down to a multiple of `unit`, less `back`.
@@ -105,34 +106,39 @@ enum Place {
 }
 
 impl Magic {
-    const fn at(name: &'static str, usage: Usage, offset: u64, bytes: &'static [u8]) -> Self {
-        Self { name, usage, place: Place::Start(offset), bytes, check: |_, _| true }
+    const fn at(
+        name: &'static str,
+        usage: SignatureUsage,
+        offset: u64,
+        bytes: &'static [u8],
+    ) -> Self {
+        Self { name, usage, location: MagicOffset::Start(offset), bytes, check: |_, _| true }
     }
 
     const fn at_end(
         name: &'static str,
-        usage: Usage,
+        usage: SignatureUsage,
         (unit, back): (u64, u64),
         bytes: &'static [u8],
     ) -> Self {
-        Self { name, usage, place: Place::End { unit, back }, bytes, check: |_, _| true }
+        Self { name, usage, location: MagicOffset::End { unit, back }, bytes, check: |_, _| true }
     }
 
-    const fn when(self, check: fn(&Ends, u64) -> bool) -> Self {
+    const fn when(self, check: fn(&HeadAndTail, u64) -> bool) -> Self {
         Self { check, ..self }
     }
 
     fn offset(&self, size: u64) -> Option<u64> {
-        match self.place {
-            Place::Start(offset) => Some(offset),
-            Place::End { unit, back } => (size - size % unit).checked_sub(back),
+        match self.location {
+            MagicOffset::Start(offset) => Some(offset),
+            MagicOffset::End { unit, back } => (size - size % unit).checked_sub(back),
         }
     }
 
-    fn look(&self, ends: &Ends) -> Option<Found> {
+    fn look(&self, ends: &HeadAndTail) -> Option<DetectedSignature> {
         let offset = self.offset(ends.size())?;
         let there = ends.get(offset, self.bytes.len()) == Some(self.bytes);
         let Self { name, usage, .. } = *self;
-        (there && (self.check)(ends, offset)).then_some(Found { name, usage, offset })
+        (there && (self.check)(ends, offset)).then_some(DetectedSignature { name, usage, offset })
     }
 }

@@ -2,7 +2,7 @@
 //! installed is left out; those of Debian's util-linux and e2fsprogs are always there.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
-use holdfast_io::signature::{self, Ends};
+use holdfast_io::signature::{self, HeadAndTail};
 use std::{
     fs::File,
     io::{self, ErrorKind},
@@ -53,7 +53,7 @@ fn found(path: &Path) -> Vec<&'static str> {
         }
         Ok::<_, io::Error>(bytes)
     };
-    let ends = Ends::read(file.metadata().unwrap().len(), read).unwrap();
+    let ends = HeadAndTail::read(file.metadata().unwrap().len(), read).unwrap();
     signature::find(&ends).into_iter().map(|found| found.name).collect()
 }
 

@@ -31,7 +31,7 @@ pub enum KeyError {
     Changed,
     /// The text is no wrapped key of a version known here.
     #[error("the wrapped key is damaged or of a newer version; upgrade this node")]
-    Form,
+    Malformed,
     /// The kernel gave no random bytes.
     #[error("cannot get random bytes from the kernel; allow the system call getrandom")]
     Random,

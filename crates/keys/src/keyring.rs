@@ -1,9 +1,9 @@
 //! The sources of a node, and which of them is asked.
 
-use crate::outside::Environment;
-use crate::source::Place;
-use crate::wrapped::Wrapped;
-use crate::{KEY_BYTES, KeyError, Source, local, wrapped_by};
+use crate::secret_input::Environment;
+use crate::source::SourceKind;
+use crate::wrapped::WrappedKey;
+use crate::{KEY_BYTES, KeyError, KeySource, local, wrapped_by};
 use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
@@ -12,20 +12,20 @@ use zeroize::Zeroizing;
 /// tokio runtime with timers and sockets.
 #[derive(Clone)]
 pub struct Keyring {
-    sources: Vec<Source>,
+    sources: Vec<KeySource>,
     environment: Environment,
 }
 
 impl Keyring {
     /// Reads nothing yet.
     #[must_use]
-    pub fn new(sources: Vec<Source>) -> Keyring {
+    pub fn new(sources: Vec<KeySource>) -> Keyring {
         Keyring::with_environment(sources, |name| std::env::var(name).ok())
     }
 
     /// As [`Keyring::new`], with other variables than those of the process.
     pub fn with_environment(
-        sources: Vec<Source>,
+        sources: Vec<KeySource>,
         variable: impl Fn(&str) -> Option<String> + Send + Sync + 'static,
     ) -> Keyring {
         Keyring { sources, environment: Environment(Arc::new(variable)) }
@@ -40,10 +40,10 @@ impl Keyring {
         let source = self.sources.first().ok_or(KeyError::NoSource)?;
         let failed = |why| source.failed(why);
         match &source.0 {
-            Place::Local(place) => {
+            SourceKind::Local(place) => {
                 local::keys(place, &self.environment).await.map_err(failed)?[0].wrap(volume, key)
             }
-            Place::Vault(transit) => {
+            SourceKind::Vault(transit) => {
                 transit.wrap(&self.environment, volume, key).await.map_err(failed)
             }
         }
@@ -58,7 +58,7 @@ impl Keyring {
         volume: u128,
         wrapped: &str,
     ) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyError> {
-        let parsed = Wrapped::parse(wrapped).ok_or(KeyError::Form)?;
+        let parsed = WrappedKey::parse(wrapped).ok_or(KeyError::Malformed)?;
         if self.sources.is_empty() {
             return Err(KeyError::NoSource);
         }
@@ -76,18 +76,18 @@ impl Keyring {
     /// `None` if the source does not have the wrapping key.
     async fn unwrap_at(
         &self,
-        source: &Source,
+        source: &KeySource,
         volume: u128,
-        wrapped: Wrapped<'_>,
+        wrapped: WrappedKey<'_>,
     ) -> Result<Option<Zeroizing<[u8; KEY_BYTES]>>, KeyError> {
         let failed = |why| source.failed(why);
         let opened = match (&source.0, wrapped) {
-            (Place::Local(place), Wrapped::Local { id, sealed }) => {
+            (SourceKind::Local(place), WrappedKey::Local { id, sealed }) => {
                 let keys = local::keys(place, &self.environment).await.map_err(failed)?;
                 let Some(key) = keys.iter().find(|key| key.id() == id) else { return Ok(None) };
                 key.open(volume, sealed)
             }
-            (Place::Vault(transit), Wrapped::Vault { name, version, sealed })
+            (SourceKind::Vault(transit), WrappedKey::Vault { name, version, sealed })
                 if transit.name() == name =>
             {
                 transit.open(&self.environment, volume, version, sealed).await.map_err(failed)?
@@ -100,6 +100,6 @@ impl Keyring {
 
 impl fmt::Debug for Keyring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.sources.iter().map(Source::to_string)).finish()
+        f.debug_list().entries(self.sources.iter().map(KeySource::to_string)).finish()
     }
 }

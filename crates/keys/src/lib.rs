@@ -1,20 +1,20 @@
 //! Keys that wrap the keys of volumes.
 //!
 //! An encrypted volume has one key, from [`generate`]. The catalogue holds it only wrapped, and
-//! what unwraps it lies outside the cluster, at a [`Source`]. A [`Keyring`] goes to its sources
+//! what unwraps it lies outside the cluster, at a [`KeySource`]. A [`Keyring`] goes to its sources
 //! at each use and keeps nothing, so that they may change while a node runs.
 
 mod error;
 mod keyring;
 mod local;
-mod outside;
+mod secret_input;
 mod source;
 mod vault;
 mod wrapped;
 
 pub use error::KeyError;
 pub use keyring::Keyring;
-pub use source::Source;
+pub use source::KeySource;
 pub use wrapped::{WRAPPED_BYTES_MAX, wrapped_by};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};

@@ -3,9 +3,9 @@
 //! A volume's key is sealed with AES-256-GCM, under a key that is derived from the wrapping key
 //! and the volume's id (HKDF-SHA-256, RFC 5869): 12 bytes of random nonce, 32 of key, 16 of tag.
 
-use crate::outside::{self, Environment};
-use crate::source::Local;
-use crate::wrapped::Wrapped;
+use crate::secret_input::{self, Environment};
+use crate::source::LocalSource;
+use crate::wrapped::WrappedKey;
 use crate::{KEY_BYTES, KeyError, random};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::{hkdf, hmac};
@@ -22,15 +22,15 @@ pub(crate) struct WrappingKey(Zeroizing<[u8; KEY_BYTES]>);
 
 /// The keys at a place, at least one; the first wraps. The error is cause and remedy.
 pub(crate) async fn keys(
-    place: &Local,
+    place: &LocalSource,
     environment: &Environment,
 ) -> Result<Vec<WrappingKey>, String> {
     let text = match place {
-        Local::File(path) => outside::read(path).await.map_err(|error| {
+        LocalSource::File(path) => secret_input::read(path).await.map_err(|error| {
             format!("{error}; it must be text that the node's user may read, and {MAKE}")
         })?,
         // The value is often a file's content, byte order mark included.
-        Local::Variable(name) => environment
+        LocalSource::Variable(name) => environment
             .get(name)
             .and_then(|value| holdfast_io::text::decode(value.as_bytes()).ok())
             .ok_or_else(|| format!("the variable is not set for the node; {MAKE}"))?,
@@ -92,7 +92,7 @@ impl WrappingKey {
             unreachable!("GCM takes 32 bytes")
         };
         let sealed = BASE64_STANDARD.encode([&nonce[..], &body, tag.as_ref()].concat());
-        Ok(Wrapped::Local { id: self.id(), sealed: &sealed }.to_string())
+        Ok(WrappedKey::Local { id: self.id(), sealed: &sealed }.to_string())
     }
 
     /// `None` unless this key sealed it, for this volume.

@@ -14,28 +14,28 @@ use std::str::FromStr;
 /// - `vault:https://HOST:8200/v1/MOUNT/keys/NAME`: a key in the transit engine of Vault or
 ///   OpenBao, with `VAULT_TOKEN_FILE` or `VAULT_TOKEN`, `VAULT_CACERT` and `VAULT_NAMESPACE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source(pub(crate) Place);
+pub struct KeySource(pub(crate) SourceKind);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    Local(Local),
+pub(crate) enum SourceKind {
+    Local(LocalSource),
     Vault(Transit),
 }
 
 /// A place whose keys this process gets to see.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Local {
+pub(crate) enum LocalSource {
     File(PathBuf),
     Variable(String),
 }
 
-impl Source {
+impl KeySource {
     pub(crate) fn failed(&self, why: String) -> KeyError {
         KeyError::Source { name: self.to_string(), why }
     }
 }
 
-impl FromStr for Source {
+impl FromStr for KeySource {
     /// Never repeats the text, which may be a key that was given by mistake.
     type Err = String;
 
@@ -47,16 +47,20 @@ impl FromStr for Source {
                         .into(),
                 );
             }
-            Some(("file", path)) if !path.is_empty() => Place::Local(Local::File(path.into())),
-            Some(("env", name)) if is_variable(name) => Place::Local(Local::Variable(name.into())),
-            Some(("vault", url)) => Place::Vault(url.parse()?),
+            Some(("file", path)) if !path.is_empty() => {
+                SourceKind::Local(LocalSource::File(path.into()))
+            }
+            Some(("env", name)) if is_variable(name) => {
+                SourceKind::Local(LocalSource::Variable(name.into()))
+            }
+            Some(("vault", url)) => SourceKind::Vault(url.parse()?),
             _ => {
                 return Err(
                     "say where the wrapping key is: file:PATH, env:NAME or vault:URL".into()
                 );
             }
         };
-        Ok(Source(place))
+        Ok(KeySource(place))
     }
 }
 
@@ -65,12 +69,12 @@ fn is_variable(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for KeySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Place::Local(Local::File(path)) => write!(f, "file:{}", path.display()),
-            Place::Local(Local::Variable(name)) => write!(f, "env:{name}"),
-            Place::Vault(transit) => write!(f, "vault:{transit}"),
+            SourceKind::Local(LocalSource::File(path)) => write!(f, "file:{}", path.display()),
+            SourceKind::Local(LocalSource::Variable(name)) => write!(f, "env:{name}"),
+            SourceKind::Vault(transit) => write!(f, "vault:{transit}"),
         }
     }
 }

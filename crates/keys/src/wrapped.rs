@@ -12,12 +12,12 @@ use std::fmt;
 pub const WRAPPED_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Copy)]
-pub(crate) enum Wrapped<'a> {
+pub(crate) enum WrappedKey<'a> {
     Local { id: u64, sealed: &'a str },
     Vault { name: &'a str, version: u32, sealed: &'a str },
 }
 
-impl<'a> Wrapped<'a> {
+impl<'a> WrappedKey<'a> {
     /// Takes only the one spelling that `Display` writes.
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
         if text.len() > WRAPPED_BYTES_MAX {
@@ -25,10 +25,14 @@ impl<'a> Wrapped<'a> {
         }
         let (head, sealed) = text.rsplit_once(':')?;
         let wrapped = match head.split(':').collect::<Vec<_>>()[..] {
-            ["hf1", "key", id] => Wrapped::Local { id: u64::from_str_radix(id, 16).ok()?, sealed },
-            ["hf1", "vault", name, version] if vault::is_name(name) => {
-                Wrapped::Vault { name, version: version.strip_prefix('v')?.parse().ok()?, sealed }
+            ["hf1", "key", id] => {
+                WrappedKey::Local { id: u64::from_str_radix(id, 16).ok()?, sealed }
             }
+            ["hf1", "vault", name, version] if vault::is_name(name) => WrappedKey::Vault {
+                name,
+                version: version.strip_prefix('v')?.parse().ok()?,
+                sealed,
+            },
             _ => return None,
         };
         let is_base64 = sealed.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c));
@@ -39,15 +43,15 @@ impl<'a> Wrapped<'a> {
     /// and fits.
     pub(crate) fn from_vault(name: &str, ciphertext: &str) -> Option<String> {
         let text = format!("hf1:vault:{name}:{}", ciphertext.strip_prefix("vault:")?);
-        Wrapped::parse(&text).is_some().then_some(text)
+        WrappedKey::parse(&text).is_some().then_some(text)
     }
 }
 
-impl fmt::Display for Wrapped<'_> {
+impl fmt::Display for WrappedKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Wrapped::Local { id, sealed } => write!(f, "hf1:key:{id:016x}:{sealed}"),
-            Wrapped::Vault { name, version, sealed } => {
+            WrappedKey::Local { id, sealed } => write!(f, "hf1:key:{id:016x}:{sealed}"),
+            WrappedKey::Vault { name, version, sealed } => {
                 write!(f, "hf1:vault:{name}:v{version}:{sealed}")
             }
         }
@@ -58,9 +62,9 @@ impl fmt::Display for Wrapped<'_> {
 /// variable, `vault:NAME:v3` for one in Vault, `unknown` for what is no wrapped key.
 #[must_use]
 pub fn wrapped_by(wrapped: &str) -> String {
-    match Wrapped::parse(wrapped) {
-        Some(Wrapped::Local { id, .. }) => format!("key:{id:016x}"),
-        Some(Wrapped::Vault { name, version, .. }) => format!("vault:{name}:v{version}"),
+    match WrappedKey::parse(wrapped) {
+        Some(WrappedKey::Local { id, .. }) => format!("key:{id:016x}"),
+        Some(WrappedKey::Vault { name, version, .. }) => format!("vault:{name}:v{version}"),
         None => "unknown".into(),
     }
 }

@@ -1,7 +1,7 @@
 //! Sources, and keys from files and variables. Vault is tried in `tests/tests/secure/vault.rs`.
 #![cfg(test)]
 
-use holdfast_keys::{KeyError, Keyring, Source, generate, wrapped_by};
+use holdfast_keys::{KeyError, KeySource, Keyring, generate, wrapped_by};
 
 const OLD: &str = "ypeBEsobvcr6wjGzmiPcTaeG7/gUfE5yuYB3ha/uSLs=";
 const OLD_IN_HEX: &str = "ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb";
@@ -96,7 +96,7 @@ fn sources_are_shown_as_written() {
         "vault:http://[::1]:8200/v1/transit/keys/keys",
         "vault:http://localhost:8200/v1/transit/keys/a",
     ] {
-        assert_eq!(text.parse::<Source>().unwrap().to_string(), text);
+        assert_eq!(text.parse::<KeySource>().unwrap().to_string(), text);
     }
 }
 
@@ -117,7 +117,7 @@ fn what_is_no_source_is_refused_and_not_repeated() {
         "vault:http://127.0.0.1.example/v1/transit/keys/a",
         "vault:http://192.0.2.1/v1/transit/keys/a",
     ] {
-        let said = text.parse::<Source>().unwrap_err();
+        let said = text.parse::<KeySource>().unwrap_err();
         assert!(["hunter2", OLD, OLD_IN_HEX].iter().all(|secret| !said.contains(secret)), "{said}");
     }
 }

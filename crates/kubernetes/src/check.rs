@@ -35,7 +35,7 @@ impl Check {
             return status.cluster.stale.clone();
         }
         let is_missed = |node: &&NodeStatus| {
-            node.role == NodeRole::Voter && (!node.online || node.ailing.is_some())
+            node.role == NodeRole::Voter && (!node.online || node.metadata_fault.is_some())
         };
         if let (Self::Healthy, Some(voter)) = (self, status.nodes.iter().find(is_missed)) {
             return Some(format!(

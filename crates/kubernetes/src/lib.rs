@@ -5,14 +5,14 @@
 //! - [`Check`]: what probes and hooks ask.
 
 mod check;
-mod follow;
+mod failover;
 mod guards;
-mod lost;
 mod prepare;
+mod watch_cache;
 
 pub use check::Check;
+pub use failover::{EvictionMethod, FailoverConfig};
 pub use guards::Guards;
-pub use lost::{Lost, Means};
 pub use prepare::{Prepare, prepare};
 
 use holdfast_api::client::ClientError;
@@ -20,7 +20,7 @@ use std::{convert::Infallible, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// Longest time for one round of work: a server that lost its power never answers.
-const ROUND_MAX: Duration = Duration::from_secs(30);
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why something was not done.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +46,10 @@ impl From<kube::Error> for Error {
 ///
 /// # Errors
 /// There is no configuration of one.
-pub async fn control(lost: Option<Lost>, guards: Option<Guards>) -> Result<Infallible, Error> {
+pub async fn control(
+    lost: Option<FailoverConfig>,
+    guards: Option<Guards>,
+) -> Result<Infallible, Error> {
     let kube = kube::Client::try_default().await?;
     tokio::select! {
         Some(never) = async { Some(lost?.run(&kube).await) } => Ok(never),
@@ -59,7 +62,7 @@ pub async fn control(lost: Option<Lost>, guards: Option<Guards>) -> Result<Infal
 async fn persist<T>(pause: Duration, mut round: impl AsyncFnMut() -> Result<T, Error>) -> T {
     let mut last = String::new();
     loop {
-        let cause = match timeout(ROUND_MAX, round()).await {
+        let cause = match timeout(RECONCILE_TIMEOUT, round()).await {
             Ok(Ok(done)) => return done,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "the request timed out".to_owned(),

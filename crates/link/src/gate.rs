@@ -1,18 +1,19 @@
 //! Which nodes this one speaks with, and whether by TLS: every connection between nodes is opened or let in here, and
 //! is cut from here when its key counts no longer.
 
-mod open;
-pub mod opening;
+pub mod admission;
+mod connections;
 
 use crate::greeting::{self, GREETING_MAX, GreetingError};
+use admission::{AdmissionReply, AdmissionRequest, Applicant};
+use connections::{OpenConnections, TrackedConnection};
 use holdfast_io::net::{Stream, tls};
 use holdfast_trust::{
-    Fingerprint, Possession, Refusal, SERVER_NAME, Wallet, check_issuer, key_of, now_s,
+    Fingerprint, KeyPossessionVerifier, KeyStore, SERVER_NAME, TrustError, check_issuer, key_of,
+    now_s,
 };
 use holdfast_types::NodeId;
 use holdfast_wire::peer::{Hello, Welcome};
-use open::{Connection, Open};
-use opening::{Applicant, Opening, Reply};
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
 use std::{
     collections::BTreeSet,
@@ -37,16 +38,16 @@ const NOT_PLAIN: &str = "this cluster is secure, and its nodes speak TLS only; a
 /// Opens and admits all connections between nodes, and closes those whose key is no longer trusted.
 /// Clones share state.
 #[derive(Clone, Debug)]
-pub struct Gate(Arc<Mutex<State>>);
+pub struct PeerGate(Arc<Mutex<GateState>>);
 
 #[derive(Debug)]
-struct State {
-    wallet: Arc<Wallet>,
+struct GateState {
+    key_store: Arc<KeyStore>,
     /// No plain connections, whatever the roll says.
     closed: bool,
     hosts: Vec<String>,
-    shown: Option<Shown>,
-    open: Open,
+    shown: Option<OwnCertificate>,
+    open: OpenConnections,
     /// Since when, and what.
     said: (u64, BTreeSet<[String; 3]>),
     met_stranger: bool,
@@ -54,7 +55,7 @@ struct State {
 
 /// This node's certificate.
 #[derive(Clone, Debug)]
-struct Shown {
+struct OwnCertificate {
     made_s: u64,
     key: Fingerprint,
     client: Arc<ClientConfig>,
@@ -64,26 +65,27 @@ struct Shown {
 
 /// Who has connected.
 #[derive(Debug)]
-pub enum Arrival {
+pub enum InboundPeer {
     /// A node that may, and waits for a welcome.
     Node(Hello),
-    /// Somebody with this key, who asks for the cluster's keys and waits for a [`Reply`].
+    /// Somebody with this key, who asks for the cluster's keys and waits for a [`AdmissionReply`].
     Applicant(Fingerprint, Option<Box<Applicant>>),
 }
 
-impl From<Refusal> for GreetingError {
-    fn from(refusal: Refusal) -> Self {
+impl From<TrustError> for GreetingError {
+    fn from(refusal: TrustError) -> Self {
         Self::Refused(refusal.0)
     }
 }
 
-impl Gate {
+impl PeerGate {
     /// `hosts` are what clients know this node by. One that is `closed` speaks no plain TCP even before it has a cluster.
     #[must_use]
-    pub fn new(wallet: Wallet, hosts: Vec<String>, closed: bool) -> Self {
-        let (wallet, open, said) = (Arc::new(wallet), Open::default(), Default::default());
-        Self(Arc::new(Mutex::new(State {
-            wallet,
+    pub fn new(key_store: KeyStore, hosts: Vec<String>, closed: bool) -> Self {
+        let (key_store, open, said) =
+            (Arc::new(key_store), OpenConnections::default(), Default::default());
+        Self(Arc::new(Mutex::new(GateState {
+            key_store,
             closed,
             hosts,
             shown: None,
@@ -93,28 +95,28 @@ impl Gate {
         })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, GateState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What it goes by.
     #[must_use]
-    pub fn wallet(&self) -> Arc<Wallet> {
-        self.state().wallet.clone()
+    pub fn key_store(&self) -> Arc<KeyStore> {
+        self.state().key_store.clone()
     }
 
     /// Goes by another from now on, and cuts the connections that this would not let in.
-    pub fn set_wallet(&self, wallet: Wallet) {
+    pub fn set_key_store(&self, key_store: KeyStore) {
         let mut state = self.state();
-        state.open.cut(|connection| !connection.counts(wallet.roll()));
-        (state.wallet, state.shown) = (Arc::new(wallet), None);
+        state.open.cut(|connection| !connection.is_trusted(key_store.trust_store()));
+        (state.key_store, state.shown) = (Arc::new(key_store), None);
     }
 
     /// Whether nobody is let in without a key or a token.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         let state = self.state();
-        state.closed || state.wallet.roll().is_secure()
+        state.closed || state.key_store.trust_store().is_secure()
     }
 
     /// Whether a certificate was refused since the last call: this node's roll may be old.
@@ -127,7 +129,11 @@ impl Gate {
     #[must_use]
     pub fn move_on(&self, me: NodeId, peer: NodeId) -> bool {
         let mut state = self.state();
-        let next = state.wallet.roll().next_key(me).zip(state.wallet.roll().next_key(peer));
+        let next = state
+            .key_store
+            .trust_store()
+            .next_key(me)
+            .zip(state.key_store.trust_store().next_key(peer));
         state.open.cut(|it| it.dialled && it.peer == peer && it.keys != next)
     }
 
@@ -135,7 +141,7 @@ impl Gate {
     ///
     /// # Errors
     /// No certificate can be made.
-    pub fn nbd_config(&self) -> Result<Arc<ServerConfig>, Refusal> {
+    pub fn nbd_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
         self.shown().map(|shown| shown.nbd)
     }
 
@@ -143,22 +149,22 @@ impl Gate {
     ///
     /// # Errors
     /// No certificate can be made.
-    pub fn server_config(&self) -> Result<Arc<ServerConfig>, Refusal> {
+    pub fn server_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
         self.shown().map(|shown| shown.server)
     }
 
-    fn shown(&self) -> Result<Shown, Refusal> {
+    fn shown(&self) -> Result<OwnCertificate, TrustError> {
         let (mut state, made_s) = (self.state(), now_s());
         if let Some(shown) = state.shown.as_ref().filter(|it| it.made_s.abs_diff(made_s) < RENEW_S)
         {
             return Ok(shown.clone());
         }
-        let own = Arc::new(state.wallet.certify(&state.hosts, made_s)?);
+        let own = Arc::new(state.key_store.certify(&state.hosts, made_s)?);
         let key = key_of(&own.cert)?;
-        let client = tls::client_config(Arc::new(Possession), Some(own.clone()));
-        let nbd = tls::nbd_server_config(Arc::new(Possession), own.clone());
-        let server = tls::server_config(Arc::new(Possession), own);
-        Ok(state.shown.insert(Shown { made_s, key, client, server, nbd }).clone())
+        let client = tls::client_config(Arc::new(KeyPossessionVerifier), Some(own.clone()));
+        let nbd = tls::nbd_server_config(Arc::new(KeyPossessionVerifier), own.clone());
+        let server = tls::server_config(Arc::new(KeyPossessionVerifier), own);
+        Ok(state.shown.insert(OwnCertificate { made_s, key, client, server, nbd }).clone())
     }
 
     /// Like [`greeting::dial`], but connects through this gate.
@@ -175,10 +181,10 @@ impl Gate {
         let greeted = async {
             let mut stream = Stream::dial(address).await?;
             let mut keys = None;
-            if self.is_secure() || self.wallet().roll().shows_next() {
+            if self.is_secure() || self.key_store().trust_store().presents_next_keys() {
                 keys = Some(self.call(&mut stream, address, None).await?);
-                opening::send(&mut stream, &Opening::Node(hello.from)).await?;
-                if let Reply::No(cause) = opening::reply(&mut stream).await? {
+                admission::send(&mut stream, &AdmissionRequest::Node(hello.from)).await?;
+                if let AdmissionReply::No(cause) = admission::reply(&mut stream).await? {
                     return Err(self.was_refused(address, cause));
                 }
             }
@@ -188,7 +194,8 @@ impl Gate {
                 }
                 greeted => greeted,
             }?;
-            let kept = self.keep(Connection { cutter: stream.cutter(), dialled: true, peer, keys });
+            let kept =
+                self.keep(TrackedConnection { cutter: stream.cutter(), dialled: true, peer, keys });
             kept.map_err(|cause| self.refuse(address, &cause))?;
             Ok((stream, peer))
         };
@@ -203,17 +210,18 @@ impl Gate {
         &self,
         address: &str,
         applicant: Option<Applicant>,
-    ) -> Result<Reply, GreetingError> {
+    ) -> Result<AdmissionReply, GreetingError> {
         let authority = applicant.as_ref().map(|applicant| applicant.token.authority());
         let called = async {
             let mut stream = Stream::dial(address).await?;
             self.call(&mut stream, address, authority).await?;
-            opening::send(&mut stream, &Opening::Application(applicant.map(Box::new))).await?;
+            admission::send(&mut stream, &AdmissionRequest::Application(applicant.map(Box::new)))
+                .await?;
             Ok(stream)
         };
         let mut stream =
             timeout(GREETING_MAX, called).await.unwrap_or(Err(GreetingError::TimedOut))?;
-        Ok(timeout(APPLY_MAX, opening::reply(&mut stream)).await.map_err(io::Error::from)??)
+        Ok(timeout(APPLY_MAX, admission::reply(&mut stream)).await.map_err(io::Error::from)??)
     }
 
     /// Begins TLS with a node that is listed, or with any of `authority`. Returns this node's key and that one's.
@@ -230,10 +238,10 @@ impl Gate {
             Some(authority) => check_issuer(stream.peer_certificates(), &[authority], now_s()),
             None => self.identify(stream).map(drop),
         };
-        if let Err(Refusal(cause)) = judged {
+        if let Err(TrustError(cause)) = judged {
             let refused = self.refuse(address, &cause);
             // Whoever does not wait for the reason does not get it; so below.
-            let _ = opening::send(stream, &Opening::Refusal(cause)).await;
+            let _ = admission::send(stream, &AdmissionRequest::Refusal(cause)).await;
             return Err(refused);
         }
         Ok((shown.key, key_of(stream.peer_certificates())?))
@@ -243,7 +251,11 @@ impl Gate {
     ///
     /// # Errors
     /// Nobody who may; it was told why.
-    pub async fn admit(&self, stream: &mut Stream, from: &str) -> Result<Arrival, GreetingError> {
+    pub async fn admit(
+        &self,
+        stream: &mut Stream,
+        from: &str,
+    ) -> Result<InboundPeer, GreetingError> {
         self.check_joined()?;
         // Each try comes from another port.
         let host = from.rsplit_once(':').map_or(from, |(host, _)| host);
@@ -253,49 +265,59 @@ impl Gate {
                 let shown = self.shown()?;
                 stream.accept_tls(shown.server).await?;
                 let judged = match key_of(stream.peer_certificates()) {
-                    Ok(key) => match opening::opening(stream).await? {
-                        Opening::Refusal(cause) => return Err(self.was_refused(host, cause)),
-                        Opening::Application(applicant) => {
-                            return Ok(Arrival::Applicant(key, applicant));
+                    Ok(key) => match admission::opening(stream).await? {
+                        AdmissionRequest::Refusal(cause) => {
+                            return Err(self.was_refused(host, cause));
                         }
-                        Opening::Node(claimed) => self.confirm(stream, claimed).map(|()| key),
+                        AdmissionRequest::Application(applicant) => {
+                            return Ok(InboundPeer::Applicant(key, applicant));
+                        }
+                        AdmissionRequest::Node(claimed) => {
+                            self.confirm(stream, claimed).map(|()| key)
+                        }
                     },
                     none => none,
                 };
-                let reply = judged.clone().map_or_else(|cause| Reply::No(cause.0), |_| Reply::Yes);
-                let _ = opening::send(stream, &reply).await;
+                let reply = judged
+                    .clone()
+                    .map_or_else(|cause| AdmissionReply::No(cause.0), |_| AdmissionReply::Yes);
+                let _ = admission::send(stream, &reply).await;
                 keys = Some((shown.key, judged.map_err(|cause| self.refuse(host, &cause.0))?));
             }
             let hello = greeting::hello(stream).await?;
-            let connection =
-                Connection { cutter: stream.cutter(), dialled: false, peer: hello.from, keys };
+            let connection = TrackedConnection {
+                cutter: stream.cutter(),
+                dialled: false,
+                peer: hello.from,
+                keys,
+            };
             if let Err(reason) = self.keep(connection) {
                 let refused = self.refuse(host, &reason);
                 let _ = greeting::welcome(stream, Welcome::Refused { reason }).await;
                 return Err(refused);
             }
-            Ok(Arrival::Node(hello))
+            Ok(InboundPeer::Node(hello))
         };
         timeout(GREETING_MAX, admitted).await.unwrap_or(Err(GreetingError::TimedOut))
     }
 
     /// A node that is about to join knows nobody yet; that is no refusal for any log.
-    fn check_joined(&self) -> Result<(), Refusal> {
-        match self.is_secure() && !self.wallet().roll().is_secure() {
-            true => Err(Refusal("this node has not joined yet".to_owned())),
+    fn check_joined(&self) -> Result<(), TrustError> {
+        match self.is_secure() && !self.key_store().trust_store().is_secure() {
+            true => Err(TrustError("this node has not joined yet".to_owned())),
             false => Ok(()),
         }
     }
 
-    fn identify(&self, stream: &Stream) -> Result<NodeId, Refusal> {
-        let found = self.wallet().roll().identify(stream.peer_certificates(), now_s());
+    fn identify(&self, stream: &Stream) -> Result<NodeId, TrustError> {
+        let found = self.key_store().trust_store().identify(stream.peer_certificates(), now_s());
         found.inspect_err(|_| self.state().met_stranger = true)
     }
 
-    fn confirm(&self, stream: &Stream, claimed: NodeId) -> Result<(), Refusal> {
+    fn confirm(&self, stream: &Stream, claimed: NodeId) -> Result<(), TrustError> {
         match self.identify(stream)? {
             node if node == claimed => Ok(()),
-            node => Err(Refusal(format!(
+            node => Err(TrustError(format!(
                 "the certificate belongs to node {node}, but the peer claims to be node \
                  {claimed}; each node needs its own key, and a new node joins with a token"
             ))),
@@ -303,9 +325,9 @@ impl Gate {
     }
 
     /// The last word, under the lock: a roll that came during the handshake has not cut this connection.
-    fn keep(&self, connection: Connection) -> Result<(), String> {
+    fn keep(&self, connection: TrackedConnection) -> Result<(), String> {
         let mut state = self.state();
-        match (connection.keys, connection.counts(state.wallet.roll())) {
+        match (connection.keys, connection.is_trusted(state.key_store.trust_store())) {
             (None, counts) if state.closed || !counts => Err(NOT_PLAIN.to_owned()),
             (Some((_, key)), false) => Err(format!(
                 "the certificate's key {key} does not belong to node {}",

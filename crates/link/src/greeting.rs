@@ -8,8 +8,8 @@
 use holdfast_io::net::Stream;
 use holdfast_types::{ClusterId, NodeId};
 use holdfast_wire::{
-    Frame, FrameError, Kinds,
-    peer::{Hello, PROTOCOL_VERSION, Purpose, Welcome},
+    Frame, FrameError, KindSet,
+    peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome},
     plain,
 };
 use std::{io, time::Duration};
@@ -70,7 +70,7 @@ pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<()
         )),
         // Who is in no cluster may ask to join one; everything else is between members.
         (Some(_), Some(_)) => Ok(()),
-        _ if hello.purpose == Purpose::Meta => Ok(()),
+        _ if hello.purpose == HelloPurpose::Meta => Ok(()),
         (None, _) => Err("the connecting node must join the cluster first".to_owned()),
         (Some(_), None) => Err("this node has not joined a cluster yet; try again".to_owned()),
     }
@@ -94,7 +94,7 @@ pub async fn dial(address: &str, hello: &Hello) -> Result<(Stream, NodeId), Gree
 pub(crate) async fn greet(stream: &mut Stream, hello: &Hello) -> Result<NodeId, GreetingError> {
     let sent = send(stream, &Frame::Hello(hello.clone()));
     sent.await?;
-    match receive(stream, Kinds::WELCOME).await? {
+    match receive(stream, KindSet::WELCOME).await? {
         Frame::Welcome(Welcome::Accepted { node }) => match hello.to {
             Some(wanted) if wanted != node => Err(GreetingError::Other { wanted, found: node }),
             _ => Ok(node),
@@ -110,7 +110,7 @@ pub(crate) async fn greet(stream: &mut Stream, hello: &Hello) -> Result<NodeId, 
 /// None came, or something else did.
 pub async fn hello(stream: &mut Stream) -> Result<Hello, GreetingError> {
     let received = async {
-        match receive(stream, Kinds::HELLO).await? {
+        match receive(stream, KindSet::HELLO).await? {
             Frame::Hello(hello) => Ok(hello),
             _ => unreachable!("no other kind was asked for"),
         }
@@ -165,7 +165,7 @@ pub async fn send_with(
 /// Those of the stream; what came is no such frame.
 pub async fn receive(
     stream: &mut (impl AsyncRead + Unpin),
-    kinds: Kinds,
+    kinds: KindSet,
 ) -> Result<Frame, GreetingError> {
     receive_with(stream, kinds, &mut Vec::new()).await
 }
@@ -177,7 +177,7 @@ pub async fn receive(
 /// Fails on an I/O error, or if the data is not a valid frame of the given kinds.
 pub async fn receive_with(
     stream: &mut (impl AsyncRead + Unpin),
-    kinds: Kinds,
+    kinds: KindSet,
     body: &mut Vec<u8>,
 ) -> Result<Frame, GreetingError> {
     let mut header = [0; plain::HEADER_BYTES];

@@ -9,4 +9,4 @@ pub mod greeting;
 pub mod handshakes;
 mod link;
 
-pub use link::{Link, Outgoing, SEND_STALL_MS};
+pub use link::{Link, PendingLinks, SEND_STALL_MS};

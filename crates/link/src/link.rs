@@ -6,7 +6,7 @@
 //! the shard.
 
 use holdfast_io::{BufPool, net::Stream};
-use holdfast_wire::{Decoder, Frame, Kinds, Record, SendQueue};
+use holdfast_wire::{Decoder, Frame, KindSet, Record, SendQueue};
 use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
@@ -19,15 +19,15 @@ use std::{
 /// pause of a healthy process, and shorter than what users would call an outage.
 pub const SEND_STALL_MS: u64 = 5000;
 /// The maximum reads from one link before it yields to the shard's other tasks.
-const ROUNDS_MAX: usize = 4;
+const READS_PER_POLL_MAX: usize = 4;
 
 /// The links that have frames to send, each listed once.
-pub struct Outgoing {
+pub struct PendingLinks {
     links: RefCell<Vec<Rc<Link>>>,
     queue_bytes_max: usize,
 }
 
-impl Outgoing {
+impl PendingLinks {
     /// Creates an empty list. Its links are closed when their send queue exceeds `queue_bytes_max`.
     #[must_use]
     pub fn new(queue_bytes_max: usize) -> Rc<Self> {
@@ -49,7 +49,7 @@ pub struct Link {
     stream: Stream,
     decoder: RefCell<Decoder>,
     queue: RefCell<SendQueue>,
-    outgoing: Rc<Outgoing>,
+    outgoing: Rc<PendingLinks>,
     listed: Cell<bool>,
     /// The socket's send buffer is full.
     blocked: Cell<bool>,
@@ -70,8 +70,8 @@ impl Link {
     pub fn new(
         stream: Stream,
         pool: BufPool,
-        kinds: Kinds,
-        outgoing: Rc<Outgoing>,
+        kinds: KindSet,
+        outgoing: Rc<PendingLinks>,
         now_ms: u64,
     ) -> Rc<Self> {
         Rc::new(Self {
@@ -193,7 +193,7 @@ impl Link {
             Some(task) => task.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
         }
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..READS_PER_POLL_MAX {
             while self.blocked.get() {
                 match self.stream.poll_writable(cx) {
                     Poll::Pending => break,
@@ -234,7 +234,7 @@ impl Link {
     /// Reads once from the socket, and delivers the frames that are now complete.
     fn receive(&self, take: &mut impl FnMut(Frame) -> Result<(), String>) -> Result<(), String> {
         let mut decoder = self.decoder.borrow_mut();
-        let mut room = decoder.room();
+        let mut room = decoder.read_slices();
         let wanted: usize = room.iter().map(|place| place.len()).sum();
         let outcome = self.stream.read_vectored(&mut room);
         drop(room);

@@ -4,10 +4,10 @@
 //! are appended, never reordered or removed.
 
 use crate::{
-    Carrier, Disk, Duty, Expected, FillLimits, Fullness, Member, Node, PlaceRules, Reminder,
-    SecurityChange, Tags, Volume, VolumeChange, VolumeName,
+    Disk, FillLimits, Fullness, LabelReport, Node, PlacementRules, Precondition, ReplicaMember,
+    SchedulingState, SecurityChange, TagOwner, Tags, Volume, VolumeChange, VolumeName,
 };
-use holdfast_types::reservations::{Change, Claimant};
+use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
 use holdfast_types::{
     ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
@@ -58,7 +58,7 @@ pub enum Command {
         /// Its first history.
         history: HistoryId,
         /// Its first members, as many as `replicas`, each on a node of its own.
-        members: Vec<Member>,
+        members: Vec<ReplicaMember>,
         /// How many replicas are wanted: 1 to 7.
         replicas: u8,
         /// The engine lets the set shrink no further, but by members with a damaged log; 1 to
@@ -136,7 +136,7 @@ pub enum Command {
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// Which, and where.
-        member: Member,
+        member: ReplicaMember,
     },
     /// Takes a learner out of a volume. It is known as [`Dropped`](crate::Dropped) until it is
     /// confirmed gone by [`Self::ReplicaGone`].
@@ -150,7 +150,7 @@ pub enum Command {
     },
     /// Has a detached volume served for no client, so that its set can be made whole; or not any
     /// more. Ends when it is attached.
-    Tend {
+    MaintenanceAttach {
         /// The detached volume to repair.
         volume: VolumeId,
         /// The epoch that the proposer believes to be in force.
@@ -159,11 +159,11 @@ pub enum Command {
         node: Option<NodeId>,
     },
     /// Says what a node is used for.
-    SetDuty {
+    SetSchedulingState {
         /// The node whose scheduling state changes.
         node: NodeId,
         /// For what.
-        duty: Duty,
+        state: SchedulingState,
     },
     /// Says how many replicas are wanted.
     SetReplicas {
@@ -228,9 +228,9 @@ pub enum Command {
         /// Of which volume.
         volume: VolumeId,
         /// Who, and at which port.
-        by: Claimant,
+        by: InitiatorNexus,
         /// The requested change to the reservations.
-        change: Change,
+        change: ReservationChange,
     },
     /// The engine of a volume lets nobody do what reservations took away up to this point.
     Enforce {
@@ -243,51 +243,51 @@ pub enum Command {
     },
     /// Says what the replicas on a disk remember, to a catalogue that was brought back and may be
     /// older than they are ([`Doubt`](crate::Doubt)). A disk that it does not know is that node's from now on.
-    Remind {
+    ReportReplicas {
         /// The disk.
         disk: Disk,
         /// Its replicas of volumes in doubt.
-        replicas: Vec<Reminder>,
+        replicas: Vec<LabelReport>,
     },
     /// Takes in a volume that only its replicas know, because people say that it was not deleted. It is
     /// in doubt.
     Adopt {
         /// The replica that remembers most.
-        reminder: Box<Reminder>,
+        report: Box<LabelReport>,
         /// Where that is.
-        member: Member,
+        member: ReplicaMember,
         /// Where this group's epochs begin, above all that were granted before.
         floor: Epoch,
     },
     /// Says what a node or disk carries by the settings of its node.
     DeclareTags {
         /// The node or disk that has the tags.
-        carrier: Carrier,
+        owner: TagOwner,
         /// All that stand there.
         tags: Tags,
     },
     /// Gives a node or disk tags beside those of its node's settings, and takes some away.
-    GiveTags {
+    ChangeTags {
         /// The node or disk whose tags change.
-        carrier: Carrier,
+        owner: TagOwner,
         /// New ones.
         add: Tags,
         /// Not any more.
         remove: Tags,
     },
     /// As [`Self::CreateVolume`], with rules for where the replicas are.
-    CreatePlaced {
+    CreateWithPlacement {
         /// The volume. What it becomes only later (epoch, attachment, learners) is taken as of a new one.
         volume: Box<Volume>,
         /// Its rules.
-        rules: PlaceRules,
+        rules: PlacementRules,
     },
     /// Says where the replicas of a volume may be. Those that are elsewhere move.
-    SetPlaceRules {
+    SetPlacementRules {
         /// Of which volume.
         volume: VolumeId,
         /// The rules.
-        rules: PlaceRules,
+        rules: PlacementRules,
     },
     /// Another replica shall take the place of this one, which stays until that is whole; to the disk
     /// where it is: it shall stay.
@@ -322,8 +322,8 @@ pub enum Command {
         /// Whether it is still to be done.
         wanted: bool,
     },
-    /// As [`Self::Attach`], and attachments are counted from now on ([`Tenure`](crate::Tenure)).
-    Take {
+    /// As [`Self::Attach`], and attachments are counted from now on ([`AttachmentGeneration`](crate::AttachmentGeneration)).
+    AttachNumbered {
         /// The volume to attach.
         volume: VolumeId,
         /// The node to attach it to.
@@ -336,7 +336,7 @@ pub enum Command {
         /// The volume to change.
         volume: VolumeId,
         /// What it has to be like.
-        expected: Expected,
+        expected: Precondition,
         /// The change to make if the precondition holds.
         change: VolumeChange,
     },
@@ -364,6 +364,6 @@ pub enum Command {
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// The new replica.
-        member: Member,
+        member: ReplicaMember,
     },
 }

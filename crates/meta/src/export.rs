@@ -4,8 +4,8 @@
 //! JSON. Nodes, disks and volumes stand there for people; what counts is the snapshot in `catalogue`,
 //! in the form in which the group itself stores it. `docs/format/meta.md` describes both.
 
-use crate::raft::{State, snapshot};
-use crate::{Catalogue, Disk, Lineage, Node, Volume};
+use crate::raft::{ReplicatedState, snapshot};
+use crate::{Catalogue, Disk, Incarnation, Node, Volume};
 use holdfast_types::{ClusterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,7 +34,7 @@ pub enum ExportError {
 
 /// An export.
 #[derive(Clone, Debug)]
-pub struct Export {
+pub struct CatalogueExport {
     /// The cluster.
     pub cluster: ClusterId,
     /// When it was written, by the clock of its node (RFC 3339).
@@ -42,27 +42,28 @@ pub struct Export {
     /// Who wrote it.
     pub node: NodeId,
     /// Of which group of that cluster.
-    pub lineage: Lineage,
+    pub incarnation: Incarnation,
     /// The last log entry that is in it; its catalogue may have some more.
     pub log_index: u64,
-    pub(crate) state: State,
+    pub(crate) state: ReplicatedState,
 }
 
 /// What stands before the parts for people.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct ExportHeader {
     holdfast_export: u64,
     cluster: ClusterId,
     written: String,
     node: NodeId,
-    lineage: Lineage,
+    #[serde(rename = "lineage")]
+    incarnation: Incarnation,
     log_index: u64,
 }
 
 #[derive(Serialize)]
-struct Written<'a> {
+struct ExportOutput<'a> {
     #[serde(flatten)]
-    head: Head,
+    head: ExportHeader,
     nodes: Vec<&'a Node>,
     disks: Vec<&'a Disk>,
     volumes: Vec<&'a Volume>,
@@ -70,13 +71,13 @@ struct Written<'a> {
 }
 
 #[derive(Deserialize)]
-struct Read {
+struct ExportInput {
     #[serde(flatten)]
-    head: Head,
+    head: ExportHeader,
     catalogue: String,
 }
 
-impl Export {
+impl CatalogueExport {
     /// The catalogue in it.
     #[must_use]
     pub fn catalogue(&self) -> &Catalogue {
@@ -87,7 +88,7 @@ impl Export {
     /// this was written. A group that was recovered may only have forgotten a volume: it speaks for no other.
     pub fn deleted_by(&self, later: &Self) -> impl Iterator<Item = VolumeId> {
         // At index 0, a node that has just joined a recovered group still shows the old one's catalogue.
-        let same = (self.cluster, self.lineage) == (later.cluster, later.lineage)
+        let same = (self.cluster, self.incarnation) == (later.cluster, later.incarnation)
             && (1..=later.log_index).contains(&self.log_index);
         self.catalogue()
             .encrypted()
@@ -103,13 +104,13 @@ impl Export {
     #[must_use]
     pub fn to_text(&self) -> String {
         let catalogue = self.catalogue();
-        let written = Written {
-            head: Head {
+        let written = ExportOutput {
+            head: ExportHeader {
                 holdfast_export: VERSION,
                 cluster: self.cluster,
                 written: self.written.clone(),
                 node: self.node,
-                lineage: self.lineage,
+                incarnation: self.incarnation,
                 log_index: self.log_index,
             },
             nodes: catalogue.nodes().collect(),
@@ -147,13 +148,13 @@ impl Export {
         if said.as_ref().and_then(Value::as_str) != Some(&checksum(&value)) {
             return Err(damaged(&"its checksum does not match"));
         }
-        let Read { head, catalogue } =
+        let ExportInput { head, catalogue } =
             serde_json::from_value(value).map_err(|error| damaged(&error))?;
         let bytes =
             unhex(&catalogue).ok_or_else(|| damaged(&"its catalogue is not valid hexadecimal"))?;
         let state = snapshot::decode(&bytes).map_err(|error| damaged(&error))?;
-        let Head { cluster, written, node, lineage, log_index, .. } = head;
-        Ok(Self { cluster, written, node, lineage, log_index, state })
+        let ExportHeader { cluster, written, node, incarnation, log_index, .. } = head;
+        Ok(Self { cluster, written, node, incarnation, log_index, state })
     }
 }
 
@@ -180,7 +181,7 @@ mod tests {
     use super::*;
     use crate::Command;
 
-    fn export() -> Export {
+    fn export() -> CatalogueExport {
         let (cluster, node) = (ClusterId::from_u128(7), NodeId::from_u128(1));
         let text = |text: &str| text.to_owned();
         let mut catalogue = Catalogue::default();
@@ -194,9 +195,17 @@ mod tests {
             nbd: text(""),
         };
         catalogue.apply(&Command::PutNode(named)).unwrap();
-        let state = State { catalogue: Arc::new(catalogue), ..State::default() };
+        let state =
+            ReplicatedState { catalogue: Arc::new(catalogue), ..ReplicatedState::default() };
         let written = text("2026-12-22T21:50:43Z");
-        Export { cluster, written, node, lineage: Lineage::FIRST, log_index: 9, state }
+        CatalogueExport {
+            cluster,
+            written,
+            node,
+            incarnation: Incarnation::FIRST,
+            log_index: 9,
+            state,
+        }
     }
 
     #[test]
@@ -204,54 +213,63 @@ mod tests {
         let text = export().to_text();
         let golden = include_str!("../golden/export-v1.json");
         assert_eq!(text, golden, "if this is meant, raise the version:\n{text}");
-        let back = Export::from_text(&text).unwrap();
+        let back = CatalogueExport::from_text(&text).unwrap();
         assert_eq!(back.catalogue(), export().catalogue());
         assert_eq!((back.cluster, back.log_index), (ClusterId::from_u128(7), 9));
         assert_eq!(back.to_text(), text);
         let laid_out_otherwise = text.replace('\n', "\r\n").replace("  ", "\t");
-        assert!(Export::from_text(&laid_out_otherwise).is_ok());
+        assert!(CatalogueExport::from_text(&laid_out_otherwise).is_ok());
     }
 
     #[test]
     fn only_a_later_export_of_the_same_group_says_that_a_key_is_deleted() {
         let golden: String =
             include_str!("../golden/catalogue-v10.hex").split_whitespace().collect();
-        let mut old =
-            Export { state: snapshot::decode(&unhex(&golden).unwrap()).unwrap(), ..export() };
+        let mut old = CatalogueExport {
+            state: snapshot::decode(&unhex(&golden).unwrap()).unwrap(),
+            ..export()
+        };
         let volume = old.catalogue().encrypted().next().unwrap();
         assert_eq!(old.deleted_by(&export()).collect::<Vec<_>>(), [volume]);
         let others = [
             old.clone(),
-            Export { log_index: 8, ..export() },
-            Export { lineage: Lineage(5), ..export() },
-            Export { cluster: ClusterId::from_u128(8), ..export() },
+            CatalogueExport { log_index: 8, ..export() },
+            CatalogueExport { incarnation: Incarnation(5), ..export() },
+            CatalogueExport { cluster: ClusterId::from_u128(8), ..export() },
         ];
         for other in others {
             assert_eq!(old.deleted_by(&other).count(), 0);
         }
-        assert_eq!(Export { log_index: 0, ..old.clone() }.deleted_by(&export()).count(), 0);
+        assert_eq!(
+            CatalogueExport { log_index: 0, ..old.clone() }.deleted_by(&export()).count(),
+            0
+        );
 
         let plain = old.catalogue().volumes().find(|it| it.id != volume).unwrap().id;
         assert_eq!([plain, volume, volume].map(|id| old.erase(id)), [false, true, false]);
-        let back = Export::from_text(&old.to_text()).unwrap();
+        let back = CatalogueExport::from_text(&old.to_text()).unwrap();
         assert_eq!(back.catalogue().wrapped_key(volume), None);
-        assert_eq!(back.catalogue().volume(volume).unwrap().phase, crate::Phase::Deleting);
+        assert_eq!(back.catalogue().volume(volume).unwrap().phase, crate::LifecyclePhase::Deleting);
     }
 
     #[test]
     fn what_was_changed_cut_or_is_something_else_is_refused() {
         let good = export().to_text();
         let is_damaged =
-            |text: &str| matches!(Export::from_text(text), Err(ExportError::Damaged(_)));
+            |text: &str| matches!(CatalogueExport::from_text(text), Err(ExportError::Damaged(_)));
         assert!(is_damaged(&good.replace("\"n1\"", "\"n2\"")));
         assert!(is_damaged(&good.replace("\"log_index\": 9", "\"log_index\": 8")));
         for len in [100, good.len() / 2, good.len() - 3] {
             assert!(is_damaged(&good[..len]), "{len} bytes");
         }
         let newer = good.replace("\"holdfast_export\": 1", "\"holdfast_export\": 2");
-        assert_eq!(Export::from_text(&newer).unwrap_err(), ExportError::Newer(2));
+        assert_eq!(CatalogueExport::from_text(&newer).unwrap_err(), ExportError::Newer(2));
         for other in ["", "{}", "[1]", "holdfast data format 2"] {
-            assert_eq!(Export::from_text(other).unwrap_err(), ExportError::Foreign, "{other}");
+            assert_eq!(
+                CatalogueExport::from_text(other).unwrap_err(),
+                ExportError::Foreign,
+                "{other}"
+            );
         }
     }
 }

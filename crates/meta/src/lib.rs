@@ -6,36 +6,37 @@
 //! [`MetaGroup`] runs it on every node of a cluster: a Raft group (openraft, which only
 //! this crate names) over a [`Transport`] that the daemon provides, on a store of its own.
 //! It also forms the cluster in the first place, takes in nodes that come later, and keeps the
-//! number of voters. [`placement`] chooses disks for new volumes, [`caretaker`] keeps them whole.
+//! number of voters. [`placement`] chooses disks for new volumes, [`repair_controller`] keeps them whole.
 
-mod answer;
-pub mod caretaker;
 mod catalogue;
 mod command;
 mod export;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod group;
-mod memo;
 mod name;
+mod outcome;
 pub mod placement;
 mod raft;
 pub mod recover;
+pub mod repair_controller;
+mod replica_label;
 mod store;
 mod tag;
 
-pub use answer::{Outcome, Rejected};
 pub use catalogue::{
-    Attachment, Carrier, Catalogue, Disk, Doubt, Dropped, Duty, Expected, FillLimits, Fullness,
-    Member, Node, Phase, PlaceRules, Rebalance, ReplicaMove, ReplicaSet, ReplicaState, Retain,
-    SecurityChange, Tenure, Volume, VolumeChange, Zones,
+    Attachment, AttachmentGeneration, Catalogue, Disk, DroppedReplica, FillLimits, Fullness,
+    LifecyclePhase, Node, PlacementRules, Precondition, RebalanceRequest, ReplicaMember,
+    ReplicaMove, ReplicaSet, ReplicaState, RetainReason, SchedulingState, SecurityChange, TagOwner,
+    UnconfirmedVolume, Volume, VolumeChange, ZonePolicy,
 };
 pub use command::Command;
-pub use export::{Export, ExportError};
+pub use export::{CatalogueExport, ExportError};
 pub use group::{
-    BoxFuture, Forms, Lineage, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus,
-    ProposeError, Transport,
+    BootstrapMode, BoxFuture, Incarnation, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup,
+    MetaStatus, ProposeError, Transport,
 };
-pub use memo::{Memo, Reminder};
 pub use name::{BadName, VolumeName};
+pub use outcome::{CommandOutcome, Rejected};
+pub use replica_label::{LabelReport, ReplicaLabel};
 pub use tag::{BadTag, Tag, Tags};

@@ -2,7 +2,8 @@
 //! then the most free room. Pure: what is known of the cluster comes in as arguments.
 
 use crate::{
-    Catalogue, Disk, Duty, Fullness, Member, PlaceRules, Rejected, Volume, Zones, tag::listed,
+    Catalogue, Disk, Fullness, PlacementRules, Rejected, ReplicaMember, SchedulingState, Volume,
+    ZonePolicy, tag::listed,
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,13 +13,13 @@ const NAMED_MAX: usize = 5;
 
 /// What is looked for.
 #[derive(Clone, Copy, Debug)]
-pub struct Request<'a> {
+pub struct PlacementRequest<'a> {
     /// Replicas, each on a node of its own.
     pub replicas: u8,
     /// What each takes when the volume is full.
     pub size_bytes: u64,
     /// Where they may be.
-    pub rules: &'a PlaceRules,
+    pub rules: &'a PlacementRules,
 }
 
 /// Members for a new volume, none of them ready, under fresh replica ids, on disks that are `usable` (of nodes
@@ -28,12 +29,13 @@ pub struct Request<'a> {
 /// There are too few places.
 pub fn choose(
     catalogue: &Catalogue,
-    request: Request<'_>,
+    request: PlacementRequest<'_>,
     near: Option<NodeId>,
     usable: &dyn Fn(&Disk) -> bool,
-) -> Result<Vec<Member>, Rejected> {
-    let places = places_near(catalogue, request, near, usable)?;
-    let member = |(node, disk)| Member { replica: ReplicaId::random(), node, disk, ready: false };
+) -> Result<Vec<ReplicaMember>, Rejected> {
+    let places = select_disks_near(catalogue, request, near, usable)?;
+    let member =
+        |(node, disk)| ReplicaMember { replica: ReplicaId::random(), node, disk, ready: false };
     Ok(places.into_iter().map(member).collect())
 }
 
@@ -41,24 +43,24 @@ pub fn choose(
 ///
 /// # Errors
 /// There are too few places.
-pub fn places(
+pub fn select_disks(
     catalogue: &Catalogue,
-    request: Request<'_>,
+    request: PlacementRequest<'_>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
-    places_near(catalogue, request, None, usable)
+    select_disks_near(catalogue, request, None, usable)
 }
 
-fn places_near(
+fn select_disks_near(
     catalogue: &Catalogue,
-    request: Request<'_>,
+    request: PlacementRequest<'_>,
     near: Option<NodeId>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
     check(catalogue, request, usable)?;
     let wanted = usize::from(request.replicas);
     let mut around =
-        Surroundings { catalogue, rules: request.rules, beside: Vec::with_capacity(wanted) };
+        PlacementContext { catalogue, rules: request.rules, beside: Vec::with_capacity(wanted) };
     let mut chosen: Vec<(NodeId, DiskId)> = Vec::with_capacity(wanted);
     while chosen.len() < wanted {
         let taken = |disk: &Disk| chosen.iter().any(|(node, _)| *node == disk.node);
@@ -79,10 +81,10 @@ fn places_near(
 /// Whether there are enough places; if not, what would help.
 fn check(
     catalogue: &Catalogue,
-    request: Request<'_>,
+    request: PlacementRequest<'_>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<(), Rejected> {
-    let Request { replicas, rules, .. } = request;
+    let PlacementRequest { replicas, rules, .. } = request;
     let fits = |disk: &&Disk| usable(disk) && is_tagged(catalogue, rules, disk.id);
     let nodes: BTreeSet<NodeId> = catalogue.disks().filter(fits).map(|disk| disk.node).collect();
     let zones: BTreeSet<&str> = nodes.iter().map(|node| zone(catalogue, *node)).collect();
@@ -92,12 +94,12 @@ fn check(
         false => format!(" that is tagged {}", listed(&rules.tags)),
     };
     let have = nodes.len();
-    if rules.zones == Zones::Hard && zones.len() < wanted {
+    if rules.zones == ZonePolicy::Hard && zones.len() < wanted {
         let named: Vec<&str> =
             zones.iter().map(|zone| if zone.is_empty() { "none" } else { zone }).collect();
         let more = if named.len() > NAMED_MAX { " …" } else { "" };
         let named = named[..named.len().min(NAMED_MAX)].join(", ");
-        return Err(Rejected::NoPlace(format!(
+        return Err(Rejected::NoPlacement(format!(
             "{wanted} replicas in separate zones need {wanted} zones with a disk{tagged}, but the \
              cluster has {} ({named}{more}); start nodes in other zones (--zone), ask for fewer \
              replicas, or use soft zones",
@@ -110,7 +112,7 @@ fn check(
     if tagged.is_empty() {
         return Err(Rejected::TooFewNodes { have, wanted });
     }
-    Err(Rejected::NoPlace(format!(
+    Err(Rejected::NoPlacement(format!(
         "{wanted} replicas need {wanted} nodes with a disk{tagged}, but the cluster has {have}; \
          tag others (holdfast disk tag, holdfast node tag), or ask for fewer replicas or other \
          tags"
@@ -118,7 +120,7 @@ fn check(
 }
 
 /// Whether a disk has the tags that `rules` ask for.
-pub(crate) fn is_tagged(catalogue: &Catalogue, rules: &PlaceRules, disk: DiskId) -> bool {
+pub(crate) fn is_tagged(catalogue: &Catalogue, rules: &PlacementRules, disk: DiskId) -> bool {
     rules.tags.is_empty() || rules.tags.is_subset(&catalogue.disk_tags(disk))
 }
 
@@ -129,12 +131,12 @@ pub(crate) fn zone(catalogue: &Catalogue, node: NodeId) -> &str {
 
 /// Whether the replicas of a volume are where its rules allow them.
 #[must_use]
-pub fn is_kept(catalogue: &Catalogue, volume: &Volume) -> bool {
-    let rules = catalogue.place_rules(volume.id);
+pub fn satisfies_rules(catalogue: &Catalogue, volume: &Volume) -> bool {
+    let rules = catalogue.placement_rules(volume.id);
     volume.set.members.iter().all(|copy| {
         let others = volume.set.members.iter().filter(|other| other.replica != copy.replica);
         let beside = others.map(|other| other.node).collect();
-        let around = Surroundings { catalogue, rules, beside };
+        let around = PlacementContext { catalogue, rules, beside };
         catalogue.disk(copy.disk).is_some_and(|disk| around.allows(disk))
     })
 }
@@ -143,10 +145,10 @@ pub fn is_kept(catalogue: &Catalogue, volume: &Volume) -> bool {
 /// that it has, so it accepts one that moves `within_node`.
 #[must_use]
 pub fn accepts(catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
-    let duty = catalogue.duty(disk.node);
-    (duty == Duty::Full || within_node && duty == Duty::Cordoned)
+    let duty = catalogue.scheduling_state(disk.node);
+    (duty == SchedulingState::Full || within_node && duty == SchedulingState::Cordoned)
         && !catalogue.is_draining(disk.id)
-        && catalogue.fullness(disk.id) == Fullness::Room
+        && catalogue.fullness(disk.id) == Fullness::Normal
 }
 
 /// Whether a disk could have one of a volume's replicas, as far as the catalogue knows: it has one, or may get
@@ -155,7 +157,8 @@ pub fn accepts(catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
 pub fn is_open(catalogue: &Catalogue, volume: &Volume, disk: &Disk) -> bool {
     match volume.set.members.iter().find(|copy| copy.node == disk.node) {
         Some(copy) if copy.disk == disk.id => {
-            catalogue.duty(disk.node) != Duty::Draining && !catalogue.is_draining(disk.id)
+            catalogue.scheduling_state(disk.node) != SchedulingState::Draining
+                && !catalogue.is_draining(disk.id)
         }
         on_node => accepts(catalogue, disk, on_node.is_some()),
     }
@@ -165,11 +168,12 @@ pub fn is_open(catalogue: &Catalogue, volume: &Volume, disk: &Disk) -> bool {
 /// will be soon.
 #[must_use]
 pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
-    let rules = catalogue.place_rules(volume.id);
+    let rules = catalogue.placement_rules(volume.id);
     let open = |disk: &Disk| is_open(catalogue, volume, disk);
-    let request = Request { replicas: volume.replicas, size_bytes: volume.size_bytes, rules };
+    let request =
+        PlacementRequest { replicas: volume.replicas, size_bytes: volume.size_bytes, rules };
     let refused = check(catalogue, request, &open).err()?;
-    let full = catalogue.disks().filter(|disk| catalogue.fullness(disk.id) != Fullness::Room);
+    let full = catalogue.disks().filter(|disk| catalogue.fullness(disk.id) != Fullness::Normal);
     let full = full.filter(|disk| !open(disk)).count();
     Some(match full {
         0 => refused.to_string(),
@@ -181,19 +185,19 @@ pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
 /// are wanted, those that are in the worst places. Among equals the engine chooses.
 #[must_use]
 pub fn leaving(catalogue: &Catalogue, volume: &Volume) -> BTreeSet<ReplicaId> {
-    let rules = catalogue.place_rules(volume.id);
-    let goes = |copy: &&Member| catalogue.is_leaving(copy);
+    let rules = catalogue.placement_rules(volume.id);
+    let goes = |copy: &&ReplicaMember| catalogue.is_leaving(copy);
     let mut leaving: BTreeSet<_> = volume.set.all().filter(goes).map(|copy| copy.replica).collect();
     loop {
         let stay = volume.set.members.iter().filter(|copy| !leaving.contains(&copy.replica));
-        let stay: Vec<&Member> = stay.collect();
+        let stay: Vec<&ReplicaMember> = stay.collect();
         if stay.len() <= usize::from(volume.replicas) {
             return leaving;
         }
-        let flaws = |copy: &&Member| {
+        let flaws = |copy: &&ReplicaMember| {
             let others = stay.iter().filter(|other| other.replica != copy.replica);
             let beside = others.map(|other| other.node).collect();
-            let crowd = Surroundings { catalogue, rules, beside }.crowd(copy.node);
+            let crowd = PlacementContext { catalogue, rules, beside }.replicas_in_zone(copy.node);
             (!is_tagged(catalogue, rules, copy.disk), crowd, catalogue.fullness(copy.disk))
         };
         let worst = stay.iter().copied().max_by_key(flaws);
@@ -205,23 +209,23 @@ pub fn leaving(catalogue: &Catalogue, volume: &Volume) -> BTreeSet<ReplicaId> {
 }
 
 /// Where a volume's other replicas are, as far as the next one has to do with them.
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct PlacementContext<'a> {
     pub(crate) catalogue: &'a Catalogue,
-    pub(crate) rules: &'a PlaceRules,
+    pub(crate) rules: &'a PlacementRules,
     /// Nodes whose zones are better avoided, or have to be.
     pub(crate) beside: Vec<NodeId>,
 }
 
-impl Surroundings<'_> {
+impl PlacementContext<'_> {
     /// How many of the others are in the zone of `node`.
-    pub(crate) fn crowd(&self, node: NodeId) -> usize {
+    pub(crate) fn replicas_in_zone(&self, node: NodeId) -> usize {
         let here = zone(self.catalogue, node);
         self.beside.iter().filter(|other| zone(self.catalogue, **other) == here).count()
     }
 
     /// Whether the volume's rules allow a replica there.
     pub(crate) fn allows(&self, disk: &Disk) -> bool {
-        let free = self.rules.zones == Zones::Soft || self.crowd(disk.node) == 0;
+        let free = self.rules.zones == ZonePolicy::Soft || self.replicas_in_zone(disk.node) == 0;
         free && is_tagged(self.catalogue, self.rules, disk.id)
     }
 
@@ -242,7 +246,7 @@ impl Surroundings<'_> {
             // first, not to refuse.
             // Among equals the choice is the same everywhere, whatever ids were drawn for disks.
             let place = (disk.node, disk.path.as_str());
-            (self.crowd(disk.node), free < i128::from(size_bytes), -free, place)
+            (self.replicas_in_zone(disk.node), free < i128::from(size_bytes), -free, place)
         });
         best.map(|disk| (disk.node, disk.id))
     }

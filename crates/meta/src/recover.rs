@@ -1,19 +1,19 @@
 //! A metadata group that lost its majority for good, built anew on one node.
 //!
 //! Nobody can know what the lost majority had agreed on last. What is left is the store of a node that
-//! is there, which may lack the last moments, or an [`Export`], which may be older. [`rebuild`] makes this
+//! is there, which may lack the last moments, or an [`CatalogueExport`], which may be older. [`rebuild`] makes this
 //! node the only voter of a new group with that catalogue, under the same cluster id. Two things keep the old
-//! group from coming back: messages name their group's [`Lineage`], and whoever hears of a later one than its own begins
+//! group from coming back: messages name their group's [`Incarnation`], and whoever hears of a later one than its own begins
 //! anew in that; and the epochs of all volumes go on above any that the old group can have granted.
 
-use crate::group::message::{self, Answer, Envelope, Request};
-use crate::raft::{LogId, Membership, RaftId, State, StoredMembership};
-use crate::store::{Known, Store};
+use crate::group::message::{self, Envelope, GroupRequest, GroupResponse};
+use crate::raft::{LogId, Membership, RaftId, ReplicatedState, StoredMembership};
+use crate::store::{MetaStore, ReplayedState};
 use crate::{
-    Catalogue, Command, Disk, Export, Lineage, Member, MetaError, Node, Rejected, Reminder,
-    Transport,
+    Catalogue, CatalogueExport, Command, Disk, Incarnation, LabelReport, MetaError, Node, Rejected,
+    ReplicaMember, Transport,
 };
-use holdfast_trust::{Grants, Roll};
+use holdfast_trust::{Grants, TrustStore};
 use holdfast_types::{ClusterId, DiskId, Epoch, NodeId};
 use openraft::{BasicNode, LeaderId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,13 +26,13 @@ const EPOCHS_UNKNOWN: u64 = 1_000_000_000;
 /// What is added at random, so that two nodes that are recovered at once never make one group.
 const DRAWN_MICROS: u64 = 1_000_000;
 /// How long a member may take to answer.
-const ASK: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the store of a stopped node holds.
 #[derive(Clone, Debug)]
-pub struct Remains {
+pub struct SurvivingState {
     /// Its catalogue.
-    pub export: Export,
+    pub export: CatalogueExport,
     /// So many changes at its end may never have been agreed on.
     pub unconfirmed: u64,
 }
@@ -41,26 +41,27 @@ pub struct Remains {
 ///
 /// # Errors
 /// It cannot be read, is in use, or belongs to another node.
-pub fn look(dir: &Path, node: NodeId) -> Result<Option<Remains>, MetaError> {
-    if !Store::is_in(dir) {
+pub fn load(dir: &Path, node: NodeId) -> Result<Option<SurvivingState>, MetaError> {
+    if !MetaStore::is_in(dir) {
         return Ok(None);
     }
-    let store = Store::open(dir, node)?;
-    let Known { state, unconfirmed } = store.known()?;
-    let lineage: Lineage = store.get(crate::store::key::LINEAGE)?.unwrap_or_default();
+    let store = MetaStore::open(dir, node)?;
+    let ReplayedState { state, unconfirmed } = store.replay_log()?;
+    let incarnation: Incarnation = store.get(crate::store::key::INCARNATION)?.unwrap_or_default();
     store.close();
     let Some(cluster) = state.catalogue.cluster() else { return Ok(None) };
     let log_index = state.last.map_or(0, |last| last.index);
-    let export = Export { cluster, written: String::new(), node, lineage, log_index, state };
-    Ok(Some(Remains { export, unconfirmed }))
+    let export =
+        CatalogueExport { cluster, written: String::new(), node, incarnation, log_index, state };
+    Ok(Some(SurvivingState { export, unconfirmed }))
 }
 
-impl Export {
+impl CatalogueExport {
     /// With this roll in place of its own. Tokens and clients stay only where they `know` its authority.
     #[must_use]
-    pub fn with_roll(mut self, roll: Roll, know: bool) -> Self {
+    pub fn with_trust_store(mut self, roll: TrustStore, know: bool) -> Self {
         let security = &mut Arc::make_mut(&mut self.state.catalogue).security;
-        security.roll = roll;
+        security.trust_store = roll;
         if !know {
             security.grants = Grants::default();
         }
@@ -84,7 +85,7 @@ pub struct FoundDisk {
     /// Where it is.
     pub path: String,
     /// Its replicas.
-    pub replicas: Vec<Reminder>,
+    pub replicas: Vec<LabelReport>,
 }
 
 /// Makes a catalogue of what the replicas on a node's disks remember, if there are any. Names that are
@@ -92,11 +93,17 @@ pub struct FoundDisk {
 ///
 /// # Errors
 /// What is on the disks makes no catalogue.
-pub fn remembered(node: NodeId, found: &[FoundDisk]) -> Result<Option<Export>, Rejected> {
-    let memos = found.iter().flat_map(|disk| &disk.replicas).filter_map(|said| said.memo.as_ref());
-    let newest = memos.max_by_key(|memo| memo.rank());
-    let cluster = newest.map_or_else(ClusterId::random, |memo| memo.cluster);
-    let is_ours = |said: &&Reminder| said.memo.as_ref().is_none_or(|memo| memo.cluster == cluster);
+pub fn catalogue_from_labels(
+    node: NodeId,
+    found: &[FoundDisk],
+) -> Result<Option<CatalogueExport>, Rejected> {
+    let replica_labels =
+        found.iter().flat_map(|disk| &disk.replicas).filter_map(|said| said.replica_label.as_ref());
+    let newest = replica_labels.max_by_key(|replica_label| replica_label.rank());
+    let cluster = newest.map_or_else(ClusterId::random, |replica_label| replica_label.cluster);
+    let is_ours = |said: &&LabelReport| {
+        said.replica_label.as_ref().is_none_or(|replica_label| replica_label.cluster == cluster)
+    };
     let mut catalogue = Catalogue::default();
     catalogue.apply(&Command::InitCluster { cluster })?;
     // Its daemon says the rest when it is started.
@@ -115,31 +122,38 @@ pub fn remembered(node: NodeId, found: &[FoundDisk]) -> Result<Option<Export>, R
         return Ok(None);
     }
     for (disk, said) in all {
-        let member = Member { replica: said.replica, node, disk, ready: true };
+        let member = ReplicaMember { replica: said.replica, node, disk, ready: true };
         let (reminder, floor) = (Box::new(said.clone()), Epoch::ZERO);
-        catalogue.apply(&Command::Adopt { reminder, member, floor })?;
+        catalogue.apply(&Command::Adopt { report: reminder, member, floor })?;
     }
-    let lineage = newest.map_or(Lineage::FIRST, |memo| memo.lineage);
-    let state = State { catalogue: Arc::new(catalogue), ..State::default() };
-    Ok(Some(Export { cluster, written: String::new(), node, lineage, log_index: 0, state }))
+    let incarnation = newest.map_or(Incarnation::FIRST, |replica_label| replica_label.incarnation);
+    let state = ReplicatedState { catalogue: Arc::new(catalogue), ..ReplicatedState::default() };
+    Ok(Some(CatalogueExport {
+        cluster,
+        written: String::new(),
+        node,
+        incarnation,
+        log_index: 0,
+        state,
+    }))
 }
 
 /// Which of the voters answer now; and whether they know a leader, so that the group works.
-pub async fn who_answers(
+pub async fn probe_voters(
     transport: Arc<dyn Transport>,
     me: NodeId,
-    export: &Export,
+    export: &CatalogueExport,
 ) -> BTreeMap<NodeId, bool> {
     let mut asked = JoinSet::new();
     for (id, at) in export.voters().into_iter().filter(|(id, _)| *id != me) {
         let envelope =
-            Envelope { from: me, cluster: Some(export.cluster), request: Request::Process };
-        let request = export.lineage.say(message::encode(&envelope));
+            Envelope { from: me, cluster: Some(export.cluster), request: GroupRequest::Process };
+        let request = export.incarnation.prepend_to(message::encode(&envelope));
         let call = transport.call(Some(id), &at, request);
         asked.spawn(async move {
-            let answer = tokio::time::timeout(ASK, call).await.ok()?.ok()?;
-            match message::decode(Lineage::hear(&answer).ok()?.1) {
-                Ok(Answer::Process { counts, .. }) => Some((id, counts)),
+            let answer = tokio::time::timeout(PROBE_TIMEOUT, call).await.ok()?.ok()?;
+            match message::decode(Incarnation::strip_from(&answer).ok()?.1) {
+                Ok(GroupResponse::Process { counts, .. }) => Some((id, counts)),
                 _ => None,
             }
         });
@@ -151,13 +165,14 @@ pub async fn who_answers(
     answer
 }
 
-/// The earliest time that [`rebuild`] may be given. A lineage is derived from a wall clock, so an earlier
+/// The earliest time that [`rebuild`] may be given. An incarnation is derived from a wall clock, so an earlier
 /// recovery may lie in the future, and only the replicas on these disks may know of it.
 pub fn earliest<'a>(found: impl IntoIterator<Item = &'a FoundDisk>) -> Duration {
-    let seen = found
-        .into_iter()
-        .flat_map(|disk| &disk.replicas)
-        .map(|said| said.promised.get().max(said.memo.as_ref().map_or(0, |memo| memo.lineage.0)));
+    let seen = found.into_iter().flat_map(|disk| &disk.replicas).map(|said| {
+        said.promised
+            .get()
+            .max(said.replica_label.as_ref().map_or(0, |replica_label| replica_label.incarnation.0))
+    });
     Duration::from_micros(seen.max().unwrap_or(0).saturating_add(EPOCHS_UNKNOWN))
 }
 
@@ -169,30 +184,30 @@ pub fn earliest<'a>(found: impl IntoIterator<Item = &'a FoundDisk>) -> Duration 
 pub fn rebuild(
     dir: &Path,
     node: NodeId,
-    export: &Export,
+    export: &CatalogueExport,
     now: Duration,
-) -> Result<Lineage, MetaError> {
+) -> Result<Incarnation, MetaError> {
     if export.catalogue().was_removed(node) {
         let text = "this node was removed from the cluster; recover another one";
         return Err(MetaError::Config(text.to_owned()));
     }
     // A store that cannot be read has nothing to say.
-    let held = look(dir, node).ok().flatten().map(|remains| remains.export);
+    let held = load(dir, node).ok().flatten().map(|remains| remains.export);
     let both = || held.iter().chain([export]);
-    let before = both().map(|known| known.lineage.0).max().unwrap_or(0);
+    let before = both().map(|known| known.incarnation.0).max().unwrap_or(0);
     let granted = both().map(|known| known.catalogue().epoch_max().get()).max().unwrap_or(0);
     let above = granted.max(before).saturating_add(EPOCHS_UNKNOWN);
     let drawn = uuid::Uuid::new_v4().as_u128() as u64 % DRAWN_MICROS;
-    let lineage = Lineage(above.max(now.as_micros() as u64) + drawn);
-    let state = begin(export, node, lineage);
-    Store::replace(dir, node, export.cluster, lineage, &state)?;
-    Ok(lineage)
+    let incarnation = Incarnation(above.max(now.as_micros() as u64) + drawn);
+    let state = begin(export, node, incarnation);
+    MetaStore::replace(dir, node, export.cluster, incarnation, &state)?;
+    Ok(incarnation)
 }
 
 /// What the new group begins with.
-fn begin(export: &Export, node: NodeId, lineage: Lineage) -> State {
+fn begin(export: &CatalogueExport, node: NodeId, incarnation: Incarnation) -> ReplicatedState {
     let old = &export.state;
-    let catalogue = Arc::new(old.catalogue.brought_back(export.lineage, lineage));
+    let catalogue = Arc::new(old.catalogue.restored(export.incarnation, incarnation));
     // Behind all that is known, so that nothing seems to go backwards.
     let (term, index) = old.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
     let leader_id = LeaderId { term: term + 1, node_id: RaftId(node) };
@@ -202,10 +217,10 @@ fn begin(export: &Export, node: NodeId, lineage: Lineage) -> State {
     let addr = listed.map_or_else(peer, |(_, node)| node.addr.clone());
     let only = vec![BTreeSet::from([RaftId(node)])];
     let membership = Membership::new(only, BTreeMap::from([(RaftId(node), BasicNode { addr })]));
-    State {
+    ReplicatedState {
         last: Some(last),
         membership: StoredMembership::new(Some(last), membership),
         catalogue,
-        ..State::default()
+        ..ReplicatedState::default()
     }
 }

@@ -23,7 +23,7 @@ pub struct Config {
     /// node is a cluster by itself.
     pub seeds: Vec<String>,
     /// What it does when none of them knows a cluster.
-    pub forms: holdfast_meta::Forms,
+    pub bootstrap: holdfast_meta::BootstrapMode,
     /// NBD over TCP; port 0 takes any free one; `None` is off.
     pub nbd: Option<SocketAddr>,
     /// What clients are told to connect to, `HOST:PORT`; `None` is `nbd`.
@@ -50,7 +50,7 @@ pub struct Config {
     /// How long things may take.
     pub timing: TimingConfig,
     /// Where replicas are to go.
-    pub places: PlaceConfig,
+    pub placement: PlacementConfig,
     /// Voters that the metadata group keeps: 1, 3 or 5. `None`: 3, and 5 from five nodes on.
     pub voters: Option<u8>,
     /// A volume to create, if there is none of that name, and to attach here.
@@ -63,7 +63,7 @@ pub struct IscsiConfig {
     /// Where initiators connect; port 0 takes any free one; `None` is off.
     pub listen: Option<SocketAddr>,
     /// Nobody has asked for that very address: the node goes on without when it is taken.
-    pub may_be_taken: bool,
+    pub optional: bool,
     /// What initiators are told to connect to, `HOST:PORT`; `None` is `listen`.
     pub advertise: Option<String>,
     /// Initiators may eject the medium, and prevent that.
@@ -82,7 +82,7 @@ pub struct SecurityConfig {
     /// Plain NBD is served beyond loopback even so.
     pub nbd_plain: bool,
     /// What wraps the keys of volumes.
-    pub wrapping_keys: Vec<holdfast_keys::Source>,
+    pub wrapping_keys: Vec<holdfast_keys::KeySource>,
 }
 
 /// A disk.
@@ -101,7 +101,7 @@ pub struct StoreConfig {
     pub backend: BackendChoice,
     /// Shape of the write-ahead logs; `None` goes by each disk's size. A log that has another
     /// takes it while the disk is in use.
-    pub log: Option<LogShape>,
+    pub log: Option<WalLayout>,
     /// Where the write-ahead logs are, if not each on its own disk.
     pub log_disk: Option<LogDisk>,
     /// Logged and not yet applied, at most; `None`: what the log takes, and memory allows.
@@ -123,7 +123,7 @@ pub struct LogDisk {
 
 /// Shape of a write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogShape {
+pub struct WalLayout {
     /// Bytes of a segment; a multiple of 1 MiB.
     pub segment_bytes: u32,
     /// Segments; at least 4.
@@ -132,7 +132,7 @@ pub struct LogShape {
 
 /// Where replicas are to go.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlaceConfig {
+pub struct PlacementConfig {
     /// What the node is tagged with.
     pub tags: Tags,
     /// What its disks are tagged with beside that, by path.
@@ -143,7 +143,7 @@ pub struct PlaceConfig {
     pub balance: bool,
 }
 
-impl Default for PlaceConfig {
+impl Default for PlacementConfig {
     fn default() -> Self {
         let (tags, disk_tags) = (Tags::new(), BTreeMap::new());
         Self { tags, disk_tags, fill_limits: FillLimits::default(), balance: true }

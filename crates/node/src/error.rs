@@ -1,9 +1,9 @@
 //! Why a node does not start or had to stop. Each is one line that names the
 //! cause and what to do.
 
-use crate::mounts::NotMounted;
+use crate::storage::mounts::NotMounted;
 use holdfast_meta::{MetaError, Rejected};
-use holdfast_replica::ShelfError;
+use holdfast_replica::DiskStoreError;
 use holdfast_types::{DiskId, NodeId};
 use std::{io, path::PathBuf};
 
@@ -205,7 +205,7 @@ pub enum NodeError {
         /// The directory or device.
         path: PathBuf,
         /// The error from the disk store.
-        source: ShelfError,
+        source: DiskStoreError,
     },
     /// The volume exists with another geometry than was asked for.
     #[error(
@@ -236,9 +236,9 @@ pub enum NodeError {
 }
 
 /// What to do about a disk, where its own error does not say it.
-fn remedy(error: &ShelfError) -> &'static str {
+fn remedy(error: &DiskStoreError) -> &'static str {
     match error {
-        ShelfError::TooSmall { .. } => {
+        DiskStoreError::TooSmall { .. } => {
             "; free up space, or use another disk (--disk) or a smaller write-ahead log \
              (--wal-segment-mib)"
         }

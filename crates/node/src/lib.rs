@@ -22,65 +22,30 @@ const _: () = assert!(
     "a daemon for users has no mutants"
 );
 
-mod abilities;
-mod added;
-mod admission;
-mod asked;
-mod attachments;
-mod capacity;
-mod caretaker;
-mod claims;
-mod clients;
+mod api;
+mod cluster;
 mod config;
-pub mod copies;
-mod data_dir;
-mod disks;
+mod controllers;
 mod error;
-mod events;
-mod exports;
-mod formatting;
-mod hand_over;
-mod initiators;
-mod listeners;
-mod log_size;
-mod member;
+mod frontends;
 mod metrics;
-mod mounts;
-mod node;
-mod obstacle;
-mod opened;
-mod partitions;
-mod patience;
 mod peer;
-mod portals;
-mod proposals;
-mod quick_start;
-mod readers;
-mod ready;
-mod reconcile;
 pub mod recover;
-mod register;
-mod relay;
-mod report;
-mod scrub;
 mod security;
-mod serve;
-mod served;
-mod service;
-mod space;
+mod startup;
+mod storage;
 pub mod uri;
-mod voters;
-mod wanted;
 
-pub use capacity::client_bytes_default;
 pub use config::{
-    Config, DiskConfig, IscsiConfig, LogDisk, LogShape, PlaceConfig, SecurityConfig, StoreConfig,
-    TimingConfig, VolumeConfig,
+    Config, DiskConfig, IscsiConfig, LogDisk, PlacementConfig, SecurityConfig, StoreConfig,
+    TimingConfig, VolumeConfig, WalLayout,
 };
-pub use data_dir::{DataDir, FORMAT_VERSION, MARKER, check_mounted};
-pub use disks::check_path;
+pub use controllers::scrub::ScrubConfig;
 pub use error::NodeError;
-pub use mounts::NotMounted;
-pub use node::run;
-pub use ready::{Ready, ReadyVolume};
-pub use scrub::ScrubConfig;
+pub use frontends::client_limits::client_bytes_default;
+pub use startup::lifecycle::run;
+pub use startup::ready::{Ready, ReadyVolume};
+pub use storage::catalogue_backups;
+pub use storage::data_dir::{DataDir, FORMAT_VERSION, MARKER, check_mounted};
+pub use storage::disks::check_path;
+pub use storage::mounts::NotMounted;

@@ -6,8 +6,8 @@
 mod text;
 
 use crate::{
-    member::Member,
-    space::{self, LocalSpace},
+    cluster::context::NodeContext,
+    storage::space::{self, SpaceReport},
 };
 use holdfast_engine::runtime::{
     DiskStatus, Latencies, MemberState, MemberStatus, ShardStatus, StateName, VolumeStatus,
@@ -15,21 +15,21 @@ use holdfast_engine::runtime::{
 use holdfast_meta::{Catalogue, MetaStatus};
 use holdfast_types::{NodeId, VolumeId};
 use std::sync::Arc;
-use text::{Kind, Page};
+use text::{MetricKind, MetricsPage};
 
 /// What is told of one node.
-struct Sources {
+struct MetricSources {
     me: NodeId,
     shard: ShardStatus,
-    spaces: Vec<LocalSpace>,
-    disks: crate::disks::Inventory,
+    spaces: Vec<SpaceReport>,
+    disks: crate::storage::disks::DiskInventory,
     meta: MetaStatus,
     catalogue: Arc<Catalogue>,
 }
 
 /// The page, as of now.
-pub(crate) async fn page(member: &Member) -> Result<String, String> {
-    let sources = Sources {
+pub(crate) async fn page(member: &NodeContext) -> Result<String, String> {
+    let sources = MetricSources {
         me: member.me.id,
         shard: member.shard.status().await.map_err(|gone| gone.to_string())?,
         spaces: space::of_disks(member).await?,
@@ -37,10 +37,14 @@ pub(crate) async fn page(member: &Member) -> Result<String, String> {
         meta: member.meta.status(),
         catalogue: member.catalogue(),
     };
-    let mut page = Page::default();
+    let mut page = MetricsPage::default();
     let about = [("version", env!("CARGO_PKG_VERSION")), ("node", &*member.me.name)];
-    page.family("holdfast_build_info", Kind::Gauge, "Build information of the running program.")
-        .add(&about, 1);
+    page.family(
+        "holdfast_build_info",
+        MetricKind::Gauge,
+        "Build information of the running program.",
+    )
+    .add(&about, 1);
     sources.volumes(&mut page);
     sources.replicas(&mut page);
     sources.rebuilds(&mut page);
@@ -50,7 +54,7 @@ pub(crate) async fn page(member: &Member) -> Result<String, String> {
     Ok(page.0)
 }
 
-impl Sources {
+impl MetricSources {
     /// The name of a volume, or the id of one that the catalogue has forgotten.
     fn volume(&self, id: VolumeId) -> String {
         self.catalogue.volume(id).map_or_else(|| id.to_string(), |volume| volume.name.to_string())
@@ -66,10 +70,10 @@ impl Sources {
         engines.map(|volume| (self.volume(volume.volume), volume))
     }
 
-    fn volumes(&self, page: &mut Page) {
+    fn volumes(&self, page: &mut MetricsPage) {
         let mut took = page.family(
             "holdfast_volume_request_duration_seconds",
-            Kind::Histogram,
+            MetricKind::Histogram,
             "Latency of client requests to a volume, by operation, since its engine started on this node.",
         );
         for (name, volume) in self.engines() {
@@ -80,7 +84,7 @@ impl Sources {
         }
         let mut bytes = page.family(
             "holdfast_volume_bytes_total",
-            Kind::Counter,
+            MetricKind::Counter,
             "Bytes that clients of a volume have read and written.",
         );
         for (name, volume) in self.engines() {
@@ -90,7 +94,7 @@ impl Sources {
         }
         let mut operations = page.family(
             "holdfast_volume_operations_total",
-            Kind::Counter,
+            MetricKind::Counter,
             "Successful requests to a volume; discard includes write-zeroes.",
         );
         for (name, volume) in self.engines() {
@@ -109,37 +113,37 @@ impl Sources {
             u64::from(ready && volume.state == StateName::Serving)
         };
         type Value<'a> = &'a dyn Fn(&VolumeStatus) -> u64;
-        let each: [(&str, Kind, &str, Value<'_>); 6] = [
+        let each: [(&str, MetricKind, &str, Value<'_>); 6] = [
             (
                 "holdfast_volume_errors_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 "Failed requests to a volume.",
                 &|volume| volume.counters.errors,
             ),
             (
                 "holdfast_volume_forged_blocks_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 "Copies of encrypted blocks that were replaced or replayed.",
                 &|volume| volume.counters.forged_blocks,
             ),
             (
                 "holdfast_volume_requests_in_flight",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "In-flight requests to a volume.",
                 &|volume| volume.in_flight as u64,
             ),
             (
                 "holdfast_volume_sessions",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "Connections to the engine of a volume.",
                 &|volume| volume.sessions as u64,
             ),
-            ("holdfast_volume_size_bytes", Kind::Gauge, "Size of a volume.", &|volume| {
+            ("holdfast_volume_size_bytes", MetricKind::Gauge, "Size of a volume.", &|volume| {
                 volume.blocks * holdfast_types::BLOCK_BYTES as u64
             }),
             (
                 "holdfast_volume_serving",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "1 if a volume is serving reads and writes, 0 if I/O is stalled.",
                 &serves,
             ),
@@ -151,7 +155,7 @@ impl Sources {
         }
     }
 
-    fn replicas(&self, page: &mut Page) {
+    fn replicas(&self, page: &mut MetricsPage) {
         type Value<'a> = &'a dyn Fn(&MemberStatus) -> Option<u64>;
         let each: [(&str, &str, Value<'_>); 3] = [
             (
@@ -172,7 +176,7 @@ impl Sources {
             ),
         ];
         for (metric, help, value) in each {
-            let mut family = page.family(metric, Kind::Gauge, help);
+            let mut family = page.family(metric, MetricKind::Gauge, help);
             for (volume, engine) in self.engines() {
                 // One series per node: while a replica moves between disks, that of the voter.
                 let mut members: Vec<_> = engine.members.iter().collect();
@@ -186,11 +190,11 @@ impl Sources {
         }
     }
 
-    fn rebuilds(&self, page: &mut Page) {
+    fn rebuilds(&self, page: &mut MetricsPage) {
         let filled = |passed: u64, of: u64| if of == 0 { 1.0 } else { passed as f64 / of as f64 };
         let mut family = page.family(
             "holdfast_rebuild_done_ratio",
-            Kind::Gauge,
+            MetricKind::Gauge,
             "Rebuild progress of the replica on this node, from 0 to 1.",
         );
         for fill in &self.shard.catch_ups {
@@ -199,7 +203,7 @@ impl Sources {
         }
         let mut family = page.family(
             "holdfast_rebuild_copied_bytes",
-            Kind::Gauge,
+            MetricKind::Gauge,
             "Bytes copied to the replica that is being rebuilt on this node.",
         );
         for fill in &self.shard.catch_ups {
@@ -207,51 +211,59 @@ impl Sources {
         }
     }
 
-    fn disks(&self, page: &mut Page) {
+    fn disks(&self, page: &mut MetricsPage) {
         type Value<'a> = &'a dyn Fn(&DiskStatus) -> f64;
         let space = |disk: &DiskStatus| self.spaces.iter().find(|space| space.disk == disk.disk);
         let size = |disk: &DiskStatus| {
             space(disk).map_or(0.0, |space| (space.used_bytes + space.free_bytes) as f64)
         };
-        let each: [(&str, Kind, &str, Value<'_>); 8] = [
-            ("holdfast_disk_size_bytes", Kind::Gauge, "Total data capacity of a disk.", &size),
-            ("holdfast_disk_used_bytes", Kind::Gauge, "Space used by data on a disk.", &|disk| {
-                disk.space.used_bytes as f64
-            }),
+        let each: [(&str, MetricKind, &str, Value<'_>); 8] = [
+            (
+                "holdfast_disk_size_bytes",
+                MetricKind::Gauge,
+                "Total data capacity of a disk.",
+                &size,
+            ),
+            (
+                "holdfast_disk_used_bytes",
+                MetricKind::Gauge,
+                "Space used by data on a disk.",
+                &|disk| disk.space.used_bytes as f64,
+            ),
             (
                 "holdfast_disk_log_size_bytes",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "Size of a disk's write-ahead log.",
                 &|disk| disk.log.size_bytes as f64,
             ),
             (
                 "holdfast_disk_log_used_bytes",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "Bytes in a disk's write-ahead log that have not been applied to the data area.",
                 &|disk| disk.log.size_bytes.saturating_sub(disk.log.free_bytes) as f64,
             ),
             (
                 "holdfast_disk_operations_in_flight",
-                Kind::Gauge,
+                MetricKind::Gauge,
                 "In-flight operations on a disk.",
                 &|disk| disk.in_flight as f64,
             ),
             (
                 "holdfast_disk_operations_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 "Completed operations on a disk.",
                 &|disk| disk.work.operations as f64,
             ),
             (
                 "holdfast_disk_operation_seconds_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 "Total duration of a disk's completed operations; divide by their count for the \
                  mean latency.",
                 &|disk| disk.work.took.as_secs_f64(),
             ),
             (
                 "holdfast_disk_errors_total",
-                Kind::Counter,
+                MetricKind::Counter,
                 "Operations that have failed on a disk.",
                 &|disk| disk.work.errors as f64,
             ),
@@ -265,7 +277,7 @@ impl Sources {
         }
         let help =
             "1 if a disk is out of service, is missing or would not survive a restart, else 0.";
-        let mut family = page.family("holdfast_disk_failed", Kind::Gauge, help);
+        let mut family = page.family("holdfast_disk_failed", MetricKind::Gauge, help);
         for disk in &self.shard.disks {
             let failed = disk.failure.is_some() || self.disks.fault(disk.disk).is_some();
             family
@@ -278,21 +290,21 @@ impl Sources {
         }
     }
 
-    fn leases(&self, page: &mut Page) {
+    fn leases(&self, page: &mut MetricsPage) {
         let help = "Remaining time of the lease that another node has granted to the engines on this node.";
-        let mut family = page.family("holdfast_lease_remaining_seconds", Kind::Gauge, help);
+        let mut family = page.family("holdfast_lease_remaining_seconds", MetricKind::Gauge, help);
         for peer in &self.shard.peers {
             let left = peer.lease_ms as f64 / 1e3;
             family.add(&[("peer", &self.node(peer.node))], left);
         }
         let help = "1 if another node is reachable, else 0.";
-        let mut family = page.family("holdfast_peer_up", Kind::Gauge, help);
+        let mut family = page.family("holdfast_peer_up", MetricKind::Gauge, help);
         for peer in &self.shard.peers {
             family.add(&[("peer", &self.node(peer.node))], u8::from(peer.alive));
         }
     }
 
-    fn group(&self, page: &mut Page) {
+    fn group(&self, page: &mut MetricsPage) {
         let meta = &self.meta;
         let leads = meta.leader == Some(self.me);
         let each: [(&str, &str, u64); 5] = [
@@ -320,10 +332,10 @@ impl Sources {
             ),
         ];
         for (metric, help, value) in each {
-            page.family(metric, Kind::Gauge, help).add(&[], value);
+            page.family(metric, MetricKind::Gauge, help).add(&[], value);
         }
         let help = "Nodes in the metadata group.";
-        let mut members = page.family("holdfast_group_members", Kind::Gauge, help);
+        let mut members = page.family("holdfast_group_members", MetricKind::Gauge, help);
         members.add(&[("role", "voter")], meta.voters.len());
         members.add(&[("role", "learner")], meta.learners.len());
     }

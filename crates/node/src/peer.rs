@@ -2,36 +2,37 @@
 //! a connection is for. The metadata group's, and what nodes ask each other for
 //! the management API, stay on the control plane; the data plane's move to the shard.
 
-mod answers;
-mod ask;
-mod links;
-mod listen;
+mod handler;
+mod listener;
+mod pool;
+mod query;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use answers::FromPeers;
-pub(crate) use ask::{
-    Answer, Ask, LocalClient, LocalDisk, LocalEngine, LocalFill, LocalMember, LocalReplica,
-    LocalUsage, LogEnd, Remains, Report, SlotSum, Stray,
+pub(crate) use handler::NodePeerHandler;
+pub(crate) use listener::{PeerHandler, PeerListener};
+pub(crate) use pool::PeerPool;
+pub(crate) use query::{
+    ClientReport, DiskReport, EngineReport, LogEnd, MemberReport, NodeReport, OrphanReplica,
+    PeerQuery, PeerResponse, RebuildReport, ReplicaReport, SlotChecksums, SurvivingState,
+    UsageReport,
 };
-pub(crate) use links::Links;
-pub(crate) use listen::{Answers, PeerListener};
 
-use holdfast_link::gate::Gate;
+use holdfast_link::gate::PeerGate;
 use holdfast_types::{ClusterId, NodeId};
 use std::sync::{Arc, OnceLock};
 
 /// Who this node is, to others. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
+pub(crate) struct NodeIdentity {
     pub(crate) node: NodeId,
-    gate: Gate,
+    gate: PeerGate,
     cluster: Arc<OnceLock<ClusterId>>,
 }
 
-impl Identity {
+impl NodeIdentity {
     /// A node that is in no cluster, as far as is known yet.
-    pub(crate) fn new(node: NodeId, gate: Gate) -> Self {
+    pub(crate) fn new(node: NodeId, gate: PeerGate) -> Self {
         Self { node, gate, cluster: Arc::default() }
     }
 

@@ -4,15 +4,16 @@
 mod disks;
 
 use crate::{
-    DataDir, NodeError, copies,
-    peer::{Identity, Links},
-    scrub::now,
+    DataDir, NodeError,
+    controllers::scrub::now,
+    peer::{NodeIdentity, PeerPool},
     security,
+    storage::catalogue_backups,
 };
 use holdfast_io::text;
-use holdfast_link::gate::Gate;
-use holdfast_meta::{Export, Lineage, MetaError, recover};
-use holdfast_trust::Wallet;
+use holdfast_link::gate::PeerGate;
+use holdfast_meta::{CatalogueExport, Incarnation, MetaError, recover};
+use holdfast_trust::KeyStore;
 use holdfast_types::NodeId;
 use std::{
     collections::BTreeMap,
@@ -23,16 +24,16 @@ use std::{
 
 /// Where a catalogue was found.
 #[derive(Debug)]
-pub struct Source {
+pub struct CatalogueSource {
     /// In words.
     pub place: String,
     /// The catalogue, or why it is of no use.
-    pub found: Result<Export, String>,
+    pub found: Result<CatalogueExport, String>,
 }
 
 /// A voter of the lost group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Voter {
+pub enum VoterStatus {
     /// The node that is asked.
     Here,
     /// It says that the group works.
@@ -45,22 +46,22 @@ pub enum Voter {
 
 /// What one node can tell.
 #[derive(Debug)]
-pub struct Survey {
+pub struct RecoverySurvey {
     /// The node.
     pub node: NodeId,
     /// Everything that was found. The first is what a new group would begin with.
-    pub sources: Vec<Source>,
+    pub sources: Vec<CatalogueSource>,
     /// Who voted, where, and whether it is there.
-    pub voters: BTreeMap<NodeId, (String, Voter)>,
+    pub voters: BTreeMap<NodeId, (String, VoterStatus)>,
     /// What may be wrong, one sentence each.
     pub uncertain: Vec<String>,
-    /// The lower bound for the new lineage, whatever the wall clock reads.
+    /// The lower bound for the new incarnation, whatever the wall clock reads.
     earliest: Duration,
 }
 
 /// Where to look beside the data directory.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Places<'a> {
+pub struct SearchPaths<'a> {
     /// An export to be used in place of what the node has.
     pub file: Option<&'a Path>,
     /// Disks that the data directory does not list.
@@ -73,7 +74,7 @@ pub struct Places<'a> {
 ///
 /// # Errors
 /// There is no catalogue, nor any replica to make one of.
-pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String> {
+pub async fn survey(data: &DataDir, places: SearchPaths<'_>) -> Result<RecoverySurvey, String> {
     let node = data.node();
     let mut uncertain = Vec::new();
     let mut sources = match places.file {
@@ -81,10 +82,11 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
         None => sources(data, &mut uncertain)?,
     };
     let (disks, unread) = disks::read(data, places);
-    let has_one = |sources: &[Source]| sources.first().is_some_and(|source| source.found.is_ok());
+    let has_one =
+        |sources: &[CatalogueSource]| sources.first().is_some_and(|source| source.found.is_ok());
     if places.file.is_none()
         && !has_one(&sources)
-        && let Some(remembered) = disks::remembered(node, &disks)
+        && let Some(remembered) = disks::catalogue_from_labels(node, &disks)
     {
         sources.insert(0, remembered);
     }
@@ -99,14 +101,14 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
             causes.into_iter().chain(unread).collect::<Vec<_>>().join("; ")
         ));
     };
-    let wallet = security::load(data).map_err(|error| error.to_string())?;
-    if wallet.is_enrolled(node) {
+    let key_store = security::load(data).map_err(|error| error.to_string())?;
+    if key_store.is_enrolled(node) {
         uncertain.push(
             "tokens and clients that were revoked after this copy of the catalogue are valid \
              again: check `holdfast token list` and `holdfast client list`"
                 .to_owned(),
         );
-    } else if wallet.roll().is_secure() || export.catalogue().roll().is_secure() {
+    } else if key_store.trust_store().is_secure() || export.catalogue().trust_store().is_secure() {
         uncertain.push(
             "this node has no cluster key, so it cannot check whether other nodes are running; \
              the cluster gets a new certificate authority, all tokens and client certificates \
@@ -115,14 +117,14 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
                 .to_owned(),
         );
     }
-    let identity = Identity::new(node, Gate::new(wallet, Vec::new(), false));
+    let identity = NodeIdentity::new(node, PeerGate::new(key_store, Vec::new(), false));
     identity.set_cluster(export.cluster);
-    let answer = recover::who_answers(Arc::new(Links::new(identity)), node, export).await;
+    let answer = recover::probe_voters(Arc::new(PeerPool::new(identity)), node, export).await;
     let state = |id: &NodeId| match answer.get(id) {
-        _ if *id == node => Voter::Here,
-        Some(true) => Voter::Works,
-        Some(false) => Voter::Answers,
-        None => Voter::Silent,
+        _ if *id == node => VoterStatus::Here,
+        Some(true) => VoterStatus::Works,
+        Some(false) => VoterStatus::Answers,
+        None => VoterStatus::Silent,
     };
     let voters = export.voters().into_iter().map(|(id, at)| (id, (at, state(&id)))).collect();
     if !export.written.is_empty() {
@@ -143,13 +145,13 @@ pub async fn survey(data: &DataDir, places: Places<'_>) -> Result<Survey, String
     uncertain.extend(unread);
     uncertain.extend(disks::uncertain(export, &disks));
     let earliest = recover::earliest(disks.iter().map(|found| &found.disk));
-    Ok(Survey { node, sources, voters, uncertain, earliest })
+    Ok(RecoverySurvey { node, sources, voters, uncertain, earliest })
 }
 
-impl Survey {
+impl RecoverySurvey {
     /// What a new group would begin with.
     #[must_use]
-    pub fn export(&self) -> &Export {
+    pub fn export(&self) -> &CatalogueExport {
         match self.sources.first().map(|source| &source.found) {
             Some(Ok(export)) => export,
             _ => unreachable!("there is no survey without one"),
@@ -159,11 +161,14 @@ impl Survey {
     /// Why the group must not be replaced: it is there.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
-        let count = |wanted: &[Voter]| {
+        let count = |wanted: &[VoterStatus]| {
             self.voters.values().filter(|(_, voter)| wanted.contains(voter)).count()
         };
-        let (all, there) = (self.voters.len(), count(&[Voter::Here, Voter::Works, Voter::Answers]));
-        if count(&[Voter::Works]) > 0 {
+        let (all, there) = (
+            self.voters.len(),
+            count(&[VoterStatus::Here, VoterStatus::Works, VoterStatus::Answers]),
+        );
+        if count(&[VoterStatus::Works]) > 0 {
             return Some(
                 "the metadata group is working without this node; start the node and it will rejoin".to_owned(),
             );
@@ -180,33 +185,34 @@ impl Survey {
     ///
     /// # Errors
     /// The group is there, or the store cannot be written.
-    pub fn carry_out(&self, data: &DataDir) -> Result<Lineage, NodeError> {
+    pub fn execute(&self, data: &DataDir) -> Result<Incarnation, NodeError> {
         if let Some(refusal) = self.refusal() {
             return Err(MetaError::Config(refusal).into());
         }
         // A cluster that was secure stays so, however old the catalogue is.
-        let (mut export, mut wallet) = (self.export().clone(), security::load(data)?);
-        let is_own = wallet.roll().version() >= export.catalogue().roll().version();
+        let (mut export, mut key_store) = (self.export().clone(), security::load(data)?);
+        let is_own =
+            key_store.trust_store().version() >= export.catalogue().trust_store().version();
         if !is_own {
-            wallet.follow(self.node, export.catalogue().roll());
+            key_store.follow(self.node, export.catalogue().trust_store());
         }
-        if wallet.roll().is_secure() && !wallet.is_enrolled(self.node) {
-            wallet = Wallet::anew(wallet.roll(), self.node)
+        if key_store.trust_store().is_secure() && !key_store.is_enrolled(self.node) {
+            key_store = KeyStore::recreate(key_store.trust_store(), self.node)
                 .map_err(|cause| NodeError::Security(cause.0))?;
-            security::store(data, &wallet)?;
-            export = export.with_roll(wallet.roll().clone(), false);
+            security::store(data, &key_store)?;
+            export = export.with_trust_store(key_store.trust_store().clone(), false);
         } else if is_own {
-            export = export.with_roll(wallet.roll().clone(), true);
+            export = export.with_trust_store(key_store.trust_store().clone(), true);
         }
         Ok(recover::rebuild(&data.meta(), self.node, &export, now().max(self.earliest))?)
     }
 }
 
 /// What the node has, the newest first.
-fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<Source>, String> {
+fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<CatalogueSource>, String> {
     let mut sources = Vec::new();
     let place = "the node's metadata store".to_owned();
-    match recover::look(&data.meta(), data.node()) {
+    match recover::load(&data.meta(), data.node()) {
         Ok(Some(remains)) => {
             if remains.unconfirmed > 0 {
                 uncertain.push(format!(
@@ -214,16 +220,17 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<Source>, S
                     remains.unconfirmed
                 ));
             }
-            sources.push(Source { place, found: Ok(remains.export) });
+            sources.push(CatalogueSource { place, found: Ok(remains.export) });
         }
         Ok(None) => {}
-        Err(error) => sources.push(Source { place, found: Err(error.to_string()) }),
+        Err(error) => sources.push(CatalogueSource { place, found: Err(error.to_string()) }),
     }
-    let copies = copies::list(&copies::dir(data)).map_err(|error| error.to_string())?;
+    let copies = catalogue_backups::list(&catalogue_backups::dir(data))
+        .map_err(|error| error.to_string())?;
     sources.extend(copies.iter().map(|copy| read(copy)));
     // Stable: the store before a copy that is as new.
     sources.sort_by_key(|source| {
-        let rank = source.found.as_ref().ok().map(|export| (export.lineage, export.log_index));
+        let rank = source.found.as_ref().ok().map(|export| (export.incarnation, export.log_index));
         std::cmp::Reverse(rank)
     });
     Ok(sources)
@@ -232,8 +239,9 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<Source>, S
 /// Several times the export of a catalogue that is at its limits, also as UTF-16.
 const EXPORT_BYTES_MAX: u64 = 1 << 30;
 
-fn read(file: &Path) -> Source {
+fn read(file: &Path) -> CatalogueSource {
     let text = text::read(file, EXPORT_BYTES_MAX).map_err(|error| error.to_string());
-    let found = text.and_then(|text| Export::from_text(&text).map_err(|error| error.to_string()));
-    Source { place: file.display().to_string(), found }
+    let found =
+        text.and_then(|text| CatalogueExport::from_text(&text).map_err(|error| error.to_string()));
+    CatalogueSource { place: file.display().to_string(), found }
 }

@@ -1,4 +1,4 @@
-//! Who this node lets in (docs/security.md). Its wallet is in the file `keys` of the data directory, from the moment that
+//! Who this node lets in (docs/security.md). Its key store is in the file `keys` of the data directory, from the moment that
 //! there is anything to keep; the gate goes by it.
 
 pub(crate) mod audit;
@@ -7,18 +7,22 @@ pub(crate) mod clocks;
 pub(crate) mod enrol;
 pub(crate) mod exposure;
 pub(crate) mod key_holders;
-pub(crate) mod renewal;
+pub(crate) mod key_rotation;
 pub(crate) mod volume_keys;
 
-use crate::{Config, DataDir, NodeError, SecurityConfig, member::Member, peer::Ask};
-use audit::Audit;
-use clients::Certified;
+use crate::{
+    Config, DataDir, NodeError, SecurityConfig, cluster::context::NodeContext, peer::PeerQuery,
+};
+use audit::AuditLog;
+use clients::CertifiedConnections;
 use exposure::Exposure;
 use holdfast_io::crashsafe;
 use holdfast_keys::Keyring;
-use holdfast_link::gate::Gate;
-use holdfast_meta::{Catalogue, Forms, Node};
-use holdfast_trust::{FAILURES_MAX, FAILURES_SPAN_S, Grant, Refusal, Token, Tries, Wallet, now_s};
+use holdfast_link::gate::PeerGate;
+use holdfast_meta::{BootstrapMode, Catalogue, Node};
+use holdfast_trust::{
+    FAILURES_MAX, FAILURES_SPAN_S, Grant, KeyStore, Token, TokenRateLimiter, TrustError, now_s,
+};
 use holdfast_types::NodeId;
 use std::{
     collections::BTreeMap,
@@ -30,53 +34,53 @@ use std::{
 };
 use tokio::{task::spawn_blocking, time::timeout};
 
-/// The wallet's file.
+/// The key store's file.
 const FILE: &str = "keys";
 /// Grants expire, and strangers come, without any change of the catalogue.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the metadata group to say how far it is.
 const BARRIER_MAX: Duration = Duration::from_secs(2);
 
 /// The node's access control state and audit log.
 pub(crate) struct Security {
-    pub(crate) gate: Gate,
-    pub(crate) audit: Audit,
+    pub(crate) gate: PeerGate,
+    pub(crate) audit: AuditLog,
     pub(crate) exposure: Exposure,
-    certified: Certified,
+    certified: CertifiedConnections,
     steady: clocks::SteadyClock,
     keyring: Keyring,
-    tries: Mutex<Tries>,
+    tries: Mutex<TokenRateLimiter>,
     file: PathBuf,
-    /// What needs no writing. Held while the wallet changes.
-    stored: tokio::sync::Mutex<Option<Wallet>>,
+    /// What needs no writing. Held while the key store changes.
+    stored: tokio::sync::Mutex<Option<KeyStore>>,
 }
 
 /// Why a token is not taken.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotTaken {
+pub(crate) enum TokenRejection {
     #[error(transparent)]
-    Bad(Refusal),
+    Bad(TrustError),
     #[error(
         "too many tries: {FAILURES_MAX} tokens from this address were rejected; wait {FAILURES_SPAN_S} s"
     )]
-    TooOften,
+    RateLimited,
 }
 
-/// The wallet in a data directory, or a new one.
-pub(crate) fn load(data: &DataDir) -> Result<Wallet, NodeError> {
-    let wallet = match std::fs::read(data.join(FILE)) {
-        Ok(bytes) => Wallet::from_bytes(&bytes),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Wallet::generate(),
-        Err(error) => Err(Refusal(error.to_string())),
+/// The key store in a data directory, or a new one.
+pub(crate) fn load(data: &DataDir) -> Result<KeyStore, NodeError> {
+    let key_store = match std::fs::read(data.join(FILE)) {
+        Ok(bytes) => KeyStore::from_bytes(&bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => KeyStore::generate(),
+        Err(error) => Err(TrustError(error.to_string())),
     };
-    wallet.map_err(|cause| {
+    key_store.map_err(|cause| {
         NodeError::Security(format!("cannot use {}: {cause}", data.join(FILE).display()))
     })
 }
 
-/// Puts a wallet into the data directory of a stopped node.
-pub(crate) fn store(data: &DataDir, wallet: &Wallet) -> Result<(), NodeError> {
-    let written = crashsafe::atomic_write(&data.join(FILE), &wallet.to_bytes());
+/// Puts a key store into the data directory of a stopped node.
+pub(crate) fn store(data: &DataDir, key_store: &KeyStore) -> Result<(), NodeError> {
+    let written = crashsafe::atomic_write(&data.join(FILE), &key_store.to_bytes());
     written.map_err(|error| NodeError::Security(error.to_string()))
 }
 
@@ -87,43 +91,43 @@ impl Security {
         me: &Node,
         exposure: Exposure,
     ) -> Result<Self, NodeError> {
-        let wallet = load(data)?;
+        let key_store = load(data)?;
         let hosts = [&me.peer, &me.api, &me.nbd].into_iter().filter_map(|at| at.rsplit_once(':'));
         let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']'])).chain([me.name.as_str()]);
         let closed = config.secure || config.join_token.is_some();
         Ok(Self {
-            gate: Gate::new(wallet.clone(), hosts.map(str::to_owned).collect(), closed),
-            audit: Audit::new(data.join(audit::DIR), me.name.clone()),
+            gate: PeerGate::new(key_store.clone(), hosts.map(str::to_owned).collect(), closed),
+            audit: AuditLog::new(data.join(audit::DIR), me.name.clone()),
             exposure,
-            certified: Certified::default(),
+            certified: CertifiedConnections::default(),
             steady: clocks::SteadyClock::start(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
             tries: Mutex::default(),
             file: data.join(FILE),
             // A new key is kept before it is listed.
             stored: (config.join_token.is_none() || data.join(FILE).exists())
-                .then_some(wallet)
+                .then_some(key_store)
                 .into(),
         })
     }
 
-    /// Changes the wallet; it is durable when this succeeds. The gate does not wait for that: a full disk keeps no removed
+    /// Changes the key store; it is durable when this succeeds. The gate does not wait for that: a full disk keeps no removed
     /// node in.
     async fn change<T>(
         &self,
-        change: impl FnOnce(&mut Wallet) -> Result<T, Refusal>,
+        change: impl FnOnce(&mut KeyStore) -> Result<T, TrustError>,
     ) -> Result<T, String> {
         let mut stored = self.stored.lock().await;
-        let mut wallet = Wallet::clone(&self.gate.wallet());
-        let outcome = change(&mut wallet)?;
-        if wallet != *self.gate.wallet() {
-            self.gate.set_wallet(wallet.clone());
+        let mut key_store = KeyStore::clone(&self.gate.key_store());
+        let outcome = change(&mut key_store)?;
+        if key_store != *self.gate.key_store() {
+            self.gate.set_key_store(key_store.clone());
         }
-        if stored.as_ref() != Some(&wallet) {
-            let (file, bytes) = (self.file.clone(), wallet.to_bytes());
+        if stored.as_ref() != Some(&key_store) {
+            let (file, bytes) = (self.file.clone(), key_store.to_bytes());
             let written = spawn_blocking(move || crashsafe::atomic_write(&file, &bytes)).await;
             written.map_err(io::Error::from).flatten().map_err(|error| error.to_string())?;
-            *stored = Some(wallet);
+            *stored = Some(key_store);
         }
         Ok(outcome)
     }
@@ -131,41 +135,48 @@ impl Security {
     /// Writes the keys of a secure node again if their file was deleted. Returns whether it did.
     /// Blocks.
     pub(crate) fn restore(&self) -> io::Result<bool> {
-        match self.stored.blocking_lock().as_ref().filter(|wallet| wallet.roll().is_secure()) {
-            Some(wallet) => crate::data_dir::monitor::restore_file(&self.file, &wallet.to_bytes()),
+        match self
+            .stored
+            .blocking_lock()
+            .as_ref()
+            .filter(|key_store| key_store.trust_store().is_secure())
+        {
+            Some(key_store) => {
+                crate::storage::data_dir::monitor::restore_file(&self.file, &key_store.to_bytes())
+            }
             None => Ok(false),
         }
     }
 
     /// Name and grant of a token that has come from that address.
-    pub(crate) fn take_token(
+    pub(crate) fn authenticate_token(
         &self,
         catalogue: &Catalogue,
-        token: Result<Token, Refusal>,
+        token: Result<Token, TrustError>,
         from: IpAddr,
-    ) -> Result<(String, Grant), NotTaken> {
+    ) -> Result<(String, Grant), TokenRejection> {
         let found = token.and_then(|token| catalogue.grants().of_token(&token, now_s()));
         let good = found.as_ref().ok().map(|(_, grant)| grant.proof);
         if !self.tries.lock().unwrap_or_else(PoisonError::into_inner).count(from, good, now_s()) {
-            return Err(NotTaken::TooOften);
+            return Err(TokenRejection::RateLimited);
         }
-        found.map(|(name, grant)| (name.to_owned(), grant.clone())).map_err(NotTaken::Bad)
+        found.map(|(name, grant)| (name.to_owned(), grant.clone())).map_err(TokenRejection::Bad)
     }
 }
 
 /// Before anybody is answered: goes by the catalogue, and says where anybody is let in.
-pub(crate) async fn start(member: &Member, config: &Config) -> Result<(), NodeError> {
+pub(crate) async fn start(member: &NodeContext, config: &Config) -> Result<(), NodeError> {
     // What cannot be written now is tried again.
     let _ = follow(member).await;
     let (security, catalogue) = (&member.security, member.catalogue());
-    let is_plain = !security.gate.wallet().roll().is_secure();
+    let is_plain = !security.gate.key_store().trust_store().is_secure();
     if security.gate.is_secure() && is_plain && catalogue.nodes().count() > 1 {
         let cause = "this node's cluster is not secure; start it without --secure and without a token, and run `holdfast cluster secure`";
         return Err(NodeError::Security(cause.to_owned()));
     }
     let forms = config.security.secure && config.security.join_token.is_none() && is_plain;
     if forms
-        && config.forms != Forms::Alone
+        && config.bootstrap != BootstrapMode::Alone
         && config.seeds.iter().any(|seed| *seed != member.me.peer)
     {
         let cause = "one node forms a secure cluster, with --secure and no --seed; the others join it with --join-token-file";
@@ -177,13 +188,13 @@ pub(crate) async fn start(member: &Member, config: &Config) -> Result<(), NodeEr
     Ok(())
 }
 
-/// Lets in whom the catalogue does, unless the wallet knows of later: a node that has just joined reads the log from its start.
-pub(crate) async fn follow(member: &Member) -> Result<(), String> {
+/// Lets in whom the catalogue does, unless the key store knows of later: a node that has just joined reads the log from its start.
+pub(crate) async fn follow(member: &NodeContext) -> Result<(), String> {
     let catalogue = member.catalogue();
-    member.security.certified.cut_others(catalogue.grants());
-    let follow = |wallet: &mut Wallet| {
-        if catalogue.roll().version() > wallet.roll().version() {
-            wallet.follow(member.me.id, catalogue.roll());
+    member.security.certified.disconnect_revoked(catalogue.grants());
+    let follow = |key_store: &mut KeyStore| {
+        if catalogue.trust_store().version() > key_store.trust_store().version() {
+            key_store.follow(member.me.id, catalogue.trust_store());
         }
         Ok(())
     };
@@ -191,28 +202,32 @@ pub(crate) async fn follow(member: &Member) -> Result<(), String> {
 }
 
 /// Returns when this node goes by all that was agreed on until now.
-pub(crate) async fn catch_up(member: &Member) -> Result<(), String> {
+pub(crate) async fn catch_up(member: &NodeContext) -> Result<(), String> {
     member.meta.read_barrier(BARRIER_MAX).await.map_err(|error| error.to_string())?;
     follow(member).await
 }
 
 /// Has every node do that; says why some have not. Earlier releases cannot.
-pub(crate) async fn spread(member: &Member) -> BTreeMap<NodeId, String> {
-    let answers = member.ask_all(Ask::CatchUp, BARRIER_MAX + LOOK).await.into_iter();
+pub(crate) async fn propagate(member: &NodeContext) -> BTreeMap<NodeId, String> {
+    let answers =
+        member.query_all(PeerQuery::CatchUp, BARRIER_MAX + POLL_INTERVAL).await.into_iter();
     answers.filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
 }
 
 /// Until it is dropped. Three things, so that waiting for others holds up no revocation.
-pub(crate) async fn run(member: Member, seeds: Vec<String>) {
+pub(crate) async fn run(member: NodeContext, seeds: Vec<String>) {
     tokio::join!(
-        again(&member, || follow(&member)),
-        again(&member, || renewal::take_turn(&member)),
-        again(&member, || enrol::refresh(&member, &seeds)),
+        on_catalogue_change(&member, || follow(&member)),
+        on_catalogue_change(&member, || key_rotation::advance_rotation(&member)),
+        on_catalogue_change(&member, || enrol::refresh(&member, &seeds)),
     );
 }
 
 /// Does `work` after each change of the catalogue, and now and then.
-async fn again<F: Future<Output = Result<(), String>>>(member: &Member, work: impl Fn() -> F) {
+async fn on_catalogue_change<F: Future<Output = Result<(), String>>>(
+    member: &NodeContext,
+    work: impl Fn() -> F,
+) {
     let (mut changes, mut last) = (member.meta.catalogue(), Ok(()));
     loop {
         changes.mark_unchanged();
@@ -221,7 +236,7 @@ async fn again<F: Future<Output = Result<(), String>>>(member: &Member, work: im
             tracing::warn!(cause, "this node's keys are not up to date; retrying");
         }
         last = outcome;
-        if let Ok(Err(_)) = timeout(LOOK, changes.changed()).await {
+        if let Ok(Err(_)) = timeout(POLL_INTERVAL, changes.changed()).await {
             return;
         }
     }

@@ -16,12 +16,12 @@
 //! - `mutants` (feature `mutants`): deliberate faults, each caught by an invariant.
 
 pub mod clock;
-pub mod counts;
+pub mod counters;
+pub mod coverage_minima;
 pub mod disk;
 pub mod history;
 pub mod invariants;
 pub mod metadata;
-pub mod minima;
 pub mod model;
 #[cfg(feature = "mutants")]
 pub mod mutants;

@@ -3,27 +3,27 @@
 //! agree is tested where it lives; here it is a service that may be slow, may
 //! be away, and never answers a question twice in different ways.
 
-use holdfast_meta::{Catalogue, Command, Outcome, Rejected};
+use holdfast_meta::{Catalogue, Command, CommandOutcome, Rejected};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Names a question, so that its repetition gets the first answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct QuestionId(pub u64);
+pub struct MetadataRequestId(pub u64);
 
 /// What a command led to.
-pub type Answer = Result<Outcome, Rejected>;
+pub type CommandResult = Result<CommandOutcome, Rejected>;
 
 /// The service.
 #[derive(Debug, Default)]
-pub struct Metadata {
+pub struct SimMetadata {
     catalogue: Rc<Catalogue>,
-    answers: BTreeMap<QuestionId, Answer>,
+    answers: BTreeMap<MetadataRequestId, CommandResult>,
     away: bool,
 }
 
-impl Metadata {
+impl SimMetadata {
     /// Carries a command out, unless it was before; `None` while the group is away.
-    pub fn ask(&mut self, id: QuestionId, command: &Command) -> Option<Answer> {
+    pub fn ask(&mut self, id: MetadataRequestId, command: &Command) -> Option<CommandResult> {
         if self.away {
             return None;
         }
@@ -66,14 +66,14 @@ mod tests {
 
     #[test]
     fn a_repeated_question_gets_the_first_answer() {
-        let mut metadata = Metadata::default();
+        let mut metadata = SimMetadata::default();
         let init = |id| Command::InitCluster { cluster: ClusterId::from_u128(id) };
         metadata.set_away(true);
-        assert_eq!(metadata.ask(QuestionId(1), &init(1)), None);
+        assert_eq!(metadata.ask(MetadataRequestId(1), &init(1)), None);
         metadata.set_away(false);
-        assert_eq!(metadata.ask(QuestionId(2), &init(2)).map(|a| a.is_ok()), Some(true));
-        let refused = metadata.ask(QuestionId(1), &init(1));
+        assert_eq!(metadata.ask(MetadataRequestId(2), &init(2)).map(|a| a.is_ok()), Some(true));
+        let refused = metadata.ask(MetadataRequestId(1), &init(1));
         assert!(matches!(refused, Some(Err(_))));
-        assert_eq!(metadata.ask(QuestionId(1), &init(2)), refused);
+        assert_eq!(metadata.ask(MetadataRequestId(1), &init(2)), refused);
     }
 }

@@ -1,10 +1,10 @@
 //! Many seeds of every scenario, on a few threads, and what they add up to.
 
 use crate::{
-    counts::Counts,
+    counters::Counts,
     invariants::Violation,
     plan::{Plan, Trim},
-    scenario::{self, cluster::Room},
+    scenario::{self, cluster::DiskCapacity},
     trace::Trace,
 };
 use std::{
@@ -70,9 +70,11 @@ impl Scenario {
             Self::Log => scenario::log::plan(seed, trim),
             Self::Replica => scenario::replica::plan(seed, trim),
             Self::Matching => scenario::matching::plan(seed, trim),
-            Self::Reigns => scenario::reigns::plan(seed, trim),
-            Self::Cluster | Self::Scrubs => scenario::cluster::plan(seed, Room::Drawn, trim),
-            Self::FullDisks => scenario::cluster::plan(seed, Room::Little, trim),
+            Self::Reigns => scenario::epochs::plan(seed, trim),
+            Self::Cluster | Self::Scrubs => {
+                scenario::cluster::plan(seed, DiskCapacity::Drawn, trim)
+            }
+            Self::FullDisks => scenario::cluster::plan(seed, DiskCapacity::Little, trim),
             Self::Forgery => scenario::forgery::plan(trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
@@ -93,9 +95,9 @@ impl Scenario {
             Self::Log => scenario::log::run_seed(seed, trim, trace),
             Self::Replica => scenario::replica::run_seed(seed, trim, trace),
             Self::Matching => scenario::matching::run_seed(seed, trim, trace),
-            Self::Reigns => scenario::reigns::run_seed(seed, trim, trace),
-            Self::Cluster => scenario::cluster::run_seed(seed, Room::Drawn, trim, trace),
-            Self::FullDisks => scenario::cluster::run_seed(seed, Room::Little, trim, trace),
+            Self::Reigns => scenario::epochs::run_seed(seed, trim, trace),
+            Self::Cluster => scenario::cluster::run_seed(seed, DiskCapacity::Drawn, trim, trace),
+            Self::FullDisks => scenario::cluster::run_seed(seed, DiskCapacity::Little, trim, trace),
             Self::Scrubs => scenario::cluster::run_scrubbed(seed, trim, trace),
             Self::Forgery => scenario::forgery::run_seed(seed, trim, trace),
             Self::EveryCut => {

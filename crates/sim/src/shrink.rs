@@ -16,7 +16,7 @@ const ROUNDS_MAX: u32 = 3;
 
 /// How a run failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failing {
+pub struct FailureSignature {
     /// The invariant, or where the assertion is.
     pub kind: String,
     /// What was seen.
@@ -29,14 +29,14 @@ pub struct Shrunk {
     /// What is left out.
     pub trim: Trim,
     /// How it fails.
-    pub failing: Failing,
+    pub failing: FailureSignature,
     /// Runs that it took.
     pub runs: u32,
 }
 
 /// Shrinks `plan`, of which `run` says how it fails when a part of it is left out.
 /// `None` if it does not fail at all.
-pub fn shrink(plan: &Plan, run: impl FnMut(&Trim) -> Option<Failing>) -> Option<Shrunk> {
+pub fn shrink(plan: &Plan, run: impl FnMut(&Trim) -> Option<FailureSignature>) -> Option<Shrunk> {
     let mut search = Search { run, runs: 0 };
     let failing = search.run(&Trim::default())?;
     let all: Vec<usize> = plan.steps.iter().map(|(number, _)| *number).collect();
@@ -61,8 +61,8 @@ struct Search<R> {
     runs: u32,
 }
 
-impl<R: FnMut(&Trim) -> Option<Failing>> Search<R> {
-    fn run(&mut self, trim: &Trim) -> Option<Failing> {
+impl<R: FnMut(&Trim) -> Option<FailureSignature>> Search<R> {
+    fn run(&mut self, trim: &Trim) -> Option<FailureSignature> {
         self.runs += 1;
         (self.run)(trim)
     }
@@ -138,8 +138,8 @@ mod tests {
         Plan { steps, until: 1000, volumes: 2, clients: 5 }
     }
 
-    fn failing(kind: &str) -> Option<Failing> {
-        Some(Failing { kind: kind.to_owned(), what: String::new() })
+    fn failing(kind: &str) -> Option<FailureSignature> {
+        Some(FailureSignature { kind: kind.to_owned(), what: String::new() })
     }
 
     #[test]

@@ -20,11 +20,11 @@ struct State {
     hash: Cell<u64>,
     events: Cell<u64>,
     now_ns: Cell<u64>,
-    text: Text,
+    text: TraceOutput,
 }
 
 /// What becomes of the text.
-enum Text {
+enum TraceOutput {
     /// It is not made.
     None,
     Printed,
@@ -34,7 +34,12 @@ enum Text {
 
 impl Default for State {
     fn default() -> Self {
-        Self { hash: Cell::new(SEED), events: Cell::new(0), now_ns: Cell::new(0), text: Text::None }
+        Self {
+            hash: Cell::new(SEED),
+            events: Cell::new(0),
+            now_ns: Cell::new(0),
+            text: TraceOutput::None,
+        }
     }
 }
 
@@ -45,20 +50,20 @@ const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const FACTOR: u64 = 0x243f_6a88_85a3_08d3;
 
 impl Trace {
-    fn with(text: Text) -> Self {
+    fn with(text: TraceOutput) -> Self {
         Self { state: Rc::new(State { text, ..State::default() }), node: None }
     }
 
     /// A trace that also prints every event.
     #[must_use]
     pub fn printing() -> Self {
-        Self::with(Text::Printed)
+        Self::with(TraceOutput::Printed)
     }
 
     /// A trace that keeps its last `lines` lines.
     #[must_use]
     pub fn keeping(lines: usize) -> Self {
-        Self::with(Text::Kept(lines, RefCell::default()))
+        Self::with(TraceOutput::Kept(lines, RefCell::default()))
     }
 
     /// The same trace, for what happens at `node`.
@@ -83,19 +88,19 @@ impl Trace {
         });
         hash.set(mixed);
         events.set(events.get() + 1);
-        if matches!(kept, Text::None) {
+        if matches!(kept, TraceOutput::None) {
             return;
         }
         let (seconds, micros) = (now_ns.get() / 1_000_000_000, now_ns.get() / 1000 % 1_000_000);
         let node = self.node.map_or_else(String::new, |node| format!("{node}: "));
         let line = format!("{:>7} {seconds:>4}.{micros:06}  {node}{}", events.get(), text());
         match kept {
-            Text::None => {}
-            Text::Printed => {
+            TraceOutput::None => {}
+            TraceOutput::Printed => {
                 // Nobody may read to the end.
                 let _ = writeln!(io::stdout(), "{line}");
             }
-            Text::Kept(lines, kept) => {
+            TraceOutput::Kept(lines, kept) => {
                 let mut kept = kept.borrow_mut();
                 if kept.len() == *lines {
                     kept.pop_front();
@@ -121,8 +126,8 @@ impl Trace {
     #[must_use]
     pub fn kept(&self) -> Vec<String> {
         match &self.state.text {
-            Text::Kept(_, kept) => kept.borrow().iter().cloned().collect(),
-            Text::None | Text::Printed => Vec::new(),
+            TraceOutput::Kept(_, kept) => kept.borrow().iter().cloned().collect(),
+            TraceOutput::None | TraceOutput::Printed => Vec::new(),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! `cargo run --release -p holdfast-sim -- --seeds 1000` is the long way.
 
 use holdfast_sim::{
-    minima,
+    coverage_minima,
     runs::{Scenario, run_seeds},
 };
 
@@ -19,7 +19,7 @@ fn run(scenario: Scenario, seeds: u64) {
             failure.seed
         );
     }
-    let Some(missing) = minima::missing(scenario, &counts, seeds) else {
+    let Some(missing) = coverage_minima::missing(scenario, &counts, seeds) else {
         panic!("{seeds} seeds are too few to judge")
     };
     assert!(missing.is_empty(), "{scenario}: too little happened: {missing:?}");

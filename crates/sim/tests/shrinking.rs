@@ -4,15 +4,15 @@
 use holdfast_sim::{
     plan::Trim,
     runs::Scenario,
-    shrink::{self, Failing},
+    shrink::{self, FailureSignature},
     trace::Trace,
 };
 use holdfast_types::mutant::{self, Mutant};
 
-fn failing(scenario: Scenario, seed: u64, trim: &Trim) -> Option<Failing> {
+fn failing(scenario: Scenario, seed: u64, trim: &Trim) -> Option<FailureSignature> {
     let (_, result) = scenario.run_trimmed(seed, trim, Trace::default());
     let violation = result.err()?;
-    Some(Failing { kind: violation.invariant.to_string(), what: violation.what })
+    Some(FailureSignature { kind: violation.invariant.to_string(), what: violation.what })
 }
 
 /// Shrinks the first seed on which `mutant` shows.

@@ -1,6 +1,6 @@
 //! Makes certificates: of an authority, a node, a client.
 
-use crate::{Fingerprint, PrivateKey, Refusal};
+use crate::{Fingerprint, PrivateKey, TrustError};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer,
@@ -41,7 +41,7 @@ pub struct ClientFiles {
 }
 
 impl Authority {
-    pub(crate) fn new(key: &PrivateKey, before: Option<&PrivateKey>) -> Result<Self, Refusal> {
+    pub(crate) fn new(key: &PrivateKey, before: Option<&PrivateKey>) -> Result<Self, TrustError> {
         let signed = |by| sign(&of_authority(key), key, by).map(|der| der.to_vec());
         let root = signed(key)?;
         let bridge = before.map_or_else(|| Ok(root.clone()), signed)?;
@@ -86,7 +86,7 @@ fn sign(
     params: &CertificateParams,
     key: &PrivateKey,
     by: &PrivateKey,
-) -> Result<CertificateDer<'static>, Refusal> {
+) -> Result<CertificateDer<'static>, TrustError> {
     let issuer: Issuer<'_, KeyPair> = Issuer::new(of_authority(by), by.pair()?);
     Ok(params.signed_by(&key.pair()?, &issuer)?.into())
 }
@@ -97,7 +97,7 @@ pub(crate) fn for_node(
     by: &PrivateKey,
     hosts: &[String],
     now_s: u64,
-) -> Result<CertificateDer<'static>, Refusal> {
+) -> Result<CertificateDer<'static>, TrustError> {
     let always = [SERVER_NAME, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let fits =
         |host: &&String| ServerName::try_from(host.as_str()).is_ok() && !always.contains(host);
@@ -118,7 +118,7 @@ pub(crate) fn for_client(
     (authority, by): (&Authority, &PrivateKey),
     now_s: u64,
     until_s: u64,
-) -> Result<ClientFiles, Refusal> {
+) -> Result<ClientFiles, TrustError> {
     let key = PrivateKey::generate()?;
     let params = of_leaf(&format!("client {name:.57}"), now_s, until_s);
     Ok(ClientFiles {

@@ -1,6 +1,6 @@
 //! What tokens and clients' certificates are good for. What is not listed is good for nothing.
 
-use crate::{Clocks, Fingerprint, Refusal, Token};
+use crate::{Clocks, Fingerprint, Token, TrustError};
 use holdfast_types::VolumeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,11 +73,11 @@ impl Grants {
     ///
     /// # Errors
     /// It cannot. The name is not repeated: it may be a secret in the wrong place.
-    pub fn check_name(name: &str) -> Result<(), Refusal> {
+    pub fn check_name(name: &str) -> Result<(), TrustError> {
         let plain = |c: char| c.is_ascii_alphanumeric();
         let fits = name.starts_with(plain) && name.chars().all(|c| plain(c) || "-_.@".contains(c));
         (fits && name.len() <= NAME_BYTES_MAX).then_some(()).ok_or_else(|| {
-            Refusal::new(
+            TrustError::new(
                 "a name must have 1 to 63 of a-z, A-Z, 0-9, '-', '_', '.' and '@', and begin with \
                  a letter or digit",
             )
@@ -101,22 +101,22 @@ impl Grants {
     ///
     /// # Errors
     /// The name cannot be or is taken; there are too many.
-    pub fn add(&mut self, name: &str, grant: &Grant) -> Result<(), Refusal> {
+    pub fn add(&mut self, name: &str, grant: &Grant) -> Result<(), TrustError> {
         Self::check_name(name)?;
         let stays = |held: &Grant| held.until_s.saturating_add(EXPIRED_KEPT_S) >= grant.made_s;
         if self.0.get(name).is_some_and(|held| held != grant && held.until_s > grant.made_s) {
-            return Err(Refusal(format!(
+            return Err(TrustError(format!(
                 "a token or client named {name} already exists; revoke it, or choose another name"
             )));
         }
         if self.0.values().filter(|held| stays(held)).count() >= GRANTS_MAX {
-            return Err(Refusal(format!(
+            return Err(TrustError(format!(
                 "the limit of {GRANTS_MAX} tokens and clients has been reached; revoke some"
             )));
         }
         if matches!(&grant.right, Right::Open { volumes, .. } if !(1..=VOLUMES_MAX).contains(&volumes.len()))
         {
-            return Err(Refusal(format!("a client must have 1 to {VOLUMES_MAX} volumes")));
+            return Err(TrustError(format!("a client must have 1 to {VOLUMES_MAX} volumes")));
         }
         self.0.retain(|_, held| stays(held));
         self.0.insert(name.to_owned(), grant.clone());
@@ -137,7 +137,7 @@ impl Grants {
     ///
     /// # Errors
     /// There is none, or it has expired.
-    pub fn of_token(&self, token: &Token, now_s: u64) -> Result<(&str, &Grant), Refusal> {
+    pub fn of_token(&self, token: &Token, now_s: u64) -> Result<(&str, &Grant), TrustError> {
         self.find(token.fingerprint(), false, now_s)
     }
 
@@ -145,7 +145,7 @@ impl Grants {
     ///
     /// # Errors
     /// There is no such grant, or it has expired.
-    pub fn of_client(&self, key: Fingerprint, now_s: u64) -> Result<(&str, &Grant), Refusal> {
+    pub fn of_client(&self, key: Fingerprint, now_s: u64) -> Result<(&str, &Grant), TrustError> {
         self.find(key, true, now_s)
     }
 
@@ -154,7 +154,7 @@ impl Grants {
         proof: Fingerprint,
         client: bool,
         now_s: u64,
-    ) -> Result<(&str, &Grant), Refusal> {
+    ) -> Result<(&str, &Grant), TrustError> {
         let (what, command) = if client { ("certificate", "client") } else { ("token", "token") };
         // To the end, wherever it is.
         let found = self.iter().fold(None, |found, held| {
@@ -167,6 +167,6 @@ impl Grants {
             }
             None => "is unknown to this cluster, or was revoked".to_owned(),
         };
-        Err(Refusal(format!("the {what} {cause}; `holdfast {command} create` makes another")))
+        Err(TrustError(format!("the {what} {cause}; `holdfast {command} create` makes another")))
     }
 }

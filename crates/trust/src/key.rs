@@ -1,6 +1,6 @@
 //! Private keys, and the hashes by which keys and secrets are known.
 
-use crate::Refusal;
+use crate::TrustError;
 use aws_lc_rs::digest::{SHA256, digest};
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ impl PrivateKey {
     ///
     /// # Errors
     /// The system has no random numbers.
-    pub fn generate() -> Result<Self, Refusal> {
+    pub fn generate() -> Result<Self, TrustError> {
         KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_der().try_into()
     }
 
@@ -62,15 +62,15 @@ impl PrivateKey {
         self.public
     }
 
-    pub(crate) fn pair(&self) -> Result<KeyPair, Refusal> {
+    pub(crate) fn pair(&self) -> Result<KeyPair, TrustError> {
         Ok(KeyPair::try_from(self.pkcs8.as_slice())?)
     }
 }
 
 impl TryFrom<Vec<u8>> for PrivateKey {
-    type Error = Refusal;
+    type Error = TrustError;
 
-    fn try_from(pkcs8: Vec<u8>) -> Result<Self, Refusal> {
+    fn try_from(pkcs8: Vec<u8>) -> Result<Self, TrustError> {
         let public = KeyPair::try_from(pkcs8.as_slice())?.subject_public_key_info();
         Ok(Self { public: Fingerprint::of(&public), pkcs8 })
     }

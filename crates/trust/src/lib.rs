@@ -1,47 +1,47 @@
 //! Who belongs to a cluster, and how that is shown (ADR 0033).
 //!
-//! The catalogue holds what may be known: the [`Roll`] of nodes' keys, and the [`Grants`] of [`Token`]s and clients'
-//! certificates. Each node holds what may not, in its [`Wallet`]. Nothing here has a socket or a file, and the time is
+//! The catalogue holds what may be known: the [`TrustStore`] of nodes' keys, and the [`Grants`] of [`Token`]s and clients'
+//! certificates. Each node holds what may not, in its [`KeyStore`]. Nothing here has a socket or a file, and the time is
 //! an argument, in seconds since 1970.
 
 mod certificate;
 mod clocks;
 mod grants;
 mod key;
-mod roll;
+mod key_store;
+mod rate_limit;
 mod token;
-mod tries;
+mod trust_store;
 mod verify;
-mod wallet;
 
 pub use certificate::{Authority, ClientFiles, SERVER_NAME, SKEW_MAX_S};
 pub use clocks::Clocks;
 pub use grants::{Grant, Grants, Right};
 pub use key::{Fingerprint, PrivateKey};
-pub use roll::{Roll, RollChange, Step};
+pub use key_store::KeyStore;
+pub use rate_limit::{FAILURES_MAX, FAILURES_SPAN_S, TokenRateLimiter};
 pub use token::{Token, redact};
-pub use tries::{FAILURES_MAX, FAILURES_SPAN_S, Tries};
-pub use verify::{Possession, check_issuer, key_of};
-pub use wallet::Wallet;
+pub use trust_store::{RotationStep, TrustStore, TrustStoreChange};
+pub use verify::{KeyPossessionVerifier, check_issuer, key_of};
 
 /// Why somebody is not let in, or something is not done: cause and remedy, and no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Refusal(pub String);
+pub struct TrustError(pub String);
 
-impl Refusal {
+impl TrustError {
     fn new(cause: impl Into<String>) -> Self {
         Self(cause.into())
     }
 }
 
-impl From<Refusal> for String {
-    fn from(refusal: Refusal) -> Self {
+impl From<TrustError> for String {
+    fn from(refusal: TrustError) -> Self {
         refusal.0
     }
 }
 
-impl From<rcgen::Error> for Refusal {
+impl From<rcgen::Error> for TrustError {
     fn from(error: rcgen::Error) -> Self {
         Self(format!("cannot make a key or certificate: {error}"))
     }

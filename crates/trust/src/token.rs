@@ -1,6 +1,6 @@
 //! Tokens: a secret, and the authority of the cluster that it may be shown to.
 
-use crate::{Fingerprint, Refusal};
+use crate::{Fingerprint, TrustError};
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
@@ -23,10 +23,12 @@ impl Token {
     ///
     /// # Errors
     /// The system has no random numbers.
-    pub fn generate(authority: Fingerprint) -> Result<Self, Refusal> {
+    pub fn generate(authority: Fingerprint) -> Result<Self, TrustError> {
         let mut token = Self { authority, secret: [0; 32] };
         let drawn = SystemRandom::new().fill(&mut token.secret);
-        drawn.map(|()| token).map_err(|_| Refusal::new("cannot get random bytes from the system"))
+        drawn
+            .map(|()| token)
+            .map_err(|_| TrustError::new("cannot get random bytes from the system"))
     }
 
     /// Whose nodes may see it.
@@ -50,17 +52,17 @@ impl Token {
 }
 
 impl FromStr for Token {
-    type Err = Refusal;
+    type Err = TrustError;
 
     /// Also with what editors put around it.
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    fn from_str(text: &str) -> Result<Self, TrustError> {
         let text = text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX);
         let bytes = text.and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
         match Zeroizing::new(bytes.unwrap_or_default()).as_chunks() {
             ([authority, secret], []) => {
                 Ok(Self { authority: Fingerprint(*authority), secret: *secret })
             }
-            _ => Err(Refusal(format!(
+            _ => Err(TrustError(format!(
                 "this is not a valid token: `holdfast token create` prints one, 90 characters \
                  that begin with {PREFIX}"
             ))),

@@ -1,7 +1,7 @@
 //! Checks certificates. A handshake proves only that the other side has the key of its certificate; whose that is, is
 //! judged right after it, before anything is sent or believed. So a refusal can say why, which no alert of TLS does.
 
-use crate::{Fingerprint, Refusal, SKEW_MAX_S};
+use crate::{Fingerprint, SKEW_MAX_S, TrustError};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -16,19 +16,20 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| holdfast_io::net::tls::provider().signature_verification_algorithms);
 
 /// A node's certificate and those of its authorities: no chain is longer.
-const CHAIN_MAX: usize = crate::roll::AUTHORITIES_MAX + 2;
+const CHAIN_MAX: usize = crate::trust_store::AUTHORITIES_MAX + 2;
 
 /// The key of the first certificate.
 ///
 /// # Errors
 /// There is none, or it cannot be read.
-pub fn key_of(chain: &[CertificateDer<'_>]) -> Result<Fingerprint, Refusal> {
+pub fn key_of(chain: &[CertificateDer<'_>]) -> Result<Fingerprint, TrustError> {
     Ok(Fingerprint::of(&first(chain)?.subject_public_key_info()))
 }
 
-fn first<'a>(chain: &'a [CertificateDer<'a>]) -> Result<EndEntityCert<'a>, Refusal> {
-    let first = chain.first().ok_or_else(|| Refusal::new("the peer presented no certificate"))?;
-    first.try_into().map_err(|error| Refusal(format!("the certificate cannot be read: {error}")))
+fn first<'a>(chain: &'a [CertificateDer<'a>]) -> Result<EndEntityCert<'a>, TrustError> {
+    let first =
+        chain.first().ok_or_else(|| TrustError::new("the peer presented no certificate"))?;
+    first.try_into().map_err(|error| TrustError(format!("the certificate cannot be read: {error}")))
 }
 
 /// Whether `chain` is a node's, holds now, and leads to an authority with one of these keys.
@@ -39,7 +40,7 @@ pub fn check_issuer(
     chain: &[CertificateDer<'_>],
     authorities: &[Fingerprint],
     now_s: u64,
-) -> Result<(), Refusal> {
+) -> Result<(), TrustError> {
     let own = first(chain)?;
     let others = &chain[1..chain.len().min(CHAIN_MAX)];
     // Anybody can put an authority's key into a certificate, and still cannot sign with it.
@@ -58,7 +59,7 @@ pub fn check_issuer(
     };
     let verified = own.verify_for_usage(ALGORITHMS.all, &anchors, others, now, usage, None, None);
     verified.map(drop).map_err(|error| {
-        Refusal(match error {
+        TrustError(match error {
             _ if others.is_empty() => {
                 "the certificate belongs to a node that is not in a secure cluster".to_owned()
             }
@@ -80,7 +81,7 @@ pub fn check_issuer(
 /// A TLS verifier that checks only that the peer holds its certificate's private key. **The caller
 /// must validate the certificate after the handshake.** Client certificates are optional.
 #[derive(Clone, Copy, Debug)]
-pub struct Possession;
+pub struct KeyPossessionVerifier;
 
 /// What both of rustls's traits ask about signatures.
 macro_rules! signatures {
@@ -109,7 +110,7 @@ macro_rules! signatures {
     };
 }
 
-impl ServerCertVerifier for Possession {
+impl ServerCertVerifier for KeyPossessionVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -124,7 +125,7 @@ impl ServerCertVerifier for Possession {
     signatures!();
 }
 
-impl ClientCertVerifier for Possession {
+impl ClientCertVerifier for KeyPossessionVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -17,16 +17,16 @@ pub fn block_crc(block: &[u8]) -> u32 {
 /// `crc` bound to the address it belongs to; what map records store.
 #[must_use]
 pub fn bound_crc(crc: u32, volume: VolumeId, block: BlockNo) -> u32 {
-    crc ^ place_crc(volume, block)
+    crc ^ address_crc(volume, block)
 }
 
 /// The payload checksum that [`bound_crc`] was made from.
 #[must_use]
 pub fn unbind_crc(bound: u32, volume: VolumeId, block: BlockNo) -> u32 {
-    bound ^ place_crc(volume, block)
+    bound ^ address_crc(volume, block)
 }
 
-fn place_crc(volume: VolumeId, block: BlockNo) -> u32 {
+fn address_crc(volume: VolumeId, block: BlockNo) -> u32 {
     let mut place = [0u8; 24];
     place[..16].copy_from_slice(&volume.to_bytes());
     place[16..].copy_from_slice(&block.get().to_le_bytes());

@@ -3,7 +3,7 @@
 //! discarded.
 
 use crate::{
-    AppendError, Config, End, Entry, EntryId, Position, RecoverError, Start,
+    AppendError, Entry, EntryId, LogEndKind, Position, RecoverError, RecoveryStart, RingConfig,
     testdisk::{Cut, Rig, Seen},
 };
 use rand::{Rng, SeedableRng};
@@ -40,7 +40,7 @@ struct Scenario {
     nonce: u64,
     held: Vec<EntryId>,
     /// A checkpoint under way: its cut, and the entries below it.
-    cut: Option<(Start, u64)>,
+    cut: Option<(RecoveryStart, u64)>,
     /// Whether entries may use the headroom.
     carries: bool,
     /// Percent of the steps that begin a checkpoint.
@@ -56,7 +56,7 @@ impl Scenario {
     fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (segment_bytes, segments) = [(512 << 10, 6), (1 << 20, 4)][rng.random_range(0..2)];
-        let mut rig = Rig::with_config(Config { segment_bytes, segments });
+        let mut rig = Rig::with_config(RingConfig { segment_bytes, segments });
         rig.wal.set_window(rng.random_range(1..=6));
         rig.wal.set_flushing(seed.is_multiple_of(3));
         Self {
@@ -180,7 +180,7 @@ impl Scenario {
         if self.rig.wal.recorded_mark() < cut.position {
             return;
         }
-        let start = Start { mark: self.rig.wal.durable_mark(), ..cut };
+        let start = RecoveryStart { mark: self.rig.wal.durable_mark(), ..cut };
         self.rig.start = start;
         self.rig.wal.note_recorded(&start);
         self.rig.wal.recycle(start.position);
@@ -213,7 +213,7 @@ impl Scenario {
         };
         self.rig.disk.fuse = None;
 
-        assert_eq!(end.end, End::Tail, "{end}");
+        assert_eq!(end.end, LogEndKind::Tail, "{end}");
         let found = seen.metas.len();
         assert!(found >= acked, "{acked} entries were acknowledged, {found} are there: {end}");
         assert!(found <= self.items.len(), "discarded entries came back: {end}");

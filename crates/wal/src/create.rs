@@ -2,7 +2,7 @@
 
 use crate::{
     Wal, frame,
-    layout::{Position, Ring, Start},
+    layout::{Position, RecoveryStart, Ring},
 };
 use holdfast_io::{Disk, DiskError, Op};
 
@@ -12,7 +12,7 @@ impl Wal {
     ///
     /// # Panics
     /// If the ring's geometry is invalid or the disk has operations in flight.
-    pub fn create(disk: &mut dyn Disk, ring: Ring) -> Result<Start, DiskError> {
+    pub fn create(disk: &mut dyn Disk, ring: Ring) -> Result<RecoveryStart, DiskError> {
         assert!(ring.config.validate().is_ok(), "shape of the ring was not checked");
         assert_eq!(disk.in_flight(), 0, "the log is created beside other operations");
         if !disk.is_device() {
@@ -26,8 +26,8 @@ impl Wal {
 impl Ring {
     /// Returns the recovery start point of a log that has never been written.
     #[must_use]
-    pub fn first(&self) -> Start {
-        Start {
+    pub fn first(&self) -> RecoveryStart {
+        RecoveryStart {
             position: Position::ZERO,
             mark: Position::ZERO,
             incarnation: 0,

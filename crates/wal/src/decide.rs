@@ -32,7 +32,7 @@ pub enum Finding {
 
 /// The action that recovery takes for a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum RecoveryVerdict {
     /// The frame is part of the log, and recovery continues after it.
     Accept,
     /// The log ends here. No durable mark covers this position, so it is treated as an
@@ -62,9 +62,9 @@ impl Finding {
 /// Looks up the verdict for a finding. `below_mark` is true if the position is below the highest
 /// durable mark seen, which proves that a frame there was once durable.
 #[must_use]
-pub const fn decide(finding: Finding, below_mark: bool) -> Verdict {
+pub const fn decide(finding: Finding, below_mark: bool) -> RecoveryVerdict {
     match (finding, below_mark) {
-        (Finding::Intact, _) => Verdict::Accept,
+        (Finding::Intact, _) => RecoveryVerdict::Accept,
         (
             Finding::RingEnd
             | Finding::NeverWritten
@@ -77,7 +77,7 @@ pub const fn decide(finding: Finding, below_mark: bool) -> Verdict {
             | Finding::TornPayload
             | Finding::ExternalMissing,
             false,
-        ) => Verdict::Tail,
+        ) => RecoveryVerdict::Tail,
         (
             Finding::RingEnd
             | Finding::NeverWritten
@@ -90,7 +90,7 @@ pub const fn decide(finding: Finding, below_mark: bool) -> Verdict {
             | Finding::TornPayload
             | Finding::ExternalMissing,
             true,
-        ) => Verdict::Damage,
+        ) => RecoveryVerdict::Damage,
     }
 }
 
@@ -118,18 +118,18 @@ mod tests {
 
     /// The table once more, as docs/format/wal.md has it: finding, above every
     /// durable mark, below one.
-    const TABLE: [(Finding, Verdict, Verdict); 11] = [
-        (Finding::Intact, Verdict::Accept, Verdict::Accept),
-        (Finding::RingEnd, Verdict::Tail, Verdict::Damage),
-        (Finding::NeverWritten, Verdict::Tail, Verdict::Damage),
-        (Finding::NotAFrame, Verdict::Tail, Verdict::Damage),
-        (Finding::BadChecksum, Verdict::Tail, Verdict::Damage),
-        (Finding::OtherStream, Verdict::Tail, Verdict::Damage),
-        (Finding::StaleLife, Verdict::Tail, Verdict::Damage),
-        (Finding::WrongChain, Verdict::Tail, Verdict::Damage),
-        (Finding::OlderIncarnation, Verdict::Tail, Verdict::Damage),
-        (Finding::TornPayload, Verdict::Tail, Verdict::Damage),
-        (Finding::ExternalMissing, Verdict::Tail, Verdict::Damage),
+    const TABLE: [(Finding, RecoveryVerdict, RecoveryVerdict); 11] = [
+        (Finding::Intact, RecoveryVerdict::Accept, RecoveryVerdict::Accept),
+        (Finding::RingEnd, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::NeverWritten, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::NotAFrame, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::BadChecksum, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::OtherStream, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::StaleLife, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::WrongChain, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::OlderIncarnation, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::TornPayload, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::ExternalMissing, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
     ];
 
     #[test]

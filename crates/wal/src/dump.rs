@@ -4,8 +4,8 @@ use crate::{
     RecoverError,
     decide::Finding,
     frame::{self, FrameKind, Header},
-    layout::{BLOCK, Position, Ring, Start, StreamId},
-    walk::{Step, Walk, scan_behind},
+    layout::{BLOCK, Position, RecoveryStart, Ring, StreamId},
+    walk::{ChainStep, ChainWalker, scan_behind},
 };
 use holdfast_io::{BufPool, Disk};
 use std::fmt;
@@ -16,7 +16,7 @@ pub struct Dump {
     /// The id of the log.
     pub stream: StreamId,
     /// Where the walk started.
-    pub start: Start,
+    pub start: RecoveryStart,
     /// The frames of the chain, in order.
     pub frames: Vec<DumpFrame>,
     /// Where the chain ends.
@@ -76,15 +76,15 @@ pub fn dump(
     disk: &mut dyn Disk,
     pool: &BufPool,
     ring: Ring,
-    start: Start,
+    start: RecoveryStart,
 ) -> Result<Dump, RecoverError> {
     let mut frames = Vec::new();
     let mut mark = start.mark;
-    let mut walk = Walk::new(disk, pool, ring, &start);
+    let mut walk = ChainWalker::new(disk, pool, ring, &start);
     let finding = loop {
         match walk.next()? {
-            Step::End(finding) => break finding,
-            Step::Frame { position, header } => {
+            ChainStep::End(finding) => break finding,
+            ChainStep::Frame { position, header } => {
                 mark = mark.max(header.mark);
                 frames.push(DumpFrame::new(&ring, position, &header, walk.bytes()));
             }

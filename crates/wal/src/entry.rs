@@ -148,7 +148,7 @@ impl<'a> EntryHeader<'a> {
 
 /// The location of an entry in the log, reported when its frame is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct EntryLocation {
     /// The entry that was placed.
     pub entry: EntryId,
     /// The position of its frame.

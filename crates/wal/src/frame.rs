@@ -174,9 +174,9 @@ pub(crate) fn claimed_header_bytes(block: &[u8]) -> Result<usize, Finding> {
     Ok(bytes)
 }
 
-/// Result of [`judge`].
+/// Result of [`validate_header`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Judgement {
+pub(crate) enum HeaderValidity {
     /// The header is valid for this position. Its link to the previous frame is not checked.
     Sound(Header),
     /// The header is valid, but comes from an earlier use of the segment.
@@ -188,7 +188,7 @@ pub(crate) enum Judgement {
 }
 
 /// Validates the header blocks that were read at `position`.
-pub(crate) fn judge(ring: &Ring, position: Position, bytes: &[u8]) -> Judgement {
+pub(crate) fn validate_header(ring: &Ring, position: Position, bytes: &[u8]) -> HeaderValidity {
     let stored = get32(bytes, CRC_AT);
     let stream = stream_of(bytes);
     let life = get64(bytes, LIFE_AT);
@@ -197,24 +197,24 @@ pub(crate) fn judge(ring: &Ring, position: Position, bytes: &[u8]) -> Judgement 
     if checksum(bytes, ring.stream, here) != stored {
         // The frame is rejected either way. The remaining checks only classify the finding.
         return match checksum(bytes, stream, life) == stored {
-            false => Judgement::Bad(Finding::BadChecksum),
-            true if stream != ring.stream => Judgement::Bad(Finding::OtherStream),
+            false => HeaderValidity::Bad(Finding::BadChecksum),
+            true if stream != ring.stream => HeaderValidity::Bad(Finding::OtherStream),
             true => match fields(ring, position, bytes) {
-                Some(header) => Judgement::Stale(header),
-                None => Judgement::Bad(Finding::StaleLife),
+                Some(header) => HeaderValidity::Stale(header),
+                None => HeaderValidity::Bad(Finding::StaleLife),
             },
         };
     }
     if stream != ring.stream || life != here || at != position {
-        return Judgement::Bad(Finding::StaleLife);
+        return HeaderValidity::Bad(Finding::StaleLife);
     }
     match get32(bytes, VERSION_AT) {
         1..=VERSION => match fields(ring, position, bytes) {
-            Some(header) if header.mark <= position => Judgement::Sound(header),
-            _ => Judgement::Bad(Finding::NotAFrame),
+            Some(header) if header.mark <= position => HeaderValidity::Sound(header),
+            _ => HeaderValidity::Bad(Finding::NotAFrame),
         },
-        newer if newer > VERSION => Judgement::Newer(newer),
-        _ => Judgement::Bad(Finding::NotAFrame),
+        newer if newer > VERSION => HeaderValidity::Newer(newer),
+        _ => HeaderValidity::Bad(Finding::NotAFrame),
     }
 }
 

@@ -184,7 +184,7 @@ fn word(bytes: &[u8], at: usize) -> u32 {
 
 /// The current point in a traversal of the frame chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cursor {
+pub(crate) struct ChainCursor {
     /// Where the next frame is.
     pub(crate) position: Position,
     /// Checksum of the frame before.
@@ -269,7 +269,11 @@ impl Index {
 
     /// Returns the frames from `cursor` onward and the cursor after them, or `None` if they do not
     /// continue the chain.
-    pub(crate) fn frames(&self, ring: &Ring, cursor: Cursor) -> Option<(Frames<'_>, Cursor)> {
+    pub(crate) fn frames(
+        &self,
+        ring: &Ring,
+        cursor: ChainCursor,
+    ) -> Option<(Frames<'_>, ChainCursor)> {
         let mut frames = Frames::new();
         let mut rest = &self.bytes[FIXED_BYTES..self.len];
         let mut next = cursor;
@@ -288,7 +292,7 @@ impl Index {
             if !follows {
                 return None;
             }
-            next = Cursor {
+            next = ChainCursor {
                 position: header.next(ring, position),
                 chain: frame::stored_checksum(bytes),
                 incarnation: header.incarnation,

@@ -1,7 +1,7 @@
 //! Log addressing: positions in the stream, their mapping onto the ring of segments, and the
 //! recovery start point.
 
-use crate::index::Cursor;
+use crate::index::ChainCursor;
 use holdfast_io::FileId;
 use holdfast_types::BLOCK_BYTES;
 use std::fmt;
@@ -97,7 +97,7 @@ const INDEX_DIVISOR: u64 = 32;
 
 /// The geometry of a ring. It is fixed at creation and stored in the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct RingConfig {
     /// Bytes of a segment; a multiple of 4096.
     pub segment_bytes: u32,
     /// Segments in the ring.
@@ -118,7 +118,7 @@ pub enum ConfigError {
     Segments(u32),
 }
 
-impl Config {
+impl RingConfig {
     /// Checks the geometry's bounds. Call this on any value from a user or from disk.
     pub fn validate(self) -> Result<Self, ConfigError> {
         let bytes = self.segment_bytes;
@@ -178,7 +178,7 @@ pub struct Ring {
     /// Byte offset of the ring within the file; a multiple of 4096.
     pub base: u64,
     /// The ring's geometry.
-    pub config: Config,
+    pub config: RingConfig,
     /// The id of the log.
     pub stream: StreamId,
     /// Whether space for segment indexes follows the ring.
@@ -215,7 +215,7 @@ impl Ring {
 /// The point at which recovery starts, with the state needed to validate the first frame. It is
 /// stored in the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct RecoveryStart {
     /// The first frame that is still needed.
     pub position: Position,
     /// All earlier positions were durable when this value was taken. A superblock may raise it to
@@ -227,11 +227,11 @@ pub struct Start {
     pub chain: u32,
 }
 
-impl Start {
+impl RecoveryStart {
     /// Where the chain of frames begins.
-    pub(crate) const fn cursor(&self) -> Cursor {
+    pub(crate) const fn cursor(&self) -> ChainCursor {
         let Self { position, incarnation, chain, .. } = *self;
-        Cursor { position, chain, incarnation }
+        ChainCursor { position, chain, incarnation }
     }
 
     /// Bytes of the stored form.

@@ -34,14 +34,14 @@ mod testdisk;
 mod walk;
 mod writer;
 
-pub use decide::{Finding, Verdict, decide};
+pub use decide::{Finding, RecoveryVerdict, decide};
 pub use dump::{Dump, DumpEntry, DumpFrame, dump};
-pub use entry::{CRCS_MAX, Entry, EntryId, META_BYTES_MAX, Placed, RecoveredEntry};
+pub use entry::{CRCS_MAX, Entry, EntryId, EntryLocation, META_BYTES_MAX, RecoveredEntry};
 pub use frame::{FrameKind, VERSION};
 pub use layout::{
-    Config, ConfigError, Position, Ring, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN, Start,
-    StreamId,
+    ConfigError, Position, RecoveryStart, Ring, RingConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    SEGMENTS_MIN, StreamId,
 };
 pub use recovery::Visitor;
-pub use report::{AppendError, End, MarkSource, RecoverError, RecoveredEnd};
+pub use report::{AppendError, LogEndKind, MarkSource, RecoverError, RecoveredEnd};
 pub use writer::{TOKEN_OWNER, WINDOW_DEFAULT, Wal};

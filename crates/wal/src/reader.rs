@@ -10,14 +10,14 @@ pub(crate) const CHUNK_BYTES: u64 = 1024 * 1024;
 const CHUNKS_AHEAD: usize = 4;
 
 /// A sequential reader over a range of the stream.
-pub(crate) struct Reader<'a> {
+pub(crate) struct RingReader<'a> {
     disk: &'a mut dyn Disk,
     pool: &'a BufPool,
     ring: Ring,
     /// Where the next read starts.
     next: Position,
     limit: Position,
-    chunks: VecDeque<Chunk>,
+    chunks: VecDeque<ReadChunk>,
     /// Number of reads started so far, used as the next I/O token.
     started: u64,
     queue: IoQueue,
@@ -25,14 +25,14 @@ pub(crate) struct Reader<'a> {
     spare: Vec<BufMut>,
 }
 
-struct Chunk {
+struct ReadChunk {
     token: Token,
     start: Position,
     end: Position,
     data: Option<BufMut>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RingReader<'a> {
     /// Reads `start .. limit`, which is at most one ring long.
     pub(crate) fn new(
         disk: &'a mut dyn Disk,
@@ -67,11 +67,11 @@ impl<'a> Reader<'a> {
             self.wait()?;
         }
         match &self.chunks[index] {
-            Chunk { start, data: Some(data), .. } => {
+            ReadChunk { start, data: Some(data), .. } => {
                 let from = at.since(*start) as usize;
                 Ok(&data[from..from + BLOCK as usize])
             }
-            Chunk { data: None, .. } => unreachable!("the loop ends with the chunk read"),
+            ReadChunk { data: None, .. } => unreachable!("the loop ends with the chunk read"),
         }
     }
 
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
             self.started += 1;
             let offset = self.ring.offset(self.next);
             self.queue.push(token, Op::Read { file: self.ring.file, offset, buf });
-            self.chunks.push_back(Chunk { token, start: self.next, end, data: None });
+            self.chunks.push_back(ReadChunk { token, start: self.next, end, data: None });
             self.next = end;
         }
         if !self.queue.is_empty() {
@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-impl Drop for Reader<'_> {
+impl Drop for RingReader<'_> {
     /// Waits for outstanding reads, so that the disk's next user finds nothing in flight.
     fn drop(&mut self) {
         while self.disk.in_flight() > 0 {

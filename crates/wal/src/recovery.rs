@@ -3,14 +3,14 @@
 
 use crate::{
     RecoverError, RecoveredEnd, RecoveredEntry, Wal,
-    decide::{Finding, Verdict, decide},
+    decide::{Finding, RecoveryVerdict, decide},
     entry::EntryId,
     frame::{self, FrameKind, Header},
     index::{Index, Indexer},
-    layout::{BLOCK, Position, Ring, Start},
-    report::{End, MarkSource},
-    walk::{Step, Walk, scan_behind},
-    writer::Resume,
+    layout::{BLOCK, Position, RecoveryStart, Ring},
+    report::{LogEndKind, MarkSource},
+    walk::{ChainStep, ChainWalker, scan_behind},
+    writer::ResumeState,
 };
 use holdfast_io::{Buf, BufPool, Disk, DiskError, Op, OpResult};
 use holdfast_types::{
@@ -47,7 +47,7 @@ impl Wal {
         disk: &mut dyn Disk,
         pool: BufPool,
         ring: Ring,
-        start: Start,
+        start: RecoveryStart,
         visitor: &mut dyn Visitor,
     ) -> Result<(Self, RecoveredEnd), RecoverError> {
         // Step 1: sync, so that recovery reads only what would survive a power loss. A crashed
@@ -57,9 +57,9 @@ impl Wal {
         // Step 2: follow the chain, using segment indexes where they exist. Frames below a durable
         // mark are certainly part of the log and are visited at once. The others wait until all
         // marks have been seen.
-        let mut evidence = Evidence::new(&start);
-        let mut shown = Shown::new(visitor, ring);
-        let mut held: VecDeque<Held> = VecDeque::new();
+        let mut evidence = DurabilityEvidence::new(&start);
+        let mut shown = EntryEmitter::new(visitor, ring);
+        let mut held: VecDeque<UnconfirmedFrame> = VecDeque::new();
         let mut cursor = start.cursor();
         let limit = ring.limit(start.position);
         let mut finding = 'log: loop {
@@ -71,21 +71,25 @@ impl Wal {
                 evidence.reach(MarkSource::Index(next.position), next.position);
                 held.drain(..).for_each(|frame| shown.show(&frame.found()));
                 for (header, bytes) in frames {
-                    shown.show_indexed(&Found { header, bytes });
+                    shown.show_indexed(&ChainFrame { header, bytes });
                 }
                 cursor = next;
             }
             let end = if ring.indexed { ring.config.next_segment(cursor.position) } else { limit };
-            let mut walk = Walk::go_on(disk, &pool, ring, &start, cursor);
+            let mut walk = ChainWalker::go_on(disk, &pool, ring, &start, cursor);
             while cursor.position < end {
                 match walk.next()? {
-                    Step::End(finding) => break 'log finding,
-                    Step::Frame { position, header } => {
+                    ChainStep::End(finding) => break 'log finding,
+                    ChainStep::Frame { position, header } => {
                         cursor = walk.cursor();
                         evidence.see(MarkSource::Frame(position), &header);
                         let used = frame::used_bytes(&header, walk.bytes());
-                        held.push_back(Held { header, bytes: walk.bytes()[..used].into() });
-                        let is_durable = |f: &mut Held| f.header.position < evidence.mark;
+                        held.push_back(UnconfirmedFrame {
+                            header,
+                            bytes: walk.bytes()[..used].into(),
+                        });
+                        let is_durable =
+                            |f: &mut UnconfirmedFrame| f.header.position < evidence.mark;
                         while let Some(frame) = held.pop_front_if(is_durable) {
                             shown.show(&frame.found());
                         }
@@ -121,21 +125,21 @@ impl Wal {
         // Step 5: decide whether the end is a normal tail or damage.
         let below_mark = position < evidence.mark && !mutant::active(Mutant::HoleTakenForTail);
         let end = match decide(finding, below_mark) {
-            Verdict::Accept => unreachable!("an intact frame does not end the walk"),
-            Verdict::Tail => End::Tail,
-            Verdict::Damage => End::Damage,
+            RecoveryVerdict::Accept => unreachable!("an intact frame does not end the walk"),
+            RecoveryVerdict::Tail => LogEndKind::Tail,
+            RecoveryVerdict::Damage => LogEndKind::Damage,
         };
-        let mut resume = Resume {
+        let mut resume = ResumeState {
             needed: start.position,
             head: position,
             chain,
             incarnation: incarnation.max(evidence.incarnation),
             last: shown.last,
             recorded_mark: evidence.mark.min(position),
-            damaged: end == End::Damage,
+            damaged: end == LogEndKind::Damage,
         };
         let mut indexer = shown.indexer;
-        if end == End::Tail {
+        if end == LogEndKind::Tail {
             // Step 6: seal the end before anything is written after it.
             resume.incarnation = evidence.incarnation + 1;
             open_incarnation(disk, &pool, ring, &start, &mut resume, &mut indexer)?;
@@ -168,8 +172,8 @@ fn open_incarnation(
     disk: &mut dyn Disk,
     pool: &BufPool,
     ring: Ring,
-    start: &Start,
-    resume: &mut Resume,
+    start: &RecoveryStart,
+    resume: &mut ResumeState,
     indexer: &mut Indexer,
 ) -> Result<(), RecoverError> {
     let end = resume.head;
@@ -208,33 +212,33 @@ fn write_block(disk: &mut dyn Disk, ring: Ring, at: Position, block: Buf) -> Res
 }
 
 /// A frame in the chain that no durable mark covers yet.
-struct Held {
+struct UnconfirmedFrame {
     header: Header,
     bytes: Box<[u8]>,
 }
 
-impl Held {
-    fn found(&self) -> Found<'_> {
-        Found { header: self.header, bytes: &self.bytes }
+impl UnconfirmedFrame {
+    fn found(&self) -> ChainFrame<'_> {
+        ChainFrame { header: self.header, bytes: &self.bytes }
     }
 }
 
 /// A frame of the chain.
-struct Found<'a> {
+struct ChainFrame<'a> {
     header: Header,
     /// Its header blocks, up to the end of the last entry header.
     bytes: &'a [u8],
 }
 
 /// The highest durable mark and incarnation seen so far.
-struct Evidence {
+struct DurabilityEvidence {
     mark: Position,
     source: MarkSource,
     incarnation: u64,
 }
 
-impl Evidence {
-    fn new(start: &Start) -> Self {
+impl DurabilityEvidence {
+    fn new(start: &RecoveryStart) -> Self {
         Self { mark: start.mark, source: MarkSource::Start, incarnation: start.incarnation }
     }
 
@@ -259,7 +263,7 @@ impl Evidence {
 }
 
 /// Passes entries to the visitor and numbers them.
-struct Shown<'a> {
+struct EntryEmitter<'a> {
     visitor: &'a mut dyn Visitor,
     last: EntryId,
     frames: u64,
@@ -268,19 +272,19 @@ struct Shown<'a> {
     indexer: Indexer,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> EntryEmitter<'a> {
     fn new(visitor: &'a mut dyn Visitor, ring: Ring) -> Self {
         let indexer = Indexer::new(ring);
         Self { visitor, last: EntryId::ZERO, frames: 0, crcs: Vec::new(), indexer }
     }
 
-    fn show(&mut self, frame: &Found<'_>) {
+    fn show(&mut self, frame: &ChainFrame<'_>) {
         self.indexer.note(frame.header.position, frame.bytes);
         self.show_indexed(frame);
     }
 
     /// Like [`Self::show`], for a segment that already has an index.
-    fn show_indexed(&mut self, frame: &Found<'_>) {
+    fn show_indexed(&mut self, frame: &ChainFrame<'_>) {
         let Self { visitor, last, crcs, .. } = self;
         let each = each_entry(frame, *last, crcs, |entry| {
             visitor.entry(entry);
@@ -292,7 +296,7 @@ impl<'a> Shown<'a> {
     }
 
     /// Whether all external data of a frame is there.
-    fn verify(&mut self, disk: &mut dyn Disk, frame: &Found<'_>) -> Result<bool, DiskError> {
+    fn verify(&mut self, disk: &mut dyn Disk, frame: &ChainFrame<'_>) -> Result<bool, DiskError> {
         let Self { visitor, last, crcs, .. } = self;
         each_entry(frame, *last, crcs, |entry| match entry.external {
             true => visitor.verify(disk, entry),
@@ -304,7 +308,7 @@ impl<'a> Shown<'a> {
 /// Calls `what` for each entry of a frame, numbering them after `last`. Stops at the first error or
 /// `false`.
 fn each_entry(
-    frame: &Found<'_>,
+    frame: &ChainFrame<'_>,
     last: EntryId,
     crcs: &mut Vec<u32>,
     mut what: impl FnMut(&RecoveredEntry<'_>) -> Result<bool, DiskError>,

@@ -4,7 +4,7 @@
 use crate::{
     entry::ENTRY_HEADER_MAX,
     frame,
-    layout::{BLOCK, Config, Position},
+    layout::{BLOCK, Position, RingConfig},
 };
 use holdfast_types::{
     RECORD_BYTES_MAX,
@@ -18,15 +18,15 @@ const _: () = assert!(frame::FIXED_BYTES + ENTRY_HEADER_MAX <= BLOCK as usize);
 
 /// Tracks which part of the ring is writable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Space {
-    config: Config,
+pub(crate) struct RingSpace {
+    config: RingConfig,
     /// Start of the oldest segment that is still needed.
     floor: Position,
 }
 
-impl Space {
+impl RingSpace {
     /// Creates the accounting for a log that is in use from `needed` onward.
-    pub(crate) fn new(config: Config, needed: Position) -> Self {
+    pub(crate) fn new(config: RingConfig, needed: Position) -> Self {
         Self { config, floor: config.segment_start(needed) }
     }
 
@@ -58,12 +58,12 @@ impl Space {
 mod tests {
     use super::*;
 
-    const CONFIG: Config = Config { segment_bytes: 1 << 20, segments: 4 };
+    const CONFIG: RingConfig = RingConfig { segment_bytes: 1 << 20, segments: 4 };
     const SEGMENT: u64 = 1 << 20;
 
     #[test]
     fn only_whole_segments_are_freed_and_never_taken_back() {
-        let mut space = Space::new(CONFIG, Position::new(SEGMENT + 4096));
+        let mut space = RingSpace::new(CONFIG, Position::new(SEGMENT + 4096));
         assert_eq!(space.limit(), Position::new(5 * SEGMENT));
         space.recycle(Position::new(3 * SEGMENT - 4096));
         assert_eq!(space.limit(), Position::new(6 * SEGMENT));
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn usable_space_counts_the_rest_that_each_segment_may_lose() {
-        let space = Space::new(CONFIG, Position::ZERO);
+        let space = RingSpace::new(CONFIG, Position::ZERO);
         assert_eq!(space.usable(Position::ZERO), 4 * (SEGMENT - ENTRY_FRAME_MAX));
         let head = Position::new(SEGMENT - 4096);
         assert_eq!(space.usable(head), 3 * (SEGMENT - ENTRY_FRAME_MAX));

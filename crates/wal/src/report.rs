@@ -44,7 +44,7 @@ pub enum RecoverError {
 
 /// Whether the log ended cleanly or lost durable data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum LogEndKind {
     /// The log contains everything that is known to have been durable.
     Tail,
     /// Something below a durable mark is missing: the log is suspect.
@@ -72,7 +72,7 @@ pub struct RecoveredEnd {
     /// What recovery found at that position.
     pub finding: Finding,
     /// Whether the finding is a normal tail or damage.
-    pub end: End,
+    pub end: LogEndKind,
     /// The greatest durable mark seen anywhere.
     pub mark: Position,
     /// Where that mark was found.
@@ -93,7 +93,7 @@ impl RecoveredEnd {
     /// Whether the log may have lost what it acknowledged.
     #[must_use]
     pub fn is_suspect(&self) -> bool {
-        self.end == End::Damage
+        self.end == LogEndKind::Damage
     }
 }
 
@@ -111,8 +111,8 @@ impl fmt::Display for MarkSource {
 impl fmt::Display for RecoveredEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let end = match self.end {
-            End::Tail => "ends",
-            End::Damage => "is damaged",
+            LogEndKind::Tail => "ends",
+            LogEndKind::Damage => "is damaged",
         };
         write!(
             f,

@@ -2,8 +2,8 @@
 //! lost or torn in any combination of 512-byte sectors when the power goes.
 
 use crate::{
-    Entry, EntryId, Placed, Position, RecoverError, RecoveredEnd, RecoveredEntry, Ring, Start,
-    StreamId, Visitor, Wal, layout::Config,
+    Entry, EntryId, EntryLocation, Position, RecoverError, RecoveredEnd, RecoveredEntry,
+    RecoveryStart, Ring, StreamId, Visitor, Wal, layout::RingConfig,
 };
 use holdfast_io::{
     Buf, BufPool, Completion, Disk, DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult,
@@ -262,7 +262,7 @@ pub(crate) fn ring(segments: u32) -> Ring {
     Ring {
         file: FileId(0),
         base: 8192,
-        config: Config { segment_bytes: SEGMENT as u32, segments },
+        config: RingConfig { segment_bytes: SEGMENT as u32, segments },
         stream: StreamId::from_bytes(*b"0123456789abcdef"),
         indexed: true,
     }
@@ -305,10 +305,10 @@ pub(crate) struct Rig {
     pub(crate) disk: TestDisk,
     pub(crate) pool: BufPool,
     pub(crate) ring: Ring,
-    pub(crate) start: Start,
+    pub(crate) start: RecoveryStart,
     pub(crate) wal: Wal,
     pub(crate) queue: IoQueue,
-    pub(crate) placed: Vec<Placed>,
+    pub(crate) placed: Vec<EntryLocation>,
 }
 
 impl Rig {
@@ -316,7 +316,7 @@ impl Rig {
         Self::with_config(ring(segments).config)
     }
 
-    pub(crate) fn with_config(config: Config) -> Self {
+    pub(crate) fn with_config(config: RingConfig) -> Self {
         let ring = Ring { config, ..ring(config.segments) };
         let pool = BufPool::new(8 << 20);
         let mut disk = TestDisk::new(ring.base + ring.bytes());

@@ -3,10 +3,10 @@
 use crate::{
     RecoverError,
     decide::Finding,
-    frame::{self, Header, Judgement},
-    index::Cursor,
-    layout::{BLOCK, Position, Ring, Start},
-    reader::Reader,
+    frame::{self, Header, HeaderValidity},
+    index::ChainCursor,
+    layout::{BLOCK, Position, RecoveryStart, Ring},
+    reader::RingReader,
 };
 use holdfast_io::{BufPool, Disk};
 use holdfast_types::{
@@ -16,34 +16,34 @@ use holdfast_types::{
 
 /// The result of one step along the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// The next frame of the chain, whole; its header blocks are in [`Walk::bytes`].
+pub(crate) enum ChainStep {
+    /// The next frame of the chain, whole; its header blocks are in [`ChainWalker::bytes`].
     Frame {
         /// The frame's position in the stream.
         position: Position,
         /// The frame's decoded header.
         header: Header,
     },
-    /// The chain ends at [`Walk::cursor`].
+    /// The chain ends at [`ChainWalker::cursor`].
     End(Finding),
 }
 
 /// A walk along the chain.
-pub(crate) struct Walk<'a> {
-    reader: Reader<'a>,
+pub(crate) struct ChainWalker<'a> {
+    reader: RingReader<'a>,
     ring: Ring,
     limit: Position,
-    cursor: Cursor,
+    cursor: ChainCursor,
     bytes: Vec<u8>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> ChainWalker<'a> {
     /// Starts at `start`.
     pub(crate) fn new(
         disk: &'a mut dyn Disk,
         pool: &'a BufPool,
         ring: Ring,
-        start: &Start,
+        start: &RecoveryStart,
     ) -> Self {
         Self::go_on(disk, pool, ring, start, start.cursor())
     }
@@ -53,11 +53,11 @@ impl<'a> Walk<'a> {
         disk: &'a mut dyn Disk,
         pool: &'a BufPool,
         ring: Ring,
-        start: &Start,
-        cursor: Cursor,
+        start: &RecoveryStart,
+        cursor: ChainCursor,
     ) -> Self {
         let limit = ring.limit(start.position);
-        let reader = Reader::new(disk, pool, ring, cursor.position, limit);
+        let reader = RingReader::new(disk, pool, ring, cursor.position, limit);
         Self { reader, ring, limit, cursor, bytes: Vec::new() }
     }
 
@@ -67,36 +67,36 @@ impl<'a> Walk<'a> {
     }
 
     /// Where the next frame is, or where the chain ended.
-    pub(crate) fn cursor(&self) -> Cursor {
+    pub(crate) fn cursor(&self) -> ChainCursor {
         self.cursor
     }
 
     /// The next frame, or why there is none.
-    pub(crate) fn next(&mut self) -> Result<Step, RecoverError> {
+    pub(crate) fn next(&mut self) -> Result<ChainStep, RecoverError> {
         let position = self.cursor.position;
         if position >= self.limit {
-            return Ok(Step::End(Finding::RingEnd));
+            return Ok(ChainStep::End(Finding::RingEnd));
         }
         self.reader.pass(position)?;
         let header = match read_header(&mut self.reader, &self.ring, position, &mut self.bytes)? {
-            Judgement::Sound(header) => match self.follows(&header) {
+            HeaderValidity::Sound(header) => match self.follows(&header) {
                 Finding::Intact => header,
-                finding => return Ok(Step::End(finding)),
+                finding => return Ok(ChainStep::End(finding)),
             },
-            Judgement::Stale(header) if mutant::active(Mutant::StaleFrameAccepted) => header,
-            Judgement::Stale(_) => return Ok(Step::End(Finding::StaleLife)),
-            Judgement::Bad(finding) => return Ok(Step::End(finding)),
-            Judgement::Newer(found) => return Err(newer(position, found)),
+            HeaderValidity::Stale(header) if mutant::active(Mutant::StaleFrameAccepted) => header,
+            HeaderValidity::Stale(_) => return Ok(ChainStep::End(Finding::StaleLife)),
+            HeaderValidity::Bad(finding) => return Ok(ChainStep::End(finding)),
+            HeaderValidity::Newer(found) => return Err(newer(position, found)),
         };
         if !self.payload_matches(&header)? {
-            return Ok(Step::End(Finding::TornPayload));
+            return Ok(ChainStep::End(Finding::TornPayload));
         }
-        self.cursor = Cursor {
+        self.cursor = ChainCursor {
             position: header.next(&self.ring, position),
             chain: frame::stored_checksum(&self.bytes),
             incarnation: header.incarnation,
         };
-        Ok(Step::Frame { position, header })
+        Ok(ChainStep::Frame { position, header })
     }
 
     /// Checks that a valid frame chains to the previous one.
@@ -104,7 +104,7 @@ impl<'a> Walk<'a> {
         if mutant::active(Mutant::FrameChainIgnored) {
             return Finding::Intact;
         }
-        let Cursor { chain, incarnation, .. } = self.cursor;
+        let ChainCursor { chain, incarnation, .. } = self.cursor;
         match (header.previous == chain, header.continues(incarnation)) {
             (false, _) => Finding::WrongChain,
             (true, false) => Finding::OlderIncarnation,
@@ -140,7 +140,7 @@ pub(crate) fn scan_behind(
     disk: &mut dyn Disk,
     pool: &BufPool,
     ring: Ring,
-    start: &Start,
+    start: &RecoveryStart,
     from: Position,
     mut found: impl FnMut(Position, &Header, &[u8]),
 ) -> Result<(), RecoverError> {
@@ -167,15 +167,17 @@ fn sound_at(
 ) -> Result<bool, RecoverError> {
     // Most that are not reached show it in their first block.
     let first = position.plus(BLOCK);
-    if frame::claimed_header_bytes(Reader::new(disk, pool, ring, position, first).block(position)?)
-        .is_err()
+    if frame::claimed_header_bytes(
+        RingReader::new(disk, pool, ring, position, first).block(position)?,
+    )
+    .is_err()
     {
         return Ok(false);
     }
     let end = position.plus(frame::HEADER_BYTES_MAX as u64);
-    let mut reader = Reader::new(disk, pool, ring, position, end);
+    let mut reader = RingReader::new(disk, pool, ring, position, end);
     let judgement = read_header(&mut reader, &ring, position, &mut Vec::new())?;
-    Ok(matches!(judgement, Judgement::Sound(_) | Judgement::Newer(_)))
+    Ok(matches!(judgement, HeaderValidity::Sound(_) | HeaderValidity::Newer(_)))
 }
 
 /// Checks every block from `from` to `end` for the start of a valid frame.
@@ -187,19 +189,19 @@ fn scan_segment(
     end: Position,
     found: &mut impl FnMut(Position, &Header, &[u8]),
 ) -> Result<(), RecoverError> {
-    let mut reader = Reader::new(disk, pool, ring, from, end);
+    let mut reader = RingReader::new(disk, pool, ring, from, end);
     let mut bytes = Vec::new();
     let mut position = from;
     while position < end {
         reader.pass(position)?;
         position = match read_header(&mut reader, &ring, position, &mut bytes)? {
-            Judgement::Sound(header) => {
+            HeaderValidity::Sound(header) => {
                 found(position, &header, &bytes);
                 position.plus(u64::from(header.header_bytes))
             }
-            Judgement::Newer(version) => return Err(newer(position, version)),
+            HeaderValidity::Newer(version) => return Err(newer(position, version)),
             // The blocks of a claimed header were read; look at each of them.
-            Judgement::Stale(_) | Judgement::Bad(_) => position.plus(BLOCK),
+            HeaderValidity::Stale(_) | HeaderValidity::Bad(_) => position.plus(BLOCK),
         };
     }
     Ok(())
@@ -207,18 +209,18 @@ fn scan_segment(
 
 /// Reads the header blocks at `position` into `bytes` and validates them.
 fn read_header(
-    reader: &mut Reader<'_>,
+    reader: &mut RingReader<'_>,
     ring: &Ring,
     position: Position,
     bytes: &mut Vec<u8>,
-) -> Result<Judgement, RecoverError> {
+) -> Result<HeaderValidity, RecoverError> {
     let first = reader.block(position)?;
     let len = match frame::claimed_header_bytes(first) {
         Ok(len) => len,
-        Err(finding) => return Ok(Judgement::Bad(finding)),
+        Err(finding) => return Ok(HeaderValidity::Bad(finding)),
     };
     if len as u64 > ring.config.next_segment(position).since(position) {
-        return Ok(Judgement::Bad(Finding::BadChecksum));
+        return Ok(HeaderValidity::Bad(Finding::BadChecksum));
     }
     bytes.clear();
     bytes.extend_from_slice(first);
@@ -227,7 +229,7 @@ fn read_header(
         at = at.plus(BLOCK_BYTES as u64);
         bytes.extend_from_slice(reader.block(at)?);
     }
-    Ok(frame::judge(ring, position, bytes))
+    Ok(frame::validate_header(ring, position, bytes))
 }
 
 fn newer(position: Position, found: u32) -> RecoverError {

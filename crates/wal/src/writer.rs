@@ -2,11 +2,11 @@
 //! writes in flight, and tracks which entries are durable.
 
 use crate::{
-    AppendError, Entry, EntryId, Placed, Position, Ring,
+    AppendError, Entry, EntryId, EntryLocation, Position, Ring,
     frame::{self, FrameKind, Header},
     index::Indexer,
     layout::{BLOCK, HEADROOM_MARKS_DIVISOR, HEADROOM_SEGMENTS},
-    recycle::Space,
+    recycle::RingSpace,
 };
 use holdfast_io::{Buf, BufPool, Completion, DiskError, IoQueue, Op, OpResult, Token};
 use holdfast_types::mutant::{self, Mutant};
@@ -35,8 +35,8 @@ const STAGED_SLACK_BYTES: usize = 64 * 1024;
 pub struct Wal {
     ring: Ring,
     pool: BufPool,
-    space: Space,
-    condition: Condition,
+    space: RingSpace,
+    condition: WalHealth,
     window: usize,
     flushes: bool,
 
@@ -49,7 +49,7 @@ pub struct Wal {
     carried_mark: Position,
 
     /// Entries not yet in a frame, oldest first.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedEntry>,
     /// Ring space reserved for the waiting entries, assuming one frame each.
     waiting_bytes: u64,
     /// The encoded headers of the waiting entries, starting at `staged_at`.
@@ -59,7 +59,7 @@ pub struct Wal {
     last_framed: EntryId,
 
     /// Frames formed and not yet durable, oldest first.
-    flights: VecDeque<Flight>,
+    flights: VecDeque<FrameWrite>,
     /// The serial number of the first frame in `flights`.
     first_serial: u64,
     /// Number of frames whose write has not completed.
@@ -77,24 +77,24 @@ pub struct Wal {
 }
 
 /// Whether the log accepts appends.
-enum Condition {
+enum WalHealth {
     Sound,
     Damaged,
     Failed(DiskError),
 }
 
-struct Waiting {
+struct QueuedEntry {
     header_bytes: usize,
     payload: Option<Buf>,
 }
 
-impl Waiting {
+impl QueuedEntry {
     fn payload_bytes(&self) -> u64 {
         self.payload.as_ref().map_or(0, |payload| payload.len() as u64)
     }
 }
 
-struct Flight {
+struct FrameWrite {
     /// Where the frame after it starts.
     end: Position,
     mark: Position,
@@ -104,7 +104,7 @@ struct Flight {
 }
 
 /// The state from which the log continues after recovery.
-pub(crate) struct Resume {
+pub(crate) struct ResumeState {
     pub(crate) needed: Position,
     pub(crate) head: Position,
     pub(crate) chain: u32,
@@ -116,12 +116,12 @@ pub(crate) struct Resume {
 
 impl Wal {
     /// Opens the log at the point where recovery ended.
-    pub(crate) fn resume(ring: Ring, pool: BufPool, at: &Resume, indexer: Indexer) -> Self {
+    pub(crate) fn resume(ring: Ring, pool: BufPool, at: &ResumeState, indexer: Indexer) -> Self {
         Self {
             ring,
             pool,
-            space: Space::new(ring.config, at.needed),
-            condition: if at.damaged { Condition::Damaged } else { Condition::Sound },
+            space: RingSpace::new(ring.config, at.needed),
+            condition: if at.damaged { WalHealth::Damaged } else { WalHealth::Sound },
             window: WINDOW_DEFAULT,
             flushes: false,
             head: at.head,
@@ -181,9 +181,9 @@ impl Wal {
     fn take(&mut self, entry: Entry<'_>, headroom: u64) -> Result<EntryId, AppendError> {
         entry.check();
         match self.condition {
-            Condition::Sound => {}
-            Condition::Damaged => return Err(AppendError::Damaged),
-            Condition::Failed(_) => return Err(AppendError::Failed),
+            WalHealth::Sound => {}
+            WalHealth::Damaged => return Err(AppendError::Damaged),
+            WalHealth::Failed(_) => return Err(AppendError::Failed),
         }
         let ring_bytes = Entry::ring_bytes(entry.payload_bytes() as u64);
         if ring_bytes > self.free_above(headroom) {
@@ -197,7 +197,7 @@ impl Wal {
             self.holds.push_back(id);
         }
         let header_bytes = self.staged.len() - before;
-        self.waiting.push_back(Waiting { header_bytes, payload: entry.payload });
+        self.waiting.push_back(QueuedEntry { header_bytes, payload: entry.payload });
         self.waiting_bytes += ring_bytes;
         Ok(id)
     }
@@ -228,8 +228,8 @@ impl Wal {
 
     /// Builds frames from the waiting entries as far as the window allows, and queues their writes.
     /// Appends each entry's location to `placed`, in order.
-    pub fn flush(&mut self, queue: &mut IoQueue, placed: &mut Vec<Placed>) {
-        if !matches!(self.condition, Condition::Sound) {
+    pub fn flush(&mut self, queue: &mut IoQueue, placed: &mut Vec<EntryLocation>) {
+        if !matches!(self.condition, WalHealth::Sound) {
             return;
         }
         while self.writing < self.window && !self.waiting.is_empty() && !self.gathers() {
@@ -285,7 +285,12 @@ impl Wal {
         self.waiting.len()
     }
 
-    fn write_entries(&mut self, count: usize, queue: &mut IoQueue, placed: &mut Vec<Placed>) {
+    fn write_entries(
+        &mut self,
+        count: usize,
+        queue: &mut IoQueue,
+        placed: &mut Vec<EntryLocation>,
+    ) {
         let (mut staged, mut payload_bytes) = (0, 0);
         for entry in self.waiting.iter().take(count) {
             staged += entry.header_bytes;
@@ -315,7 +320,7 @@ impl Wal {
         bufs.push(block.freeze());
         for entry in self.waiting.drain(..count) {
             self.last_framed = self.last_framed.next();
-            placed.push(Placed { entry: self.last_framed, frame: self.head, payload_at });
+            placed.push(EntryLocation { entry: self.last_framed, frame: self.head, payload_at });
             let bytes = entry.payload_bytes();
             self.waiting_bytes -= Entry::ring_bytes(bytes);
             payload_at = payload_at.plus(bytes);
@@ -358,7 +363,7 @@ impl Wal {
                 durable: !mutant::active(Mutant::AckBeforeFlush),
             },
         );
-        self.flights.push_back(Flight {
+        self.flights.push_back(FrameWrite {
             end,
             mark: header.mark,
             last: self.last_framed,
@@ -424,8 +429,8 @@ impl Wal {
     /// Latches the first error. The write is never retried, because a device's success reports
     /// cannot be trusted after a failed write.
     fn fail(&mut self, error: DiskError) {
-        if !matches!(self.condition, Condition::Failed(_)) {
-            self.condition = Condition::Failed(error);
+        if !matches!(self.condition, WalHealth::Failed(_)) {
+            self.condition = WalHealth::Failed(error);
         }
     }
 
@@ -486,8 +491,8 @@ impl Wal {
     #[must_use]
     pub fn failure(&self) -> Option<&DiskError> {
         match &self.condition {
-            Condition::Failed(error) => Some(error),
-            Condition::Sound | Condition::Damaged => None,
+            WalHealth::Failed(error) => Some(error),
+            WalHealth::Sound | WalHealth::Damaged => None,
         }
     }
 

@@ -9,19 +9,19 @@ pub(crate) const BLOCKS_MAX: u64 = 1 << 51;
 pub(crate) const COUNTER_MAX: u64 = 1 << 62;
 
 /// What is wrong with a body.
-pub(crate) type Wrong = String;
+pub(crate) type BodyError = String;
 
 /// Takes a body apart.
-pub(crate) struct Reader<'a> {
+pub(crate) struct BodyReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> BodyReader<'a> {
     pub(crate) fn new(body: &'a [u8]) -> Self {
         Self { rest: body }
     }
 
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Wrong> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], BodyError> {
         let Some((taken, rest)) = self.rest.split_first_chunk::<N>() else {
             return Err("it is truncated".to_owned());
         };
@@ -29,49 +29,49 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
-    pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], Wrong> {
+    pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], BodyError> {
         self.rest.split_off(..count).ok_or_else(|| "it is truncated".to_owned())
     }
 
-    pub(crate) fn u8(&mut self) -> Result<u8, Wrong> {
+    pub(crate) fn u8(&mut self) -> Result<u8, BodyError> {
         Ok(self.take::<1>()?[0])
     }
 
-    pub(crate) fn u16(&mut self) -> Result<u16, Wrong> {
+    pub(crate) fn u16(&mut self) -> Result<u16, BodyError> {
         self.take().map(u16::from_le_bytes)
     }
 
-    pub(crate) fn u32(&mut self) -> Result<u32, Wrong> {
+    pub(crate) fn u32(&mut self) -> Result<u32, BodyError> {
         self.take().map(u32::from_le_bytes)
     }
 
-    pub(crate) fn u64(&mut self) -> Result<u64, Wrong> {
+    pub(crate) fn u64(&mut self) -> Result<u64, BodyError> {
         self.take().map(u64::from_le_bytes)
     }
 
     /// An LSN, an epoch or a generation.
-    pub(crate) fn counter(&mut self) -> Result<u64, Wrong> {
+    pub(crate) fn counter(&mut self) -> Result<u64, BodyError> {
         let value = self.u64()?;
         if value >= COUNTER_MAX { Err(format!("a counter of {value}")) } else { Ok(value) }
     }
 
-    pub(crate) fn lsn(&mut self) -> Result<Lsn, Wrong> {
+    pub(crate) fn lsn(&mut self) -> Result<Lsn, BodyError> {
         self.counter().map(Lsn::new)
     }
 
-    pub(crate) fn epoch(&mut self) -> Result<Epoch, Wrong> {
+    pub(crate) fn epoch(&mut self) -> Result<Epoch, BodyError> {
         self.counter().map(Epoch::new)
     }
 
-    pub(crate) fn volume(&mut self) -> Result<VolumeId, Wrong> {
+    pub(crate) fn volume(&mut self) -> Result<VolumeId, BodyError> {
         self.take().map(VolumeId::from_bytes)
     }
 
-    pub(crate) fn history(&mut self) -> Result<HistoryId, Wrong> {
+    pub(crate) fn history(&mut self) -> Result<HistoryId, BodyError> {
         self.take().map(HistoryId::from_bytes)
     }
 
-    pub(crate) fn range(&mut self) -> Result<BlockRange, Wrong> {
+    pub(crate) fn range(&mut self) -> Result<BlockRange, BodyError> {
         let range = BlockRange::new(BlockNo::new(self.u64()?), self.u64()?);
         check_range(range)?;
         Ok(range)
@@ -79,7 +79,7 @@ impl<'a> Reader<'a> {
 
     /// How many items follow that take at least `each` bytes: so that nothing is allocated
     /// for what cannot be there.
-    pub(crate) fn count(&mut self, each: usize) -> Result<usize, Wrong> {
+    pub(crate) fn count(&mut self, each: usize) -> Result<usize, BodyError> {
         let count = self.u32()? as usize;
         if count.saturating_mul(each) > self.rest.len() {
             return Err(format!("{count} items in {} bytes", self.rest.len()));
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
         self.rest
     }
 
-    pub(crate) fn end(self) -> Result<(), Wrong> {
+    pub(crate) fn end(self) -> Result<(), BodyError> {
         match self.rest.len() {
             0 => Ok(()),
             left => Err(format!("{left} bytes left over")),
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Whether a range lies within what a volume may have, and is not empty.
-pub(crate) fn check_range(range: BlockRange) -> Result<(), Wrong> {
+pub(crate) fn check_range(range: BlockRange) -> Result<(), BodyError> {
     let (start, count) = (range.start.get(), range.count);
     if count == 0 || start >= BLOCKS_MAX || count > BLOCKS_MAX - start {
         return Err(format!("{count} blocks from {start}"));
@@ -110,7 +110,7 @@ pub(crate) fn check_range(range: BlockRange) -> Result<(), Wrong> {
 }
 
 /// Puts a body together.
-pub(crate) trait Put {
+pub(crate) trait BodyWriter {
     fn bytes(&mut self, bytes: &[u8]);
 
     fn number(&mut self, value: u64) {
@@ -123,7 +123,7 @@ pub(crate) trait Put {
     }
 }
 
-impl Put for Vec<u8> {
+impl BodyWriter for Vec<u8> {
     fn bytes(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }

@@ -2,15 +2,15 @@
 
 use crate::{
     FromReplica, ToReplica,
-    body::{BLOCKS_MAX, COUNTER_MAX, Wrong},
-    catchup::{Answer, CatchUp, CatchUpError, Opened, Question},
+    body::{BLOCKS_MAX, BodyError, COUNTER_MAX},
+    catchup::{CatchUp, CatchUpError, CatchUpRequest, CatchUpResponse, SourceState},
     frame::Frame,
 };
 use holdfast_types::{EpochSpan, SLOT_BLOCKS};
 
 /// Whether the numbers of a serde message are ones that the other side can calculate with. Those of
 /// fixed layouts are looked at as they are taken up.
-pub(crate) fn check(frame: &Frame) -> Result<(), Wrong> {
+pub(crate) fn check(frame: &Frame) -> Result<(), BodyError> {
     let mut highest = 0;
     let mut counter = |value: u64| highest = highest.max(value);
     match frame {
@@ -70,19 +70,19 @@ pub(crate) fn check(frame: &Frame) -> Result<(), Wrong> {
             _ => {}
         },
         Frame::Question(question) => match question {
-            Question::Open { above, settle } => {
+            CatchUpRequest::Open { above, settle } => {
                 counter(above.get());
                 counter(settle.get());
             }
-            Question::Slots { from, above } => {
+            CatchUpRequest::Slots { from, above } => {
                 if from.get() >= BLOCKS_MAX / SLOT_BLOCKS as u64 {
                     return Err(format!("slot {from}"));
                 }
                 counter(above.get());
             }
-            Question::Records { from } => counter(from.get()),
+            CatchUpRequest::Records { from } => counter(from.get()),
         },
-        Frame::Answer(Answer::Opened(Opened {
+        Frame::Answer(CatchUpResponse::Opened(SourceState {
             applied,
             applied_epoch,
             epochs,
@@ -101,7 +101,7 @@ pub(crate) fn check(frame: &Frame) -> Result<(), Wrong> {
 }
 
 /// An epoch history ascends in both columns.
-fn spans(epochs: &[EpochSpan], counter: &mut impl FnMut(u64)) -> Result<(), Wrong> {
+fn spans(epochs: &[EpochSpan], counter: &mut impl FnMut(u64)) -> Result<(), BodyError> {
     for pair in epochs.windows(2) {
         if pair[0].epoch >= pair[1].epoch || pair[0].first >= pair[1].first {
             return Err("an epoch history that is not in ascending order".to_owned());

@@ -18,12 +18,12 @@ pub struct CatchUp {
     /// window reaches. Slots are to be fetched as of at least here.
     pub settle: Lsn,
     /// Complete members to fetch from, the nearest first.
-    pub sources: Vec<Source>,
+    pub sources: Vec<CatchUpSource>,
 }
 
 /// A replica to fetch from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
+pub struct CatchUpSource {
     /// Its node.
     pub node: NodeId,
     /// The copy.
@@ -46,7 +46,7 @@ pub enum CatchUpError {
 
 /// Replica to source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum CatchUpRequest {
     /// Where does your log begin? If above `above + 1`, first apply all up to `settle`.
     Open {
         /// The asker's last record.
@@ -70,10 +70,10 @@ pub enum Question {
 
 /// Source to replica.
 #[derive(Debug)]
-pub enum Answer {
-    /// To [`Question::Open`].
-    Opened(Opened),
-    /// To [`Question::Slots`].
+pub enum CatchUpResponse {
+    /// To [`CatchUpRequest::Open`].
+    Opened(SourceState),
+    /// To [`CatchUpRequest::Slots`].
     Slots {
         /// In address order.
         slots: Vec<SlotCopy>,
@@ -82,7 +82,7 @@ pub enum Answer {
         /// The source had applied up to here when it answered: no slot is newer.
         applied: Lsn,
     },
-    /// To [`Question::Records`]; none when the log does not reach back (any more), or not so far yet.
+    /// To [`CatchUpRequest::Records`]; none when the log does not reach back (any more), or not so far yet.
     Records {
         /// In LSN order, from the one asked for on. Records that the source's engine has matched,
         /// committed or not: before an engine serves, the last ones may be in one log only.
@@ -100,7 +100,7 @@ pub enum Answer {
 
 /// Where a source stands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Opened {
+pub struct SourceState {
     /// All up to here is in its store, so its log begins above.
     pub applied: Lsn,
     /// Epoch of that record.
@@ -110,7 +110,7 @@ pub struct Opened {
     /// Size in blocks at `applied`.
     pub blocks: u64,
     /// Known to be committed in the source's log; for the asker only as far as its own log is
-    /// the same, by `epochs` (see [`Answer::Records::commit`]).
+    /// the same, by `epochs` (see [`CatchUpResponse::Records::commit`]).
     pub commit: Lsn,
 }
 

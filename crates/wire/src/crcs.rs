@@ -1,7 +1,7 @@
 //! The checksums of a record's blocks. A few stand in the record itself; more are shared by
 //! all of its clones (one for each member of a replica set), in lists that are used again.
 
-use crate::Stamps;
+use crate::BlockAuths;
 use holdfast_types::RECORD_BLOCKS_MAX;
 use std::{cell::RefCell, fmt, ops::Deref, rc::Rc};
 
@@ -13,43 +13,43 @@ const SPARE_MAX: usize = 8192;
 
 /// Room for any record's.
 #[derive(Clone)]
-struct List {
+struct CrcList {
     len: usize,
     crcs: [u32; RECORD_BLOCKS_MAX],
 }
 
 thread_local! {
     /// Nobody else has them.
-    static SPARE: RefCell<Vec<Rc<List>>> = const { RefCell::new(Vec::new()) };
+    static SPARE: RefCell<Vec<Rc<CrcList>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Checksums of a record's blocks, in address order. Those of encrypted blocks bring the stamps along.
 #[derive(Clone)]
-pub struct BlockCrcs(Repr, Stamps);
+pub struct BlockCrcs(Repr, BlockAuths);
 
 #[derive(Clone)]
 enum Repr {
     Inline(u8, [u32; INLINE]),
-    Shared(Rc<List>),
+    Shared(Rc<CrcList>),
 }
 
 impl BlockCrcs {
     /// Creates an empty list.
     #[must_use]
     pub const fn new() -> Self {
-        Self(Repr::Inline(0, [0; INLINE]), Stamps::NONE)
+        Self(Repr::Inline(0, [0; INLINE]), BlockAuths::NONE)
     }
 
     /// The same, of blocks with these stamps.
     #[must_use]
-    pub fn with_stamps(mut self, stamps: Stamps) -> Self {
+    pub fn with_auth(mut self, stamps: BlockAuths) -> Self {
         self.1 = stamps;
         self
     }
 
     /// One for each block, or none.
     #[must_use]
-    pub fn stamps(&self) -> &Stamps {
+    pub fn auth(&self) -> &BlockAuths {
         &self.1
     }
 
@@ -77,7 +77,7 @@ impl BlockCrcs {
             }
             Repr::Inline(_, crcs) => {
                 let spare = SPARE.with_borrow_mut(Vec::pop);
-                let new = || Rc::new(List { len: 0, crcs: [0; RECORD_BLOCKS_MAX] });
+                let new = || Rc::new(CrcList { len: 0, crcs: [0; RECORD_BLOCKS_MAX] });
                 let mut shared = spare.unwrap_or_else(new);
                 let list = Rc::make_mut(&mut shared);
                 list.crcs[..INLINE].copy_from_slice(crcs);

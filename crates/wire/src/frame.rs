@@ -81,9 +81,9 @@ kinds! {
     Welcome = 2, GREETING_BODY_MAX, 0;
     /// The metadata group's own.
     Meta = 3, META_BODY_MAX, 0;
-    /// A frame that carries [`peer::Renew`].
+    /// A frame that carries [`peer::LeaseRenewal`].
     Renew = 4, CONTROL_BODY_MAX, 0;
-    /// A frame that carries [`peer::Grant`].
+    /// A frame that carries [`peer::LeaseGrant`].
     Grant = 5, CONTROL_BODY_MAX, 0;
     /// A frame that carries [`ToReplica::Fence`].
     Fence = 16, CONTROL_BODY_MAX, 0;
@@ -123,27 +123,27 @@ kinds! {
     Credits = 39, FIXED_BODY_MAX, 0;
     /// A frame that carries [`FromReplica::CaughtUp`].
     CaughtUp = 40, CONTROL_BODY_MAX, 0;
-    /// A frame that carries [`catchup::Question`].
+    /// A frame that carries [`catchup::CatchUpRequest`].
     Question = 48, CONTROL_BODY_MAX, 0;
-    /// A frame that carries [`catchup::Answer::Opened`].
+    /// A frame that carries [`catchup::CatchUpResponse::Opened`].
     Opened = 49, CONTROL_BODY_MAX, 0;
-    /// A frame that carries [`catchup::Answer::Slots`].
+    /// A frame that carries [`catchup::CatchUpResponse::Slots`].
     Slots = 50, RECORDS_BODY_MAX, RECORDS_PAYLOAD_MAX;
-    /// A frame that carries [`catchup::Answer::Records`].
+    /// A frame that carries [`catchup::CatchUpResponse::Records`].
     Records = 51, RECORDS_BODY_MAX, RECORDS_PAYLOAD_MAX;
-    /// A frame that carries [`catchup::Answer::Failed`].
+    /// A frame that carries [`catchup::CatchUpResponse::Failed`].
     Failed = 52, CONTROL_BODY_MAX, 0;
     /// [`ToReplica::Fence`] of an encrypted volume.
     EncryptedFence = 26, CONTROL_BODY_MAX, 0;
-    /// A frame that carries [`ToReplica::Stamps`].
+    /// A frame that carries [`ToReplica::ReadAuth`].
     Stamps = 27, FIXED_BODY_MAX, 0;
 }
 
 /// A set of kinds: what one side of a connection takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kinds(u64);
+pub struct KindSet(u64);
 
-impl Kinds {
+impl KindSet {
     /// The first frame of the one who connects.
     pub const HELLO: Self = Self::of(&[Kind::Hello]);
     /// The first frame back.
@@ -214,17 +214,17 @@ pub enum Frame {
     /// The metadata group's own.
     Meta(Vec<u8>),
     /// Asks for leases.
-    Renew(peer::Renew),
+    Renew(peer::LeaseRenewal),
     /// The reply to a renewal, which extends the leases.
-    Grant(peer::Grant),
+    Grant(peer::LeaseGrant),
     /// Engine to replica.
     ToReplica(ToReplica),
     /// Replica to engine.
     FromReplica(FromReplica),
     /// Replica to source.
-    Question(catchup::Question),
+    Question(catchup::CatchUpRequest),
     /// Source to replica.
-    Answer(catchup::Answer),
+    Answer(catchup::CatchUpResponse),
 }
 
 /// Why bytes are no frame, or a message makes none.
@@ -278,7 +278,7 @@ impl Frame {
     /// Its kind.
     #[must_use]
     pub fn kind(&self) -> Kind {
-        use catchup::Answer;
+        use catchup::CatchUpResponse;
         match self {
             Self::Hello(_) => Kind::Hello,
             Self::Welcome(_) => Kind::Welcome,
@@ -292,7 +292,7 @@ impl Frame {
                 ToReplica::Append(_) => Kind::Append,
                 ToReplica::Commit(_) => Kind::Commit,
                 ToReplica::Read { .. } => Kind::Read,
-                ToReplica::Stamps { .. } => Kind::Stamps,
+                ToReplica::ReadAuth { .. } => Kind::Stamps,
                 ToReplica::Status { .. } => Kind::Status,
                 ToReplica::Reserve { .. } => Kind::Reserve,
                 ToReplica::Unreserve { .. } => Kind::Unreserve,
@@ -312,10 +312,10 @@ impl Frame {
             },
             Self::Question(_) => Kind::Question,
             Self::Answer(answer) => match answer {
-                Answer::Opened(_) => Kind::Opened,
-                Answer::Slots { .. } => Kind::Slots,
-                Answer::Records { .. } => Kind::Records,
-                Answer::Failed(_) => Kind::Failed,
+                CatchUpResponse::Opened(_) => Kind::Opened,
+                CatchUpResponse::Slots { .. } => Kind::Slots,
+                CatchUpResponse::Records { .. } => Kind::Records,
+                CatchUpResponse::Failed(_) => Kind::Failed,
             },
         }
     }
@@ -332,7 +332,7 @@ pub(crate) struct Header {
 
 impl Header {
     /// Reads a header and refuses what is out of place or out of bounds.
-    pub(crate) fn parse(bytes: &[u8; HEADER_BYTES], kinds: Kinds) -> Result<Self, FrameError> {
+    pub(crate) fn parse(bytes: &[u8; HEADER_BYTES], kinds: KindSet) -> Result<Self, FrameError> {
         let word = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
         };

@@ -7,6 +7,7 @@
 //! [`SendQueue`] and [`Decoder`] encode and decode frames without doing I/O, in the format of
 //! `docs/format/wire.md`. [`plain`] does the same for frames without payload.
 
+mod block_auth;
 mod body;
 mod bounds;
 pub mod catchup;
@@ -20,17 +21,18 @@ pub mod plain;
 mod receive;
 mod records;
 mod send;
-mod stamps;
 mod stream;
 #[cfg(test)]
 mod tests;
 
+pub use block_auth::{
+    BLOCK_AUTH_BYTES, BLOCK_AUTHS_MAX, BlockAuth, BlockAuths, ENCRYPTED_DISCARD_SLOTS_MAX,
+};
 pub use crcs::BlockCrcs;
 pub use credits::Credits;
-pub use frame::{FRAME_VERSION, Frame, FrameError, HEADER_BYTES, Kind, Kinds};
-pub use receive::{Decoder, RECEIVE_BYTES, Room};
+pub use frame::{FRAME_VERSION, Frame, FrameError, HEADER_BYTES, Kind, KindSet};
+pub use receive::{Decoder, RECEIVE_BYTES, ReadSlices};
 pub use send::SendQueue;
-pub use stamps::{ENCRYPTED_DISCARD_SLOTS_MAX, STAMP_BYTES, STAMPS_MAX, Stamp, Stamps};
 pub use stream::{FromReplica, ReadFailure, ReadSegments, StreamTag, ToReplica};
 
 use holdfast_io::Buf;

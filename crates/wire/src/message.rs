@@ -22,12 +22,12 @@
 //! Numbers without a width are u64.
 
 use crate::{
-    Ack, Append, BlockCrcs, Fence, FromReplica, ReadSegments, Record, Stamps, StreamSession,
+    Ack, Append, BlockAuths, BlockCrcs, Fence, FromReplica, ReadSegments, Record, StreamSession,
     StreamTag, ToReplica,
-    body::{BLOCKS_MAX, Put as _, Reader, Wrong},
-    catchup::{Answer, SlotCopy},
+    body::{BLOCKS_MAX, BodyError, BodyReader, BodyWriter as _},
+    catchup::{CatchUpResponse, SlotCopy},
     frame::{Frame, Kind},
-    payload::{PIECE_BLOCKS_MAX, Payload},
+    payload::{PIECE_BLOCKS_MAX, PayloadReceiver},
     records,
 };
 use holdfast_io::Buf;
@@ -40,7 +40,7 @@ use smallvec::SmallVec;
 /// Marks a piece that has no payload and reads as zeroes.
 const HOLE: u16 = 1 << 15;
 /// Added to a yes or no: stamps are in the body.
-const STAMPED: u8 = 2;
+const HAS_AUTH: u8 = 2;
 /// The shortest slot.
 const SLOT_BYTES_MIN: usize = 18;
 /// What a serde value may take in memory: a list of extents takes eight times its bytes.
@@ -57,12 +57,12 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
         Frame::ToReplica(message) => put_to_replica(message, into, payload),
         Frame::FromReplica(message) => put_from_replica(message, into, payload),
         Frame::Question(question) => serde(question, into),
-        Frame::Answer(Answer::Opened(opened)) => serde(opened, into),
-        Frame::Answer(Answer::Failed(why)) => serde(why, into),
-        Frame::Answer(Answer::Slots { slots, next, applied }) => {
+        Frame::Answer(CatchUpResponse::Opened(opened)) => serde(opened, into),
+        Frame::Answer(CatchUpResponse::Failed(why)) => serde(why, into),
+        Frame::Answer(CatchUpResponse::Slots { slots, next, applied }) => {
             into.number(applied.get());
-            let stamped = slots.iter().any(|copy| !copy.crcs.stamps().is_empty());
-            into.push(u8::from(next.is_some()) | if stamped { STAMPED } else { 0 });
+            let stamped = slots.iter().any(|copy| !copy.crcs.auth().is_empty());
+            into.push(u8::from(next.is_some()) | if stamped { HAS_AUTH } else { 0 });
             into.number(next.map_or(0, SlotNo::get));
             into.bytes(&(slots.len() as u32).to_le_bytes());
             for copy in slots {
@@ -72,13 +72,13 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
                 assert_eq!(copy.crcs.len() as u32, copy.mask.count_ones(), "a slot's shape");
                 copy.crcs.iter().for_each(|crc| into.bytes(&crc.to_le_bytes()));
                 assert!(copy.crcs.suit(stamped), "a slot's stamps");
-                copy.crcs.stamps().put(into);
+                copy.crcs.auth().put(into);
                 let bytes: usize = copy.data.iter().map(|piece| piece.len()).sum();
                 assert_eq!(bytes, copy.crcs.len() * BLOCK_BYTES, "a slot's data");
                 copy.data.iter().for_each(&mut payload);
             }
         }
-        Frame::Answer(Answer::Records { records, prev_epoch, commit }) => {
+        Frame::Answer(CatchUpResponse::Records { records, prev_epoch, commit }) => {
             let prev = records.first().and_then(|record| record.lsn.prev());
             into.number(prev.unwrap_or(Lsn::ZERO).get());
             into.number(prev_epoch.get());
@@ -107,7 +107,7 @@ fn put_to_replica(message: &ToReplica, into: &mut Vec<u8>, payload: impl FnMut(&
         }
         ToReplica::Commit(lsn) => into.number(lsn.get()),
         ToReplica::Read { tag, epoch, at, range }
-        | ToReplica::Stamps { tag, epoch, at, range }
+        | ToReplica::ReadAuth { tag, epoch, at, range }
         | ToReplica::Status { tag, epoch, at, range } => {
             into.number(tag.0);
             into.number(epoch.get());
@@ -136,11 +136,11 @@ fn put_from_replica(message: &FromReplica, into: &mut Vec<u8>, payload: impl FnM
         FromReplica::Refused(session, refusal) => serde(&(session, refusal), into),
         FromReplica::ReadDone { tag, result: Ok(segments) } => {
             into.number(tag.0);
-            if segments.stamps.is_empty() {
+            if segments.auth.is_empty() {
                 into.push(0);
             } else {
-                into.push(STAMPED);
-                segments.stamps.put_runs(into);
+                into.push(HAS_AUTH);
+                segments.auth.put_runs(into);
             }
             put_segments(segments, into, payload);
         }
@@ -192,19 +192,19 @@ fn serde<T: Serialize>(value: &T, into: &mut Vec<u8>) {
     codec::encode_into(value, into);
 }
 
-fn value<T: DeserializeOwned>(body: &[u8]) -> Result<T, Wrong> {
+fn value<T: DeserializeOwned>(body: &[u8]) -> Result<T, BodyError> {
     codec::decode::<T, DECODED_MAX>(body).map_err(|error| error.to_string())
 }
 
-/// Takes a body up. The payload that it announces is noted in `payload`; [`place`] puts
+/// Takes a body up. The payload that it announces is noted in `payload`; [`attach_payload`] puts
 /// it in when it is there. `records` is an empty list to use.
 pub(crate) fn take(
     kind: Kind,
     body: &[u8],
-    payload: &mut Payload,
+    payload: &mut PayloadReceiver,
     records: Vec<Record>,
-) -> Result<Frame, Wrong> {
-    let mut reader = Reader::new(body);
+) -> Result<Frame, BodyError> {
+    let mut reader = BodyReader::new(body);
     let read = &mut reader;
     let frame = match kind {
         Kind::Hello => return value(body).map(Frame::Hello),
@@ -234,8 +234,8 @@ pub(crate) fn take(
             return Ok(Frame::FromReplica(FromReplica::CaughtUp(session, result)));
         }
         Kind::Question => return value(body).map(Frame::Question),
-        Kind::Opened => return Ok(Frame::Answer(Answer::Opened(value(body)?))),
-        Kind::Failed => return Ok(Frame::Answer(Answer::Failed(value(body)?))),
+        Kind::Opened => return Ok(Frame::Answer(CatchUpResponse::Opened(value(body)?))),
+        Kind::Failed => return Ok(Frame::Answer(CatchUpResponse::Failed(value(body)?))),
         Kind::Append => {
             let mut append = Append {
                 volume: read.volume()?,
@@ -258,7 +258,7 @@ pub(crate) fn take(
             at: read.lsn()?,
             range: read.range()?,
         }),
-        Kind::Stamps => Frame::ToReplica(ToReplica::Stamps {
+        Kind::Stamps => Frame::ToReplica(ToReplica::ReadAuth {
             tag: StreamTag(read.u64()?),
             epoch: read.epoch()?,
             at: read.lsn()?,
@@ -287,10 +287,12 @@ pub(crate) fn take(
         })),
         Kind::ReadDone => {
             let tag = StreamTag(read.u64()?);
-            match stamped_flag(read)? {
+            match flag_with_auth(read)? {
                 (false, stamped) => {
-                    let stamps = if stamped { Stamps::take_runs(read)? } else { Stamps::NONE };
-                    let result = Ok(ReadSegments { data: take_segments(read, payload)?, stamps });
+                    let stamps =
+                        if stamped { BlockAuths::take_runs(read)? } else { BlockAuths::NONE };
+                    let result =
+                        Ok(ReadSegments { data: take_segments(read, payload)?, auth: stamps });
                     Frame::FromReplica(FromReplica::ReadDone { tag, result })
                 }
                 (true, true) => {
@@ -313,24 +315,24 @@ pub(crate) fn take(
         }),
         Kind::Slots => {
             let applied = read.lsn()?;
-            let (more, stamped) = stamped_flag(read)?;
+            let (more, stamped) = flag_with_auth(read)?;
             let next = SlotNo::new(read.u64()?);
             let slots = take_slots(read, stamped, payload)?;
-            Frame::Answer(Answer::Slots { slots, next: more.then_some(next), applied })
+            Frame::Answer(CatchUpResponse::Slots { slots, next: more.then_some(next), applied })
         }
         Kind::Records => {
             let prev = read.lsn()?;
             let (prev_epoch, commit) = (read.epoch()?, read.lsn()?);
             let mut records = records;
             records::take(read, prev, &mut records, payload)?;
-            Frame::Answer(Answer::Records { records, prev_epoch, commit })
+            Frame::Answer(CatchUpResponse::Records { records, prev_epoch, commit })
         }
     };
     reader.end()?;
     Ok(frame)
 }
 
-fn flag(reader: &mut Reader<'_>) -> Result<bool, Wrong> {
+fn flag(reader: &mut BodyReader<'_>) -> Result<bool, BodyError> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -339,17 +341,17 @@ fn flag(reader: &mut Reader<'_>) -> Result<bool, Wrong> {
 }
 
 /// A yes or no, and whether stamps are in the body.
-fn stamped_flag(reader: &mut Reader<'_>) -> Result<(bool, bool), Wrong> {
+fn flag_with_auth(reader: &mut BodyReader<'_>) -> Result<(bool, bool), BodyError> {
     match reader.u8()? {
-        flags @ 0..=3 => Ok((flags & 1 != 0, flags & STAMPED != 0)),
+        flags @ 0..=3 => Ok((flags & 1 != 0, flags & HAS_AUTH != 0)),
         other => Err(format!("invalid boolean value {other}")),
     }
 }
 
 fn take_segments(
-    reader: &mut Reader<'_>,
-    payload: &mut Payload,
-) -> Result<SmallVec<[Buf; 2]>, Wrong> {
+    reader: &mut BodyReader<'_>,
+    payload: &mut PayloadReceiver,
+) -> Result<SmallVec<[Buf; 2]>, BodyError> {
     let mut segments = SmallVec::new();
     for _ in 0..reader.count(2)? {
         let piece = reader.u16()?;
@@ -371,10 +373,10 @@ fn take_segments(
 }
 
 fn take_slots(
-    reader: &mut Reader<'_>,
+    reader: &mut BodyReader<'_>,
     stamped: bool,
-    payload: &mut Payload,
-) -> Result<Vec<SlotCopy>, Wrong> {
+    payload: &mut PayloadReceiver,
+) -> Result<Vec<SlotCopy>, BodyError> {
     let count = reader.count(SLOT_BYTES_MIN)?;
     let mut slots = Vec::with_capacity(count);
     for _ in 0..count {
@@ -388,7 +390,7 @@ fn take_slots(
             crcs.push(reader.u32()?);
         }
         if stamped {
-            crcs = crcs.with_stamps(Stamps::take(reader, mask.count_ones() as usize)?);
+            crcs = crcs.with_auth(BlockAuths::take(reader, mask.count_ones() as usize)?);
         }
         let mut data = SmallVec::new();
         if mask != 0 {
@@ -400,21 +402,25 @@ fn take_slots(
 }
 
 /// Puts received payload in the places that [`take`] left.
-pub(crate) fn place(frame: &mut Frame, payload: &mut Payload) {
+pub(crate) fn attach_payload(frame: &mut Frame, payload: &mut PayloadReceiver) {
     match frame {
-        Frame::ToReplica(ToReplica::Append(append)) => records::place(&mut append.records, payload),
+        Frame::ToReplica(ToReplica::Append(append)) => {
+            records::attach_payload(&mut append.records, payload)
+        }
         Frame::FromReplica(FromReplica::ReadDone { result: Ok(segments), .. }) => {
             for segment in segments.data.iter_mut().filter(|segment| segment.is_empty()) {
                 *segment = payload.next();
             }
         }
-        Frame::Answer(Answer::Slots { slots, .. }) => {
+        Frame::Answer(CatchUpResponse::Slots { slots, .. }) => {
             slots
                 .iter_mut()
                 .flat_map(|copy| &mut copy.data)
                 .for_each(|data| *data = payload.next());
         }
-        Frame::Answer(Answer::Records { records, .. }) => records::place(records, payload),
+        Frame::Answer(CatchUpResponse::Records { records, .. }) => {
+            records::attach_payload(records, payload)
+        }
         _ => {}
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const PIECE_BLOCKS_MAX: usize = RECORD_BLOCKS_MAX;
 
 /// The pieces of one frame. Used again and again.
 #[derive(Debug, Default)]
-pub(crate) struct Payload {
+pub(crate) struct PayloadReceiver {
     /// Expected checksums, block by block.
     crcs: Vec<u32>,
     /// Blocks of each piece.
@@ -24,7 +24,7 @@ pub(crate) struct Payload {
     filled: usize,
 }
 
-impl Payload {
+impl PayloadReceiver {
     /// Notes that a piece with these checksums will come. Returns what stands in for it.
     pub(crate) fn expect(&mut self, crcs: &[u32]) -> Buf {
         debug_assert!((1..=PIECE_BLOCKS_MAX).contains(&crcs.len()));

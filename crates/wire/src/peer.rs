@@ -9,7 +9,7 @@ pub const PROTOCOL_VERSION: u16 = 1;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum HelloPurpose {
     /// The metadata group's messages, and what a node without a cluster asks.
     Meta,
     /// Leases and heartbeats: the one who connects is the holder.
@@ -50,14 +50,14 @@ pub enum Purpose {
 pub struct Hello {
     /// [`PROTOCOL_VERSION`] of the sender.
     pub version: u16,
-    /// The sender's cluster; `None` before it has one (then only [`Purpose::Meta`]).
+    /// The sender's cluster; `None` before it has one (then only [`HelloPurpose::Meta`]).
     pub cluster: Option<ClusterId>,
     /// The sender.
     pub from: NodeId,
     /// Whom it takes the other for; `None` when it knows only the address.
     pub to: Option<NodeId>,
     /// The purpose of the connection.
-    pub purpose: Purpose,
+    pub purpose: HelloPurpose,
 }
 
 /// First frame back.
@@ -77,7 +77,7 @@ pub enum Welcome {
 
 /// Holder to granter: extend my leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Renew {
+pub struct LeaseRenewal {
     /// Counts the holder's renewals on this connection.
     pub seq: u64,
     /// Fenced epochs that the holder has been told of and has acted upon.
@@ -99,7 +99,7 @@ pub const fn less_margin_ms(lease_ms: u64) -> u64 {
 /// node is promised anything for `lease_ms` from the receipt of the renewal on,
 /// or it is told to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct LeaseGrant {
     /// The renewal that is answered.
     pub seq: u64,
     /// Length of the lease: what the granter owes, less its margin.

@@ -2,9 +2,9 @@
 
 use crate::{
     bounds,
-    frame::{self, Frame, FrameError, Header, Kinds},
+    frame::{self, Frame, FrameError, Header, KindSet},
     message,
-    payload::Payload,
+    payload::PayloadReceiver,
 };
 
 /// Length of a header.
@@ -44,7 +44,7 @@ pub fn encode_into(frame: &Frame, bytes: &mut Vec<u8>) -> Result<(), FrameError>
 ///
 /// # Errors
 /// It is no header of a frame of `kinds`, or of one with payload.
-pub fn body_bytes(header: &[u8; HEADER_BYTES], kinds: Kinds) -> Result<usize, FrameError> {
+pub fn body_bytes(header: &[u8; HEADER_BYTES], kinds: KindSet) -> Result<usize, FrameError> {
     let header = Header::parse(header, kinds)?;
     if header.payload_bytes > 0 {
         return Err(FrameError::TooLarge {
@@ -60,12 +60,16 @@ pub fn body_bytes(header: &[u8; HEADER_BYTES], kinds: Kinds) -> Result<usize, Fr
 ///
 /// # Errors
 /// They do not match, or make no message.
-pub fn decode(header: &[u8; HEADER_BYTES], body: &[u8], kinds: Kinds) -> Result<Frame, FrameError> {
+pub fn decode(
+    header: &[u8; HEADER_BYTES],
+    body: &[u8],
+    kinds: KindSet,
+) -> Result<Frame, FrameError> {
     let parsed = Header::parse(header, kinds)?;
     parsed.verify(header, body)?;
     let kind = parsed.kind;
     let malformed = |why| FrameError::Malformed { kind, why };
-    let mut payload = Payload::default();
+    let mut payload = PayloadReceiver::default();
     let frame = message::take(kind, body, &mut payload, Vec::new()).map_err(malformed)?;
     bounds::check(&frame).map_err(malformed)?;
     if payload.bytes() > 0 {

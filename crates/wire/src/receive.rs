@@ -4,9 +4,9 @@
 
 use crate::{
     Record, bounds,
-    frame::{Frame, FrameError, HEADER_BYTES, Header, Kind, Kinds},
+    frame::{Frame, FrameError, HEADER_BYTES, Header, Kind, KindSet},
     message,
-    payload::Payload,
+    payload::PayloadReceiver,
 };
 use holdfast_io::BufPool;
 use smallvec::SmallVec;
@@ -26,26 +26,26 @@ const PIECES_MAX: usize = 16;
 const SPARE_MAX: usize = 16;
 
 /// Places for one scattered read.
-pub type Room<'a> = SmallVec<[IoSliceMut<'a>; PIECES_MAX + 1]>;
+pub type ReadSlices<'a> = SmallVec<[IoSliceMut<'a>; PIECES_MAX + 1]>;
 
 /// Puts one connection's frames together from the bytes that come. After an error
 /// the connection is of no more use.
 pub struct Decoder {
     pool: BufPool,
-    kinds: Kinds,
+    kinds: KindSet,
     buffer: Vec<u8>,
     start: usize,
     end: usize,
     /// A frame whose payload is being received.
     partial: Option<Frame>,
-    payload: Payload,
+    payload: PayloadReceiver,
     spare: Vec<Vec<Record>>,
 }
 
 impl Decoder {
     /// A decoder of frames of `kinds`, with payload in buffers of `pool`.
     #[must_use]
-    pub fn new(pool: BufPool, kinds: Kinds) -> Self {
+    pub fn new(pool: BufPool, kinds: KindSet) -> Self {
         Self {
             pool,
             kinds,
@@ -53,15 +53,15 @@ impl Decoder {
             start: 0,
             end: 0,
             partial: None,
-            payload: Payload::default(),
+            payload: PayloadReceiver::default(),
             spare: Vec::new(),
         }
     }
 
     /// Where the next bytes go: never empty. Call [`Self::frame`] first until it has no more.
-    pub fn room(&mut self) -> Room<'_> {
-        self.make_room();
-        let mut room = Room::new();
+    pub fn read_slices(&mut self) -> ReadSlices<'_> {
+        self.reserve_space();
+        let mut room = ReadSlices::new();
         let free = &mut self.buffer[self.end..];
         if self.partial.is_none() {
             room.push(IoSliceMut::new(free));
@@ -107,7 +107,7 @@ impl Decoder {
         }
         let Some(mut frame) = self.partial.take() else { unreachable!("a frame was begun") };
         self.payload.verify(frame.kind())?;
-        message::place(&mut frame, &mut self.payload);
+        message::attach_payload(&mut frame, &mut self.payload);
         self.payload.clear();
         Ok(Some(frame))
     }
@@ -168,7 +168,7 @@ impl Decoder {
 
     /// Moves what is unread to the front when the room behind it runs out, and sees to
     /// it that the frame at hand fits.
-    fn make_room(&mut self) {
+    fn reserve_space(&mut self) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
             // A long body is rare; what it took is given back.

@@ -12,9 +12,9 @@
 //! A record's LSN is not sent: it is that of its predecessor and one.
 
 use crate::{
-    BlockCrcs, Record, RecordOp, Stamps,
-    body::{BLOCKS_MAX, COUNTER_MAX, Put as _, Reader, Wrong, check_range},
-    payload::Payload,
+    BlockAuths, BlockCrcs, Record, RecordOp,
+    body::{BLOCKS_MAX, BodyError, BodyReader, BodyWriter as _, COUNTER_MAX, check_range},
+    payload::PayloadReceiver,
 };
 use holdfast_io::Buf;
 use holdfast_types::{BlockNo, BlockRange, DISCARD_SLOTS_MAX, Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
@@ -37,7 +37,7 @@ pub(crate) fn put(records: &[Record], into: &mut Vec<u8>) {
     into.bytes(&(records.len() as u32).to_le_bytes());
     for record in records {
         let op = match &record.op {
-            RecordOp::Write { crcs, .. } if crcs.stamps().is_empty() => WRITE,
+            RecordOp::Write { crcs, .. } if crcs.auth().is_empty() => WRITE,
             RecordOp::Write { .. } => ENCRYPTED_WRITE,
             RecordOp::Discard { .. } => DISCARD,
             RecordOp::EpochStart => EPOCH_START,
@@ -53,7 +53,7 @@ pub(crate) fn put(records: &[Record], into: &mut Vec<u8>) {
                 into.number(range.start.get());
                 into.bytes(&(range.count as u16).to_le_bytes());
                 crcs.iter().for_each(|crc| into.bytes(&crc.to_le_bytes()));
-                crcs.stamps().put(into);
+                crcs.auth().put(into);
             }
             RecordOp::Discard { range } => into.range(*range),
             RecordOp::EpochStart => {}
@@ -72,11 +72,11 @@ pub(crate) fn data(records: &[Record]) -> impl Iterator<Item = &Buf> {
 
 /// Takes records up, the first of which follows `prev`; notes what payload they need.
 pub(crate) fn take(
-    reader: &mut Reader<'_>,
+    reader: &mut BodyReader<'_>,
     prev: Lsn,
     records: &mut Vec<Record>,
-    payload: &mut Payload,
-) -> Result<(), Wrong> {
+    payload: &mut PayloadReceiver,
+) -> Result<(), BodyError> {
     let count = reader.count(RECORD_BYTES_MIN)?;
     if prev.get() + count as u64 >= COUNTER_MAX {
         return Err(format!("{count} records behind LSN {prev}"));
@@ -100,7 +100,7 @@ pub(crate) fn take(
                     crcs.push(reader.u32()?);
                 }
                 if op == ENCRYPTED_WRITE {
-                    crcs = crcs.with_stamps(Stamps::take(reader, range.count as usize)?);
+                    crcs = crcs.with_auth(BlockAuths::take(reader, range.count as usize)?);
                 }
                 let data = payload.expect(&crcs);
                 RecordOp::Write { range, data, crcs }
@@ -125,7 +125,7 @@ pub(crate) fn take(
 }
 
 /// Puts received data in the places that [`take`] left.
-pub(crate) fn place(records: &mut [Record], payload: &mut Payload) {
+pub(crate) fn attach_payload(records: &mut [Record], payload: &mut PayloadReceiver) {
     for record in records {
         if let RecordOp::Write { data, .. } = &mut record.op {
             *data = payload.next();

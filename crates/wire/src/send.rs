@@ -8,7 +8,7 @@ use crate::{
 };
 use holdfast_io::{
     Buf,
-    net::{Outbox, Pieces},
+    net::{Outbox, WriteSlices},
 };
 
 /// The frames that wait to be sent on one connection.
@@ -56,7 +56,7 @@ impl SendQueue {
 
     /// What one write should send, in order, and how many bytes that is.
     #[must_use]
-    pub fn gather(&self) -> (Pieces<'_>, usize) {
+    pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         self.outbox.gather()
     }
 

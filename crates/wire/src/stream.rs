@@ -1,7 +1,7 @@
 //! The messages on the ordered stream between an engine and a remote replica.
 
 use crate::{
-    Ack, Append, Fence, Promise, Refusal, Stamps, StreamSession, Truncate, catchup::CatchUp,
+    Ack, Append, BlockAuths, Fence, Promise, Refusal, StreamSession, Truncate, catchup::CatchUp,
 };
 use holdfast_io::Buf;
 use holdfast_types::{BlockRange, Epoch, Lsn};
@@ -36,7 +36,7 @@ pub enum ToReplica {
     },
     /// Reads only the authentication metadata of encrypted blocks. Answered by
     /// [`FromReplica::ReadDone`], without data.
-    Stamps {
+    ReadAuth {
         /// The tag that the reply must carry.
         tag: StreamTag,
         /// The reader's epoch.
@@ -83,7 +83,7 @@ pub struct ReadSegments {
     /// Whole blocks in address order.
     pub data: SmallVec<[Buf; 2]>,
     /// For an encrypted volume, the authentication metadata of each requested block.
-    pub stamps: Stamps,
+    pub auth: BlockAuths,
 }
 
 impl std::ops::Deref for ReadSegments {
@@ -96,7 +96,7 @@ impl std::ops::Deref for ReadSegments {
 
 impl FromIterator<Buf> for ReadSegments {
     fn from_iter<I: IntoIterator<Item = Buf>>(data: I) -> Self {
-        Self { data: data.into_iter().collect(), stamps: Stamps::NONE }
+        Self { data: data.into_iter().collect(), auth: BlockAuths::NONE }
     }
 }
 

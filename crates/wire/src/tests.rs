@@ -2,11 +2,14 @@
 //! length that can lie, and the bytes as they are written down.
 
 use crate::{
-    Ack, Append, BlockCrcs, Decoder, Fence, Frame, FrameError, FromReplica, Kind, Kinds, Promise,
+    Ack, Append, BlockCrcs, Decoder, Fence, Frame, FrameError, FromReplica, Kind, KindSet, Promise,
     ReadFailure, Record, RecordOp, Refusal, SendQueue, StreamSession, StreamTag, ToReplica,
     Truncate,
-    catchup::{Answer, CatchUp, CatchUpError, Opened, Question, SlotCopy, Source},
-    peer::{Grant, Hello, PROTOCOL_VERSION, Purpose, Renew, Welcome},
+    catchup::{
+        CatchUp, CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource, SlotCopy,
+        SourceState,
+    },
+    peer::{Hello, HelloPurpose, LeaseGrant, LeaseRenewal, PROTOCOL_VERSION, Welcome},
     plain,
 };
 use holdfast_io::{Buf, BufPool};
@@ -21,7 +24,7 @@ mod encrypted;
 mod golden;
 mod hostile;
 
-const ALL: Kinds = Kinds::of(Kind::ALL);
+const ALL: KindSet = KindSet::of(Kind::ALL);
 
 fn pool() -> BufPool {
     BufPool::new(4 << 20)
@@ -95,7 +98,7 @@ fn samples() -> Vec<Frame> {
             cluster: Some(ClusterId::from_u128(1)),
             from: NodeId::from_u128(2),
             to: None,
-            purpose: Purpose::Stream {
+            purpose: HelloPurpose::Stream {
                 volume: VolumeId::from_u128(3),
                 replica: ReplicaId::from_u128(4),
             },
@@ -104,8 +107,8 @@ fn samples() -> Vec<Frame> {
         Frame::Welcome(Welcome::Refused { reason: "no".to_owned() }),
         Frame::Meta(vec![1, 2, 3]),
         Frame::Meta(Vec::new()),
-        Frame::Renew(Renew { seq: 1, confirmed: vec![(VolumeId::from_u128(1), epoch)] }),
-        Frame::Grant(Grant {
+        Frame::Renew(LeaseRenewal { seq: 1, confirmed: vec![(VolumeId::from_u128(1), epoch)] }),
+        Frame::Grant(LeaseGrant {
             seq: 1,
             lease_ms: 1000,
             fenced: vec![(VolumeId::from_u128(1), epoch)],
@@ -133,7 +136,10 @@ fn samples() -> Vec<Frame> {
         session: StreamSession(5),
         epoch,
         settle: at,
-        sources: vec![Source { node: NodeId::from_u128(1), replica: ReplicaId::from_u128(2) }],
+        sources: vec![CatchUpSource {
+            node: NodeId::from_u128(1),
+            replica: ReplicaId::from_u128(2),
+        }],
     };
     let to = [
         To::Fence(fence, StreamSession(5)),
@@ -168,9 +174,9 @@ fn samples() -> Vec<Frame> {
     ];
     all.extend(from.map(Frame::FromReplica));
     all.extend([
-        Frame::Question(Question::Open { above: at, settle: lsn(100) }),
-        Frame::Question(Question::Slots { from: SlotNo::new(3), above: at }),
-        Frame::Question(Question::Records { from: at }),
+        Frame::Question(CatchUpRequest::Open { above: at, settle: lsn(100) }),
+        Frame::Question(CatchUpRequest::Slots { from: SlotNo::new(3), above: at }),
+        Frame::Question(CatchUpRequest::Records { from: at }),
     ]);
     let slot = |slot, mask: u16, data: &[Buf]| SlotCopy {
         slot: SlotNo::new(slot),
@@ -179,7 +185,7 @@ fn samples() -> Vec<Frame> {
         crcs: data.iter().flat_map(|piece| crcs(piece).to_vec()).collect(),
         data: data.iter().cloned().collect(),
     };
-    let opened = Opened {
+    let opened = SourceState {
         applied: at,
         applied_epoch: epoch,
         epochs: promise().epochs,
@@ -192,16 +198,16 @@ fn samples() -> Vec<Frame> {
         slot(9, 0xffff, &[blocks(3, 16)]),
     ];
     let answers = [
-        Answer::Opened(opened),
-        Answer::Slots { slots, next: Some(SlotNo::new(10)), applied: at },
-        Answer::Slots { slots: Vec::new(), next: None, applied: at },
-        Answer::Records {
+        CatchUpResponse::Opened(opened),
+        CatchUpResponse::Slots { slots, next: Some(SlotNo::new(10)), applied: at },
+        CatchUpResponse::Slots { slots: Vec::new(), next: None, applied: at },
+        CatchUpResponse::Records {
             records: vec![write(7, 1, 2), write(8, 1, 1)],
             prev_epoch: epoch,
             commit: at,
         },
-        Answer::Records { records: Vec::new(), prev_epoch: Epoch::ZERO, commit: at },
-        Answer::Failed("gone".to_owned()),
+        CatchUpResponse::Records { records: Vec::new(), prev_epoch: Epoch::ZERO, commit: at },
+        CatchUpResponse::Failed("gone".to_owned()),
     ];
     all.extend(answers.map(Frame::Answer));
     all.extend(encrypted::samples(fence));
@@ -250,7 +256,7 @@ fn feed(
         }
         let mut left = step().min(bytes.len());
         let mut got = 0;
-        for place in &mut decoder.room() {
+        for place in &mut decoder.read_slices() {
             let now = left.min(place.len());
             place[..now].copy_from_slice(&bytes[..now]);
             bytes = &bytes[now..];
@@ -261,7 +267,7 @@ fn feed(
     }
 }
 
-fn decode(kinds: Kinds, bytes: &[u8]) -> (Vec<Frame>, Result<(), FrameError>) {
+fn decode(kinds: KindSet, bytes: &[u8]) -> (Vec<Frame>, Result<(), FrameError>) {
     feed(&mut Decoder::new(pool(), kinds), bytes, || usize::MAX)
 }
 
@@ -286,7 +292,7 @@ fn every_message_comes_back_as_it_was() {
 #[test]
 fn an_append_is_the_same_field_by_field() {
     let frame = append(vec![write(7, 10, 2), write(8, 3, 1)]);
-    let (back, _) = decode(Kinds::TO_REPLICA, &bytes_of(&frame));
+    let (back, _) = decode(KindSet::TO_REPLICA, &bytes_of(&frame));
     assert_eq!(format!("{:?}", back[0]), format!("{frame:?}"));
     let Frame::ToReplica(ToReplica::Append(append)) = &back[0] else { panic!("{back:?}") };
     let RecordOp::Write { data, .. } = &append.records[1].op else { panic!("{append:?}") };
@@ -324,14 +330,14 @@ fn any_way_to_cut_the_stream_yields_the_same_frames() {
 #[test]
 fn a_long_body_is_received_and_its_memory_given_back() {
     let confirmed = vec![(VolumeId::from_u128(u128::MAX), Epoch::new(1 << 40)); 30_000];
-    let frame = Frame::Renew(Renew { seq: 9, confirmed });
+    let frame = Frame::Renew(LeaseRenewal { seq: 9, confirmed });
     let mut bytes = bytes_of(&frame);
     assert!(bytes.len() > 8 * crate::RECEIVE_BYTES);
     bytes.extend(bytes_of(&append(vec![write(7, 1, 1)])));
     let mut decoder = Decoder::new(pool(), ALL);
     let (frames, end) = feed(&mut decoder, &bytes, || 9000);
     assert_eq!((frames.len(), end), (2, Ok(())));
-    let room: usize = decoder.room().iter().map(|place| place.len()).sum();
+    let room: usize = decoder.read_slices().iter().map(|place| place.len()).sum();
     assert_eq!(room, crate::RECEIVE_BYTES);
 }
 
@@ -339,7 +345,7 @@ fn a_long_body_is_received_and_its_memory_given_back() {
 #[test]
 fn appends_reuse_lists_and_buffers() {
     let (pool, mut queue) = (pool(), SendQueue::default());
-    let mut decoder = Decoder::new(pool.clone(), Kinds::TO_REPLICA);
+    let mut decoder = Decoder::new(pool.clone(), KindSet::TO_REPLICA);
     let mut places = Vec::new();
     for _ in 0..50 {
         queue.push(&append(vec![write(7, 1, 1), write(8, 1, 2)])).unwrap();

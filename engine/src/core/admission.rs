@@ -3,15 +3,18 @@
 //! A request waits in its session's queue until the limits on requests in flight allow it to start,
 //! and is then validated. A session that exceeds its own limit does not delay other sessions.
 
-use super::ops::{Body, Compare, Fetch, Kind, OPS_MAX, Op, Part, Reserve, Stage, Write};
-use super::{
-    Answers, Log, Members, Output, Reader, ReplicaSet, Requests, Secrecy, State, StateName, Time,
-    Volume,
+use super::ops::{
+    Compare, Fetch, InFlightKind, InFlightOp, OPS_MAX, OpPart, SpaceReservation, Write, WriteBody,
+    WriteStage,
 };
-use super::{patience::Wait, sessions::Offer};
+use super::{
+    CommandBuffer, EncryptionState, Lifecycle, Log, Members, ReadHandler, ReplicaSet, Requests,
+    Responder, StateName, Time, VolumeSettings,
+};
+use super::{io_timeout::RequestTimer, sessions::AdmissionDecision};
 use holdfast_block::{BlockError, Op as Ask, Payload, Reply, Request, Segments, SessionId};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Lsn};
-use holdfast_wire::Stamps;
+use holdfast_wire::BlockAuths;
 
 /// The maximum size of a read or write in bytes. NBD clients may assume this limit if none was
 /// negotiated (NBD protocol, "Block size constraints").
@@ -19,15 +22,15 @@ pub const REQUEST_BYTES_MAX: u32 = 32 << 20;
 
 /// Starts requests: it issues the reads that they need, or queues them for sequencing.
 pub(super) struct Admission<'a> {
-    pub(super) volume: &'a Volume,
-    pub(super) state: &'a State,
+    pub(super) volume: &'a VolumeSettings,
+    pub(super) state: &'a Lifecycle,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
     pub(super) members: &'a Members,
     pub(super) set: &'a ReplicaSet,
-    pub(super) secrecy: &'a mut Secrecy,
+    pub(super) encryption: &'a mut EncryptionState,
     pub(super) requests: &'a mut Requests,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
 impl Admission<'_> {
@@ -36,18 +39,20 @@ impl Admission<'_> {
     #[must_use]
     pub(super) fn request(&mut self, id: SessionId, request: Request) -> bool {
         if matches!(self.state.name(), StateName::Idle | StateName::Draining) {
-            self.answers().refuse(id, request.tag, BlockError::Stopped);
+            self.responder().refuse(id, request.tag, BlockError::Stopped);
             return false;
         }
-        self.requests.watch.note_wait(&request.context);
+        self.requests.timeout_timer.note_wait(&request.context);
         let at_once = self.state.serves() && self.requests.ops.len() < OPS_MAX;
         match self.requests.sessions.offer(id, request, at_once) {
-            Offer::Starts(request) => {
+            AdmissionDecision::Starts(request) => {
                 self.start(id, request);
                 return true;
             }
-            Offer::Waits => {}
-            Offer::Refused(request) => self.answers().refuse(id, request.tag, BlockError::Io),
+            AdmissionDecision::Waits => {}
+            AdmissionDecision::Refused(request) => {
+                self.responder().refuse(id, request.tag, BlockError::Io)
+            }
         }
         false
     }
@@ -68,30 +73,30 @@ impl Admission<'_> {
     fn start(&mut self, session: SessionId, request: Request) {
         let tag = request.tag;
         let charge_bytes = request.charge_bytes();
-        let wait = Wait::from(request.context);
-        let op = |kind| Op { session, tag, charge_bytes, wait, answered: false, kind };
+        let wait = RequestTimer::from(request.context);
+        let op = |kind| InFlightOp { session, tag, charge_bytes, wait, answered: false, kind };
         if let Err(error) = self.check(&request.op) {
-            self.answers().refuse(session, tag, error);
+            self.responder().refuse(session, tag, error);
             return;
         }
         let kind = match request.op {
             Ask::Read { len: 0, .. } => {
-                self.answers().answer(session, tag, Reply::Data(Segments::new()));
+                self.responder().answer(session, tag, Reply::Data(Segments::new()));
                 return;
             }
-            Ask::Read { offset, len } => Kind::Read(Fetch::new(offset, u64::from(len))),
+            Ask::Read { offset, len } => InFlightKind::Read(Fetch::new(offset, u64::from(len))),
             Ask::Status { offset, len, one } => {
                 let len = len.min(super::STATUS_BYTES_MAX);
-                Kind::Status { fetch: Fetch::new(offset, len), one }
+                InFlightKind::Status { fetch: Fetch::new(offset, len), one }
             }
             // For `Identify`, the older connection's session is already closed, and the records
             // that it had sequenced must commit before the reply.
             Ask::Flush | Ask::Identify(_) if self.log.commit() >= self.log.last() => {
-                self.requests.tally.flushed(wait.until(self.time.now));
-                self.answers().answer(session, tag, Reply::Done);
+                self.requests.stats.flushed(wait.until(self.time.now));
+                self.responder().answer(session, tag, Reply::Done);
                 return;
             }
-            Ask::Flush | Ask::Identify(_) => Kind::Flush(self.log.last()),
+            Ask::Flush | Ask::Identify(_) => InFlightKind::Flush(self.log.last()),
             Ask::Write { offset, data } => {
                 let len = data.len as u64;
                 assert_eq!(
@@ -99,55 +104,55 @@ impl Admission<'_> {
                     offset % BLOCK_BYTES as u64,
                     "payload made for its offset"
                 );
-                Kind::Write(partial_write(offset, len, Body::Filling(data.pieces)))
+                InFlightKind::Write(partial_write(offset, len, WriteBody::Filling(data.pieces)))
             }
             Ask::CompareAndWrite { offset, compare, data } => {
-                Kind::Write(compare_and_write(offset, compare, data))
+                InFlightKind::Write(compare_and_write(offset, compare, data))
             }
-            Ask::Discard { offset, len } => Kind::Write(discard(offset, len)),
+            Ask::Discard { offset, len } => InFlightKind::Write(discard(offset, len)),
             Ask::WriteZeroes { offset, len, keep_allocated } => {
-                let body = Body::Zero { head: None, tail: None, keep_allocated };
-                Kind::Write(partial_write(offset, len, body))
+                let body = WriteBody::Zero { head: None, tail: None, keep_allocated };
+                InFlightKind::Write(partial_write(offset, len, body))
             }
         };
-        if let Kind::Write(write) = &kind
+        if let InFlightKind::Write(write) = &kind
             && write.range.count == 0
         {
-            self.answers().answer(session, tag, Reply::Done);
+            self.responder().answer(session, tag, Reply::Done);
             return;
         }
         self.requests.sessions.started(session, charge_bytes);
         let id = self.requests.ops.insert(op(kind));
         match self.requests.ops.get(id).map(|op| &op.kind) {
-            Some(Kind::Write(_)) => self.admit_write(id),
-            Some(Kind::Flush(lsn)) => {
+            Some(InFlightKind::Write(_)) => self.admit_write(id),
+            Some(InFlightKind::Flush(lsn)) => {
                 let lsn = *lsn;
                 self.requests.queues.committing.push_back((lsn, id));
             }
-            _ => self.reader().fetch(id, Part::Whole),
+            _ => self.reader().fetch(id, OpPart::Whole),
         }
     }
 
     fn check(&self, op: &Ask) -> Result<(), BlockError> {
-        if self.secrecy.is_locked() {
+        if self.encryption.is_locked() {
             return Err(BlockError::Io);
         }
         self.volume.check(op, self.log.size().committed())
     }
 
-    fn answers(&mut self) -> Answers<'_> {
+    fn responder(&mut self) -> Responder<'_> {
         let Self { time, log, requests, out, .. } = self;
-        Answers { time, log, requests, out }
+        Responder { time, log, requests, out }
     }
 
-    pub(super) fn reader(&mut self) -> Reader<'_> {
-        let Self { volume, time, log, members, set, secrecy, requests, out, .. } = self;
-        Reader { volume, time, log, members, set, secrecy, requests, out }
+    pub(super) fn reader(&mut self) -> ReadHandler<'_> {
+        let Self { volume, time, log, members, set, encryption: secrecy, requests, out, .. } = self;
+        ReadHandler { volume, time, log, members, set, encryption: secrecy, requests, out }
     }
 }
 
 /// Builds a write that first reads its first and last block if it covers them only partially.
-fn partial_write(offset: u64, len: u64, body: Body) -> Write {
+fn partial_write(offset: u64, len: u64, body: WriteBody) -> Write {
     const BLOCK: u64 = BLOCK_BYTES as u64;
     let range = if len == 0 {
         BlockRange::new(BlockNo::containing(offset), 0)
@@ -169,10 +174,10 @@ fn partial_write(offset: u64, len: u64, body: Body) -> Write {
         head: if head_partial { edge(range.start) } else { None },
         tail: if tail_partial { edge(BlockNo::new(range.end().get() - 1)) } else { None },
         compare: None,
-        stamps: Stamps::NONE,
+        auth_metadata: BlockAuths::NONE,
         reading: 0,
-        stage: Stage::Ready,
-        reserve: Reserve::default(),
+        stage: WriteStage::Ready,
+        reserve: SpaceReservation::default(),
         error: None,
     }
 }
@@ -181,7 +186,7 @@ fn partial_write(offset: u64, len: u64, body: Body) -> Write {
 /// any partially covered block.
 fn compare_and_write(offset: u64, with: Segments, data: Payload) -> Write {
     let len = data.len as u64;
-    let mut write = partial_write(offset, len, Body::Filling(data.pieces));
+    let mut write = partial_write(offset, len, WriteBody::Filling(data.pieces));
     (write.head, write.tail) = (None, None);
     write.compare = Some(Box::new(Compare { fetch: Fetch::new(offset, len), with }));
     write
@@ -192,7 +197,7 @@ fn discard(offset: u64, len: u64) -> Write {
     let start = offset.div_ceil(BLOCK_BYTES as u64);
     let end = (offset + len) / BLOCK_BYTES as u64;
     let range = BlockRange::new(BlockNo::new(start), end.saturating_sub(start));
-    let mut write = partial_write(range.start.offset(), range.bytes(), Body::Discard);
+    let mut write = partial_write(range.start.offset(), range.bytes(), WriteBody::Discard);
     write.range = range;
     write
 }

@@ -9,8 +9,11 @@
 //! Catch-up can also run during recovery. Only one member may hold the best log, but the epoch's
 //! first record needs a quorum of complete logs.
 
-use super::{CatchUp, Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
-use super::{Sender, State, StateName, Time, Volume, member::Member};
+use super::{
+    CatchUp, CommandBuffer, EngineCommand, LinkState, Log, MemberId, MemberSet, Members,
+    ReplicaSet, VoteChange,
+};
+use super::{Lifecycle, LogSender, StateName, Time, VolumeSettings, member::MemberProgress};
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::catchup::CatchUpError;
@@ -18,35 +21,35 @@ use holdfast_wire::{Refusal, StreamSession};
 
 /// The outcome of a catch-up attempt.
 #[must_use]
-pub(super) enum Fetched {
+pub(super) enum CatchUpOutcome {
     Nothing,
     /// The member's log is a prefix of the engine's, so it can join.
     Prefix,
     Refused(Refusal),
     /// These members hold a best log that cannot be fetched, and are treated as down for now.
-    DoWithout(MemberSet),
+    AbandonBestLog(MemberSet),
 }
 
 /// Brings members that are behind up to the start of the window.
-pub(super) struct CatchUps<'a> {
-    pub(super) volume: &'a Volume,
-    pub(super) state: &'a State,
+pub(super) struct CatchUpDriver<'a> {
+    pub(super) volume: &'a VolumeSettings,
+    pub(super) state: &'a Lifecycle,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
     pub(super) set: &'a ReplicaSet,
     pub(super) members: &'a mut Members,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
-impl CatchUps<'_> {
+impl CatchUpDriver<'_> {
     /// Starts a catch-up for each member that is behind, if another member can be its source.
     pub(super) fn drive_catch_up(&mut self) {
         let now = self.time.now;
-        let idle = |member: &Member| {
-            member.is(Link::Behind)
+        let idle = |member: &MemberProgress| {
+            member.is(LinkState::Behind)
                 && !member.suspect
                 && member.fetches.is_none()
-                && !member.rests(now)
+                && !member.is_backing_off(now)
         };
         let behind = self.members.which(idle);
         if behind.is_empty() || self.state.name() == StateName::Fencing {
@@ -65,12 +68,12 @@ impl CatchUps<'_> {
             if !self.set.colocated(id).and(fetching).is_empty() {
                 continue;
             }
-            self.sender().append_nothing(id);
+            self.sender().send_empty_append(id);
             let Some(member) = self.members.get_mut(id) else { continue };
             member.fetches = Some(settle);
             let (session, epoch, sources) = (member.session, self.volume.epoch, sources.clone());
             let catch_up = CatchUp { session, epoch, settle, sources };
-            self.out.push(Command::CatchUp { member: id, catch_up });
+            self.out.push(EngineCommand::CatchUp { member: id, catch_up });
         }
     }
 
@@ -79,18 +82,18 @@ impl CatchUps<'_> {
         id: MemberId,
         session: StreamSession,
         result: Result<Lsn, CatchUpError>,
-    ) -> Fetched {
+    ) -> CatchUpOutcome {
         let (now, end) = (self.time.now, self.log.last());
-        let Some(member) = self.members.get_mut(id) else { return Fetched::Nothing };
-        if !member.is(Link::Behind) || member.session != session || member.fetches.is_none() {
-            return Fetched::Nothing;
+        let Some(member) = self.members.get_mut(id) else { return CatchUpOutcome::Nothing };
+        if !member.is(LinkState::Behind) || member.session != session || member.fetches.is_none() {
+            return CatchUpOutcome::Nothing;
         }
         member.fetches = None;
         match result {
             Ok(last) if last > end || last.next() < member.next => {
                 // The reported LSN is inconsistent with the engine's log.
                 let last_epoch = self.volume.epoch;
-                Fetched::Refused(Refusal::Mismatch { last, last_epoch })
+                CatchUpOutcome::Refused(Refusal::Mismatch { last, last_epoch })
             }
             Ok(last) => {
                 if last.next() == member.next {
@@ -100,35 +103,35 @@ impl CatchUps<'_> {
                 }
                 member.refused = None;
                 member.next = last.next();
-                Fetched::Prefix
+                CatchUpOutcome::Prefix
             }
             Err(CatchUpError::NoSource(_)) => {
                 member.retry_later(now);
                 if member.keeps_failing() {
-                    return self.do_without_best_log();
+                    return self.abandon_best_log();
                 }
-                Fetched::Nothing
+                CatchUpOutcome::Nothing
             }
             Err(CatchUpError::Full) => {
                 member.refused = Some(Refusal::Full);
                 member.retry_later(now);
-                Fetched::Nothing
+                CatchUpOutcome::Nothing
             }
-            Err(CatchUpError::Refused(refusal)) => Fetched::Refused(refusal),
+            Err(CatchUpError::Refused(refusal)) => CatchUpOutcome::Refused(refusal),
         }
     }
 
     /// Called after a member has joined. It has no effect except under a test mutant, which counts
     /// the member as holding the whole log.
-    pub(super) fn joined(&mut self, id: MemberId) -> Count {
+    pub(super) fn joined(&mut self, id: MemberId) -> VoteChange {
         if active(Mutant::CountedBeforeWhole)
             && let Some(member) = self.members.get_mut(id)
-            && member.is(Link::Streaming)
+            && member.is(LinkState::Streaming)
         {
             member.matched = self.log.last();
-            return Count::Changed;
+            return VoteChange::Changed;
         }
-        Count::Same
+        VoteChange::Same
     }
 
     /// Abandons a best log that cannot be fetched, for example because the only copy of one of its
@@ -137,21 +140,21 @@ impl CatchUps<'_> {
     /// This is safe if the members that lack those records intersect every commit quorum, because a
     /// record that none of them has was never committed. Recovery continues as if the holders had
     /// disconnected. They are fenced again shortly afterwards and truncated.
-    fn do_without_best_log(&mut self) -> Fetched {
-        let behind = self.members.which(|member| member.is(Link::Behind) && !member.suspect);
+    fn abandon_best_log(&mut self) -> CatchUpOutcome {
+        let behind = self.members.which(|member| member.is(LinkState::Behind) && !member.suspect);
         if self.state.name() != StateName::Recovering
-            || !self.set.quorums().meets_every_commit(behind.and(self.set.quorums().voters()))
+            || !self.set.quorums().intersects_every_quorum(behind.and(self.set.quorums().voters()))
         {
-            return Fetched::Nothing;
+            return CatchUpOutcome::Nothing;
         }
-        for holder in self.members.iter_mut().filter(|member| member.is(Link::Streaming)) {
+        for holder in self.members.iter_mut().filter(|member| member.is(LinkState::Streaming)) {
             holder.retry_later(self.time.now);
         }
-        Fetched::DoWithout(self.members.streaming())
+        CatchUpOutcome::AbandonBestLog(self.members.streaming())
     }
 
-    fn sender(&mut self) -> Sender<'_> {
+    fn sender(&mut self) -> LogSender<'_> {
         let Self { volume, state, time, log, set, members, out, .. } = self;
-        Sender { volume, state, time, log, set, members, out }
+        LogSender { volume, state, time, log, set, members, out }
     }
 }

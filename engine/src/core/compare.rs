@@ -2,8 +2,9 @@
 //! change them until it commits or is aborted ([`conflict`](super::conflict)).
 
 use super::{
-    Requests, cut,
-    ops::{Body, Compare, OpId},
+    Requests,
+    ops::{Compare, OpId, WriteBody},
+    split,
 };
 use holdfast_block::BlockError;
 use holdfast_io::Buf;
@@ -20,7 +21,7 @@ impl Requests {
             return Err(BlockError::Miscompare { at });
         }
         // Preserve the bytes of the first and last block that the write does not cover.
-        let Body::Filling(pieces) = &mut write.body else {
+        let WriteBody::Filling(pieces) = &mut write.body else {
             unreachable!("a compare-and-write has data")
         };
         let end = lead + write.len as usize;
@@ -34,7 +35,7 @@ impl Requests {
                 }
                 // Both parts are within one block, and the buffers hold whole ones.
                 let block = BlockNo::new(write.range.start.get() + (from / BLOCK_BYTES) as u64);
-                let (piece, start) = cut::place(write.range.start, block);
+                let (piece, start) = split::locate_block(write.range.start, block);
                 let start = start + from % BLOCK_BYTES;
                 pieces[piece][start..start + to - from]
                     .copy_from_slice(&segment[from - at..to - at]);

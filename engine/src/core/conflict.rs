@@ -10,7 +10,7 @@
 //! that it conflicts with, so none starves.
 
 use super::Admission;
-use super::ops::{Kind, OpId, Ops, Part, Stage, Write};
+use super::ops::{InFlightKind, OpId, OpPart, OpTable, Write, WriteStage};
 use std::collections::VecDeque;
 
 /// The number of blocked writes examined per turn. It bounds the work that a client can cause with
@@ -54,21 +54,21 @@ impl Conflicts {
     }
 
     /// Returns whether a new write may proceed, and parks it otherwise.
-    fn admit(&mut self, ops: &mut Ops, id: OpId) -> bool {
+    fn admit(&mut self, ops: &mut OpTable, id: OpId) -> bool {
         let Some(write) = ops.write(id) else { return false };
         let waits = self.waits(ops, id, write, self.parked.len());
         if write.reads() {
             self.partial.push(id);
         }
         if waits && let Some(write) = ops.write_mut(id) {
-            write.stage = Stage::Parked;
+            write.stage = WriteStage::Parked;
             self.parked.push_back(id);
         }
         !waits
     }
 
     /// Removes and returns the next parked write that may proceed, searching from index `at`.
-    fn next_free(&mut self, ops: &Ops, at: &mut usize) -> Option<OpId> {
+    fn next_free(&mut self, ops: &OpTable, at: &mut usize) -> Option<OpId> {
         while *at < self.parked.len().min(UNPARK_MAX) {
             let id = self.parked[*at];
             match ops.write(id) {
@@ -81,18 +81,22 @@ impl Conflicts {
 
     /// Returns whether `write` conflicts with a running write or with one of the first `before`
     /// parked writes.
-    fn waits(&self, ops: &Ops, id: OpId, write: &Write, before: usize) -> bool {
+    fn waits(&self, ops: &OpTable, id: OpId, write: &Write, before: usize) -> bool {
         let conflicts = |other: &Write| other.conflicts(write);
         let running = if write.reads() {
             ops.iter().any(|(other, op)| match &op.kind {
-                Kind::Write(w) => other != id && w.stage != Stage::Parked && conflicts(w),
-                Kind::Read(_) | Kind::Status { .. } | Kind::Flush(_) => false,
+                InFlightKind::Write(w) => {
+                    other != id && w.stage != WriteStage::Parked && conflicts(w)
+                }
+                InFlightKind::Read(_) | InFlightKind::Status { .. } | InFlightKind::Flush(_) => {
+                    false
+                }
             })
         } else {
             self.partial
                 .iter()
                 .filter_map(|other| ops.write(*other))
-                .any(|other| other.stage != Stage::Parked && conflicts(other))
+                .any(|other| other.stage != WriteStage::Parked && conflicts(other))
         };
         let ahead = self.parked.iter().take(before).filter_map(|other| ops.write(*other));
         running || ahead.into_iter().any(conflicts)
@@ -122,16 +126,16 @@ impl Admission<'_> {
     fn proceed(&mut self, id: OpId) {
         let Some(write) = self.requests.ops.write_mut(id) else { return };
         let parts = [
-            write.compare.as_ref().map(|_| Part::Whole),
-            write.head.as_ref().map(|_| Part::Head),
-            write.tail.as_ref().map(|_| Part::Tail),
+            write.compare.as_ref().map(|_| OpPart::Whole),
+            write.head.as_ref().map(|_| OpPart::Head),
+            write.tail.as_ref().map(|_| OpPart::Tail),
         ];
         write.reading = parts.iter().flatten().count() as u8;
         if write.reading == 0 {
             self.requests.make_ready(id);
             return;
         }
-        write.stage = Stage::Reading;
+        write.stage = WriteStage::Reading;
         for part in parts.into_iter().flatten() {
             self.reader().fetch(id, part);
         }

@@ -5,7 +5,7 @@
 //! Costs are cumulative over the engine's log. A member's `limit` is the cumulative cost that it
 //! can accept, so its remaining space is one subtraction.
 
-use super::{MemberId, Members, window::Window};
+use super::{MemberId, Members, window::LogWindow};
 use holdfast_types::Lsn;
 use holdfast_wire::Credits;
 
@@ -17,7 +17,7 @@ impl Members {
         id: MemberId,
         as_of: Lsn,
         credits: Credits,
-        window: &Window,
+        window: &LogWindow,
     ) -> bool {
         let Some(member) = self.get_mut(id) else { return false };
         if !member.is_reachable() {

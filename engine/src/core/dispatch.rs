@@ -4,81 +4,88 @@
 //! An `Err` means that the engine must stop. The event is then not processed any further.
 
 use super::{
-    Attach, Command, Count, EngineCore, Event, Link, MemberId, MemberSet, StateName, StopReason,
-    Time,
+    Attach, EngineCommand, EngineCore, EngineEvent, LinkState, MemberId, MemberSet, StateName,
+    StopReason, Time, VoteChange,
 };
-use super::{Roster, catchup::Fetched, fencing::Verdict, recovery::Promised, space::Question};
+use super::{
+    MembershipUpdate, catchup::CatchUpOutcome, fencing::FailureVerdict, recovery::PromiseOutcome,
+    space::ReserveRequest,
+};
 use holdfast_types::Lsn;
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Promise, Refusal, StreamSession};
 use std::time::Instant;
 
 impl EngineCore {
-    pub(super) fn dispatch(&mut self, event: Event) -> Result<(), StopReason> {
+    pub(super) fn dispatch(&mut self, event: EngineEvent) -> Result<(), StopReason> {
         match event {
-            Event::Attach(attach) => self.attach(&attach),
-            Event::Promised { member, result } => self.promised(member, result)?,
-            Event::Truncated { member, result } => self.truncated(member, result)?,
-            Event::Ack { member, ack } => {
-                if self.committer().ack(member, ack)? == Count::Changed {
+            EngineEvent::Attach(attach) => self.attach(&attach),
+            EngineEvent::Promised { member, result } => self.promised(member, result)?,
+            EngineEvent::Truncated { member, result } => self.truncated(member, result)?,
+            EngineEvent::Ack { member, ack } => {
+                if self.committer().ack(member, ack)? == VoteChange::Changed {
                     self.advance_commit();
                     self.trim();
                 }
             }
-            Event::Refused { member, session, refusal } => {
+            EngineEvent::Refused { member, session, refusal } => {
                 let verdict = self.fencer().refused(member, session, refusal)?;
-                self.carry_out(member, verdict);
+                self.apply_verdict(member, verdict);
             }
-            Event::Request { session, request } => {
+            EngineEvent::Request { session, request } => {
                 if self.admission().request(session, request) {
                     self.sequence();
                 }
             }
-            Event::ReadDone { member, tag, result } if tag.is_poll() => {
+            EngineEvent::ReadDone { member, tag, result } if tag.is_poll() => {
                 self.poller().poll_answered(member, tag, result)?;
             }
-            Event::ReadDone { member, tag, result } => {
+            EngineEvent::ReadDone { member, tag, result } => {
                 self.reader().read_done(member, tag, result)?
             }
-            Event::StatusDone { member, tag, result } => {
+            EngineEvent::StatusDone { member, tag, result } => {
                 self.reader().status_done(member, tag, result)?
             }
-            Event::Reserved { member, tag, granted } => {
+            EngineEvent::Reserved { member, tag, granted } => {
                 self.members.reserved(member);
                 if let Some(question) = self.space().reserved(member, tag, granted) {
                     self.ask_for_space(question);
                 }
             }
-            Event::Credits { member, as_of, credits } => {
+            EngineEvent::Credits { member, as_of, credits } => {
                 if self.members.credits(member, as_of, credits, self.log.window()) {
-                    self.requests.watch.moved(self.time.now);
+                    self.requests.timeout_timer.moved(self.time.now);
                 }
             }
-            Event::Lease { member, until_ms } => self.members.lease(member, until_ms),
-            Event::CaughtUp { member, session, result } => {
+            EngineEvent::Lease { member, until_ms } => self.members.lease(member, until_ms),
+            EngineEvent::CaughtUp { member, session, result } => {
                 self.caught_up(member, session, result)?
             }
-            Event::SetDecided { generation, members, accepted } => {
+            EngineEvent::SetDecided { generation, members, accepted } => {
                 if self.set.set_decided(generation, members, accepted, self.time.now)? {
-                    self.let_dropped_go();
+                    self.remove_dropped_members();
                     self.quorum_moved()?;
                 }
             }
-            Event::Roster(roster) => self.follow_roster(roster),
-            Event::Damaged { block } => self.requests.mends.add(block, self.log.size().committed()),
-            Event::Resize { blocks } => self.log.resize(blocks, self.state.serves(), &mut self.out),
-            Event::SessionClosed { session } => self.answers().session_closed(session),
-            Event::MemberUp { member } => self.fencer().member_up(member),
-            Event::MemberDown { member } => {
+            EngineEvent::MembershipUpdate(roster) => self.apply_membership_update(roster),
+            EngineEvent::Damaged { block } => {
+                self.requests.repairs.add(block, self.log.size().committed())
+            }
+            EngineEvent::Resize { blocks } => {
+                self.log.resize(blocks, self.state.serves(), &mut self.out)
+            }
+            EngineEvent::SessionClosed { session } => self.responder().session_closed(session),
+            EngineEvent::MemberUp { member } => self.fencer().member_up(member),
+            EngineEvent::MemberDown { member } => {
                 let verdict = self.fencer().member_down(member);
-                self.carry_out(member, verdict);
+                self.apply_verdict(member, verdict);
             }
-            Event::MemberLost { member, refusal } => {
+            EngineEvent::MemberLost { member, refusal } => {
                 let verdict = self.fencer().member_lost(member, refusal)?;
-                self.carry_out(member, verdict);
+                self.apply_verdict(member, verdict);
             }
-            Event::Tick { now, boot_ms } => self.tick(now, boot_ms)?,
-            Event::Detach { deadline } => self.detach(deadline)?,
+            EngineEvent::Tick { now, boot_ms } => self.tick(now, boot_ms)?,
+            EngineEvent::Detach { deadline } => self.detach(deadline)?,
         }
         Ok(())
     }
@@ -87,19 +94,19 @@ impl EngineCore {
     pub(super) fn end_turn(&mut self) -> Result<(), StopReason> {
         self.reader().count_polls();
         self.admission().start_waiting();
-        if !self.requests.mends.is_empty() {
-            self.admission().mend();
+        if !self.requests.repairs.is_empty() {
+            self.admission().start_repairs();
         }
         self.admission().unpark();
         self.reader().retry_stalled();
         self.sequence();
         self.sequencer().sequence_size();
         self.send();
-        self.catch_ups().drive_catch_up();
+        self.catch_up_driver().drive_catch_up();
         self.recovery().begin_to_serve();
         let count = self.set_changer().change_set();
-        self.after_giving_up(count);
-        self.poller().ask_polls();
+        self.after_abandoned_change(count);
+        self.poller().send_polls();
         let drained = self.requests.are_drained() && self.log.all_is_committed();
         if self.state.name() == StateName::Draining && drained {
             self.members.release(self.volume.epoch, &mut self.out);
@@ -119,11 +126,11 @@ impl EngineCore {
 
     fn tick(&mut self, now: Instant, boot_ms: u64) -> Result<(), StopReason> {
         self.time = Time { now: Some(now), boot_ms };
-        if self.requests.watch.is_due(now) {
-            self.patience().expire(now);
+        if self.requests.timeout_timer.is_due(now) {
+            self.io_timeout().expire(now);
         }
         self.refence(self.members.due_again(self.time.now));
-        self.members.watch_pace(now, self.set.shrink_after());
+        self.members.update_slow_flags(now, self.set.shrink_after());
         if self.state.is_overdue(now) {
             return Err(StopReason::Detached);
         }
@@ -136,7 +143,7 @@ impl EngineCore {
         }
     }
 
-    fn ask_for_space(&mut self, question: Question) {
+    fn ask_for_space(&mut self, question: ReserveRequest) {
         // Send first: a member must see the records that were sequenced against its credits before
         // it reserves more space. Otherwise it could promise the same slots twice.
         self.send();
@@ -151,14 +158,14 @@ impl EngineCore {
 
     fn advance_commit(&mut self) {
         let Some(from) = self.committer().advance_commit() else { return };
-        self.secrecy.committed(self.log.window().between(from, self.log.commit()));
-        self.requests.watch.moved(self.time.now);
-        self.answers().answer_committed();
+        self.encryption.committed(self.log.window().between(from, self.log.commit()));
+        self.requests.timeout_timer.moved(self.time.now);
+        self.responder().answer_committed();
         self.log.announce_sizes(&mut self.out);
     }
 
-    fn recount(&mut self, count: Count) {
-        if count == Count::Changed {
+    fn recount(&mut self, count: VoteChange) {
+        if count == VoteChange::Changed {
             self.advance_commit();
         }
     }
@@ -176,17 +183,17 @@ impl EngineCore {
         result: Result<Promise, Refusal>,
     ) -> Result<(), StopReason> {
         match self.recovery().promised(id, result)? {
-            Promised::Stale => Ok(()),
-            Promised::Refused(refusal) => self.member_refused(id, refusal),
-            Promised::Level(members) => self.level(members),
+            PromiseOutcome::Stale => Ok(()),
+            PromiseOutcome::Refused(refusal) => self.member_refused(id, refusal),
+            PromiseOutcome::Reconcile(members) => self.reconcile_logs(members),
         }
     }
 
     /// Reconciles these members' logs with the engine's, and starts the epoch if they complete a
     /// quorum.
-    fn level(&mut self, members: MemberSet) -> Result<(), StopReason> {
+    fn reconcile_logs(&mut self, members: MemberSet) -> Result<(), StopReason> {
         for id in members.iter() {
-            let count = self.recovery().level(id)?;
+            let count = self.recovery().reconcile_log(id)?;
             self.recount(count);
         }
         self.recovery().start_epoch();
@@ -194,7 +201,7 @@ impl EngineCore {
     }
 
     fn truncated(&mut self, id: MemberId, result: Result<(), Refusal>) -> Result<(), StopReason> {
-        if !self.members.is(id, Link::Truncating) {
+        if !self.members.is(id, LinkState::Truncating) {
             return Ok(());
         }
         match result {
@@ -211,17 +218,17 @@ impl EngineCore {
         session: StreamSession,
         result: Result<Lsn, CatchUpError>,
     ) -> Result<(), StopReason> {
-        match self.catch_ups().caught_up(id, session, result) {
-            Fetched::Nothing => {}
-            Fetched::Prefix => {
+        match self.catch_up_driver().caught_up(id, session, result) {
+            CatchUpOutcome::Nothing => {}
+            CatchUpOutcome::Prefix => {
                 self.join(id);
-                let count = self.catch_ups().joined(id);
+                let count = self.catch_up_driver().joined(id);
                 self.recount(count);
                 self.recovery().start_epoch();
             }
-            Fetched::Refused(refusal) => self.member_refused(id, refusal)?,
-            Fetched::DoWithout(holders) => {
-                holders.iter().for_each(|holder| self.leave(holder, Link::Down))
+            CatchUpOutcome::Refused(refusal) => self.member_refused(id, refusal)?,
+            CatchUpOutcome::AbandonBestLog(holders) => {
+                holders.iter().for_each(|holder| self.leave(holder, LinkState::Down))
             }
         }
         Ok(())
@@ -234,12 +241,12 @@ impl EngineCore {
 
     fn member_refused(&mut self, id: MemberId, refusal: Refusal) -> Result<(), StopReason> {
         let verdict = self.fencer().member_refused(id, refusal)?;
-        self.carry_out(id, verdict);
+        self.apply_verdict(id, verdict);
         Ok(())
     }
 
-    fn carry_out(&mut self, id: MemberId, verdict: Verdict) {
-        if let Verdict::Leaves(to) = verdict {
+    fn apply_verdict(&mut self, id: MemberId, verdict: FailureVerdict) {
+        if let FailureVerdict::Leaves(to) = verdict {
             self.leave(id, to);
         }
     }
@@ -250,7 +257,7 @@ impl EngineCore {
             return;
         }
         for id in members.iter() {
-            self.leave(id, Link::Down);
+            self.leave(id, LinkState::Down);
             self.fencer().member_up(id);
         }
     }
@@ -259,15 +266,15 @@ impl EngineCore {
     ///
     /// If it was the last holder of the best log during recovery, fencing restarts. This recurses
     /// only once, because no best log is selected while the other members are fenced again.
-    fn leave(&mut self, id: MemberId, to: Link) {
+    fn leave(&mut self, id: MemberId, to: LinkState) {
         if !self.members.leave(id, to, self.time.now) {
             return;
         }
-        self.secrecy.polls_left_by(id);
-        self.reader().fetches_left_by(id);
-        self.space().reserves_left_by(id);
+        self.encryption.polls_left_by(id);
+        self.reader().reissue_fetches_of(id);
+        self.space().cancel_reservations_of(id);
         if let Some(others) = self.recovery().choose_again() {
-            self.give_up_change();
+            self.abandon_set_change();
             self.refence(others);
         }
     }
@@ -277,38 +284,38 @@ impl EngineCore {
         self.advance_commit();
         self.trim();
         let promised = self.recovery().choose_best_log()?;
-        self.level(promised)
+        self.reconcile_logs(promised)
     }
 
-    fn give_up_change(&mut self) {
-        let count = self.set.give_up_change();
-        self.after_giving_up(count);
+    fn abandon_set_change(&mut self) {
+        let count = self.set.abandon_change();
+        self.after_abandoned_change(count);
     }
 
     /// After an abandoned set change, the current set alone may have a quorum that the joint
     /// configuration lacked.
-    fn after_giving_up(&mut self, count: Count) {
-        if count == Count::Changed {
+    fn after_abandoned_change(&mut self, count: VoteChange) {
+        if count == VoteChange::Changed {
             self.advance_commit();
             self.recovery().start_epoch();
         }
     }
 
-    fn follow_roster(&mut self, roster: Roster) {
+    fn apply_membership_update(&mut self, roster: MembershipUpdate) {
         let Some(now) = self.time.now else { return };
         roster.apply(&mut self.members, &mut self.set, now);
-        self.let_dropped_go();
+        self.remove_dropped_members();
     }
 
     /// Removes dropped members once no replica set includes them.
-    fn let_dropped_go(&mut self) {
+    fn remove_dropped_members(&mut self) {
         if self.set.names_dropped() {
-            self.give_up_change();
+            self.abandon_set_change();
         }
         for id in self.set.take_dropped().iter() {
-            self.leave(id, Link::Down);
+            self.leave(id, LinkState::Down);
             self.members.remove(id);
-            self.out.push(Command::Dropped { member: id });
+            self.out.push(EngineCommand::Dropped { member: id });
         }
     }
 }

@@ -1,38 +1,38 @@
 //! The read-modify-write of the first and last block (the edges) of an unaligned write.
 
-use super::ops::{Body, OpId, Part};
-use super::{Requests, cut};
+use super::ops::{OpId, OpPart, WriteBody};
+use super::{Requests, split};
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 
 impl Requests {
     /// Fills the bytes of an edge block that the client did not write from `old`, its current
     /// contents.
-    pub(super) fn fill_edge(&mut self, id: OpId, part: Part, old: &Buf, pool: &BufPool) {
+    pub(super) fn fill_edge(&mut self, id: OpId, part: OpPart, old: &Buf, pool: &BufPool) {
         let Some(write) = self.ops.write_mut(id) else { return };
         let block = match part {
-            Part::Tail => BlockNo::new(write.end().get() - 1),
-            Part::Head | Part::Whole => write.range.start,
+            OpPart::Tail => BlockNo::new(write.end().get() - 1),
+            OpPart::Head | OpPart::Whole => write.range.start,
         };
         let from = write.offset.max(block.offset()) - block.offset();
         let to =
             (write.offset + write.len).min(block.offset() + BLOCK_BYTES as u64) - block.offset();
         let (from, to) = (from as usize, to as usize);
         match &mut write.body {
-            Body::Filling(pieces) => {
-                let (piece, at) = cut::place(write.range.start, block);
+            WriteBody::Filling(pieces) => {
+                let (piece, at) = split::locate_block(write.range.start, block);
                 let new = &mut pieces[piece][at..at + BLOCK_BYTES];
                 new[..from].copy_from_slice(&old[..from]);
                 new[to..].copy_from_slice(&old[to..]);
             }
-            Body::Zero { head, tail, .. } => {
+            WriteBody::Zero { head, tail, .. } => {
                 let mut new = pool.alloc(BLOCK_BYTES);
                 new.copy_from_slice(old);
                 new[from..to].fill(0);
-                let edge = if part == Part::Tail { tail } else { head };
+                let edge = if part == OpPart::Tail { tail } else { head };
                 *edge = Some(new.freeze());
             }
-            Body::Data(_) | Body::Discard => unreachable!("has no partial blocks left"),
+            WriteBody::Data(_) | WriteBody::Discard => unreachable!("has no partial blocks left"),
         }
         write.reading -= 1;
         if write.reading == 0 {

@@ -5,56 +5,60 @@
 //! reason. The engine stops if a member has promised a newer epoch, or if the remaining members
 //! cannot form a quorum.
 
-use super::{Command, Link, MemberId, MemberSet, Members, Output, ReplicaSet, Secrecy, StopReason};
-use super::{Time, Volume, member::Member};
+use super::{
+    CommandBuffer, EncryptionState, EngineCommand, LinkState, MemberId, MemberSet, Members,
+    ReplicaSet, StopReason,
+};
+use super::{Time, VolumeSettings, member::MemberProgress};
 use holdfast_wire::{Fence, Refusal, StreamSession};
 use std::time::Instant;
 
 /// The link state change that a member's failure calls for.
 #[must_use]
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Verdict {
-    AsItIs,
+pub(super) enum FailureVerdict {
+    Unchanged,
     /// The member moves to this state: `Down` (temporary) or `Lost`.
-    Leaves(Link),
+    Leaves(LinkState),
 }
 
 /// Sends fences to members and classifies their refusals.
 pub(super) struct Fencer<'a> {
-    pub(super) volume: &'a Volume,
+    pub(super) volume: &'a VolumeSettings,
     pub(super) time: &'a Time,
     pub(super) set: &'a ReplicaSet,
-    pub(super) secrecy: &'a Secrecy,
+    pub(super) encryption: &'a EncryptionState,
     pub(super) members: &'a mut Members,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
 impl Fencer<'_> {
     /// Sends a fence to a member under a new stream session.
     fn fence(&mut self, id: MemberId) {
         let Some(session) = self.members.open_stream(id, self.time.now) else { return };
-        let Volume { id: volume, history, epoch, node, .. } = *self.volume;
-        let fence = Fence { volume, history, epoch, node, encrypted: self.secrecy.is_encrypted() };
-        self.out.push(Command::Fence { member: id, fence, session });
+        let VolumeSettings { id: volume, history, epoch, node, .. } = *self.volume;
+        let fence =
+            Fence { volume, history, epoch, node, encrypted: self.encryption.is_encrypted() };
+        self.out.push(EngineCommand::Fence { member: id, fence, session });
     }
 
     pub(super) fn member_up(&mut self, id: MemberId) {
         let Some(member) = self.members.get_mut(id) else { return };
         // The member's node may have restarted with a working disk.
         let heals = member.lost == Some(Refusal::DiskFailed);
-        if member.is(Link::Down) || heals {
+        if member.is(LinkState::Down) || heals {
             member.lost = None;
             self.fence(id);
         }
     }
 
-    pub(super) fn member_down(&mut self, id: MemberId) -> Verdict {
-        let Some(member) = self.members.get_mut(id) else { return Verdict::AsItIs };
+    pub(super) fn member_down(&mut self, id: MemberId) -> FailureVerdict {
+        let Some(member) = self.members.get_mut(id) else { return FailureVerdict::Unchanged };
         // The earlier refusal no longer matters. The member is fenced again when it reconnects.
         member.retry_never();
         member.refused = None;
         member.forget_credits();
-        Verdict::Leaves(Link::Down)
+        FailureVerdict::Leaves(LinkState::Down)
     }
 
     /// Handles a refused append, unless it belongs to an earlier stream session.
@@ -63,14 +67,15 @@ impl Fencer<'_> {
         id: MemberId,
         session: StreamSession,
         refusal: Refusal,
-    ) -> Result<Verdict, StopReason> {
-        let current = |member: &Member| {
-            member.session == session && matches!(member.link(), Link::Streaming | Link::Behind)
+    ) -> Result<FailureVerdict, StopReason> {
+        let current = |member: &MemberProgress| {
+            member.session == session
+                && matches!(member.link(), LinkState::Streaming | LinkState::Behind)
         };
         if self.members.get(id).is_some_and(current) {
             return self.member_refused(id, refusal);
         }
-        Ok(Verdict::AsItIs)
+        Ok(FailureVerdict::Unchanged)
     }
 
     /// Classifies a refusal as permanent (the member is lost) or transient (it is retried).
@@ -78,7 +83,7 @@ impl Fencer<'_> {
         &mut self,
         id: MemberId,
         refusal: Refusal,
-    ) -> Result<Verdict, StopReason> {
+    ) -> Result<FailureVerdict, StopReason> {
         match refusal {
             Refusal::Fenced { promised } if promised > self.volume.epoch => {
                 self.member_lost(id, refusal)
@@ -94,7 +99,9 @@ impl Fencer<'_> {
             | Refusal::Full
             | Refusal::Behind { .. } => {
                 let now = self.time.now;
-                let Some(member) = self.members.get_mut(id) else { return Ok(Verdict::AsItIs) };
+                let Some(member) = self.members.get_mut(id) else {
+                    return Ok(FailureVerdict::Unchanged);
+                };
                 member.refused = Some(refusal);
                 // The member's promise no longer counts in three cases: it reports an older epoch
                 // and so has forgotten it, it is suspect and cannot tell, or the replica was not
@@ -103,7 +110,7 @@ impl Fencer<'_> {
                     matches!(refusal, Refusal::Fenced { .. } | Refusal::Suspect | Refusal::Unknown);
                 member.has_promised &= !forgot;
                 member.retry_later(now);
-                Ok(Verdict::Leaves(Link::Down))
+                Ok(FailureVerdict::Leaves(LinkState::Down))
             }
         }
     }
@@ -112,20 +119,20 @@ impl Fencer<'_> {
         &mut self,
         id: MemberId,
         refusal: Refusal,
-    ) -> Result<Verdict, StopReason> {
+    ) -> Result<FailureVerdict, StopReason> {
         if let Refusal::Fenced { promised } = refusal
             && promised > self.volume.epoch
         {
             return Err(StopReason::Fenced { promised });
         }
-        let Some(member) = self.members.get_mut(id) else { return Ok(Verdict::AsItIs) };
-        if member.is(Link::Lost) {
-            return Ok(Verdict::AsItIs);
+        let Some(member) = self.members.get_mut(id) else { return Ok(FailureVerdict::Unchanged) };
+        if member.is(LinkState::Lost) {
+            return Ok(FailureVerdict::Unchanged);
         }
         member.lost = Some(refusal);
         member.has_promised = false;
         self.members.check_quorum(self.set, id)?;
-        Ok(Verdict::Leaves(Link::Lost))
+        Ok(FailureVerdict::Leaves(LinkState::Lost))
     }
 }
 
@@ -134,7 +141,8 @@ impl Members {
     /// log was suspect. A suspect replica is rebuilt from scratch once it is out of the replica
     /// set.
     pub(super) fn due_again(&self, now: Option<Instant>) -> MemberSet {
-        let waits = |m: &Member| m.is(Link::Down) || m.is(Link::Behind) && m.suspect;
+        let waits =
+            |m: &MemberProgress| m.is(LinkState::Down) || m.is(LinkState::Behind) && m.suspect;
         self.which(|m| waits(m) && m.retry_is_due(now))
     }
 

@@ -1,55 +1,58 @@
 //! Builds the engine's handlers. Each handler borrows only the parts of the engine that it needs,
 //! so its fields show what it reads and what it modifies.
 //!
-//! Calls between handlers go one way. `Admission` calls `Reader`. `Admission`, `Reader`, `Space`
-//! and `Patience` call `Answers`. `CatchUps` calls `Sender`. A handler returns every other
+//! Calls between handlers go one way. `Admission` calls `ReadHandler`. `Admission`, `ReadHandler`, `SpaceReserver`
+//! and `IoTimeout` call `Responder`. `CatchUpDriver` calls `LogSender`. A handler returns every other
 //! consequence to `dispatch`.
 
-use super::{Admission, Answers, EngineCore, Reader, Sender};
+use super::{Admission, EngineCore, LogSender, ReadHandler, Responder};
 use super::{
-    catchup::CatchUps, encrypted::Poller, fencing::Fencer, patience::Patience, recovery::Recovery,
+    catchup::CatchUpDriver, encrypted::VersionPoller, fencing::Fencer, io_timeout::IoTimeout,
+    recovery::LogRecovery,
 };
-use super::{replicate::Committer, sets::SetChanger, space::Space, write::Sequencer};
+use super::{replicate::Committer, sets::SetChanger, space::SpaceReserver, write::Sequencer};
 
 impl EngineCore {
-    pub(super) fn answers(&mut self) -> Answers<'_> {
+    pub(super) fn responder(&mut self) -> Responder<'_> {
         let Self { time, log, requests, out, .. } = self;
-        Answers { time, log, requests, out }
+        Responder { time, log, requests, out }
     }
 
-    pub(super) fn patience(&mut self) -> Patience<'_> {
+    pub(super) fn io_timeout(&mut self) -> IoTimeout<'_> {
         let Self { time, log, members, set, requests, out, .. } = self;
-        Patience { time, log, members, set, requests, out }
+        IoTimeout { time, log, members, set, requests, out }
     }
 
-    pub(super) fn space(&mut self) -> Space<'_> {
+    pub(super) fn space(&mut self) -> SpaceReserver<'_> {
         let Self { time, log, members, set, requests, out, .. } = self;
-        Space { time, log, members, set, requests, out }
+        SpaceReserver { time, log, members, set, requests, out }
     }
 
-    pub(super) fn reader(&mut self) -> Reader<'_> {
-        let Self { volume, time, log, members, set, secrecy, requests, out, .. } = self;
-        Reader { volume, time, log, members, set, secrecy, requests, out }
+    pub(super) fn reader(&mut self) -> ReadHandler<'_> {
+        let Self { volume, time, log, members, set, encryption: secrecy, requests, out, .. } = self;
+        ReadHandler { volume, time, log, members, set, encryption: secrecy, requests, out }
     }
 
-    pub(super) fn poller(&mut self) -> Poller<'_> {
-        let Self { volume, time, log, members, secrecy, requests, out, .. } = self;
-        Poller { volume, time, log, members, secrecy, requests, out }
+    pub(super) fn poller(&mut self) -> VersionPoller<'_> {
+        let Self { volume, time, log, members, encryption: secrecy, requests, out, .. } = self;
+        VersionPoller { volume, time, log, members, encryption: secrecy, requests, out }
     }
 
     pub(super) fn admission(&mut self) -> Admission<'_> {
-        let Self { volume, state, time, log, members, set, secrecy, requests, out } = self;
-        Admission { volume, state, time, log, members, set, secrecy, requests, out }
+        let Self { volume, state, time, log, members, set, encryption: secrecy, requests, out } =
+            self;
+        Admission { volume, state, time, log, members, set, encryption: secrecy, requests, out }
     }
 
     pub(super) fn sequencer(&mut self) -> Sequencer<'_> {
-        let Self { volume, state, set, log, members, secrecy, requests, out, .. } = self;
-        Sequencer { volume, state, set, log, members, secrecy, requests, out }
+        let Self { volume, state, set, log, members, encryption: secrecy, requests, out, .. } =
+            self;
+        Sequencer { volume, state, set, log, members, encryption: secrecy, requests, out }
     }
 
-    pub(super) fn sender(&mut self) -> Sender<'_> {
+    pub(super) fn sender(&mut self) -> LogSender<'_> {
         let Self { volume, state, time, log, set, members, out, .. } = self;
-        Sender { volume, state, time, log, set, members, out }
+        LogSender { volume, state, time, log, set, members, out }
     }
 
     pub(super) fn committer(&mut self) -> Committer<'_> {
@@ -58,18 +61,18 @@ impl EngineCore {
     }
 
     pub(super) fn fencer(&mut self) -> Fencer<'_> {
-        let Self { volume, time, set, secrecy, members, out, .. } = self;
-        Fencer { volume, time, set, secrecy, members, out }
+        let Self { volume, time, set, encryption: secrecy, members, out, .. } = self;
+        Fencer { volume, time, set, encryption: secrecy, members, out }
     }
 
-    pub(super) fn recovery(&mut self) -> Recovery<'_> {
+    pub(super) fn recovery(&mut self) -> LogRecovery<'_> {
         let Self { volume, time, set, state, log, members, out, .. } = self;
-        Recovery { volume, time, set, state, log, members, out }
+        LogRecovery { volume, time, set, state, log, members, out }
     }
 
-    pub(super) fn catch_ups(&mut self) -> CatchUps<'_> {
+    pub(super) fn catch_up_driver(&mut self) -> CatchUpDriver<'_> {
         let Self { volume, state, time, log, set, members, out, .. } = self;
-        CatchUps { volume, state, time, log, set, members, out }
+        CatchUpDriver { volume, state, time, log, set, members, out }
     }
 
     pub(super) fn set_changer(&mut self) -> SetChanger<'_> {

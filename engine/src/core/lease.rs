@@ -4,7 +4,7 @@
 //! epoch. Any later engine must fence at least one of them, learns of the lease from it, and waits
 //! for the lease to expire before serving.
 
-use super::{Command, MemberId, Members, Output, Quorums, member::Member};
+use super::{CommandBuffer, EngineCommand, MemberId, Members, Quorums, member::MemberProgress};
 use holdfast_types::Epoch;
 use holdfast_types::mutant::{Mutant, active};
 
@@ -16,16 +16,16 @@ impl Members {
     }
 
     /// Releases the leases, so that the next engine need not wait for them to expire.
-    pub(super) fn release(&self, epoch: Epoch, out: &mut Output) {
+    pub(super) fn release(&self, epoch: Epoch, out: &mut CommandBuffer) {
         for member in self.iter().filter(|m| m.has_promised && m.is_reachable()) {
-            out.push(Command::Release { member: member.id, epoch });
+            out.push(EngineCommand::Release { member: member.id, epoch });
         }
     }
 
     /// Returns whether reads may be served at `now_ms`. A lease that ends exactly then has expired.
     /// A suspect replica's lease does not count, because the replica may have lost a promise.
     pub(super) fn is_leased(&self, quorums: Quorums, now_ms: u64) -> bool {
-        let owed = |m: &Member| m.has_promised && !m.suspect && now_ms < m.lease_until_ms;
+        let owed = |m: &MemberProgress| m.has_promised && !m.suspect && now_ms < m.lease_until_ms;
         let owing = self.which(owed);
         quorums.commits(owing) || !owing.is_empty() && active(Mutant::LeaseFromOne)
     }

@@ -1,8 +1,8 @@
 //! The engine's view of the log: its last LSN, commit LSN, epoch history and volume size. Only the
 //! records in the window are held in memory.
 
-use super::window::{Window, payload_bytes};
-use super::{Command, Output, past::Past, size::Size};
+use super::window::{LogWindow, payload_bytes};
+use super::{CommandBuffer, EngineCommand, epoch_history::EpochHistory, size::SizeTracker};
 use holdfast_types::{Epoch, Lsn};
 use holdfast_wire::{Promise, Record, RecordOp};
 
@@ -19,37 +19,37 @@ pub const WINDOW_RECORDS_MAX: usize = 4 * UNCOMMITTED_RECORDS_MAX as usize;
 
 #[derive(Debug)]
 pub(super) struct Log {
-    window: Window,
+    window: LogWindow,
     commit: Lsn,
     uncommitted_bytes: usize,
     /// Records of discards that this engine has committed.
     discards: u64,
-    past: Past,
-    size: Size,
+    epoch_history: EpochHistory,
+    size: SizeTracker,
 }
 
 impl Log {
     /// Creates the state before the best log is known. `blocks` is the desired volume size.
     pub(super) fn new(blocks: u64) -> Self {
         Self {
-            window: Window::new(Lsn::ZERO),
+            window: LogWindow::new(Lsn::ZERO),
             commit: Lsn::ZERO,
             uncommitted_bytes: 0,
             discards: 0,
-            past: Past::default(),
-            size: Size::of(blocks),
+            epoch_history: EpochHistory::default(),
+            size: SizeTracker::of(blocks),
         }
     }
 
-    pub(super) fn window(&self) -> &Window {
+    pub(super) fn window(&self) -> &LogWindow {
         &self.window
     }
 
-    pub(super) fn past(&self) -> &Past {
-        &self.past
+    pub(super) fn epoch_history(&self) -> &EpochHistory {
+        &self.epoch_history
     }
 
-    pub(super) fn size(&self) -> &Size {
+    pub(super) fn size(&self) -> &SizeTracker {
         &self.size
     }
 
@@ -72,27 +72,31 @@ impl Log {
 
     /// Continues from the end of the best log.
     pub(super) fn adopt(&mut self, best: &Promise) {
-        self.past.adopt(best);
+        self.epoch_history.adopt(best);
         self.size.adopt(best.blocks);
-        self.window = Window::new(best.last_lsn);
+        self.window = LogWindow::new(best.last_lsn);
     }
 
-    /// See [`Past::take_history`].
+    /// See [`EpochHistory::take_history`].
     pub(super) fn take_history(&mut self, promise: &Promise) -> Lsn {
-        self.past.take_history(promise)
+        self.epoch_history.take_history(promise)
     }
 
     /// Appends the epoch's first record, and a resize record if the volume is to grow.
     pub(super) fn start_epoch(&mut self, epoch: Epoch) {
-        self.window.push(Record { lsn: self.past.epoch_start(), epoch, op: RecordOp::EpochStart });
+        self.window.push(Record {
+            lsn: self.epoch_history.epoch_start(),
+            epoch,
+            op: RecordOp::EpochStart,
+        });
         if self.size.is_to_grow() {
             self.append_size(epoch);
         }
-        self.past.started(epoch, self.last());
+        self.epoch_history.started(epoch, self.last());
     }
 
     /// Returns whether the limits on uncommitted records allow another with `bytes` of payload.
-    pub(super) fn takes(&self, bytes: u64) -> bool {
+    pub(super) fn has_capacity_for(&self, bytes: u64) -> bool {
         let records = self.last().get() - self.commit.get();
         records < UNCOMMITTED_RECORDS_MAX
             && self.uncommitted_bytes + bytes as usize <= UNCOMMITTED_BYTES_MAX
@@ -115,7 +119,7 @@ impl Log {
     /// Commits up to `held`, which must belong to this epoch and be on a quorum. Returns the first
     /// newly committed LSN of this epoch.
     pub(super) fn commit_up_to(&mut self, held: Lsn) -> Lsn {
-        let from = self.commit.next().max(self.past.epoch_start());
+        let from = self.commit.next().max(self.epoch_history.epoch_start());
         for record in self.window.between(from, held) {
             self.uncommitted_bytes -= payload_bytes(record);
             self.discards += u64::from(matches!(record.op, RecordOp::Discard { .. }));
@@ -138,14 +142,14 @@ impl Log {
 
     /// Drops all records from the window.
     pub(super) fn close(&mut self) {
-        self.window = Window::new(self.last());
+        self.window = LogWindow::new(self.last());
     }
 
     /// Sets the desired size. If the volume is being served and is already that large, it reports
     /// the size immediately.
-    pub(super) fn resize(&mut self, blocks: u64, serves: bool, out: &mut Output) {
+    pub(super) fn resize(&mut self, blocks: u64, serves: bool, out: &mut CommandBuffer) {
         if serves && blocks <= self.size.committed() {
-            out.push(Command::Resized { blocks: self.size.committed() });
+            out.push(EngineCommand::Resized { blocks: self.size.committed() });
         }
         self.size.want(blocks);
     }
@@ -157,10 +161,10 @@ impl Log {
         self.size.logged(lsn, blocks);
     }
 
-    /// Emits `Command::Resized` for each newly committed size.
-    pub(super) fn announce_sizes(&mut self, out: &mut Output) {
+    /// Emits `EngineCommand::Resized` for each newly committed size.
+    pub(super) fn announce_sizes(&mut self, out: &mut CommandBuffer) {
         while let Some(blocks) = self.size.next_committed(self.commit) {
-            out.push(Command::Resized { blocks });
+            out.push(EngineCommand::Resized { blocks });
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The engine's state for one member: its link state, replication progress, credits and retry
 //! timer.
 
-use super::{MemberId, pace::Pace};
+use super::{MemberId, lag::LagTracker};
 use holdfast_types::Lsn;
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
@@ -14,11 +14,11 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// The number of consecutive failures after which a failure counts as persistent. Their delays add
 /// up to more than a reconnect takes.
-const RETRIES_BY_CHANCE: u32 = 4;
+const TRANSIENT_RETRIES_MAX: u32 = 4;
 
 /// The replication state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Link {
+pub enum LinkState {
     /// Unreachable, or waiting for a retry after a refusal.
     Down,
     /// A fence was sent, and the promise is outstanding.
@@ -38,8 +38,8 @@ pub enum Link {
 
 /// The legal link state transitions. `Lost` is final within an epoch, unless the cause was a disk
 /// failure and the member's node reconnects.
-const STEPS: &[(Link, Link)] = {
-    use Link::{Behind, Down, Fencing, Lost, Promised, Streaming, Truncating};
+const TRANSITIONS: &[(LinkState, LinkState)] = {
+    use LinkState::{Behind, Down, Fencing, Lost, Promised, Streaming, Truncating};
     &[
         (Down, Fencing),
         (Down, Lost),
@@ -66,9 +66,9 @@ const STEPS: &[(Link, Link)] = {
 
 /// One member.
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct MemberProgress {
     pub(super) id: MemberId,
-    link: Link,
+    link: LinkState,
     /// The current stream session. Each fence starts a new one.
     pub(super) session: StreamSession,
     /// The member's reply to the fence, kept until its log is reconciled.
@@ -82,9 +82,9 @@ pub(super) struct Member {
     /// The next record to send.
     pub(super) next: Lsn,
     /// The last commit LSN sent to the member.
-    pub(super) told: Lsn,
+    pub(super) commit_sent: Lsn,
     /// The time at which `told` was sent.
-    pub(super) told_at: Option<Instant>,
+    pub(super) commit_sent_at: Option<Instant>,
     /// An append was sent on this stream, which tells the member that its log matches the engine's.
     pub(super) introduced: bool,
     /// The cumulative record cost up to which the member has space (see `credits`).
@@ -99,7 +99,7 @@ pub(super) struct Member {
     /// The boot clock time at which the lease from the member's node expires.
     pub(super) lease_until_ms: u64,
     /// How it keeps up with the others.
-    pub(super) pace: Pace,
+    pub(super) lag_tracker: LagTracker,
     /// The time since which the member has not been streaming.
     pub(super) absent_since: Option<Instant>,
     /// The target LSN of a catch-up in progress. The window retains the records after it.
@@ -113,26 +113,26 @@ pub(super) struct Member {
     pub(super) lost: Option<Refusal>,
 }
 
-impl Member {
+impl MemberProgress {
     pub(super) fn new(id: MemberId, now: Instant) -> Self {
         Self {
             id,
-            link: Link::Down,
+            link: LinkState::Down,
             session: StreamSession::default(),
             promise: None,
             has_promised: false,
             suspect: false,
             matched: Lsn::ZERO,
             next: Lsn::ZERO,
-            told: Lsn::ZERO,
-            told_at: None,
+            commit_sent: Lsn::ZERO,
+            commit_sent_at: None,
             introduced: false,
             limit: Credits::NONE,
             has_limit: false,
             reserving: 0,
             polled: 0,
             lease_until_ms: 0,
-            pace: Pace::default(),
+            lag_tracker: LagTracker::default(),
             absent_since: Some(now),
             fetches: None,
             retry_at: None,
@@ -142,16 +142,16 @@ impl Member {
         }
     }
 
-    pub(super) fn link(&self) -> Link {
+    pub(super) fn link(&self) -> LinkState {
         self.link
     }
 
-    pub(super) fn is(&self, link: Link) -> bool {
+    pub(super) fn is(&self, link: LinkState) -> bool {
         self.link == link
     }
 
     pub(super) fn is_reachable(&self) -> bool {
-        !matches!(self.link, Link::Down | Link::Lost)
+        !matches!(self.link, LinkState::Down | LinkState::Lost)
     }
 
     /// Returns whether the member is in this process, in which case its reports are never stale.
@@ -161,14 +161,14 @@ impl Member {
 
     /// Returns whether the member holds every record up to `lsn` and knows that its log matches.
     pub(super) fn is_complete(&self, lsn: Lsn) -> bool {
-        self.is(Link::Streaming) && self.introduced && self.matched >= lsn
+        self.is(LinkState::Streaming) && self.introduced && self.matched >= lsn
     }
 
     /// Returns the last LSN that the member was sent or already had, or the maximum LSN if it is
     /// not streaming.
     pub(super) fn sent(&self) -> Lsn {
         match self.link {
-            Link::Streaming => self.next.prev().unwrap_or(Lsn::ZERO),
+            LinkState::Streaming => self.next.prev().unwrap_or(Lsn::ZERO),
             _ => Lsn::new(u64::MAX),
         }
     }
@@ -177,29 +177,32 @@ impl Member {
     ///
     /// # Panics
     ///
-    /// Panics if `STEPS` does not allow the transition.
-    pub(super) fn step(&mut self, to: Link, now: Option<Instant>) {
-        assert!(STEPS.contains(&(self.link, to)), "no step from {:?} to {to:?}", self.link);
-        if self.link == Link::Streaming {
+    /// Panics if `TRANSITIONS` does not allow the transition.
+    pub(super) fn step(&mut self, to: LinkState, now: Option<Instant>) {
+        assert!(TRANSITIONS.contains(&(self.link, to)), "no step from {:?} to {to:?}", self.link);
+        if self.link == LinkState::Streaming {
             self.absent_since = now;
-            self.pace.interrupted();
+            self.lag_tracker.interrupted();
         }
         self.link = to;
         self.fetches = None;
         match to {
-            Link::Down | Link::Lost => {
+            LinkState::Down | LinkState::Lost => {
                 self.promise = None;
                 self.matched = Lsn::ZERO;
                 self.reserving = 0;
                 self.polled = 0;
                 self.introduced = false;
             }
-            Link::Streaming => {
+            LinkState::Streaming => {
                 self.absent_since = None;
                 self.introduced = false;
                 self.refused = None;
             }
-            Link::Fencing | Link::Promised | Link::Truncating | Link::Behind => {}
+            LinkState::Fencing
+            | LinkState::Promised
+            | LinkState::Truncating
+            | LinkState::Behind => {}
         }
     }
 
@@ -219,7 +222,7 @@ impl Member {
 
     /// Returns whether the member has failed too often in a row for the cause to be transient.
     pub(super) fn keeps_failing(&self) -> bool {
-        self.retries >= RETRIES_BY_CHANCE
+        self.retries >= TRANSIENT_RETRIES_MAX
     }
 
     /// Resets the backoff after the member has made progress.
@@ -238,7 +241,7 @@ impl Member {
     }
 
     /// Returns whether the member is in its backoff period.
-    pub(super) fn rests(&self, now: Option<Instant>) -> bool {
+    pub(super) fn is_backing_off(&self, now: Option<Instant>) -> bool {
         self.retry_at.is_some() && self.retry_at > now
     }
 }

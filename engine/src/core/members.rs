@@ -1,13 +1,13 @@
 //! The list of an engine's members, both voters and learners.
 
-use super::{Link, MemberId, MemberSet, member::Member};
+use super::{LinkState, MemberId, MemberSet, member::MemberProgress};
 use holdfast_wire::StreamSession;
 use std::time::Instant;
 
 /// Whether a step changed the voters or what they hold, in which case the commit LSN may advance.
 #[must_use]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Count {
+pub(super) enum VoteChange {
     Same,
     Changed,
 }
@@ -15,26 +15,26 @@ pub(super) enum Count {
 /// The members, the nearest first.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    all: Vec<Member>,
+    all: Vec<MemberProgress>,
     /// Streams opened so far.
     streams: u64,
 }
 
 impl Members {
     pub(super) fn attach(&mut self, ids: &[MemberId], now: Instant) {
-        self.all = ids.iter().map(|id| Member::new(*id, now)).collect();
+        self.all = ids.iter().map(|id| MemberProgress::new(*id, now)).collect();
     }
 
-    pub(super) fn get(&self, id: MemberId) -> Option<&Member> {
+    pub(super) fn get(&self, id: MemberId) -> Option<&MemberProgress> {
         self.all.iter().find(|member| member.id == id)
     }
 
-    pub(super) fn get_mut(&mut self, id: MemberId) -> Option<&mut Member> {
+    pub(super) fn get_mut(&mut self, id: MemberId) -> Option<&mut MemberProgress> {
         self.all.iter_mut().find(|member| member.id == id)
     }
 
     /// Adds a member. With `near` it is placed first, so that reads prefer it.
-    pub(super) fn add(&mut self, member: Member, near: bool) {
+    pub(super) fn add(&mut self, member: MemberProgress, near: bool) {
         let at = if near { 0 } else { self.all.len() };
         self.all.insert(at, member);
     }
@@ -43,22 +43,22 @@ impl Members {
         self.all.retain(|member| member.id != id);
     }
 
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Member> + Clone {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &MemberProgress> + Clone {
         self.all.iter()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut MemberProgress> {
         self.all.iter_mut()
     }
 
     /// Returns the members that satisfy `test`.
-    pub(super) fn which(&self, test: impl Fn(&Member) -> bool) -> MemberSet {
+    pub(super) fn which(&self, test: impl Fn(&MemberProgress) -> bool) -> MemberSet {
         self.all.iter().filter(|member| test(member)).map(|member| member.id).collect()
     }
 
     /// Returns the members that are streaming, including learners.
     pub(super) fn streaming(&self) -> MemberSet {
-        self.which(|member| member.is(Link::Streaming))
+        self.which(|member| member.is(LinkState::Streaming))
     }
 
     /// Returns the members whose log may have lost acknowledged records. Their promises count for
@@ -67,7 +67,7 @@ impl Members {
         self.which(|member| member.suspect)
     }
 
-    pub(super) fn is(&self, id: MemberId, link: Link) -> bool {
+    pub(super) fn is(&self, id: MemberId, link: LinkState) -> bool {
         self.get(id).is_some_and(|member| member.is(link))
     }
 
@@ -79,7 +79,7 @@ impl Members {
     ) -> Option<StreamSession> {
         let session = StreamSession(self.streams + 1);
         let member = self.get_mut(id)?;
-        member.step(Link::Fencing, now);
+        member.step(LinkState::Fencing, now);
         member.session = session;
         self.streams += 1;
         Some(session)
@@ -87,9 +87,9 @@ impl Members {
 
     /// Moves a member to the state `to` (`Down` or `Lost`). Returns `false` if nothing changed.
     #[must_use]
-    pub(super) fn leave(&mut self, id: MemberId, to: Link, now: Option<Instant>) -> bool {
+    pub(super) fn leave(&mut self, id: MemberId, to: LinkState, now: Option<Instant>) -> bool {
         let Some(member) = self.get_mut(id) else { return false };
-        if member.is(to) || member.is(Link::Lost) {
+        if member.is(to) || member.is(LinkState::Lost) {
             return false;
         }
         member.step(to, now);

@@ -1,6 +1,6 @@
 //! The engine's interface: its configuration, the events it consumes and the commands it emits.
 
-use super::{Aim, MemberId, MemberSet, OpTag, Roster, StopReason};
+use super::{MemberId, MemberSet, MembershipUpdate, OpTag, ReplicaTarget, StopReason};
 use crate::cipher::{Encryption, Salt};
 use holdfast_block::{BlockError, Reply, Request, SessionId};
 use holdfast_io::BufPool;
@@ -11,7 +11,7 @@ use holdfast_wire::{Ack, Append, Credits, Fence, Promise, Refusal, StreamSession
 use std::time::Instant;
 
 /// The configuration of an engine.
-pub struct Config {
+pub struct EngineConfig {
     /// The volume.
     pub volume: VolumeId,
     /// The volume's history identifier. Replicas of another history refuse the engine.
@@ -30,7 +30,7 @@ pub struct Config {
     /// The encryption salt, which must be unique to this engine.
     pub salt: Salt,
     /// The target for the replica set.
-    pub aim: Aim,
+    pub target: ReplicaTarget,
     /// The time after which the engine proposes to remove a member that is not streaming.
     pub shrink_after_ms: u64,
     /// The buffer pool for blocks that a read-modify-write assembles.
@@ -45,7 +45,7 @@ pub struct Attach {
     /// The generation of the replica set.
     pub generation: Generation,
     /// The members of both sets and the learners, nearest first. Reads prefer them in this order.
-    /// Each member counts as down until its [`Event::MemberUp`].
+    /// Each member counts as down until its [`EngineEvent::MemberUp`].
     pub members: Vec<MemberId>,
     /// The current replica set.
     pub current: MemberSet,
@@ -74,17 +74,17 @@ pub struct CatchUp {
 
 /// An input to the engine.
 #[derive(Debug)]
-pub enum Event {
+pub enum EngineEvent {
     /// Starts the engine. It must be sent exactly once.
     Attach(Attach),
-    /// Answer to [`Command::Fence`].
+    /// Answer to [`EngineCommand::Fence`].
     Promised {
         /// The member that replied.
         member: MemberId,
         /// The member's promise, or its reason for refusing.
         result: Result<Promise, Refusal>,
     },
-    /// Answer to [`Command::Truncate`].
+    /// Answer to [`EngineCommand::Truncate`].
     Truncated {
         /// The member that replied.
         member: MemberId,
@@ -114,7 +114,7 @@ pub enum Event {
         /// The operation, with its tag and timeout.
         request: Request,
     },
-    /// Answer to [`Command::Read`] and [`Command::Stamps`].
+    /// Answer to [`EngineCommand::Read`] and [`EngineCommand::ReadAuthMetadata`].
     ReadDone {
         /// The member that replied.
         member: MemberId,
@@ -123,7 +123,7 @@ pub enum Event {
         /// The blocks.
         result: Result<ReadSegments, ReadError>,
     },
-    /// Answer to [`Command::Status`].
+    /// Answer to [`EngineCommand::Status`].
     StatusDone {
         /// The member that replied.
         member: MemberId,
@@ -132,7 +132,7 @@ pub enum Event {
         /// The extents.
         result: Result<Extents, ReadError>,
     },
-    /// Answer to [`Command::Reserve`].
+    /// Answer to [`EngineCommand::Reserve`].
     Reserved {
         /// The member that replied.
         member: MemberId,
@@ -163,7 +163,7 @@ pub enum Event {
         /// The expiry time on the boot clock in milliseconds, or `u64::MAX` for the local member.
         until_ms: u64,
     },
-    /// Answer to [`Command::CatchUp`].
+    /// Answer to [`EngineCommand::CatchUp`].
     CaughtUp {
         /// The member that replied.
         member: MemberId,
@@ -172,9 +172,9 @@ pub enum Event {
         /// The member's last durable LSN, or the reason why the catch-up failed.
         result: Result<Lsn, CatchUpError>,
     },
-    /// The definitive outcome of [`Command::ProposeSet`]. A rejection means that the proposal has
+    /// The definitive outcome of [`EngineCommand::ProposeSet`]. A rejection means that the proposal has
     /// not taken effect and never will. A superseded epoch is reported separately, by
-    /// [`Event::MemberLost`] with [`Refusal::Fenced`].
+    /// [`EngineEvent::MemberLost`] with [`Refusal::Fenced`].
     SetDecided {
         /// The generation of the current replica set.
         generation: Generation,
@@ -189,8 +189,8 @@ pub enum Event {
         block: BlockNo,
     },
     /// The volume's list of replicas, or the target for its replica set, has changed.
-    Roster(Roster),
-    /// Grows the volume to this many blocks. It never shrinks. Answered by [`Command::Resized`].
+    MembershipUpdate(MembershipUpdate),
+    /// Grows the volume to this many blocks. It never shrinks. Answered by [`EngineCommand::Resized`].
     Resize {
         /// Blocks wanted.
         blocks: u64,
@@ -231,7 +231,7 @@ pub enum Event {
 
 /// An action that the engine asks its shard to perform.
 #[derive(Debug)]
-pub enum Command {
+pub enum EngineCommand {
     /// Asks a member to promise this epoch, and starts a new stream session with it. The engine
     /// also sends it on an open connection to reset a member's stream.
     Fence {
@@ -264,7 +264,7 @@ pub enum Command {
         /// The commit LSN.
         lsn: Lsn,
     },
-    /// Read blocks. Answered by [`Event::ReadDone`].
+    /// Read blocks. Answered by [`EngineEvent::ReadDone`].
     Read {
         /// The member to read from.
         member: MemberId,
@@ -277,9 +277,9 @@ pub enum Command {
         /// The blocks to read.
         range: BlockRange,
     },
-    /// Reads only the authentication metadata (`Stamps`) of encrypted blocks. Answered by
-    /// [`Event::ReadDone`], without data.
-    Stamps {
+    /// Reads only the authentication metadata (`ReadAuthMetadata`) of encrypted blocks. Answered by
+    /// [`EngineEvent::ReadDone`], without data.
+    ReadAuthMetadata {
         /// The member to query.
         member: MemberId,
         /// The tag that the reply must carry.
@@ -291,7 +291,7 @@ pub enum Command {
         /// The blocks to query.
         range: BlockRange,
     },
-    /// Ask what is allocated. Answered by [`Event::StatusDone`].
+    /// Ask what is allocated. Answered by [`EngineEvent::StatusDone`].
     Status {
         /// The member to query.
         member: MemberId,
@@ -304,7 +304,7 @@ pub enum Command {
         /// The blocks to query.
         range: BlockRange,
     },
-    /// Reserves space for a write. Answered by [`Event::Reserved`].
+    /// Reserves space for a write. Answered by [`EngineEvent::Reserved`].
     Reserve {
         /// The member that is to reserve the space.
         member: MemberId,
@@ -313,7 +313,7 @@ pub enum Command {
         /// The blocks that will be written.
         range: BlockRange,
     },
-    /// Releases the space of a granted or pending [`Command::Reserve`] whose write was dropped.
+    /// Releases the space of a granted or pending [`EngineCommand::Reserve`] whose write was dropped.
     Unreserve {
         /// The member that holds the reservation.
         member: MemberId,
@@ -322,7 +322,7 @@ pub enum Command {
         /// The part of the reserved range that was not written.
         range: BlockRange,
     },
-    /// Makes a member fetch its missing records. Answered by [`Event::CaughtUp`].
+    /// Makes a member fetch its missing records. Answered by [`EngineEvent::CaughtUp`].
     CatchUp {
         /// The member that is behind.
         member: MemberId,
@@ -338,7 +338,7 @@ pub enum Command {
     },
     /// Asks the metadata group to change the replica set, with a compare-and-swap on the engine's
     /// epoch and `generation`. It is retried until the outcome is known. Answered by
-    /// [`Event::SetDecided`].
+    /// [`EngineEvent::SetDecided`].
     ProposeSet {
         /// The generation of the set to replace.
         generation: Generation,
@@ -352,7 +352,7 @@ pub enum Command {
         member: MemberId,
     },
     /// Reports that a corrupt block is being repaired. This is informational.
-    Mends {
+    Repairing {
         /// The block under repair.
         block: BlockNo,
     },

@@ -1,4 +1,4 @@
-//! The engine as a state machine without I/O: it consumes [`Event`]s and emits [`Command`]s. It
+//! The engine as a state machine without I/O: it consumes [`EngineEvent`]s and emits [`EngineCommand`]s. It
 //! uses no clock, socket, file or async code, so the simulator runs the production logic.
 //!
 //! The engine acts like a Raft leader that stores nothing. A *member* is one of the volume's
@@ -32,43 +32,43 @@
 //! to stop, and `dispatch` passes that to the next handler.
 
 mod admission;
-mod answers;
 mod catchup;
 mod compare;
 mod conflict;
 mod credits;
-mod cut;
 mod dispatch;
 mod edge;
 mod encrypted;
+mod epoch_history;
 mod fencing;
 mod handlers;
+mod io_timeout;
+mod lag;
 mod latency;
 mod lease;
 mod log;
 mod member;
 mod members;
-mod mend;
+mod membership;
 mod message;
 mod ops;
 mod output;
-mod pace;
-mod past;
-mod patience;
 mod queues;
 mod quorum;
 mod read;
 mod recovery;
+mod repair;
 mod replicate;
 mod requests;
-mod roster;
+mod responder;
 mod sessions;
 mod sets;
 mod size;
 mod space;
+mod split;
 mod state;
+mod stats;
 mod status;
-mod tally;
 mod time;
 mod volume;
 mod window;
@@ -78,40 +78,40 @@ mod write;
 mod tests;
 
 pub use admission::REQUEST_BYTES_MAX;
+pub use io_timeout::STALL_MAX;
 pub use latency::{BOUNDS_US, Histogram, Latencies};
 pub use log::{
     UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RECORDS_MAX, WINDOW_BYTES_MAX, WINDOW_RECORDS_MAX,
 };
-pub use member::Link;
-pub use message::{Attach, CatchUp, Command, Config, Event};
+pub use member::LinkState;
+pub use membership::{Colocated, MembershipUpdate, ReplicaTarget};
+pub use message::{Attach, CatchUp, EngineCommand, EngineConfig, EngineEvent};
 pub use ops::{OPS_MAX, OpTag};
-pub use patience::STANDSTILL_MAX;
 pub use quorum::{MEMBERS_MAX, MemberSet, Quorums};
 pub use read::STATUS_BYTES_MAX;
 pub use replicate::APPEND_BYTES_MAX;
-pub use roster::{Aim, Colocated, Roster};
 pub use sessions::{SESSION_BYTES_MAX, SESSION_OPS_MAX, SESSION_QUEUE_MAX};
 pub use space::RESERVE_BLOCKS_MAX;
 pub use state::{StateName, StopReason};
+pub use stats::VolumeCounters;
 pub use status::MemberView;
-pub use tally::VolumeCounters;
 
 use admission::Admission;
-use answers::Answers;
-use encrypted::Secrecy;
+use encrypted::EncryptionState;
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::Record;
 use log::Log;
-use members::{Count, Members};
-use output::Output;
-use read::Reader;
-use replicate::Sender;
+use members::{Members, VoteChange};
+use output::CommandBuffer;
+use read::ReadHandler;
+use replicate::LogSender;
 use requests::Requests;
+use responder::Responder;
 use sets::ReplicaSet;
-use state::State;
+use state::Lifecycle;
 use std::{fmt, time::Instant};
 use time::Time;
-use volume::Volume;
+use volume::VolumeSettings;
 
 /// Identifies a replica within its engine. The value is below [`MEMBERS_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -125,40 +125,40 @@ impl fmt::Display for MemberId {
 
 /// The engine of one volume, for one epoch.
 pub struct EngineCore {
-    volume: Volume,
-    state: State,
+    volume: VolumeSettings,
+    state: Lifecycle,
     time: Time,
     log: Log,
     members: Members,
     set: ReplicaSet,
-    secrecy: Secrecy,
+    encryption: EncryptionState,
     requests: Requests,
-    out: Output,
+    out: CommandBuffer,
 }
 
 impl EngineCore {
-    /// An engine that waits for [`Event::Attach`].
+    /// An engine that waits for [`EngineEvent::Attach`].
     #[must_use]
-    pub fn new(config: Config) -> Self {
+    pub fn new(config: EngineConfig) -> Self {
         Self {
-            volume: Volume::new(&config),
-            state: State::new(),
+            volume: VolumeSettings::new(&config),
+            state: Lifecycle::new(),
             time: Time::default(),
             log: Log::new(config.blocks),
             members: Members::default(),
-            set: ReplicaSet::new(config.aim, config.shrink_after_ms),
-            secrecy: Secrecy::new(config.encryption, config.volume, config.salt),
+            set: ReplicaSet::new(config.target, config.shrink_after_ms),
+            encryption: EncryptionState::new(config.encryption, config.volume, config.salt),
             requests: Requests::default(),
-            out: Output::default(),
+            out: CommandBuffer::default(),
         }
     }
 
     /// Processes one event. Collect the resulting commands with `take_commands`.
-    pub fn handle(&mut self, event: Event) {
+    pub fn handle(&mut self, event: EngineEvent) {
         if self.state.name() == StateName::Stopped {
-            if let Event::Request { session, request } = event {
+            if let EngineEvent::Request { session, request } = event {
                 let error = self.state.stop_error();
-                self.answers().refuse(session, request.tag, error);
+                self.responder().refuse(session, request.tag, error);
             }
             return;
         }
@@ -179,7 +179,7 @@ impl EngineCore {
     }
 
     /// Appends the commands emitted since the last call to `into`, in order.
-    pub fn take_commands(&mut self, into: &mut Vec<Command>) {
+    pub fn take_commands(&mut self, into: &mut Vec<EngineCommand>) {
         self.out.take(into);
     }
 
@@ -205,8 +205,8 @@ impl EngineCore {
     fn stop(&mut self, reason: StopReason) {
         self.state.stop(&reason);
         let error = self.state.stop_error();
-        self.answers().fail_all(error);
+        self.responder().fail_all(error);
         self.log.close();
-        self.out.push(Command::Stopped { reason });
+        self.out.push(EngineCommand::Stopped { reason });
     }
 }

@@ -1,11 +1,11 @@
 //! The requests in flight. They live in a slab whose entries carry a generation, so that a late
 //! reply to a finished request matches nothing.
 
-use super::{MemberId, MemberSet, encrypted::Expected, patience::Wait};
+use super::{MemberId, MemberSet, encrypted::ExpectedVersions, io_timeout::RequestTimer};
 use holdfast_block::{BlockError, Segments, SessionId};
 use holdfast_io::{Buf, BufMut};
 use holdfast_types::{BlockNo, BlockRange, Lsn};
-use holdfast_wire::Stamps;
+use holdfast_wire::BlockAuths;
 use smallvec::SmallVec;
 
 /// The maximum number of requests in flight per volume, enough for 16 connections at full queue
@@ -32,7 +32,7 @@ impl OpTag {
         Self(POLL | (nth % (1 << GENERATION_BITS)) << (INDEX_BITS + PART_BITS))
     }
 
-    /// Whether it names a [`Command::Stamps`](super::Command::Stamps).
+    /// Whether it names a [`Command::BlockAuths`](super::Command::BlockAuths).
     pub(crate) fn is_poll(self) -> bool {
         self.0 & POLL == POLL
     }
@@ -44,18 +44,18 @@ impl OpTag {
         }
     }
 
-    pub(super) fn part(self) -> Part {
+    pub(super) fn part(self) -> OpPart {
         match (self.0 >> INDEX_BITS) & ((1 << PART_BITS) - 1) {
-            1 => Part::Head,
-            2 => Part::Tail,
-            _ => Part::Whole,
+            1 => OpPart::Head,
+            2 => OpPart::Tail,
+            _ => OpPart::Whole,
         }
     }
 }
 
 /// Distinguishes the commands of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum OpPart {
     /// The command covers the whole request.
     Whole,
     /// The read of a sub-block write's first block.
@@ -72,11 +72,11 @@ pub(super) struct OpId {
 }
 
 impl OpId {
-    pub(super) fn tag(self, part: Part) -> OpTag {
+    pub(super) fn tag(self, part: OpPart) -> OpTag {
         let part = match part {
-            Part::Whole => 0,
-            Part::Head => 1,
-            Part::Tail => 2,
+            OpPart::Whole => 0,
+            OpPart::Head => 1,
+            OpPart::Tail => 2,
         };
         OpTag(
             u64::from(self.index)
@@ -88,22 +88,22 @@ impl OpId {
 
 /// A request in flight.
 #[derive(Debug)]
-pub(super) struct Op {
+pub(super) struct InFlightOp {
     pub(super) session: SessionId,
     /// The frontend's tag for the request.
     pub(super) tag: u64,
     /// The bytes charged against the session's limit.
     pub(super) charge_bytes: usize,
     /// The arrival time and timeout.
-    pub(super) wait: Wait,
+    pub(super) wait: RequestTimer,
     /// No reply is due any more. The entry only keeps its blocks locked until the commit.
     pub(super) answered: bool,
-    pub(super) kind: Kind,
+    pub(super) kind: InFlightKind,
 }
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would be an allocation for each write")]
-pub(super) enum Kind {
+pub(super) enum InFlightKind {
     Read(Fetch),
     Status {
         fetch: Fetch,
@@ -125,7 +125,7 @@ pub(super) struct Fetch {
     pub(super) tried: MemberSet,
     /// A block that one of those members reported as corrupt.
     pub(super) bad: Option<BlockNo>,
-    pub(super) expected: Expected,
+    pub(super) expected: ExpectedVersions,
 }
 
 impl Fetch {
@@ -136,7 +136,7 @@ impl Fetch {
             on: None,
             tried: MemberSet::EMPTY,
             bad: None,
-            expected: Expected::default(),
+            expected: ExpectedVersions::default(),
         }
     }
 
@@ -148,10 +148,10 @@ impl Fetch {
 /// A write, discard or write-zeroes.
 #[derive(Debug)]
 pub(super) struct Write {
-    pub(super) body: Body,
+    pub(super) body: WriteBody,
     /// The authentication metadata of the buffer encrypted last, or of the copy that a repair
     /// without the key has read.
-    pub(super) stamps: Stamps,
+    pub(super) auth_metadata: BlockAuths,
     /// First byte.
     pub(super) offset: u64,
     /// The length in bytes.
@@ -169,8 +169,8 @@ pub(super) struct Write {
     pub(super) compare: Option<Box<Compare>>,
     /// How many of these reads have not ended.
     pub(super) reading: u8,
-    pub(super) stage: Stage,
-    pub(super) reserve: Reserve,
+    pub(super) stage: WriteStage,
+    pub(super) reserve: SpaceReservation,
     /// The error to report once the sequenced part of the write has committed.
     pub(super) error: Option<BlockError>,
 }
@@ -185,7 +185,7 @@ pub(super) struct Compare {
 
 /// The progress of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum WriteStage {
     /// Waiting for an earlier write that it conflicts with.
     Parked,
     /// Reading its partially covered blocks, or the data to compare.
@@ -199,7 +199,7 @@ pub(super) enum Stage {
 }
 
 #[derive(Debug)]
-pub(super) enum Body {
+pub(super) enum WriteBody {
     /// The client's buffers, whose edge blocks may still need to be completed.
     Filling(SmallVec<[BufMut; 1]>),
     /// Whole blocks, cut at multiples of 256 KiB of the address space.
@@ -215,7 +215,7 @@ pub(super) enum Body {
 
 /// The state of a write's space reservation.
 #[derive(Debug, Default)]
-pub(super) struct Reserve {
+pub(super) struct SpaceReservation {
     /// Members that have not answered.
     pub(super) asked: MemberSet,
     /// Members that have not answered a reservation for earlier blocks. A member gets one request
@@ -234,7 +234,7 @@ impl Write {
 
     /// Returns whether this is a repair. A client's zero-length write is answered before it gets
     /// here.
-    pub(super) fn is_mend(&self) -> bool {
+    pub(super) fn is_repair(&self) -> bool {
         self.len == 0
     }
 
@@ -260,41 +260,41 @@ impl Write {
 
 /// The slab of requests in flight.
 #[derive(Debug, Default)]
-pub(super) struct Ops {
-    places: Vec<(u32, Option<Op>)>,
+pub(super) struct OpTable {
+    slots: Vec<(u32, Option<InFlightOp>)>,
     free: Vec<u32>,
 }
 
-impl Ops {
+impl OpTable {
     pub(super) fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub(super) fn insert(&mut self, op: Op) -> OpId {
+    pub(super) fn insert(&mut self, op: InFlightOp) -> OpId {
         if let Some(index) = self.free.pop() {
-            let place = &mut self.places[index as usize];
+            let place = &mut self.slots[index as usize];
             place.1 = Some(op);
             return OpId { index, generation: place.0 };
         }
-        let index = self.places.len() as u32;
+        let index = self.slots.len() as u32;
         assert!(index < 1 << INDEX_BITS, "callers keep to OPS_MAX");
-        self.places.push((0, Some(op)));
+        self.slots.push((0, Some(op)));
         OpId { index, generation: 0 }
     }
 
-    pub(super) fn get(&self, id: OpId) -> Option<&Op> {
-        match self.places.get(id.index as usize) {
+    pub(super) fn get(&self, id: OpId) -> Option<&InFlightOp> {
+        match self.slots.get(id.index as usize) {
             Some((generation, Some(op))) if *generation == id.generation => Some(op),
             _ => None,
         }
     }
 
-    pub(super) fn get_mut(&mut self, id: OpId) -> Option<&mut Op> {
-        match self.places.get_mut(id.index as usize) {
+    pub(super) fn get_mut(&mut self, id: OpId) -> Option<&mut InFlightOp> {
+        match self.slots.get_mut(id.index as usize) {
             Some((generation, Some(op))) if *generation == id.generation => Some(op),
             _ => None,
         }
@@ -302,20 +302,20 @@ impl Ops {
 
     pub(super) fn write(&self, id: OpId) -> Option<&Write> {
         match self.get(id) {
-            Some(Op { kind: Kind::Write(write), .. }) => Some(write),
+            Some(InFlightOp { kind: InFlightKind::Write(write), .. }) => Some(write),
             _ => None,
         }
     }
 
     pub(super) fn write_mut(&mut self, id: OpId) -> Option<&mut Write> {
         match self.get_mut(id) {
-            Some(Op { kind: Kind::Write(write), .. }) => Some(write),
+            Some(InFlightOp { kind: InFlightKind::Write(write), .. }) => Some(write),
             _ => None,
         }
     }
 
-    pub(super) fn remove(&mut self, id: OpId) -> Option<Op> {
-        let place = self.places.get_mut(id.index as usize)?;
+    pub(super) fn remove(&mut self, id: OpId) -> Option<InFlightOp> {
+        let place = self.slots.get_mut(id.index as usize)?;
         if place.0 != id.generation {
             return None;
         }
@@ -325,8 +325,8 @@ impl Ops {
         Some(op)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (OpId, &Op)> {
-        self.places.iter().enumerate().filter_map(|(index, (generation, op))| {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (OpId, &InFlightOp)> {
+        self.slots.iter().enumerate().filter_map(|(index, (generation, op))| {
             let id = OpId { index: index as u32, generation: *generation };
             op.as_ref().map(|op| (id, op))
         })
@@ -338,20 +338,20 @@ mod tests {
     use super::*;
     use holdfast_block::{Context, Priority};
 
-    fn op(tag: u64) -> Op {
-        let kind = Kind::Flush(Lsn::ZERO);
+    fn op(tag: u64) -> InFlightOp {
+        let kind = InFlightKind::Flush(Lsn::ZERO);
         let (arrived, priority) = (std::time::Instant::now(), Priority::Normal);
-        let wait = Context { arrived, priority, patience: None }.into();
-        Op { session: SessionId(1), tag, charge_bytes: 0, wait, answered: false, kind }
+        let wait = Context { arrived, priority, io_timeout: None }.into();
+        InFlightOp { session: SessionId(1), tag, charge_bytes: 0, wait, answered: false, kind }
     }
 
     #[test]
     fn a_tag_names_its_op_and_part_and_nothing_that_came_later() {
-        let mut ops = Ops::default();
+        let mut ops = OpTable::default();
         ops.insert(op(1));
         let second = ops.insert(op(2));
-        let tag = second.tag(Part::Tail);
-        assert_eq!((tag.id(), tag.part()), (second, Part::Tail));
+        let tag = second.tag(OpPart::Tail);
+        assert_eq!((tag.id(), tag.part()), (second, OpPart::Tail));
         assert!(tag.0 < 1 << OpTag::BITS);
         assert_eq!(ops.remove(second).map(|op| op.tag), Some(2));
         let third = ops.insert(op(3));

@@ -1,20 +1,20 @@
 //! The engine's buffer of emitted commands, and its pool of record lists for appends.
 
-use super::{Command, MEMBERS_MAX};
+use super::{EngineCommand, MEMBERS_MAX};
 use holdfast_wire::Record;
 
 /// The maximum number of pooled lists. A turn typically needs one per member.
 const SPARE_MAX: usize = MEMBERS_MAX as usize;
 
 #[derive(Default)]
-pub(super) struct Output {
-    commands: Vec<Command>,
+pub(super) struct CommandBuffer {
+    commands: Vec<EngineCommand>,
     /// Emptied lists of records, to be filled again.
     spare: Vec<Vec<Record>>,
 }
 
-impl Output {
-    pub(super) fn push(&mut self, command: Command) {
+impl CommandBuffer {
+    pub(super) fn push(&mut self, command: EngineCommand) {
         self.commands.push(command);
     }
 
@@ -22,7 +22,7 @@ impl Output {
         self.commands.is_empty()
     }
 
-    pub(super) fn take(&mut self, into: &mut Vec<Command>) {
+    pub(super) fn take(&mut self, into: &mut Vec<EngineCommand>) {
         into.append(&mut self.commands);
     }
 

@@ -1,6 +1,6 @@
 //! The queues of started requests that wait for sequencing, a commit or a readable member.
 
-use super::ops::{OpId, Part};
+use super::ops::{OpId, OpPart};
 use holdfast_types::Lsn;
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ pub(super) struct Queues {
     /// Writes and flushes that wait for a commit, ordered by the LSN that they wait for.
     pub(super) committing: VecDeque<(Lsn, OpId)>,
     /// Reads that wait for a lease, an up-to-date member or a version poll.
-    pub(super) stalled: VecDeque<(OpId, Part)>,
+    pub(super) stalled: VecDeque<(OpId, OpPart)>,
 }
 
 impl Queues {

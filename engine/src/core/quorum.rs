@@ -129,7 +129,7 @@ impl Quorums {
     /// Whether `have` shares a member with every commit quorum of each set:
     /// N − W + 1 members.
     #[must_use]
-    pub fn meets_every_commit(self, have: MemberSet) -> bool {
+    pub fn intersects_every_quorum(self, have: MemberSet) -> bool {
         self.sets().all(|set| set.and(have).len() > set.len() - majority(set))
     }
 
@@ -196,16 +196,24 @@ mod tests {
     #[test]
     fn fencing_meets_every_commit_quorum() {
         let one = Quorums::new(set(&[0]), None);
-        assert!(!one.meets_every_commit(MemberSet::EMPTY) && one.meets_every_commit(set(&[0])));
+        assert!(
+            !one.intersects_every_quorum(MemberSet::EMPTY)
+                && one.intersects_every_quorum(set(&[0]))
+        );
         let two = Quorums::new(set(&[0, 1]), None);
-        assert!(two.meets_every_commit(set(&[1])), "two of two commit, so one meets it");
+        assert!(two.intersects_every_quorum(set(&[1])), "two of two commit, so one meets it");
         let three = Quorums::new(set(&[0, 1, 2]), None);
-        assert!(!three.meets_every_commit(set(&[1])) && three.meets_every_commit(set(&[1, 2])));
+        assert!(
+            !three.intersects_every_quorum(set(&[1]))
+                && three.intersects_every_quorum(set(&[1, 2]))
+        );
         let four = Quorums::new(set(&[0, 1, 2, 3]), None);
-        assert!(!four.meets_every_commit(set(&[1])) && four.meets_every_commit(set(&[1, 2])));
+        assert!(
+            !four.intersects_every_quorum(set(&[1])) && four.intersects_every_quorum(set(&[1, 2]))
+        );
         let joint = Quorums::new(set(&[0, 1, 2]), Some(set(&[3, 4, 5])));
-        assert!(!joint.meets_every_commit(set(&[0, 1, 3])));
-        assert!(joint.meets_every_commit(set(&[0, 1, 3, 5])));
+        assert!(!joint.intersects_every_quorum(set(&[0, 1, 3])));
+        assert!(joint.intersects_every_quorum(set(&[0, 1, 3, 5])));
     }
 
     /// Brute force over every pair of subsets of five members.
@@ -218,7 +226,7 @@ mod tests {
                 let have = MemberSet(a);
                 let disjoint = (0..1u16 << n)
                     .any(|b| quorums.commits(MemberSet(b)) && have.and(MemberSet(b)).is_empty());
-                assert_eq!(quorums.meets_every_commit(have), !disjoint, "{n} {a:b}");
+                assert_eq!(quorums.intersects_every_quorum(have), !disjoint, "{n} {a:b}");
             }
         }
     }

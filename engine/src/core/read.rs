@@ -2,9 +2,12 @@
 //! committed record, preferring members that are not slow. If that member fails, the read is
 //! retried on the next. Client reads wait until a quorum's leases are held.
 
-use super::ops::{Fetch, Kind, OpId, Part, Write};
-use super::{Answers, Command, Link, Log, MemberId, Members, OpTag, Output, ReplicaSet, Requests};
-use super::{Secrecy, StopReason, Time, Volume, member::Member};
+use super::ops::{Fetch, InFlightKind, OpId, OpPart, Write};
+use super::{
+    CommandBuffer, EngineCommand, LinkState, Log, MemberId, Members, OpTag, ReplicaSet, Requests,
+    Responder,
+};
+use super::{EncryptionState, StopReason, Time, VolumeSettings, member::MemberProgress};
 use holdfast_block::{BlockError, Extent, Reply, Segments};
 use holdfast_replica::{Extents, ReadError, ReadSegments};
 use holdfast_types::mutant::{Mutant, active};
@@ -16,26 +19,26 @@ use holdfast_wire::Refusal;
 pub const STATUS_BYTES_MAX: u64 = 128 << 20;
 
 /// Issues reads for read and status requests, and for writes that depend on existing data.
-pub(super) struct Reader<'a> {
-    pub(super) volume: &'a Volume,
+pub(super) struct ReadHandler<'a> {
+    pub(super) volume: &'a VolumeSettings,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
     pub(super) members: &'a Members,
     pub(super) set: &'a ReplicaSet,
-    pub(super) secrecy: &'a mut Secrecy,
+    pub(super) encryption: &'a mut EncryptionState,
     pub(super) requests: &'a mut Requests,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
-impl Reader<'_> {
+impl ReadHandler<'_> {
     /// Sends a request's read to the best member not yet tried. Without a lease or a suitable
     /// member the read is queued, and it fails once no candidate is left.
-    pub(super) fn fetch(&mut self, id: OpId, part: Part) {
+    pub(super) fn fetch(&mut self, id: OpId, part: OpPart) {
         let (at, epoch) = (self.log.commit(), self.volume.epoch);
         // A read-modify-write needs no lease for its reads: if another engine has taken over, the
         // write cannot commit.
         let waits =
-            part == Part::Whole && !self.members.is_leased(self.set.quorums(), self.time.boot_ms);
+            part == OpPart::Whole && !self.members.is_leased(self.set.quorums(), self.time.boot_ms);
         if !waits && !self.expect_versions(id, part) {
             return;
         }
@@ -45,37 +48,37 @@ impl Reader<'_> {
             self.requests.queues.stalled.push_back((id, part));
             return;
         }
-        let is_status = matches!(op.kind, Kind::Status { .. });
+        let is_status = matches!(op.kind, InFlightKind::Status { .. });
         let Some(fetch) = fetch_of(&mut op.kind, part) else { return };
-        let complete = |member: &&Member| {
-            let lags = member.is(Link::Behind) && active(Mutant::LaggingRead);
+        let complete = |member: &&MemberProgress| {
+            let lags = member.is(LinkState::Behind) && active(Mutant::LaggingRead);
             (member.is_complete(at) || lags) && !fetch.tried.contains(member.id)
         };
-        let brisk = |member: &&Member| complete(member) && !member.pace.is_slow();
+        let brisk = |member: &&MemberProgress| complete(member) && !member.lag_tracker.is_slow();
         let nearest =
             self.members.iter().find(brisk).or_else(|| self.members.iter().find(complete));
         let Some(member) = nearest.map(|member| member.id) else {
             let tried = fetch.tried;
             // An unreachable member may return. A client that cannot wait sets a timeout.
-            let hope = |member: &Member| {
-                let waits = member.is(Link::Streaming) || voters.contains(member.id);
-                waits && !member.is(Link::Lost) && !tried.contains(member.id)
+            let hope = |member: &MemberProgress| {
+                let waits = member.is(LinkState::Streaming) || voters.contains(member.id);
+                waits && !member.is(LinkState::Lost) && !tried.contains(member.id)
             };
             if self.members.iter().any(hope) {
                 self.requests.queues.stalled.push_back((id, part));
-            } else if self.secrecy.is_locked() {
+            } else if self.encryption.is_locked() {
                 self.write_copy(id);
             } else {
-                self.answers().finish(id, Err(BlockError::Io));
+                self.responder().finish(id, Err(BlockError::Io));
             }
             return;
         };
         fetch.on = Some(member);
         let (tag, range) = (id.tag(part), fetch.blocks());
         self.out.push(if is_status {
-            Command::Status { member, tag, epoch, at, range }
+            EngineCommand::Status { member, tag, epoch, at, range }
         } else {
-            Command::Read { member, tag, epoch, at, range }
+            EngineCommand::Read { member, tag, epoch, at, range }
         });
     }
 
@@ -98,26 +101,26 @@ impl Reader<'_> {
         let (offset, len, range, bad) = (fetch.offset, fetch.len, fetch.blocks(), fetch.bad);
         if let Ok(read) = &mut result
             && bytes(read) == range.bytes()
-            && !self.open_answer(member, (id, part), read)
+            && !self.verify_and_decrypt(member, (id, part), read)
         {
             return Ok(());
         }
         match result {
             Ok(segments) if bytes(&segments) == range.bytes() => match part {
-                Part::Whole if self.requests.ops.write(id).is_some() => {
+                OpPart::Whole if self.requests.ops.write(id).is_some() => {
                     if let Err(error) = self.requests.compare(id, &segments) {
-                        self.answers().finish(id, Err(error));
+                        self.responder().finish(id, Err(error));
                     }
                 }
-                Part::Whole => {
+                OpPart::Whole => {
                     let lead = (offset - range.start.offset()) as usize;
                     let data = trim(segments.data, lead, len as usize);
-                    self.answers().finish(id, Ok(Reply::Data(data)));
+                    self.responder().finish(id, Ok(Reply::Data(data)));
                     // A good copy exists, so repair the corrupt one. A read-modify-write needs no
                     // repair, because it rewrites the block.
-                    bad.into_iter().for_each(|block| self.mend_later(block));
+                    bad.into_iter().for_each(|block| self.queue_repair(block));
                 }
-                Part::Head | Part::Tail => {
+                OpPart::Head | OpPart::Tail => {
                     match segments.iter().find(|segment| segment.len() == BLOCK_BYTES) {
                         Some(block) => self.requests.fill_edge(id, part, block, &self.volume.pool),
                         None => self.try_another(member, id, part, None),
@@ -137,10 +140,11 @@ impl Reader<'_> {
         result: Result<Extents, ReadError>,
     ) -> Result<(), StopReason> {
         let id = tag.id();
-        let Some(fetch) = self.answered(member, id, Part::Whole) else { return Ok(()) };
+        let Some(fetch) = self.answered(member, id, OpPart::Whole) else { return Ok(()) };
         let (offset, len) = (fetch.offset, fetch.len);
         let skip = offset - fetch.blocks().start.offset();
-        let Some(Kind::Status { one, .. }) = self.requests.ops.get(id).map(|op| &op.kind) else {
+        let Some(InFlightKind::Status { one, .. }) = self.requests.ops.get(id).map(|op| &op.kind)
+        else {
             return Ok(());
         };
         let one = *one;
@@ -148,25 +152,25 @@ impl Reader<'_> {
             Ok(extents) => {
                 let extents = clip(&extents, skip, len, one);
                 if extents.is_empty() {
-                    self.try_another(member, id, Part::Whole, None);
+                    self.try_another(member, id, OpPart::Whole, None);
                 } else {
-                    self.answers().finish(id, Ok(Reply::Status(extents)));
+                    self.responder().finish(id, Ok(Reply::Status(extents)));
                 }
             }
-            Err(error) => self.failed(member, id, Part::Whole, &error)?,
+            Err(error) => self.failed(member, id, OpPart::Whole, &error)?,
         }
         Ok(())
     }
 
     /// Matches a reply to its pending read. Returns `None` if the read is no longer waiting for
     /// `member`.
-    fn answered(&mut self, member: MemberId, id: OpId, part: Part) -> Option<&Fetch> {
+    fn answered(&mut self, member: MemberId, id: OpId, part: OpPart) -> Option<&Fetch> {
         let fetch = fetch_of(&mut self.requests.ops.get_mut(id)?.kind, part)?;
         if fetch.on != Some(member) {
             return None;
         }
         fetch.on = None;
-        self.requests.watch.moved(self.time.now);
+        self.requests.timeout_timer.moved(self.time.now);
         Some(fetch)
     }
 
@@ -175,7 +179,7 @@ impl Reader<'_> {
         &mut self,
         member: MemberId,
         id: OpId,
-        part: Part,
+        part: OpPart,
         error: &ReadError,
     ) -> Result<(), StopReason> {
         if let ReadError::Refused(Refusal::Fenced { promised }) = *error
@@ -191,7 +195,7 @@ impl Reader<'_> {
         &mut self,
         member: MemberId,
         id: OpId,
-        part: Part,
+        part: OpPart,
         error: Option<&ReadError>,
     ) {
         let Some(fetch) = self.requests.ops.get_mut(id).and_then(|op| fetch_of(&mut op.kind, part))
@@ -203,16 +207,16 @@ impl Reader<'_> {
             fetch.bad = Some(BlockNo::new(*block));
         }
         if matches!(error, Some(ReadError::Corrupt { .. } | ReadError::Disk(_))) {
-            self.requests.tally.read_failed();
+            self.requests.stats.read_failed();
         }
         self.fetch(id, part);
     }
 
     /// Reissues the reads that were pending on a member that has become unavailable.
-    pub(super) fn fetches_left_by(&mut self, member: MemberId) {
+    pub(super) fn reissue_fetches_of(&mut self, member: MemberId) {
         let mut left = Vec::new();
         for (id, op) in self.requests.ops.iter() {
-            for part in [Part::Whole, Part::Head, Part::Tail] {
+            for part in [OpPart::Whole, OpPart::Head, OpPart::Tail] {
                 if peek(&op.kind, part).is_some_and(|fetch| fetch.on == Some(member)) {
                     left.push((id, part));
                 }
@@ -227,34 +231,40 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn mend_later(&mut self, block: BlockNo) {
-        self.requests.mends.add(block, self.log.size().committed());
+    pub(super) fn queue_repair(&mut self, block: BlockNo) {
+        self.requests.repairs.add(block, self.log.size().committed());
     }
 
-    pub(super) fn answers(&mut self) -> Answers<'_> {
+    pub(super) fn responder(&mut self) -> Responder<'_> {
         let Self { time, log, requests, out, .. } = self;
-        Answers { time, log, requests, out }
+        Responder { time, log, requests, out }
     }
 }
 
-fn peek(kind: &Kind, part: Part) -> Option<&Fetch> {
+fn peek(kind: &InFlightKind, part: OpPart) -> Option<&Fetch> {
     match (kind, part) {
-        (Kind::Read(fetch) | Kind::Status { fetch, .. }, Part::Whole) => Some(fetch),
-        (Kind::Write(Write { compare: Some(compare), .. }), Part::Whole) => Some(&compare.fetch),
-        (Kind::Write(Write { head, .. }), Part::Head) => head.as_ref(),
-        (Kind::Write(Write { tail, .. }), Part::Tail) => tail.as_ref(),
+        (InFlightKind::Read(fetch) | InFlightKind::Status { fetch, .. }, OpPart::Whole) => {
+            Some(fetch)
+        }
+        (InFlightKind::Write(Write { compare: Some(compare), .. }), OpPart::Whole) => {
+            Some(&compare.fetch)
+        }
+        (InFlightKind::Write(Write { head, .. }), OpPart::Head) => head.as_ref(),
+        (InFlightKind::Write(Write { tail, .. }), OpPart::Tail) => tail.as_ref(),
         _ => None,
     }
 }
 
-pub(super) fn fetch_of(kind: &mut Kind, part: Part) -> Option<&mut Fetch> {
+pub(super) fn fetch_of(kind: &mut InFlightKind, part: OpPart) -> Option<&mut Fetch> {
     match (kind, part) {
-        (Kind::Read(fetch) | Kind::Status { fetch, .. }, Part::Whole) => Some(fetch),
-        (Kind::Write(Write { compare: Some(compare), .. }), Part::Whole) => {
+        (InFlightKind::Read(fetch) | InFlightKind::Status { fetch, .. }, OpPart::Whole) => {
+            Some(fetch)
+        }
+        (InFlightKind::Write(Write { compare: Some(compare), .. }), OpPart::Whole) => {
             Some(&mut compare.fetch)
         }
-        (Kind::Write(Write { head, .. }), Part::Head) => head.as_mut(),
-        (Kind::Write(Write { tail, .. }), Part::Tail) => tail.as_mut(),
+        (InFlightKind::Write(Write { head, .. }), OpPart::Head) => head.as_mut(),
+        (InFlightKind::Write(Write { tail, .. }), OpPart::Tail) => tail.as_mut(),
         _ => None,
     }
 }

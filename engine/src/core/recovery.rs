@@ -9,54 +9,57 @@
 //! 5. It starts serving once that record is committed and the leases granted to earlier engines
 //!    have expired.
 
-use super::{Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
-use super::{State, StateName, StopReason, Time, Volume, member::Member};
+use super::{
+    CommandBuffer, EngineCommand, LinkState, Log, MemberId, MemberSet, Members, ReplicaSet,
+    VoteChange,
+};
+use super::{Lifecycle, StateName, StopReason, Time, VolumeSettings, member::MemberProgress};
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, Epoch, EpochSpan, Lsn};
 use holdfast_wire::{Promise, Refusal, Truncate};
 
 /// The outcome of a member's reply to a fence.
 #[must_use]
-pub(super) enum Promised {
+pub(super) enum PromiseOutcome {
     /// The reply is outdated and is ignored.
     Stale,
     Refused(Refusal),
     /// These members' logs can now be reconciled with the engine's.
-    Level(MemberSet),
+    Reconcile(MemberSet),
 }
 
 /// Selects the best log and reconciles the members' logs with it.
-pub(super) struct Recovery<'a> {
-    pub(super) volume: &'a Volume,
+pub(super) struct LogRecovery<'a> {
+    pub(super) volume: &'a VolumeSettings,
     pub(super) time: &'a Time,
     pub(super) set: &'a ReplicaSet,
-    pub(super) state: &'a mut State,
+    pub(super) state: &'a mut Lifecycle,
     pub(super) log: &'a mut Log,
     pub(super) members: &'a mut Members,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
-impl Recovery<'_> {
+impl LogRecovery<'_> {
     pub(super) fn promised(
         &mut self,
         id: MemberId,
         result: Result<Promise, Refusal>,
-    ) -> Result<Promised, StopReason> {
+    ) -> Result<PromiseOutcome, StopReason> {
         let now = self.time.now;
-        let Some(member) = self.members.get_mut(id) else { return Ok(Promised::Stale) };
-        if !member.is(Link::Fencing) {
-            return Ok(Promised::Stale);
+        let Some(member) = self.members.get_mut(id) else { return Ok(PromiseOutcome::Stale) };
+        if !member.is(LinkState::Fencing) {
+            return Ok(PromiseOutcome::Stale);
         }
         let promise = match result {
             Ok(promise) if promise.epoch == self.volume.epoch => promise,
-            Ok(_) => return Ok(Promised::Stale),
-            Err(refusal) => return Ok(Promised::Refused(refusal)),
+            Ok(_) => return Ok(PromiseOutcome::Stale),
+            Err(refusal) => return Ok(PromiseOutcome::Refused(refusal)),
         };
         if self.set.quorums().voters().contains(id) {
             let until_ms = self.time.boot_ms.saturating_add(promise.lease_owed_ms);
             self.state.wait_for_lease(until_ms);
         }
-        member.step(Link::Promised, now);
+        member.step(LinkState::Promised, now);
         member.has_promised = true;
         member.refused = member.refused.filter(|refused| *refused != Refusal::Suspect);
         let lacks = promise.suspect && !active(Mutant::SuspectLogCounted);
@@ -66,7 +69,7 @@ impl Recovery<'_> {
         if suspect {
             self.members.check_quorum(self.set, id)?;
         }
-        Ok(Promised::Level(match self.state.name() {
+        Ok(PromiseOutcome::Reconcile(match self.state.name() {
             StateName::Fencing => self.choose_best_log()?,
             StateName::Recovering
             | StateName::Starting
@@ -83,10 +86,10 @@ impl Recovery<'_> {
         if self.state.name() != StateName::Fencing {
             return Ok(MemberSet::EMPTY);
         }
-        let promised = self.members.which(|member| member.is(Link::Promised));
+        let promised = self.members.which(|member| member.is(LinkState::Promised));
         let logs = promised.and(self.set.quorums().voters()).without(self.members.suspects());
         let one = active(Mutant::RecoversFromOne) && !logs.is_empty();
-        let meets = |have| one || self.set.quorums().meets_every_commit(have);
+        let meets = |have| one || self.set.quorums().intersects_every_quorum(have);
         if !meets(promised) || !meets(logs) {
             return Ok(MemberSet::EMPTY);
         }
@@ -124,30 +127,30 @@ impl Recovery<'_> {
             return None;
         }
         let first = self.log.window().first();
-        let holds = |member: &Member| match member.link() {
-            Link::Streaming | Link::Promised => true,
-            Link::Truncating => member.next >= first,
-            Link::Down | Link::Fencing | Link::Behind | Link::Lost => false,
+        let holds = |member: &MemberProgress| match member.link() {
+            LinkState::Streaming | LinkState::Promised => true,
+            LinkState::Truncating => member.next >= first,
+            LinkState::Down | LinkState::Fencing | LinkState::Behind | LinkState::Lost => false,
         };
         if self.members.iter().any(holds) {
             return None;
         }
         self.state.step(StateName::Fencing);
-        Some(self.members.which(|m| matches!(m.link(), Link::Truncating | Link::Behind)))
+        Some(self.members.which(|m| matches!(m.link(), LinkState::Truncating | LinkState::Behind)))
     }
 
     /// Compares a fenced member's log with the engine's, and truncates it where they diverge.
-    pub(super) fn level(&mut self, id: MemberId) -> Result<Count, StopReason> {
+    pub(super) fn reconcile_log(&mut self, id: MemberId) -> Result<VoteChange, StopReason> {
         let (volume, epoch, last, now) =
             (self.volume.id, self.volume.epoch, self.log.last(), self.time.now);
-        let Some(member) = self.members.get_mut(id) else { return Ok(Count::Same) };
-        let Some(promise) = &member.promise else { return Ok(Count::Same) };
+        let Some(member) = self.members.get_mut(id) else { return Ok(VoteChange::Same) };
+        let Some(promise) = &member.promise else { return Ok(VoteChange::Same) };
         if member.suspect {
-            member.step(Link::Behind, now);
+            member.step(LinkState::Behind, now);
             member.retry_later(now);
-            return Ok(Count::Same);
+            return Ok(VoteChange::Same);
         }
-        let known = self.log.past().known();
+        let known = self.log.epoch_history().known();
         let common = match is_far_behind(known, promise) {
             true => self.log.take_history(promise),
             false => divergence(known, last, promise),
@@ -163,10 +166,10 @@ impl Recovery<'_> {
         let tail = promise.last_lsn > common && !sent;
         member.next = common.next();
         if tail {
-            member.step(Link::Truncating, now);
+            member.step(LinkState::Truncating, now);
             let truncate = Truncate { volume, epoch, last: common };
-            self.out.push(Command::Truncate { member: id, truncate });
-            Ok(Count::Same)
+            self.out.push(EngineCommand::Truncate { member: id, truncate });
+            Ok(VoteChange::Same)
         } else {
             Ok(self.join(id))
         }
@@ -174,23 +177,23 @@ impl Recovery<'_> {
 
     /// Starts streaming to a member whose log, up to but excluding `next`, is a prefix of the
     /// engine's. If `next` is older than the window, the member must catch up from a peer first.
-    pub(super) fn join(&mut self, id: MemberId) -> Count {
+    pub(super) fn join(&mut self, id: MemberId) -> VoteChange {
         let (first, now) = (self.log.window().first(), self.time.now);
-        let Some(member) = self.members.get_mut(id) else { return Count::Same };
+        let Some(member) = self.members.get_mut(id) else { return VoteChange::Same };
         member.promise = None;
         if member.next < first {
-            if !member.is(Link::Behind) {
-                member.step(Link::Behind, now);
+            if !member.is(LinkState::Behind) {
+                member.step(LinkState::Behind, now);
             }
-            return Count::Same;
+            return VoteChange::Same;
         }
-        member.step(Link::Streaming, now);
-        member.told = Lsn::ZERO;
+        member.step(LinkState::Streaming, now);
+        member.commit_sent = Lsn::ZERO;
         member.matched = match member.next.prev() {
             Some(matched) => matched,
             None => unreachable!("LSNs to send start at 1"),
         };
-        Count::Changed
+        VoteChange::Changed
     }
 
     /// Appends the epoch's first record once a commit quorum is streaming.
@@ -207,17 +210,17 @@ impl Recovery<'_> {
     /// Starts serving once the epoch's first records are committed and no earlier engine can still
     /// serve reads under a lease.
     pub(super) fn begin_to_serve(&mut self) {
-        let started = self.log.commit() >= self.log.past().start_last()
+        let started = self.log.commit() >= self.log.epoch_history().start_last()
             || active(Mutant::ServesBeforeEpochStart);
         if self.state.name() == StateName::Starting
             && started
             && (self.state.may_lead(self.time.boot_ms) || active(Mutant::OwedLeaseIgnored))
         {
             self.state.step(StateName::Serving);
-            self.out.push(Command::Serving);
+            self.out.push(EngineCommand::Serving);
             let size = self.log.size();
             if size.wanted() < size.committed() {
-                self.out.push(Command::Resized { blocks: size.committed() });
+                self.out.push(EngineCommand::Resized { blocks: size.committed() });
             }
         }
     }

@@ -1,8 +1,14 @@
 //! Replication: sends records to members, processes their acknowledgements, and advances the commit
 //! LSN.
 
-use super::{Command, Count, Link, Log, MemberId, MemberSet, Members, Output, ReplicaSet};
-use super::{State, StateName, StopReason, Time, Volume, member::Member, window::payload_bytes};
+use super::{
+    CommandBuffer, EngineCommand, LinkState, Log, MemberId, MemberSet, Members, ReplicaSet,
+    VoteChange,
+};
+use super::{
+    Lifecycle, StateName, StopReason, Time, VolumeSettings, member::MemberProgress,
+    window::payload_bytes,
+};
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::{Ack, Append, Credits, Record};
@@ -18,7 +24,7 @@ pub(super) const COMMIT_NOTICE_AFTER: Duration = Duration::from_millis(50);
 
 /// Tracks what each member holds durably and derives the commit LSN. It sends nothing.
 pub(super) struct Committer<'a> {
-    pub(super) volume: &'a Volume,
+    pub(super) volume: &'a VolumeSettings,
     pub(super) time: &'a Time,
     pub(super) set: &'a ReplicaSet,
     pub(super) log: &'a mut Log,
@@ -26,11 +32,11 @@ pub(super) struct Committer<'a> {
 }
 
 impl Committer<'_> {
-    pub(super) fn ack(&mut self, id: MemberId, ack: Ack) -> Result<Count, StopReason> {
-        let Some(member) = self.members.get_mut(id) else { return Ok(Count::Same) };
+    pub(super) fn ack(&mut self, id: MemberId, ack: Ack) -> Result<VoteChange, StopReason> {
+        let Some(member) = self.members.get_mut(id) else { return Ok(VoteChange::Same) };
         let current = ack.epoch == self.volume.epoch && ack.session == member.session;
-        if !current && !active(Mutant::OldSessionAcked) || !member.is(Link::Streaming) {
-            return Ok(Count::Same);
+        if !current && !active(Mutant::OldSessionAcked) || !member.is(LinkState::Streaming) {
+            return Ok(VoteChange::Same);
         }
         if ack.durable_lsn >= member.next {
             let (durable, sent) = (ack.durable_lsn, member.sent());
@@ -41,9 +47,9 @@ impl Committer<'_> {
         if ack.durable_lsn > member.matched {
             member.matched = ack.durable_lsn;
             member.retry_now();
-            return Ok(Count::Changed);
+            return Ok(VoteChange::Changed);
         }
-        Ok(Count::Same)
+        Ok(VoteChange::Same)
     }
 
     /// Advances the commit LSN to the highest LSN that a quorum holds, and returns the first newly
@@ -55,7 +61,7 @@ impl Committer<'_> {
     pub(super) fn advance_commit(&mut self) -> Option<Lsn> {
         let members = &self.members;
         let matched = |id| match members.get(id) {
-            Some(member) if member.is(Link::Streaming) => member.matched,
+            Some(member) if member.is(LinkState::Streaming) => member.matched,
             _ => Lsn::ZERO,
         };
         let held = if active(Mutant::AckBeforeQuorum) {
@@ -63,14 +69,14 @@ impl Committer<'_> {
         } else {
             self.set.quorums().committed(matched)
         };
-        let (start, commit) = (self.log.past().epoch_start(), self.log.commit());
+        let (start, commit) = (self.log.epoch_history().epoch_start(), self.log.commit());
         if held < start && held > commit && active(Mutant::OldEpochCommitted) {
             self.log.inherit_commit(held);
         }
         if start == Lsn::ZERO || held < start || held <= commit {
             return None;
         }
-        self.members.await_the_others(held, self.time.now);
+        self.members.start_lag_measurements(held, self.time.now);
         Some(self.log.commit_up_to(held))
     }
 
@@ -79,10 +85,14 @@ impl Committer<'_> {
     /// its target. Returns the streaming members that have fallen out of the window.
     #[must_use]
     pub(super) fn trim(&mut self) -> MemberSet {
-        let needs = |member: &Member| match member.link() {
-            Link::Streaming => Some(member.matched),
-            Link::Behind => member.fetches,
-            Link::Down | Link::Fencing | Link::Promised | Link::Truncating | Link::Lost => None,
+        let needs = |member: &MemberProgress| match member.link() {
+            LinkState::Streaming => Some(member.matched),
+            LinkState::Behind => member.fetches,
+            LinkState::Down
+            | LinkState::Fencing
+            | LinkState::Promised
+            | LinkState::Truncating
+            | LinkState::Lost => None,
         };
         let needed = self.members.iter().filter_map(needs).min().unwrap_or(Lsn::ZERO);
         self.log.trim(needed);
@@ -90,22 +100,22 @@ impl Committer<'_> {
         if needed.next() >= first {
             return MemberSet::EMPTY;
         }
-        self.members.which(|m| m.is(Link::Streaming) && m.matched.next() < first)
+        self.members.which(|m| m.is(LinkState::Streaming) && m.matched.next() < first)
     }
 }
 
 /// Sends the log to the members.
-pub(super) struct Sender<'a> {
-    pub(super) volume: &'a Volume,
-    pub(super) state: &'a State,
+pub(super) struct LogSender<'a> {
+    pub(super) volume: &'a VolumeSettings,
+    pub(super) state: &'a Lifecycle,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
     pub(super) set: &'a ReplicaSet,
     pub(super) members: &'a mut Members,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
-impl Sender<'_> {
+impl LogSender<'_> {
     /// Sends each streaming member its unsent records, as far as its WAL credits allow. Returns
     /// `true` if a new stream started, whose member may now serve stalled reads.
     #[must_use]
@@ -114,7 +124,7 @@ impl Sender<'_> {
             while let Some(records) = self.next_batch(id) {
                 self.append_records(id, records);
             }
-            self.tell_commit(id);
+            self.send_commit_notice(id);
         }
         self.introduce()
     }
@@ -122,21 +132,21 @@ impl Sender<'_> {
     /// Sends a separate commit notice if the next append should not be waited for. That applies to
     /// a local member (the notice is a function call), to a member that must apply records before
     /// it can accept more, while draining, and after a burst of writes has ended.
-    fn tell_commit(&mut self, id: MemberId) {
+    fn send_commit_notice(&mut self, id: MemberId) {
         let (now, last) = (self.time.now, self.log.last());
         let draining = self.state.name() == StateName::Draining;
         let Some(member) = self.members.get_mut(id) else { return };
-        if !member.introduced || member.told >= self.log.commit() {
+        if !member.introduced || member.commit_sent >= self.log.commit() {
             return;
         }
-        let waited = match (now, member.told_at) {
+        let waited = match (now, member.commit_sent_at) {
             (Some(now), Some(at)) => now.saturating_duration_since(at) >= COMMIT_NOTICE_AFTER,
             _ => true,
         };
         if waited || draining || member.is_local() || member.next <= last {
-            member.told = self.log.commit();
-            member.told_at = now;
-            self.out.push(Command::Commit { member: id, lsn: self.log.commit() });
+            member.commit_sent = self.log.commit();
+            member.commit_sent_at = now;
+            self.out.push(EngineCommand::Commit { member: id, lsn: self.log.commit() });
         }
     }
 
@@ -168,15 +178,15 @@ impl Sender<'_> {
     /// Starts each new stream with an append, even an empty one. It confirms to the member that its
     /// log matches the engine's, so that it can serve reads and act as a catch-up source.
     fn introduce(&mut self) -> bool {
-        let strangers = self.members.which(|m| m.is(Link::Streaming) && !m.introduced);
+        let strangers = self.members.which(|m| m.is(LinkState::Streaming) && !m.introduced);
         for id in strangers.iter() {
-            self.append_nothing(id);
+            self.send_empty_append(id);
         }
         !strangers.is_empty()
     }
 
     /// Sends an empty append, which carries only the commit LSN.
-    pub(super) fn append_nothing(&mut self, id: MemberId) {
+    pub(super) fn send_empty_append(&mut self, id: MemberId) {
         let records = self.out.list();
         self.append_records(id, records);
     }
@@ -186,8 +196,8 @@ impl Sender<'_> {
         let Some(member) = self.members.get_mut(id) else { return };
         let Some(prev_lsn) = member.next.prev() else { unreachable!("LSNs start at 1") };
         member.next = Lsn::new(member.next.get() + records.len() as u64);
-        member.told = self.log.commit();
-        member.told_at = self.time.now;
+        member.commit_sent = self.log.commit();
+        member.commit_sent_at = self.time.now;
         member.introduced = true;
         let append = Append {
             volume: self.volume.id,
@@ -195,11 +205,11 @@ impl Sender<'_> {
             epoch: self.volume.epoch,
             generation: self.set.generation(),
             session: member.session,
-            prev_epoch: self.log.past().epoch_at(prev_lsn),
+            prev_epoch: self.log.epoch_history().epoch_at(prev_lsn),
             prev_lsn,
             records,
             commit_lsn: self.log.commit(),
         };
-        self.out.push(Command::Append { member: id, append });
+        self.out.push(EngineCommand::Append { member: id, append });
     }
 }

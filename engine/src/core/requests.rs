@@ -1,19 +1,22 @@
 //! The state of all unfinished requests of a volume.
 
-use super::ops::{Body, OpId, Ops, Part, Stage};
-use super::{Command, Output, conflict::Conflicts, mend::Mends, patience::Watch};
-use super::{queues::Queues, sessions::Sessions, tally::Tally};
+use super::ops::{OpId, OpPart, OpTable, WriteBody, WriteStage};
+use super::{
+    CommandBuffer, EngineCommand, conflict::Conflicts, io_timeout::TimeoutTimer,
+    repair::RepairQueue,
+};
+use super::{queues::Queues, sessions::SessionQueues, stats::VolumeStats};
 use holdfast_types::BlockRange;
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    pub(super) sessions: Sessions,
-    pub(super) ops: Ops,
+    pub(super) sessions: SessionQueues,
+    pub(super) ops: OpTable,
     pub(super) conflicts: Conflicts,
     pub(super) queues: Queues,
-    pub(super) mends: Mends,
-    pub(super) watch: Watch,
-    pub(super) tally: Tally,
+    pub(super) repairs: RepairQueue,
+    pub(super) timeout_timer: TimeoutTimer,
+    pub(super) stats: VolumeStats,
 }
 
 impl Requests {
@@ -32,28 +35,29 @@ impl Requests {
         self.queues.are_empty()
             && self.conflicts.is_empty()
             && self.sessions.backlog_is_empty()
-            && self.mends.is_empty()
+            && self.repairs.is_empty()
     }
 
     /// Freezes a write whose data is complete, and queues it for sequencing.
     pub(super) fn make_ready(&mut self, id: OpId) {
         let Some(write) = self.ops.write_mut(id) else { return };
-        if let Body::Filling(pieces) = &mut write.body {
-            write.body = Body::Data(pieces.drain(..).map(holdfast_io::BufMut::freeze).collect());
+        if let WriteBody::Filling(pieces) = &mut write.body {
+            write.body =
+                WriteBody::Data(pieces.drain(..).map(holdfast_io::BufMut::freeze).collect());
         }
-        write.stage = Stage::Ready;
+        write.stage = WriteStage::Ready;
         self.queues.ready.push_back(id);
     }
 
     /// Releases the space reserved for the write's unsequenced blocks.
-    pub(super) fn unreserve(&mut self, id: OpId, out: &mut Output) {
+    pub(super) fn unreserve(&mut self, id: OpId, out: &mut CommandBuffer) {
         let Some(write) = self.ops.write_mut(id) else { return };
         let reserve = std::mem::take(&mut write.reserve);
         if reserve.until > write.next {
             let range = BlockRange::new(write.next, reserve.until.get() - write.next.get());
             for member in reserve.asked.union(reserve.granted).iter() {
-                let tag = id.tag(Part::Whole);
-                out.push(Command::Unreserve { member, tag, range });
+                let tag = id.tag(OpPart::Whole);
+                out.push(EngineCommand::Unreserve { member, tag, range });
             }
         }
     }

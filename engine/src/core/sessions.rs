@@ -15,22 +15,22 @@ pub const SESSION_QUEUE_MAX: usize = 16 * 1024;
 
 /// The open sessions that have submitted a request.
 #[derive(Debug, Default)]
-pub(super) struct Sessions {
-    sessions: IdMap<SessionId, Session>,
+pub(super) struct SessionQueues {
+    sessions: IdMap<SessionId, SessionQueue>,
     /// The sessions with queued requests, each listed once and served round-robin.
     backlog: VecDeque<SessionId>,
     waiting: usize,
 }
 
 #[derive(Debug, Default)]
-struct Session {
+struct SessionQueue {
     queue: VecDeque<Request>,
     ops: usize,
     bytes: usize,
 }
 
-impl Session {
-    fn has_room(&self, request: &Request) -> bool {
+impl SessionQueue {
+    fn has_capacity(&self, request: &Request) -> bool {
         let bytes = self.bytes + request.charge_bytes();
         self.ops < SESSION_OPS_MAX && (self.ops == 0 || bytes <= SESSION_BYTES_MAX)
     }
@@ -38,14 +38,14 @@ impl Session {
 
 /// The admission decision for a new request.
 #[must_use]
-pub(super) enum Offer {
+pub(super) enum AdmissionDecision {
     Starts(Request),
     Waits,
     /// Its session's queue is full.
     Refused(Request),
 }
 
-impl Sessions {
+impl SessionQueues {
     pub(super) fn backlog_is_empty(&self) -> bool {
         self.backlog.is_empty()
     }
@@ -58,20 +58,25 @@ impl Sessions {
     /// Lets a request start if the volume has capacity (`at_once`) and its session does too.
     /// Otherwise it queues the request, or refuses it if the queue is full.
     #[inline]
-    pub(super) fn offer(&mut self, id: SessionId, request: Request, at_once: bool) -> Offer {
+    pub(super) fn offer(
+        &mut self,
+        id: SessionId,
+        request: Request,
+        at_once: bool,
+    ) -> AdmissionDecision {
         let session = self.sessions.entry(id).or_default();
-        if at_once && session.queue.is_empty() && session.has_room(&request) {
-            return Offer::Starts(request);
+        if at_once && session.queue.is_empty() && session.has_capacity(&request) {
+            return AdmissionDecision::Starts(request);
         }
         if session.queue.len() >= SESSION_QUEUE_MAX {
-            return Offer::Refused(request);
+            return AdmissionDecision::Refused(request);
         }
         if session.queue.is_empty() {
             self.backlog.push_back(id);
         }
         session.queue.push_back(request);
         self.waiting += 1;
-        Offer::Waits
+        AdmissionDecision::Waits
     }
 
     /// Dequeues a request from the next session, in round-robin order, that has capacity for it.
@@ -80,7 +85,7 @@ impl Sessions {
         while without_progress < self.backlog.len() {
             let id = self.backlog.pop_front()?;
             let Some(session) = self.sessions.get_mut(&id) else { continue };
-            let fits = session.queue.front().is_some_and(|request| session.has_room(request));
+            let fits = session.queue.front().is_some_and(|request| session.has_capacity(request));
             let request = if fits { session.queue.pop_front() } else { None };
             if !session.queue.is_empty() {
                 self.backlog.push_back(id);

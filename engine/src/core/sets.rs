@@ -19,11 +19,11 @@
 //! Such a log is of no use in recovery, and the replica can be rebuilt only outside the set. Writes
 //! wait while the set's quorum is smaller than that of a set of `min_replicas`.
 
-use super::member::Member;
+use super::member::MemberProgress;
 use super::quorum::majority_of;
 use super::{
-    Aim, Attach, Command, Count, Link, Log, MEMBERS_MAX, MemberId, MemberSet, Members, Output,
-    Quorums, State, StateName, StopReason, Time,
+    Attach, CommandBuffer, EngineCommand, Lifecycle, LinkState, Log, MEMBERS_MAX, MemberId,
+    MemberSet, Members, Quorums, ReplicaTarget, StateName, StopReason, Time, VoteChange,
 };
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{Generation, Lsn};
@@ -43,23 +43,23 @@ const LEVEL_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct ReplicaSet {
     generation: Generation,
-    aim: Aim,
+    target: ReplicaTarget,
     /// Members that were dropped from the volume but are still in the current or the proposed set.
     dropped: MemberSet,
     shrink_after: Duration,
     quorums: Quorums,
     /// A change that is under way.
-    change: Option<Change>,
+    change: Option<PendingSetChange>,
     /// The earliest time for the next change.
     change_after: Option<Instant>,
 }
 
 impl ReplicaSet {
     /// Creates a placeholder that `attach` fills in.
-    pub(super) fn new(aim: Aim, shrink_after_ms: u64) -> Self {
+    pub(super) fn new(aim: ReplicaTarget, shrink_after_ms: u64) -> Self {
         Self {
             generation: Generation::ZERO,
-            aim,
+            target: aim,
             dropped: MemberSet::EMPTY,
             shrink_after: Duration::from_millis(shrink_after_ms),
             quorums: Quorums::new([MemberId(0)].into_iter().collect(), None),
@@ -74,7 +74,7 @@ impl ReplicaSet {
         assert_eq!(wanted.without(known), MemberSet::EMPTY, "a set names an unknown member");
         self.generation = attach.generation;
         self.quorums = Quorums::new(attach.current, attach.next);
-        self.change = attach.next.map(Change::proposed);
+        self.change = attach.next.map(PendingSetChange::proposed);
     }
 
     pub(super) fn generation(&self) -> Generation {
@@ -87,7 +87,7 @@ impl ReplicaSet {
 
     /// The other members on the node of `member`.
     pub(super) fn colocated(&self, member: MemberId) -> MemberSet {
-        self.aim.colocated.with(member)
+        self.target.colocated.with(member)
     }
 
     pub(super) fn shrink_after(&self) -> Duration {
@@ -100,21 +100,21 @@ impl ReplicaSet {
 
     /// Returns whether the set needs no change: it contains all of the volume's members, all of
     /// them are `able`, none is leaving, and there are no more than wanted.
-    pub(super) fn is_as_wanted(&self, members: &Members, able: MemberSet) -> bool {
+    pub(super) fn matches_target(&self, members: &Members, able: MemberSet) -> bool {
         let current = self.quorums.current();
         current == able
             && able == members.which(|_| true)
-            && current.len() <= u32::from(self.aim.replicas)
-            && self.aim.leaving.is_empty()
+            && current.len() <= u32::from(self.target.replicas)
+            && self.target.leaving.is_empty()
     }
 
     fn members_min(&self) -> u32 {
-        u32::from(self.aim.min_replicas).max(1)
+        u32::from(self.target.min_replicas).max(1)
     }
 
     /// Returns the members of which one may be removed. At `min_replicas`, these are only the
     /// suspects.
-    fn dispensable(&self, suspects: MemberSet) -> MemberSet {
+    fn removable(&self, suspects: MemberSet) -> MemberSet {
         let current = self.quorums.current();
         match current.len() {
             0 | 1 => MemberSet::EMPTY,
@@ -138,7 +138,7 @@ impl ReplicaSet {
         if let Some(change) = self.change.filter(|change| change.proposed) {
             return Quorums::new(change.members, None).commits(alive);
         }
-        self.dispensable(suspects).without(alive).iter().any(|gone| {
+        self.removable(suspects).without(alive).iter().any(|gone| {
             let rest = current.without([gone].into_iter().collect());
             Quorums::new(rest, None).commits(alive)
         })
@@ -171,12 +171,12 @@ impl ReplicaSet {
     }
 
     /// Abandons the change in progress, unless it has been proposed.
-    pub(super) fn give_up_change(&mut self) -> Count {
+    pub(super) fn abandon_change(&mut self) -> VoteChange {
         if self.change.is_some_and(|change| !change.proposed) {
             self.settle_set(self.quorums.current());
-            return Count::Changed;
+            return VoteChange::Changed;
         }
-        Count::Same
+        VoteChange::Same
     }
 
     fn settle_set(&mut self, members: MemberSet) {
@@ -185,8 +185,13 @@ impl ReplicaSet {
     }
 
     /// Adopts the catalogue's target and dropped members as of `generation`.
-    pub(super) fn follow(&mut self, generation: Generation, aim: Aim, dropped: MemberSet) {
-        self.aim = aim;
+    pub(super) fn follow(
+        &mut self,
+        generation: Generation,
+        aim: ReplicaTarget,
+        dropped: MemberSet,
+    ) {
+        self.target = aim;
         self.dropped = self.dropped.union(dropped);
         // A pending proposal is now outdated, and the answer to it will report that.
         if self.change.is_none() {
@@ -210,7 +215,7 @@ impl ReplicaSet {
 
 /// A change of the replica set under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Change {
+struct PendingSetChange {
     members: MemberSet,
     /// The change has been proposed to the metadata group.
     proposed: bool,
@@ -218,7 +223,7 @@ struct Change {
     until: Option<Instant>,
 }
 
-impl Change {
+impl PendingSetChange {
     /// Creates a change that has already been proposed.
     fn proposed(members: MemberSet) -> Self {
         Self { members, proposed: true, until: None }
@@ -227,65 +232,65 @@ impl Change {
 
 /// Decides which set change to propose, and when.
 pub(super) struct SetChanger<'a> {
-    pub(super) state: &'a State,
+    pub(super) state: &'a Lifecycle,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
     pub(super) members: &'a Members,
     pub(super) set: &'a mut ReplicaSet,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
 impl SetChanger<'_> {
-    /// Starts, proposes or abandons a set change. Returns [`Count::Changed`] if it abandoned one.
-    pub(super) fn change_set(&mut self) -> Count {
+    /// Starts, proposes or abandons a set change. Returns [`VoteChange::Changed`] if it abandoned one.
+    pub(super) fn change_set(&mut self) -> VoteChange {
         let name = self.state.name();
         if matches!(name, StateName::Idle | StateName::Fencing | StateName::Stopped) {
-            return Count::Same;
+            return VoteChange::Same;
         }
         let streaming = self.members.streaming();
         match self.set.change {
             Some(change) if change.proposed => {}
             Some(change) => {
                 // Before the epoch has started, any record of the best log may have been committed.
-                let inherited = self.log.past().epoch_start().prev().unwrap_or(Lsn::ZERO);
+                let inherited = self.log.epoch_history().epoch_start().prev().unwrap_or(Lsn::ZERO);
                 let held = self.log.commit().max(inherited);
                 let complete = self.members.which(|m| {
-                    m.is(Link::Streaming)
+                    m.is(LinkState::Streaming)
                         && (m.matched >= held || active(Mutant::ProposedIncomplete))
                 });
                 let next = Quorums::new(change.members, None);
                 let newcomers = change.members.without(self.set.quorums.current());
                 if next.commits(complete) && newcomers.without(streaming).is_empty() {
-                    self.set.change = Some(Change { proposed: true, ..change });
+                    self.set.change = Some(PendingSetChange { proposed: true, ..change });
                     let (generation, members) = (self.set.generation, change.members);
-                    self.out.push(Command::ProposeSet { generation, members });
+                    self.out.push(EngineCommand::ProposeSet { generation, members });
                 } else if change.until <= self.time.now {
                     self.set.change_later(self.time.now);
-                    return self.set.give_up_change();
+                    return self.set.abandon_change();
                 } else if !next.commits(streaming) || !newcomers.without(streaming).is_empty() {
-                    return self.set.give_up_change();
+                    return self.set.abandon_change();
                 }
             }
-            None if self.set.is_as_wanted(self.members, self.members.brisk()) => {}
+            None if self.set.matches_target(self.members, self.members.responsive_members()) => {}
             None => return self.begin_change(streaming),
         }
-        Count::Same
+        VoteChange::Same
     }
 
-    fn begin_change(&mut self, streaming: MemberSet) -> Count {
+    fn begin_change(&mut self, streaming: MemberSet) -> VoteChange {
         // An earlier engine may still serve reads under leases from a quorum of the current set.
         let may_lead = self.state.may_lead(self.time.boot_ms);
         if !may_lead || self.set.change_after > self.time.now {
-            return Count::Same;
+            return VoteChange::Same;
         }
         let members = self.smaller_set(streaming).or_else(|| self.set_with_learner(streaming));
         if let Some(members) = members {
             let until = self.time.now.map(|now| now + LEVEL_MAX);
-            self.set.change = Some(Change { members, proposed: false, until });
+            self.set.change = Some(PendingSetChange { members, proposed: false, until });
             self.set.quorums = Quorums::new(self.set.quorums.current(), Some(members));
             return self.change_set();
         }
-        Count::Same
+        VoteChange::Same
     }
 
     /// Returns the set without one removable member. In order of preference, that is an absent
@@ -293,23 +298,23 @@ impl SetChanger<'_> {
     /// for longest, a surplus member, or a slow one.
     fn smaller_set(&self, streaming: MemberSet) -> Option<MemberSet> {
         let current = self.set.quorums.current();
-        let dispensable = self.set.dispensable(self.members.suspects());
+        let dispensable = self.set.removable(self.members.suspects());
         let now = self.time.now?;
-        let gone = |member: &&Member| {
+        let gone = |member: &&MemberProgress| {
             let since = |at| now.saturating_duration_since(at) >= self.set.shrink_after;
             let full = member.refused == Some(Refusal::Full);
             dispensable.contains(member.id)
-                && (member.is(Link::Lost) || !full && member.absent_since.is_some_and(since))
+                && (member.is(LinkState::Lost) || !full && member.absent_since.is_some_and(since))
         };
-        let mut gone: SmallVec<[&Member; MEMBERS_MAX as usize]> =
+        let mut gone: SmallVec<[&MemberProgress; MEMBERS_MAX as usize]> =
             self.members.iter().filter(gone).collect();
-        gone.sort_by_key(|m| (!m.suspect, !m.is(Link::Lost), m.absent_since));
-        let spare = self.spare_member(streaming).filter(|id| dispensable.contains(*id));
+        gone.sort_by_key(|m| (!m.suspect, !m.is(LinkState::Lost), m.absent_since));
+        let spare = self.surplus_member(streaming).filter(|id| dispensable.contains(*id));
         let without = |id| current.without([id].into_iter().collect());
         let ids = gone.into_iter().map(|member| member.id).chain(spare);
         let smaller = ids.map(without).find(|set| Quorums::new(*set, None).commits(streaming));
         // Remove a slow member only if the rest has a quorum without any slow member.
-        let brisk = self.members.brisk();
+        let brisk = self.members.responsive_members();
         let slow = streaming.without(brisk).and(dispensable);
         smaller.or_else(|| {
             slow.iter().map(without).find(|set| Quorums::new(*set, None).commits(brisk))
@@ -318,8 +323,8 @@ impl SetChanger<'_> {
 
     /// Returns a surplus member, if the other streaming members are as many as wanted. It prefers
     /// one that is leaving, and then the farthest.
-    fn spare_member(&self, streaming: MemberSet) -> Option<MemberId> {
-        let (current, aim) = (self.set.quorums.current(), self.set.aim);
+    fn surplus_member(&self, streaming: MemberSet) -> Option<MemberId> {
+        let (current, aim) = (self.set.quorums.current(), self.set.target);
         let farthest = self.members.iter().rev().map(|member| member.id);
         let leaving = farthest.clone().filter(|id| aim.leaving.contains(*id));
         let mut first_leaving = leaving.chain(farthest).filter(|id| current.contains(*id));
@@ -333,17 +338,17 @@ impl SetChanger<'_> {
     /// The set with the nearest learner that has caught up: in place of a leaving member on the same node,
     /// or as an additional member if more are wanted.
     fn set_with_learner(&self, streaming: MemberSet) -> Option<MemberSet> {
-        let (current, aim) = (self.set.quorums.current(), self.set.aim);
+        let (current, aim) = (self.set.quorums.current(), self.set.target);
         let is_short = current.without(aim.leaving).len() < u32::from(aim.replicas);
         if !is_short || !self.state.serves() {
             return None;
         }
         let unwanted = current.union(aim.leaving).union(self.set.dropped);
         let last = self.log.last().get();
-        let level = |member: &&Member| {
+        let level = |member: &&MemberProgress| {
             !unwanted.contains(member.id)
-                && member.is(Link::Streaming)
-                && !member.pace.is_slow()
+                && member.is(LinkState::Streaming)
+                && !member.lag_tracker.is_slow()
                 && last.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
         };
         self.members.iter().filter(level).find_map(|learner| {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 /// The volume's size, in blocks.
 #[derive(Debug)]
-pub(super) struct Size {
+pub(super) struct SizeTracker {
     committed: u64,
     /// The size as of the last record, committed or not.
     logged: u64,
@@ -16,7 +16,7 @@ pub(super) struct Size {
     pending: VecDeque<(Lsn, u64)>,
 }
 
-impl Size {
+impl SizeTracker {
     pub(super) fn of(blocks: u64) -> Self {
         Self { committed: blocks, logged: blocks, wanted: blocks, pending: VecDeque::new() }
     }

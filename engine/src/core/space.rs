@@ -4,10 +4,12 @@
 //! exact need and reserve it. The write proceeds once a commit quorum has space, and fails with
 //! `NoSpace` if no quorum can have it.
 
-use super::ops::{Body, Kind, Op, OpId, Part, Reserve, Stage, Write};
+use super::ops::{
+    InFlightKind, InFlightOp, OpId, OpPart, SpaceReservation, Write, WriteBody, WriteStage,
+};
 use super::{
-    Answers, Command, Log, MemberId, MemberSet, Members, OpTag, Output, ReplicaSet, Requests, Time,
-    cut,
+    CommandBuffer, EngineCommand, Log, MemberId, MemberSet, Members, OpTag, ReplicaSet, Requests,
+    Responder, Time, split,
 };
 use holdfast_block::BlockError;
 use holdfast_types::{BLOCK_BYTES, BlockRange, Lsn};
@@ -18,13 +20,13 @@ pub const RESERVE_BLOCKS_MAX: u64 = (32 << 20) / BLOCK_BYTES as u64;
 
 /// A reservation request to send to members.
 #[must_use]
-pub(super) struct Question {
+pub(super) struct ReserveRequest {
     tag: OpTag,
     range: BlockRange,
     members: MemberSet,
 }
 
-impl Question {
+impl ReserveRequest {
     /// Builds the request for the members that lack slots for the `next` record, and marks the
     /// write as waiting for them.
     pub(super) fn of(
@@ -40,37 +42,37 @@ impl Question {
         let until = match &write.body {
             _ if same => before.until,
             // The blocks between the edges are discarded and need no space.
-            Body::Zero { keep_allocated: false, .. } => next.end(),
-            _ => cut::within(write.next, write.end(), RESERVE_BLOCKS_MAX),
+            WriteBody::Zero { keep_allocated: false, .. } => next.end(),
+            _ => split::within(write.next, write.end(), RESERVE_BLOCKS_MAX),
         };
         let range = BlockRange::new(write.next, until.get() - write.next.get());
-        let tag = id.tag(Part::Whole);
-        write.stage = Stage::Reserving;
+        let tag = id.tag(OpPart::Whole);
+        write.stage = WriteStage::Reserving;
         let open = before.asked.union(before.owing);
         let (asked, owing) = match same {
             true => (short.union(before.asked), before.owing),
             false => (short, open),
         };
         let denied = MemberSet::EMPTY;
-        write.reserve = Reserve { asked, owing, granted, denied, until };
+        write.reserve = SpaceReservation { asked, owing, granted, denied, until };
         Self { tag, range, members: short.without(open) }
     }
 
     /// Sends the request. `spent` is the total cost of the records sequenced so far. Each member
     /// asked is treated as having no free slots until it reports credits again.
-    pub(super) fn ask(self, spent: Credits, members: &mut Members, out: &mut Output) {
+    pub(super) fn ask(self, spent: Credits, members: &mut Members, out: &mut CommandBuffer) {
         for id in self.members.iter() {
             if let Some(member) = members.get_mut(id) {
                 member.limit.slots = spent.slots;
                 member.reserving += 1;
             }
-            out.push(Command::Reserve { member: id, tag: self.tag, range: self.range });
+            out.push(EngineCommand::Reserve { member: id, tag: self.tag, range: self.range });
         }
     }
 }
 
 impl Members {
-    /// Records that a member has answered a [`Question`].
+    /// Records that a member has answered a [`ReserveRequest`].
     pub(super) fn reserved(&mut self, id: MemberId) {
         if let Some(member) = self.get_mut(id) {
             member.reserving = member.reserving.saturating_sub(1);
@@ -79,16 +81,16 @@ impl Members {
 }
 
 /// Decides from the members' replies whether a write proceeds or fails.
-pub(super) struct Space<'a> {
+pub(super) struct SpaceReserver<'a> {
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
     pub(super) members: &'a Members,
     pub(super) set: &'a ReplicaSet,
     pub(super) requests: &'a mut Requests,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
-impl Space<'_> {
+impl SpaceReserver<'_> {
     /// Handles a member's reply. Returns a further request if one was waiting for this reply.
     #[must_use]
     pub(super) fn reserved(
@@ -96,7 +98,7 @@ impl Space<'_> {
         member: MemberId,
         tag: OpTag,
         granted: bool,
-    ) -> Option<Question> {
+    ) -> Option<ReserveRequest> {
         let id = tag.id();
         let write = self.requests.ops.write_mut(id)?;
         if write.reserve.owing.contains(member) {
@@ -104,10 +106,14 @@ impl Space<'_> {
             if !write.reserve.asked.contains(member) {
                 return None;
             }
-            if write.stage == Stage::Reserving {
+            if write.stage == WriteStage::Reserving {
                 let (start, until) = (write.next, write.reserve.until);
                 let range = BlockRange::new(start, until.get() - start.get());
-                return Some(Question { tag, range, members: MemberSet::from_iter([member]) });
+                return Some(ReserveRequest {
+                    tag,
+                    range,
+                    members: MemberSet::from_iter([member]),
+                });
             }
             write.reserve.asked.remove(member);
             return None;
@@ -126,10 +132,10 @@ impl Space<'_> {
     }
 
     /// Cancels the pending and granted reservations of a member that has become unavailable.
-    pub(super) fn reserves_left_by(&mut self, member: MemberId) {
-        let waiting = |op: &Op| match &op.kind {
-            Kind::Write(write) => {
-                let Reserve { asked, owing, granted, .. } = &write.reserve;
+    pub(super) fn cancel_reservations_of(&mut self, member: MemberId) {
+        let waiting = |op: &InFlightOp| match &op.kind {
+            InFlightKind::Write(write) => {
+                let SpaceReservation { asked, owing, granted, .. } = &write.reserve;
                 asked.union(*owing).union(*granted).contains(member)
             }
             _ => false,
@@ -149,12 +155,12 @@ impl Space<'_> {
     fn settle_reserve(&mut self, id: OpId) {
         let streaming = self.members.streaming();
         let Some(write) = self.requests.ops.write_mut(id) else { return };
-        if write.stage != Stage::Reserving {
+        if write.stage != WriteStage::Reserving {
             return;
         }
         let reserve = &write.reserve;
         if self.set.quorums().commits(streaming.without(reserve.asked).without(reserve.denied)) {
-            write.stage = Stage::Ready;
+            write.stage = WriteStage::Ready;
             self.requests.queues.ready.push_back(id);
         } else if !reserve.denied.is_empty()
             && !self.set.quorums().commits(streaming.without(reserve.denied))
@@ -162,19 +168,19 @@ impl Space<'_> {
             let untouched = write.last == Lsn::ZERO;
             self.requests.unreserve(id, self.out);
             if untouched {
-                self.answers().finish(id, Err(BlockError::NoSpace));
+                self.responder().finish(id, Err(BlockError::NoSpace));
             } else {
-                self.answers().cut_short(id, BlockError::NoSpace);
+                self.responder().cut_short(id, BlockError::NoSpace);
             }
         } else if reserve.asked.is_empty() {
             // Members became unavailable in the meantime. Wait for a quorum like any other write.
-            write.stage = Stage::Ready;
+            write.stage = WriteStage::Ready;
             self.requests.queues.ready.push_back(id);
         }
     }
 
-    fn answers(&mut self) -> Answers<'_> {
+    fn responder(&mut self) -> Responder<'_> {
         let Self { time, log, requests, out, .. } = self;
-        Answers { time, log, requests, out }
+        Responder { time, log, requests, out }
     }
 }

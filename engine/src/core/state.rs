@@ -25,7 +25,7 @@ pub enum StateName {
 }
 
 /// The legal transitions. Any other transition is a bug.
-const STEPS: &[(StateName, StateName)] = {
+const TRANSITIONS: &[(StateName, StateName)] = {
     use StateName::{Draining, Fencing, Idle, Recovering, Serving, Starting, Stopped};
     &[
         (Idle, Fencing),
@@ -44,9 +44,9 @@ const STEPS: &[(StateName, StateName)] = {
     ]
 };
 
-/// Holds the state; the only way to change it is [`State::step`].
+/// Holds the state; the only way to change it is [`Lifecycle::step`].
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct Lifecycle {
     name: StateName,
     /// The boot clock time by which every earlier engine's lease has expired.
     serve_after_ms: u64,
@@ -56,7 +56,7 @@ pub(super) struct State {
     stop_error: BlockError,
 }
 
-impl State {
+impl Lifecycle {
     pub(super) fn new() -> Self {
         Self {
             name: StateName::Idle,
@@ -78,9 +78,9 @@ impl State {
     ///
     /// # Panics
     ///
-    /// Panics if `STEPS` does not allow the transition.
+    /// Panics if `TRANSITIONS` does not allow the transition.
     pub(super) fn step(&mut self, to: StateName) {
-        assert!(STEPS.contains(&(self.name, to)), "no step from {:?} to {to:?}", self.name);
+        assert!(TRANSITIONS.contains(&(self.name, to)), "no step from {:?} to {to:?}", self.name);
         self.name = to;
     }
 
@@ -190,13 +190,13 @@ mod tests {
 
     #[test]
     fn a_stopped_engine_never_serves_again() {
-        assert!(STEPS.iter().all(|(from, _)| *from != StateName::Stopped));
+        assert!(TRANSITIONS.iter().all(|(from, _)| *from != StateName::Stopped));
     }
 
     #[test]
     #[should_panic(expected = "no step from Fencing to Serving")]
     fn a_step_outside_the_table_panics() {
-        let mut state = State::new();
+        let mut state = Lifecycle::new();
         state.step(StateName::Fencing);
         state.step(StateName::Serving);
     }

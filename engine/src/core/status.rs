@@ -1,6 +1,6 @@
 //! Read-only views of an engine's state and of its members.
 
-use super::{EngineCore, Latencies, Link, MemberId, StateName, VolumeCounters};
+use super::{EngineCore, Latencies, LinkState, MemberId, StateName, VolumeCounters};
 use holdfast_types::{Epoch, Generation, Lsn, VolumeId};
 use holdfast_wire::Refusal;
 
@@ -12,7 +12,7 @@ pub struct MemberView {
     /// Whether it is in the current replica set, or in the next one during a change.
     pub voter: bool,
     /// Its replication state.
-    pub link: Link,
+    pub link: LinkState,
     /// The highest LSN that it holds durably, or zero while it is not streaming.
     pub matched: Lsn,
     /// Records that it has not confirmed; `None` while it does not stream.
@@ -31,7 +31,7 @@ impl EngineCore {
     pub fn status(&self) -> impl Iterator<Item = MemberView> {
         let last = self.log.last().get();
         self.members.iter().map(move |member| {
-            let streams = member.is(Link::Streaming);
+            let streams = member.is(LinkState::Streaming);
             let suspect = member.suspect.then_some(Refusal::Suspect);
             MemberView {
                 member: member.id,
@@ -40,7 +40,7 @@ impl EngineCore {
                 matched: member.matched,
                 lag: streams.then(|| last.saturating_sub(member.matched.get())),
                 lease_until_ms: member.lease_until_ms,
-                slow: streams && member.pace.is_slow(),
+                slow: streams && member.lag_tracker.is_slow(),
                 refused: member.lost.or(suspect).or(member.refused),
             }
         })
@@ -117,32 +117,32 @@ impl EngineCore {
     /// Returns the I/O counters since the attach.
     #[must_use]
     pub fn counters(&self) -> VolumeCounters {
-        self.requests.tally.counters()
+        self.requests.stats.counters()
     }
 
     /// Returns the latency histograms since the attach.
     #[must_use]
     pub fn latencies(&self) -> &Latencies {
-        self.requests.tally.latencies()
+        self.requests.stats.latencies()
     }
 
     /// Returns whether the engine is idle: its requests, members, replica set and size are all
     /// settled. [`Event::Tick`](super::Event::Tick) and [`Self::flush`] then emit nothing and may
     /// be skipped. The next event must still be preceded by a tick.
     #[must_use]
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         let last = self.log.last();
-        let all = self
-            .members
-            .which(|m| m.is_complete(last) && m.told >= self.log.commit() && !m.pace.is_slow());
+        let all = self.members.which(|m| {
+            m.is_complete(last) && m.commit_sent >= self.log.commit() && !m.lag_tracker.is_slow()
+        });
         self.state.name() == StateName::Serving
             && self.in_flight() == 0
             && self.out.is_empty()
             && self.log.all_is_committed()
             && !self.log.size().is_to_grow()
-            && self.requests.mends.is_empty()
+            && self.requests.repairs.is_empty()
             && !self.set.is_changing()
-            && self.set.is_as_wanted(&self.members, all)
+            && self.set.matches_target(&self.members, all)
     }
 
     /// Returns whether only unencrypted reads are in flight and none is queued inside the engine.
@@ -152,6 +152,6 @@ impl EngineCore {
         self.state.name() == StateName::Serving
             && self.log.all_is_committed()
             && self.requests.none_waits()
-            && !self.secrecy.is_encrypted()
+            && !self.encryption.is_encrypted()
     }
 }

@@ -1,11 +1,11 @@
 //! The volume's identity and settings, and the engine's epoch. They are constant after the attach.
 
-use super::{Config, REQUEST_BYTES_MAX};
+use super::{EngineConfig, REQUEST_BYTES_MAX};
 use holdfast_block::{BlockError, Op as Ask};
 use holdfast_io::BufPool;
 use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, NodeId, VolumeId, block_crc};
 
-pub(super) struct Volume {
+pub(super) struct VolumeSettings {
     pub(super) id: VolumeId,
     pub(super) history: HistoryId,
     pub(super) node: NodeId,
@@ -16,8 +16,8 @@ pub(super) struct Volume {
     read_only: bool,
 }
 
-impl Volume {
-    pub(super) fn new(config: &Config) -> Self {
+impl VolumeSettings {
+    pub(super) fn new(config: &EngineConfig) -> Self {
         Self {
             id: config.volume,
             history: config.history,

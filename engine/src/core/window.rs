@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 
 /// Records in LSN order without gaps.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct LogWindow {
     /// The LSN of the first record held, or the next LSN if the window is empty.
     first: Lsn,
-    records: VecDeque<Costed>,
+    records: VecDeque<CostedRecord>,
     bytes: usize,
     /// The total cost of the records below `first`.
     spent: Credits,
@@ -18,12 +18,12 @@ pub(super) struct Window {
 
 /// A record with the cumulative cost up to and including it.
 #[derive(Debug)]
-struct Costed {
+struct CostedRecord {
     record: Record,
     spent: Credits,
 }
 
-impl Window {
+impl LogWindow {
     /// Creates an empty window whose next record follows `last`.
     pub(super) fn new(last: Lsn) -> Self {
         let spent = Credits::NONE;
@@ -71,7 +71,7 @@ impl Window {
         assert_eq!(record.lsn, self.last().next(), "LSNs have no gaps");
         self.bytes += payload_bytes(&record);
         let spent = self.spent().plus(Credits::of(&record.op));
-        self.records.push_back(Costed { record, spent });
+        self.records.push_back(CostedRecord { record, spent });
     }
 
     /// Iterates over the records starting at `from`, each with its cumulative cost.
@@ -91,7 +91,7 @@ impl Window {
     }
 
     pub(super) fn pop(&mut self) {
-        if let Some(Costed { record, spent }) = self.records.pop_front() {
+        if let Some(CostedRecord { record, spent }) = self.records.pop_front() {
             self.bytes -= payload_bytes(&record);
             self.first = self.first.next();
             self.spent = spent;

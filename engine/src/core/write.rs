@@ -4,9 +4,12 @@
 //! quorum. These are checked first, so that once a record has an LSN, only the loss of a quorum can
 //! prevent its commit.
 
-use super::ops::{Body, OpId, Stage, Write};
-use super::{Log, MemberSet, Members, Output, ReplicaSet, Requests, Secrecy, State, Volume};
-use super::{cut, space::Question};
+use super::ops::{OpId, Write, WriteBody, WriteStage};
+use super::{
+    CommandBuffer, EncryptionState, Lifecycle, Log, MemberSet, Members, ReplicaSet, Requests,
+    VolumeSettings,
+};
+use super::{space::ReserveRequest, split};
 use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, block_crc};
 use holdfast_wire::{BlockCrcs, Credits, RecordOp};
@@ -16,7 +19,7 @@ use holdfast_wire::{BlockCrcs, Credits, RecordOp};
 const SHARE_BLOCKS: u64 = (4 << 20) / BLOCK_BYTES as u64;
 
 /// The outcome of an attempt to sequence a write.
-enum Progress {
+enum SequenceOutcome {
     /// Every record of the write has an LSN.
     Done,
     /// The write used up its share and moves to the back of the queue.
@@ -24,19 +27,19 @@ enum Progress {
     /// The write must wait, and blocks the writes behind it.
     Stalled,
     /// The write needs members to reserve space for it.
-    Asks(Question),
+    NeedsReservation(ReserveRequest),
     /// The write has already ended.
     Gone,
 }
 
 /// A write's next record, and where its data comes from.
-struct Cut {
+struct NextRecord {
     range: BlockRange,
-    data: Source,
+    data: RecordSource,
 }
 
 #[derive(Clone, Copy)]
-enum Source {
+enum RecordSource {
     Payload,
     HeadEdge,
     TailEdge,
@@ -44,27 +47,32 @@ enum Source {
     None,
 }
 
-impl Cut {
+impl NextRecord {
     fn next(write: &Write, discard_slots: u64) -> Self {
         let (next, end) = (write.next, write.end());
         let one = BlockRange::new(next, 1);
         match &write.body {
-            Body::Filling(_) => unreachable!("frozen before it is ready"),
-            Body::Data(_) => Self { range: cut::write(next, end), data: Source::Payload },
-            Body::Discard => {
-                Self { range: cut::discard(next, end, discard_slots), data: Source::None }
+            WriteBody::Filling(_) => unreachable!("frozen before it is ready"),
+            WriteBody::Data(_) => {
+                Self { range: split::write(next, end), data: RecordSource::Payload }
             }
-            Body::Zero { head: Some(_), .. } if next == write.range.start => {
-                Self { range: one, data: Source::HeadEdge }
+            WriteBody::Discard => {
+                Self { range: split::discard(next, end, discard_slots), data: RecordSource::None }
             }
-            Body::Zero { tail, keep_allocated, .. } => {
+            WriteBody::Zero { head: Some(_), .. } if next == write.range.start => {
+                Self { range: one, data: RecordSource::HeadEdge }
+            }
+            WriteBody::Zero { tail, keep_allocated, .. } => {
                 let end = if tail.is_some() { BlockNo::new(end.get() - 1) } else { end };
                 match (next < end, keep_allocated) {
-                    (false, _) => Self { range: one, data: Source::TailEdge },
-                    (true, true) => Self { range: cut::write(next, end), data: Source::Zeroes },
-                    (true, false) => {
-                        Self { range: cut::discard(next, end, discard_slots), data: Source::None }
+                    (false, _) => Self { range: one, data: RecordSource::TailEdge },
+                    (true, true) => {
+                        Self { range: split::write(next, end), data: RecordSource::Zeroes }
                     }
+                    (true, false) => Self {
+                        range: split::discard(next, end, discard_slots),
+                        data: RecordSource::None,
+                    },
                 }
             }
         }
@@ -73,17 +81,18 @@ impl Cut {
     /// Returns the space credits that the record consumes on a replica.
     fn cost(&self) -> Credits {
         match self.data {
-            Source::None => Credits::of_discard(self.range),
-            Source::Payload | Source::HeadEdge | Source::TailEdge | Source::Zeroes => {
-                Credits::of_write(self.range)
-            }
+            RecordSource::None => Credits::of_discard(self.range),
+            RecordSource::Payload
+            | RecordSource::HeadEdge
+            | RecordSource::TailEdge
+            | RecordSource::Zeroes => Credits::of_write(self.range),
         }
     }
 
     fn payload(&self, write: &Write) -> Option<Buf> {
         match (self.data, &write.body) {
-            (Source::Payload, Body::Data(pieces)) => {
-                let (piece, at) = cut::place(write.range.start, self.range.start);
+            (RecordSource::Payload, WriteBody::Data(pieces)) => {
+                let (piece, at) = split::locate_block(write.range.start, self.range.start);
                 let bytes = self.range.bytes() as usize;
                 let piece = &pieces[piece];
                 Some(if at == 0 && bytes == piece.len() {
@@ -92,9 +101,9 @@ impl Cut {
                     piece.slice(at..at + bytes)
                 })
             }
-            (Source::HeadEdge, Body::Zero { head, .. }) => head.clone(),
-            (Source::TailEdge, Body::Zero { tail, .. }) => tail.clone(),
-            (Source::Zeroes, _) => Some(Buf::zeroes(self.range.bytes() as usize)),
+            (RecordSource::HeadEdge, WriteBody::Zero { head, .. }) => head.clone(),
+            (RecordSource::TailEdge, WriteBody::Zero { tail, .. }) => tail.clone(),
+            (RecordSource::Zeroes, _) => Some(Buf::zeroes(self.range.bytes() as usize)),
             _ => None,
         }
     }
@@ -102,36 +111,36 @@ impl Cut {
 
 /// Assigns LSNs to writes and resizes.
 pub(super) struct Sequencer<'a> {
-    pub(super) volume: &'a Volume,
-    pub(super) state: &'a State,
+    pub(super) volume: &'a VolumeSettings,
+    pub(super) state: &'a Lifecycle,
     pub(super) set: &'a ReplicaSet,
     pub(super) log: &'a mut Log,
     pub(super) members: &'a mut Members,
-    pub(super) secrecy: &'a mut Secrecy,
+    pub(super) encryption: &'a mut EncryptionState,
     pub(super) requests: &'a mut Requests,
-    pub(super) out: &'a mut Output,
+    pub(super) out: &'a mut CommandBuffer,
 }
 
 impl Sequencer<'_> {
     /// Sequences ready writes as far as the window and free space allow.
     ///
-    /// It returns early with a `Question` if members must be asked to reserve space. The next call
+    /// It returns early with a `ReserveRequest` if members must be asked to reserve space. The next call
     /// continues with the following write.
     #[must_use]
-    pub(super) fn sequence(&mut self) -> Option<Question> {
+    pub(super) fn sequence(&mut self) -> Option<ReserveRequest> {
         if !self.state.serves() || self.set.is_short_of_copies() {
             return None;
         }
         while let Some(id) = self.requests.queues.ready.front().copied() {
             let progress = self.sequence_one(id);
-            if let Progress::Stalled = progress {
+            if let SequenceOutcome::Stalled = progress {
                 return None;
             }
             self.requests.queues.ready.pop_front();
             match progress {
-                Progress::Shared => self.requests.queues.ready.push_back(id),
-                Progress::Asks(question) => return Some(question),
-                Progress::Done | Progress::Stalled | Progress::Gone => {}
+                SequenceOutcome::Shared => self.requests.queues.ready.push_back(id),
+                SequenceOutcome::NeedsReservation(question) => return Some(question),
+                SequenceOutcome::Done | SequenceOutcome::Stalled | SequenceOutcome::Gone => {}
             }
         }
         None
@@ -141,29 +150,29 @@ impl Sequencer<'_> {
     pub(super) fn sequence_size(&mut self) {
         if self.state.serves()
             && self.log.size().is_to_grow()
-            && self.log.takes(0)
+            && self.log.has_capacity_for(0)
             && self.set.quorums().commits(self.members.streaming())
         {
             self.log.append_size(self.volume.epoch);
         }
     }
 
-    fn sequence_one(&mut self, id: OpId) -> Progress {
+    fn sequence_one(&mut self, id: OpId) -> SequenceOutcome {
         loop {
-            let Some(write) = self.requests.ops.write(id) else { return Progress::Gone };
+            let Some(write) = self.requests.ops.write(id) else { return SequenceOutcome::Gone };
             if write.next == write.end() {
                 self.sequenced(id);
-                return Progress::Done;
+                return SequenceOutcome::Done;
             }
-            let cut = Cut::next(write, self.secrecy.discard_slots());
+            let cut = NextRecord::next(write, self.encryption.discard_slots());
             let cost = cut.cost();
-            if !self.log.takes(cost.wal_bytes) {
-                return Progress::Stalled;
+            if !self.log.has_capacity_for(cost.wal_bytes) {
+                return SequenceOutcome::Stalled;
             }
             let (streaming, spent) = (self.members.streaming(), self.log.window().spent());
             let logs = self.members.which(|m| m.limit.less(spent).wal_bytes >= cost.wal_bytes);
             if !self.set.quorums().commits(streaming.and(logs)) {
-                return Progress::Stalled;
+                return SequenceOutcome::Stalled;
             }
             let (granted, denied) = match cut.range.end() <= write.reserve.until {
                 true => (write.reserve.granted, write.reserve.denied),
@@ -179,20 +188,24 @@ impl Sequencer<'_> {
                     // A quorum has free slots, but some of it lacks WAL space, which frees up
                     // without intervention. Asking the members that denied slots again would not
                     // help.
-                    return Progress::Stalled;
+                    return SequenceOutcome::Stalled;
                 }
-                let Some(write) = self.requests.ops.write_mut(id) else { return Progress::Gone };
-                return Progress::Asks(Question::of(id, write, cut.range, short, granted));
+                let Some(write) = self.requests.ops.write_mut(id) else {
+                    return SequenceOutcome::Gone;
+                };
+                return SequenceOutcome::NeedsReservation(ReserveRequest::of(
+                    id, write, cut.range, short, granted,
+                ));
             }
             self.set_against(cost, granted);
-            self.give_lsn(id, &cut);
+            self.assign_lsn(id, &cut);
             // Yield by block position, not by the amount sequenced in this call, because a call can
             // stall at any record. Never yield after the last record, so that writes are queued for
             // their replies in LSN order.
             let next = cut.range.end();
             let ends = self.requests.ops.write(id).is_none_or(|write| write.end() == next);
             if !ends && next.get().is_multiple_of(SHARE_BLOCKS) {
-                return Progress::Shared;
+                return SequenceOutcome::Shared;
             }
         }
     }
@@ -207,18 +220,18 @@ impl Sequencer<'_> {
         }
     }
 
-    fn give_lsn(&mut self, id: OpId, cut: &Cut) {
+    fn assign_lsn(&mut self, id: OpId, cut: &NextRecord) {
         let Some(write) = self.requests.ops.write_mut(id) else { return };
         let range = cut.range;
         let op = match cut.payload(write) {
-            Some(data) if self.secrecy.is_encrypted() => {
-                let (data, stamps) = self.secrecy.encrypt(&self.volume.pool, write, range, data);
+            Some(data) if self.encryption.is_encrypted() => {
+                let (data, stamps) = self.encryption.encrypt(&self.volume.pool, write, range, data);
                 let crcs: BlockCrcs = data.chunks_exact(BLOCK_BYTES).map(block_crc).collect();
-                RecordOp::Write { range, data, crcs: crcs.with_stamps(stamps) }
+                RecordOp::Write { range, data, crcs: crcs.with_auth(stamps) }
             }
             Some(data) => {
                 let crcs = match cut.data {
-                    Source::Zeroes => {
+                    RecordSource::Zeroes => {
                         BlockCrcs::from_elem(self.volume.zero_crc, range.count as usize)
                     }
                     _ => data.chunks_exact(BLOCK_BYTES).map(block_crc).collect(),
@@ -234,12 +247,12 @@ impl Sequencer<'_> {
     fn sequenced(&mut self, id: OpId) {
         self.requests.unreserve(id, self.out);
         let Some(write) = self.requests.ops.write_mut(id) else { return };
-        write.stage = Stage::Sequenced;
+        write.stage = WriteStage::Sequenced;
         // The records now own the data. Drop these references so the buffers are freed with them.
         match &mut write.body {
-            Body::Data(pieces) => pieces.clear(),
-            Body::Zero { head, tail, .. } => (*head, *tail) = (None, None),
-            Body::Filling(_) | Body::Discard => {}
+            WriteBody::Data(pieces) => pieces.clear(),
+            WriteBody::Zero { head, tail, .. } => (*head, *tail) = (None, None),
+            WriteBody::Filling(_) | WriteBody::Discard => {}
         }
         let last = write.last;
         self.requests.queues.committing.push_back((last, id));

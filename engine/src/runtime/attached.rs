@@ -1,9 +1,9 @@
 //! The runtime's view of an attached volume.
 
-use super::{MemberStatus, VolumeStatus, remote::Remote};
+use super::{MemberStatus, VolumeStatus, remote::RemoteMember};
 use crate::{
     core::{EngineCore, MemberId, StopReason},
-    shard::{Desk, Replicas, SeatNo, ShardCore},
+    shard::{AttachedVolumeNo, ReplicaList, RequestQueue, ShardCore},
 };
 use holdfast_link::Link;
 use holdfast_types::{Epoch, VolumeId};
@@ -12,46 +12,46 @@ use std::{cell::RefCell, rc::Rc};
 use tokio::sync::Notify;
 
 /// The streams to a volume's remote members, and the state changes that tasks wait for.
-pub(super) struct Attached {
-    pub(super) desk: Rc<Desk>,
+pub(super) struct VolumeRuntime {
+    pub(super) request_queue: Rc<RequestQueue>,
     pub(super) epoch: Epoch,
     /// Members on other nodes.
-    remotes: RefCell<Vec<Rc<Remote>>>,
+    remotes: RefCell<Vec<Rc<RemoteMember>>>,
     /// The latest replica list seen in the catalogue.
-    pub(super) replicas: RefCell<Option<Replicas>>,
+    pub(super) replicas: RefCell<Option<ReplicaList>>,
     stopped: RefCell<Option<StopReason>>,
     /// Notified when the volume starts serving, is resized, drops a member or stops.
     pub(super) changed: Notify,
 }
 
-impl Attached {
-    pub(super) fn new(desk: Rc<Desk>, epoch: Epoch) -> Self {
+impl VolumeRuntime {
+    pub(super) fn new(request_queue: Rc<RequestQueue>, epoch: Epoch) -> Self {
         let (remotes, replicas, stopped) =
             (RefCell::default(), RefCell::default(), RefCell::default());
-        Self { desk, epoch, remotes, replicas, stopped, changed: Notify::new() }
+        Self { request_queue, epoch, remotes, replicas, stopped, changed: Notify::new() }
     }
 
     pub(super) fn id(&self) -> VolumeId {
-        self.desk.volume()
+        self.request_queue.volume()
     }
 
-    pub(super) fn seat(&self) -> SeatNo {
-        self.desk.seat()
+    pub(super) fn attached_volume(&self) -> AttachedVolumeNo {
+        self.request_queue.attached_volume()
     }
 
-    fn remote(&self, member: MemberId) -> Option<Rc<Remote>> {
+    fn remote(&self, member: MemberId) -> Option<Rc<RemoteMember>> {
         self.remotes.borrow().iter().find(|remote| remote.member == member).cloned()
     }
 
     /// Adds a remote member.
-    pub(super) fn add(&self, remote: Rc<Remote>) {
+    pub(super) fn add(&self, remote: Rc<RemoteMember>) {
         self.remotes.borrow_mut().push(remote);
     }
 
     /// Removes a member that no longer belongs to the volume.
     pub(super) fn forget(&self, member: MemberId) {
         if let Some(remote) = self.remote(member) {
-            remote.part();
+            remote.close_permanently();
             self.remotes.borrow_mut().retain(|remote| remote.member != member);
             self.changed.notify_waiters();
         }
@@ -63,7 +63,7 @@ impl Attached {
     }
 
     /// Ends the stream to a member.
-    pub(super) fn cut(&self, member: MemberId, why: String) {
+    pub(super) fn close_stream(&self, member: MemberId, why: String) {
         self.with_link(member, |link| link.kill(why));
     }
 
@@ -111,15 +111,15 @@ impl Attached {
     }
 
     /// Returns when the engine has stopped, or has no such member any more.
-    pub(super) async fn done_with(&self, remote: &Remote) {
-        while !self.is_stopped() && !remote.has_parted() {
+    pub(super) async fn done_with(&self, remote: &RemoteMember) {
+        while !self.is_stopped() && !remote.is_removed() {
             self.changed.notified().await;
         }
     }
 
     pub(super) fn status(&self, core: &mut ShardCore, now_ms: u64) -> Option<VolumeStatus> {
-        core.tell_leases(self.seat());
-        let engine = core.engine(self.seat())?;
+        core.update_leases(self.attached_volume());
+        let engine = core.engine(self.attached_volume())?;
         Some(VolumeStatus {
             volume: self.id(),
             state: engine.state(),
@@ -127,10 +127,10 @@ impl Attached {
             epoch: self.epoch,
             commit_lsn: engine.commit_lsn(),
             last_lsn: engine.last_lsn(),
-            in_flight: engine.in_flight() + self.desk.waiting(),
-            sessions: self.desk.sessions(),
+            in_flight: engine.in_flight() + self.request_queue.waiting(),
+            sessions: self.request_queue.sessions(),
             generation: engine.generation(),
-            blocks: self.desk.blocks(),
+            blocks: self.request_queue.blocks(),
             has_lease: engine.has_lease(now_ms),
             has_quorum: engine.has_quorum(),
             members: self.members(core, engine, now_ms),
@@ -141,7 +141,7 @@ impl Attached {
 
     fn members(&self, core: &ShardCore, engine: &EngineCore, now_ms: u64) -> Vec<MemberStatus> {
         let member = |view: crate::core::MemberView| {
-            let spec = core.member(self.seat(), view.member)?;
+            let spec = core.member(self.attached_volume(), view.member)?;
             let remote = self.remote(view.member);
             let refused = view.refused.map(|refusal| refusal.to_string());
             Some(MemberStatus {

@@ -1,9 +1,9 @@
 //! The I/O backends of a shard's disks.
 
-use super::{DiskParts, DiskStatus, DiskWork};
-use crate::shard::PlaceNo;
+use super::{DiskCounters, DiskParts, DiskStatus};
+use crate::shard::DiskIndex;
 use holdfast_io::{Completion, Disk, DiskError, OpResult};
-use holdfast_replica::{RecoveryReport, Shelf};
+use holdfast_replica::{DiskStore, RecoveryReport};
 use holdfast_types::DiskId;
 use std::time::Instant;
 use tokio::task::AbortHandle;
@@ -14,28 +14,28 @@ use tokio::task::AbortHandle;
 const TURN_READ_BYTES: usize = 512 << 10;
 
 /// A disk's I/O backend and its statistics.
-pub(super) struct Device {
+pub(super) struct DiskBackend {
     pub(super) id: DiskId,
     pub(super) label: String,
     pub(super) disk: Box<dyn Disk>,
     recovery: RecoveryReport,
-    work: DiskWork,
+    work: DiskCounters,
     /// Completed reads that are deferred to a later turn, oldest first.
     ended: Vec<Completion>,
     /// When [`Self::poll`] was called last.
     polled: Option<Instant>,
     /// The warning that the disk is full has been logged.
-    fullness_told: bool,
+    fullness_logged: bool,
     /// Wakes the driver when the disk has completed something.
     pub(super) waker: Option<AbortHandle>,
 }
 
-impl Device {
+impl DiskBackend {
     /// Splits `parts` into the backend and the disk store, which the core owns.
-    pub(super) fn new(parts: DiskParts) -> (Self, Shelf) {
-        let DiskParts { label, disk, shelf, recovery, locked_ms: _ } = parts;
-        let id = shelf.disk_id();
-        let (work, polled) = (DiskWork::default(), None);
+    pub(super) fn new(parts: DiskParts) -> (Self, DiskStore) {
+        let DiskParts { label, disk, disk_store, recovery, locked_ms: _ } = parts;
+        let id = disk_store.disk_id();
+        let (work, polled) = (DiskCounters::default(), None);
         let fullness_told = false;
         (
             Self {
@@ -46,10 +46,10 @@ impl Device {
                 work,
                 ended: Vec::new(),
                 polled,
-                fullness_told,
+                fullness_logged: fullness_told,
                 waker: None,
             },
-            shelf,
+            disk_store,
         )
     }
 
@@ -69,32 +69,32 @@ impl Device {
         self.work.errors += ended.iter().filter(|ended| ended.result.is_err()).count() as u64;
     }
 
-    pub(super) fn status(&self, shelf: &Shelf) -> DiskStatus {
+    pub(super) fn status(&self, disk_store: &DiskStore) -> DiskStatus {
         DiskStatus {
             disk: self.id,
             label: self.label.clone(),
-            backend: self.describe(shelf),
-            credits: shelf.credits(),
+            backend: self.describe(disk_store),
+            credits: disk_store.credits(),
             in_flight: self.disk.in_flight(),
-            failure: shelf.failure().map(ToString::to_string),
+            failure: disk_store.failure().map(ToString::to_string),
             recovery: self.recovery.clone(),
-            replicas: shelf.volumes(),
-            space: shelf.disk_space(),
-            log: shelf.log_space(),
+            replicas: disk_store.volumes(),
+            space: disk_store.disk_space(),
+            log: disk_store.log_space(),
             work: self.work,
         }
     }
 
     /// Describes the backend and any notable condition of the disk, for status output.
-    fn describe(&self, shelf: &Shelf) -> String {
+    fn describe(&self, disk_store: &DiskStore) -> String {
         let mut words = self.disk.describe();
-        if let Some(error) = shelf.lacks_space() {
+        if let Some(error) = disk_store.lacks_space() {
             words += &format!(", FULL, writes are blocked: {error}");
         }
-        if shelf.log_is_apart() {
+        if disk_store.log_is_apart() {
             words += ", log on another disk";
         }
-        if let Some((done, all)) = shelf.new_log_progress() {
+        if let Some((done, all)) = disk_store.new_log_progress() {
             let (done, all) = (done >> 20, all >> 20);
             words += &format!(", {done} of {all} MiB of a new log initialised");
         }
@@ -102,11 +102,11 @@ impl Device {
     }
 
     /// Logs when the disk becomes full and when it has free space again.
-    pub(super) fn tell_if_full(&mut self, error: Option<&DiskError>) {
-        if error.is_some() == self.fullness_told {
+    pub(super) fn log_if_full(&mut self, error: Option<&DiskError>) {
+        if error.is_some() == self.fullness_logged {
             return;
         }
-        self.fullness_told = error.is_some();
+        self.fullness_logged = error.is_some();
         match error {
             Some(error) => tracing::warn!(
                 disk = %self.id, path = %self.label, %error,
@@ -133,7 +133,7 @@ fn take_share(ended: &mut Vec<Completion>, done: &mut Vec<Completion>) {
     }));
 }
 
-impl Drop for Device {
+impl Drop for DiskBackend {
     fn drop(&mut self) {
         if let Some(waker) = &self.waker {
             waker.abort();
@@ -143,9 +143,9 @@ impl Drop for Device {
 
 /// The disk backends, at the same indexes as the core's disk stores.
 #[derive(Default)]
-pub(super) struct Devices(Vec<Option<Device>>);
+pub(super) struct DiskBackends(Vec<Option<DiskBackend>>);
 
-impl Devices {
+impl DiskBackends {
     /// Returns whether completed reads are waiting for a turn.
     pub(super) fn hold_reads(&self) -> bool {
         self.iter().any(|(_, device)| !device.ended.is_empty())
@@ -155,28 +155,28 @@ impl Devices {
         self.iter().map(|(_, device)| device.disk.in_flight()).sum()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (PlaceNo, &Device)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (DiskIndex, &DiskBackend)> {
         let places = self.0.iter().enumerate();
-        places.filter_map(|(at, device)| Some((PlaceNo(at), device.as_ref()?)))
+        places.filter_map(|(at, device)| Some((DiskIndex(at), device.as_ref()?)))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (PlaceNo, &mut Device)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (DiskIndex, &mut DiskBackend)> {
         let places = self.0.iter_mut().enumerate();
-        places.filter_map(|(at, device)| Some((PlaceNo(at), device.as_mut()?)))
+        places.filter_map(|(at, device)| Some((DiskIndex(at), device.as_mut()?)))
     }
 
-    pub(super) fn get_mut(&mut self, place: PlaceNo) -> Option<&mut Device> {
+    pub(super) fn get_mut(&mut self, place: DiskIndex) -> Option<&mut DiskBackend> {
         self.0.get_mut(place.0)?.as_mut()
     }
 
-    pub(super) fn put(&mut self, place: PlaceNo, device: Device) {
+    pub(super) fn put(&mut self, place: DiskIndex, device: DiskBackend) {
         if self.0.len() <= place.0 {
             self.0.resize_with(place.0 + 1, || None);
         }
         self.0[place.0] = Some(device);
     }
 
-    pub(super) fn remove(&mut self, place: PlaceNo) {
+    pub(super) fn remove(&mut self, place: DiskIndex) {
         if let Some(device) = self.0.get_mut(place.0) {
             *device = None;
         }

@@ -6,21 +6,21 @@
 
 use super::{
     SEND_QUEUE_BYTES_MAX, SetProposal, ShardParts,
-    attached::Attached,
-    devices::{Device, Devices},
-    hands::Hands,
-    inbound::Inbound,
+    attached::VolumeRuntime,
+    busy_poll::BusyPoll,
+    devices::{DiskBackend, DiskBackends},
+    inbound::ServerSockets,
     peers::Peers,
-    remote::{self, Remote},
-    vigil::Vigil,
-    wake::{let_others_run, look_at_sockets},
+    remote::{self, RemoteMember},
+    runtime_io::RuntimeIo,
+    wake::{poll_sockets, yield_to_tasks},
 };
 use crate::{
     core::MemberId,
-    shard::{Agenda, MemberSpec, Now, SeatNo, ShardConfig, ShardCore, TurnEnd},
+    shard::{AttachedVolumeNo, MemberSpec, RunQueue, ShardConfig, ShardCore, TurnEnd, TurnTime},
 };
 use holdfast_io::{BufPool, Clock, Completion};
-use holdfast_link::Outgoing;
+use holdfast_link::PendingLinks;
 use holdfast_replica::{self as replica, Tag};
 use holdfast_types::{IdMap, NodeId, VolumeId};
 use std::{
@@ -36,23 +36,23 @@ use tokio::{
 };
 
 /// The shared state of a shard. Its `RefCell`s are never borrowed across an await.
-pub(super) struct Inner {
+pub(super) struct ShardState {
     pub(super) name: String,
     pub(super) node: NodeId,
     pub(super) lease_ms: u64,
     poll_us: u64,
     pub(super) proposals: mpsc::Sender<SetProposal>,
     pub(super) pool: BufPool,
-    pub(super) agenda: Rc<Agenda>,
+    pub(super) run_queue: Rc<RunQueue>,
     pub(super) clock: Box<dyn Clock>,
     /// The shard's logic. Borrow it before any other field. The code that it calls may borrow only
     /// the other fields.
     pub(super) core: RefCell<ShardCore>,
-    pub(super) devices: RefCell<Devices>,
-    pub(super) attached: RefCell<IdMap<SeatNo, Rc<Attached>>>,
+    pub(super) devices: RefCell<DiskBackends>,
+    pub(super) attached: RefCell<IdMap<AttachedVolumeNo, Rc<VolumeRuntime>>>,
     pub(super) peers: Peers,
-    pub(super) inbound: Inbound,
-    pub(super) outgoing: Rc<Outgoing>,
+    pub(super) inbound: ServerSockets,
+    pub(super) outgoing: Rc<PendingLinks>,
     /// Control plane calls that a disk store has not answered yet.
     pub(super) calls: RefCell<HashMap<Tag, oneshot::Sender<replica::Event>>>,
     /// Notified at the end of each turn.
@@ -62,7 +62,7 @@ pub(super) struct Inner {
     done: RefCell<Vec<Completion>>,
 }
 
-impl Inner {
+impl ShardState {
     pub(super) fn new(
         name: String,
         parts: ShardParts,
@@ -74,11 +74,11 @@ impl Inner {
         let started_ms = disks.iter().map(|parts| parts.locked_ms).fold(clock.now_ms(), u64::min);
         let config = ShardConfig { node, lease_ms, shrink_after_ms, pool: pool.clone() };
         let mut core = ShardCore::new(config, started_ms);
-        let mut devices = Devices::default();
+        let mut devices = DiskBackends::default();
         for parts in disks {
             let locked_ms = parts.locked_ms;
-            let (device, shelf) = Device::new(parts);
-            devices.put(core.add_disk(shelf, locked_ms), device);
+            let (device, disk_store) = DiskBackend::new(parts);
+            devices.put(core.add_disk(disk_store, locked_ms), device);
         }
         Self {
             name,
@@ -87,14 +87,14 @@ impl Inner {
             poll_us,
             proposals,
             pool,
-            agenda: core.agenda().clone(),
+            run_queue: core.run_queue().clone(),
             clock,
             core: RefCell::new(core),
             devices: RefCell::new(devices),
             attached: RefCell::default(),
             peers: Peers::default(),
-            inbound: Inbound::default(),
-            outgoing: Outgoing::new(SEND_QUEUE_BYTES_MAX),
+            inbound: ServerSockets::default(),
+            outgoing: PendingLinks::new(SEND_QUEUE_BYTES_MAX),
             calls: RefCell::default(),
             turned: Notify::new(),
             stopping: Cell::new(false),
@@ -104,24 +104,24 @@ impl Inner {
     }
 
     /// Spawns a task for each remote member that keeps its stream connected.
-    pub(super) fn keep_streams(
+    pub(super) fn spawn_stream_tasks(
         self: &Rc<Self>,
-        attached: &Rc<Attached>,
+        attached: &Rc<VolumeRuntime>,
         members: Vec<(MemberId, MemberSpec)>,
     ) {
         for (member, spec) in members {
-            let remote = Rc::new(Remote::new(member, spec.node, spec.replica));
+            let remote = Rc::new(RemoteMember::new(member, spec.node, spec.replica));
             attached.add(remote.clone());
-            spawn_local(remote::keep(self.clone(), attached.clone(), remote));
+            spawn_local(remote::maintain_stream(self.clone(), attached.clone(), remote));
         }
     }
 
     /// Passes the latest replica list from the catalogue to a volume's engine.
-    pub(super) fn follow_replicas(self: &Rc<Self>, attached: &Rc<Attached>) {
+    pub(super) fn follow_replicas(self: &Rc<Self>, attached: &Rc<VolumeRuntime>) {
         let replicas = attached.replicas.borrow().clone();
         if let Some(replicas) = replicas {
-            let joined = self.core.borrow_mut().set_replicas(attached.seat(), &replicas);
-            self.keep_streams(attached, joined);
+            let joined = self.core.borrow_mut().set_replicas(attached.attached_volume(), &replicas);
+            self.spawn_stream_tasks(attached, joined);
         }
     }
 
@@ -130,63 +130,64 @@ impl Inner {
         self.changed.send_modify(|count| *count += 1);
     }
 
-    pub(super) fn now(&self) -> Now {
-        Now { instant: Instant::now(), boot_ms: self.clock.now_ms() }
+    pub(super) fn now(&self) -> TurnTime {
+        TurnTime { instant: Instant::now(), boot_ms: self.clock.now_ms() }
     }
 
     /// Returns an attached volume, including one whose engine has stopped by itself.
-    pub(super) fn attached(&self, volume: VolumeId) -> Option<Rc<Attached>> {
-        let seat = self.core.borrow().seat_of(volume)?;
-        self.attached.borrow().get(&seat).cloned()
+    pub(super) fn attached(&self, volume: VolumeId) -> Option<Rc<VolumeRuntime>> {
+        let attached_volume = self.core.borrow().attached_volume_of(volume)?;
+        self.attached.borrow().get(&attached_volume).cloned()
     }
 
     /// Runs turns as they become due, until the shard stops.
     pub(super) async fn drive(self: Rc<Self>) {
-        let mut vigil = Vigil::new(Duration::from_micros(self.poll_us), Instant::now());
+        let mut busy_poll = BusyPoll::new(Duration::from_micros(self.poll_us), Instant::now());
         loop {
-            let sleeps = !self.agenda.is_awake();
-            poll_fn(|cx| self.agenda.poll_awake(cx)).await;
+            let sleeps = !self.run_queue.is_awake();
+            poll_fn(|cx| self.run_queue.poll_awake(cx)).await;
             if sleeps {
                 // Let connections that are ready add their requests to this batch.
-                let_others_run().await;
+                yield_to_tasks().await;
             }
             self.turn();
             if self.stopping.get() {
                 return;
             }
             // Let the connection tasks send their replies.
-            let_others_run().await;
+            yield_to_tasks().await;
             if self.devices.borrow().hold_reads() {
-                look_at_sockets().await;
-                self.agenda.wake();
-            } else if self.waits_for_little() {
-                self.stay_awake(&mut vigil).await;
+                poll_sockets().await;
+                self.run_queue.wake();
+            } else if self.may_benefit_from_polling() {
+                self.poll_until_due(&mut busy_poll).await;
             }
         }
     }
 
     /// Returns whether busy polling may help: at most one operation other than reads is in flight.
     /// With more writes in flight, sleeping produces larger batches.
-    fn waits_for_little(&self) -> bool {
+    fn may_benefit_from_polling(&self) -> bool {
         let core = self.core.borrow();
-        let reads: usize = core.shelves().map(|(_, shelf)| shelf.reads_in_flight()).sum();
+        let reads: usize =
+            core.disk_stores().map(|(_, disk_store)| disk_store.reads_in_flight()).sum();
         !self.attached.borrow().is_empty()
             && self.devices.borrow().in_flight() <= reads + 1
-            && core.shelves().all(|(_, shelf)| shelf.entries_under_way() <= 1)
+            && core.disk_stores().all(|(_, disk_store)| disk_store.entries_under_way() <= 1)
     }
 
     /// Busy-polls disks and sockets until a turn is due or the polling period ends.
-    async fn stay_awake(&self, vigil: &mut Vigil) {
-        let mut looks = vigil.begins(Instant::now());
-        while looks && !self.agenda.is_awake() {
+    async fn poll_until_due(&self, busy_poll: &mut BusyPoll) {
+        let mut looks = busy_poll.should_start(Instant::now());
+        while looks && !self.run_queue.is_awake() {
             // The thread that the shard is waiting for may need this CPU.
             std::thread::yield_now();
             let now = Instant::now();
-            looks = vigil.goes_on(now);
+            looks = busy_poll.should_continue(now);
             if self.take_completions(now) {
-                return self.agenda.wake();
+                return self.run_queue.wake();
             }
-            look_at_sockets().await;
+            poll_sockets().await;
         }
     }
 
@@ -206,13 +207,14 @@ impl Inner {
         let now_ms = self.clock.now_ms();
         let mut core = self.core.borrow_mut();
         let mut devices = self.devices.borrow_mut();
-        let all = core.tick(now_ms, &mut Hands { inner: self, devices: &mut devices });
+        let all = core.tick(now_ms, &mut RuntimeIo { inner: self, devices: &mut devices });
         for (place, device) in devices.iter_mut() {
-            device.tell_if_full(core.shelf(place).and_then(replica::Shelf::lacks_space));
+            device.log_if_full(core.disk_store(place).and_then(replica::DiskStore::lacks_space));
         }
         self.inbound.check(now_ms);
         let attached = self.attached.borrow();
-        let looked_at = attached.values().filter(|attached| all || !attached.desk.rests());
+        let looked_at =
+            attached.values().filter(|attached| all || !attached.request_queue.is_idle());
         looked_at.for_each(|attached| attached.check(now_ms));
     }
 
@@ -223,17 +225,17 @@ impl Inner {
         self.take_completions(now.instant);
         let mut core = self.core.borrow_mut();
         let mut devices = self.devices.borrow_mut();
-        let end = core.turn(now, &mut Hands { inner: self, devices: &mut devices });
+        let end = core.turn(now, &mut RuntimeIo { inner: self, devices: &mut devices });
         self.outgoing.flush();
         match end {
             TurnEnd::Quiet => {}
-            TurnEnd::More => self.agenda.wake(),
-            TurnEnd::BrokenOff => {
+            TurnEnd::More => self.run_queue.wake(),
+            TurnEnd::IterationLimit => {
                 tracing::error!(
                     shard = %self.name,
                     "shard loop exceeded its iteration limit (possible livelock); this is a bug"
                 );
-                self.agenda.wake();
+                self.run_queue.wake();
             }
         }
         self.turned.notify_waiters();

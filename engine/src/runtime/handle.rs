@@ -1,10 +1,10 @@
 //! The shard's interface for other threads.
 
 use super::{
-    AttachError, AttachVolume, DetachError, DiskChangeError, DiskParts, ReplicaError, Replicas,
+    AttachError, AttachVolume, DetachError, DiskChangeError, DiskParts, ReplicaError, ReplicaList,
     ResizeError, Shard, ShardGone, ShardStatus,
 };
-use holdfast_io::{BufPool, net::Detached};
+use holdfast_io::{BufPool, net::DetachedStream};
 use holdfast_replica::{NewVolume, ReadError, SlotDigest};
 use holdfast_types::{
     BlockNo, ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
@@ -17,13 +17,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub(super) const CALLS_MAX: usize = 256;
 
 /// A closure to run on the shard's thread.
-pub(super) type Call = Box<dyn FnOnce(Shard) + Send>;
+pub(super) type ShardCall = Box<dyn FnOnce(Shard) + Send>;
 
 /// A handle to a shard's thread. Cheap to clone. The thread ends at
 /// [`ShardHandle::shutdown`], or without draining when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct ShardHandle {
-    calls: mpsc::Sender<Call>,
+    calls: mpsc::Sender<ShardCall>,
     /// Closed when the thread has released its disks.
     end: watch::Receiver<()>,
     changes: watch::Receiver<u64>,
@@ -31,7 +31,7 @@ pub struct ShardHandle {
 
 impl ShardHandle {
     pub(super) fn new(
-        calls: mpsc::Sender<Call>,
+        calls: mpsc::Sender<ShardCall>,
         end: watch::Receiver<()>,
         changes: watch::Receiver<u64>,
     ) -> Self {
@@ -44,7 +44,7 @@ impl ShardHandle {
         F: FnOnce(Shard) -> Fut + Send + 'static,
         Fut: Future<Output = ()> + 'static,
     {
-        let call: Call = Box::new(move |shard| {
+        let call: ShardCall = Box::new(move |shard| {
             tokio::task::spawn_local(task(shard));
         });
         self.calls.send(call).await.map_err(|_| ShardGone)
@@ -93,7 +93,7 @@ impl ShardHandle {
     }
 
     /// Gives a suspect replica an upper bound on the epochs of the promises that it may have lost
-    /// ([`holdfast_replica::Shelf::set_floor`]). `epoch` must be freshly read from the metadata
+    /// ([`holdfast_replica::DiskStore::set_floor`]). `epoch` must be freshly read from the metadata
     /// group. Durable on return.
     pub async fn set_floor(
         &self,
@@ -138,7 +138,7 @@ impl ShardHandle {
     }
 
     /// Resets a suspect replica that is in no quorum, so that it can be rebuilt.
-    /// [`holdfast_replica::Shelf::reset`] gives the preconditions. Durable on return.
+    /// [`holdfast_replica::DiskStore::reset`] gives the preconditions. Durable on return.
     pub async fn reset_replica(
         &self,
         disk: DiskId,
@@ -153,7 +153,7 @@ impl ShardHandle {
     }
 
     /// Continues a volume from this replica under a new history, as the metadata group decided at
-    /// `epoch` ([`holdfast_replica::Shelf::begin_history`]). A damaged log is abandoned first.
+    /// `epoch` ([`holdfast_replica::DiskStore::begin_history`]). A damaged log is abandoned first.
     /// Durable on return.
     pub async fn begin_history(
         &self,
@@ -167,14 +167,15 @@ impl ShardHandle {
     }
 
     /// Stores a label with a replica. It reaches the disk within seconds
-    /// ([`holdfast_replica::Shelf::set_memo`]).
-    pub async fn set_memo(
+    /// ([`holdfast_replica::DiskStore::set_replica_label`]).
+    pub async fn set_replica_label(
         &self,
         disk: DiskId,
         copy: (VolumeId, ReplicaId),
-        memo: Arc<[u8]>,
+        replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.set_memo(disk, copy, memo) }).await?
+        self.run(move |shard| async move { shard.set_replica_label(disk, copy, replica_label) })
+            .await?
     }
 
     /// Attaches a volume: fences its replicas, recovers their log, and returns
@@ -206,15 +207,15 @@ impl ShardHandle {
     pub async fn set_replicas(
         &self,
         volume: VolumeId,
-        replicas: Replicas,
+        replicas: ReplicaList,
     ) -> Result<(), ShardGone> {
         self.run(move |shard| async move { shard.set_replicas(volume, replicas) }).await
     }
 
     /// Queues corrupt blocks of an attached volume for repair from good replicas. Returns whether
     /// the volume has an engine on this shard.
-    pub async fn mend(&self, volume: VolumeId, blocks: Vec<BlockNo>) -> Result<bool, ShardGone> {
-        self.run(move |shard| async move { shard.mend(volume, &blocks) }).await
+    pub async fn repair(&self, volume: VolumeId, blocks: Vec<BlockNo>) -> Result<bool, ShardGone> {
+        self.run(move |shard| async move { shard.repair(volume, &blocks) }).await
     }
 
     /// Sets the node's cluster. The shard opens no connection to another node before this call.
@@ -231,8 +232,8 @@ impl ShardHandle {
     /// Hands over a connection that another node opened, after its first frame was read. The caller
     /// must have verified that the greeting is for this cluster and node
     /// ([`holdfast_link::greeting::check`]) and must not have answered it, since the shard does.
-    /// The shard does not serve [`holdfast_wire::peer::Purpose::Meta`] or `Volume` connections.
-    pub async fn accept(&self, connection: Detached, hello: Hello) -> Result<(), ShardGone> {
+    /// The shard does not serve [`holdfast_wire::peer::HelloPurpose::Meta`] or `Volume` connections.
+    pub async fn accept(&self, connection: DetachedStream, hello: Hello) -> Result<(), ShardGone> {
         self.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
     }
 
@@ -255,7 +256,7 @@ impl ShardHandle {
     }
 
     /// Stops a replica from applying records beyond those it knows to be committed, for `for_ms`,
-    /// and returns that LSN ([`holdfast_replica::Shelf::hold`]). This lets replicas be compared.
+    /// and returns that LSN ([`holdfast_replica::DiskStore::hold`]). This lets replicas be compared.
     /// Another call changes the expiry time.
     pub async fn hold(
         &self,
@@ -272,7 +273,7 @@ impl ShardHandle {
     }
 
     /// Returns digests of a replica's contents at an LSN, read back from its disk
-    /// ([`holdfast_replica::Shelf::digest`]).
+    /// ([`holdfast_replica::DiskStore::digest`]).
     pub async fn digest(
         &self,
         disk: DiskId,

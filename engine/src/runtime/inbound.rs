@@ -2,9 +2,9 @@
 //! and outbound catch-up connections of local replicas. Each connection's task only decodes frames
 //! and passes them to the core.
 
-use super::{StreamStatus, driver::Inner, yielding::Yielding};
-use crate::shard::{Arrival, SEATS_MAX};
-use holdfast_io::net::{Detached, Stream};
+use super::{StreamStatus, driver::ShardState, throttle::RebuildThrottle};
+use crate::shard::{ATTACHED_VOLUMES_MAX, ServerInput};
+use holdfast_io::net::{DetachedStream, Stream};
 use holdfast_link::{
     Link,
     greeting::{self, GreetingError},
@@ -12,9 +12,9 @@ use holdfast_link::{
 use holdfast_replica::{ConnId, PullId};
 use holdfast_types::{IdMap, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{
-    Frame, Kinds,
-    catchup::Source,
-    peer::{Hello, Purpose, Welcome},
+    Frame, KindSet,
+    catchup::CatchUpSource,
+    peer::{Hello, HelloPurpose, Welcome},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -27,18 +27,18 @@ use tokio::{
 
 /// The maximum number of inbound connections: one stream and one catch-up connection for each
 /// volume that a shard can hold. Each has a receive buffer.
-pub const INBOUND_MAX: usize = 2 * SEATS_MAX;
+pub const INBOUND_MAX: usize = 2 * ATTACHED_VOLUMES_MAX;
 
 /// The open inbound connections and the outbound catch-up connections.
 #[derive(Default)]
-pub(super) struct Inbound {
-    conns: RefCell<IdMap<ConnId, Conn>>,
-    pub(super) pulls: RefCell<IdMap<PullId, Pull>>,
+pub(super) struct ServerSockets {
+    conns: RefCell<IdMap<ConnId, InboundConnection>>,
+    pub(super) pulls: RefCell<IdMap<PullId, SourceConnection>>,
     last_conn: Cell<u64>,
 }
 
 /// An inbound connection from a remote engine, or from a replica that is catching up.
-struct Conn {
+struct InboundConnection {
     link: Rc<Link>,
     /// Set for a stream.
     stream: Option<(VolumeId, ReplicaId)>,
@@ -46,13 +46,13 @@ struct Conn {
 }
 
 /// An outbound connection to a catch-up source.
-pub(super) struct Pull {
-    pub(super) yielding: Yielding,
+pub(super) struct SourceConnection {
+    pub(super) throttle: RebuildThrottle,
     pub(super) link: Option<Rc<Link>>,
     pub(super) task: AbortHandle,
 }
 
-impl Inbound {
+impl ServerSockets {
     /// Queues a frame, which is sent with the turn's other output.
     pub(super) fn send(&self, conn: ConnId, frame: &Frame) {
         self.with_link(conn, |link| link.push(frame));
@@ -81,22 +81,24 @@ impl Inbound {
     }
 }
 
-impl Inner {
+impl ShardState {
     /// Serves a connection that another node opened, or refuses it.
-    pub(super) async fn accept(self: &Rc<Self>, connection: Detached, hello: Hello) {
+    pub(super) async fn accept(self: &Rc<Self>, connection: DetachedStream, hello: Hello) {
         let stream = match connection.attach() {
             Ok(stream) => stream,
             Err(error) => return tracing::warn!(%error, "cannot serve another node"),
         };
         let from = hello.from;
         let refused = match hello.purpose {
-            Purpose::Meta | Purpose::Volume { .. } | Purpose::Reserved { .. } => return,
-            Purpose::Pair => return self.grant(stream, from).await,
-            Purpose::Stream { volume, replica } => {
-                self.open(stream, from, volume, replica, Kinds::TO_REPLICA)
+            HelloPurpose::Meta | HelloPurpose::Volume { .. } | HelloPurpose::Reserved { .. } => {
+                return;
             }
-            Purpose::CatchUp { volume, replica } => {
-                self.open(stream, from, volume, replica, Kinds::QUESTION)
+            HelloPurpose::Pair => return self.grant(stream, from).await,
+            HelloPurpose::Stream { volume, replica } => {
+                self.open(stream, from, volume, replica, KindSet::TO_REPLICA)
+            }
+            HelloPurpose::CatchUp { volume, replica } => {
+                self.open(stream, from, volume, replica, KindSet::QUESTION)
             }
         };
         if let Err((mut stream, reason)) = refused {
@@ -114,9 +116,9 @@ impl Inner {
     ) -> Result<Stream, GreetingError> {
         let (near, far) = UnixStream::pair()?;
         let (mut near, far) = (Stream::unix(near)?, Stream::unix(far)?);
-        let opened = self.open(far, self.node, volume, replica, Kinds::QUESTION);
+        let opened = self.open(far, self.node, volume, replica, KindSet::QUESTION);
         opened.map_err(|(_, reason)| GreetingError::Refused(reason))?;
-        greeting::receive(&mut near, Kinds::WELCOME).await?;
+        greeting::receive(&mut near, KindSet::WELCOME).await?;
         Ok(near)
     }
 
@@ -127,14 +129,14 @@ impl Inner {
         from: NodeId,
         volume: VolumeId,
         replica: ReplicaId,
-        kinds: Kinds,
+        kinds: KindSet,
     ) -> Result<(), (Stream, String)> {
         let inbound = &self.inbound;
         if inbound.conns.borrow().len() >= INBOUND_MAX {
             return Err((stream, "this node has reached its connection limit".to_owned()));
         }
         let conn = ConnId(inbound.last_conn.replace(inbound.last_conn.get() + 1));
-        let is_stream = kinds == Kinds::TO_REPLICA;
+        let is_stream = kinds == KindSet::TO_REPLICA;
         let mut core = self.core.borrow_mut();
         let opened = match is_stream {
             true => core.open_stream(conn, volume, replica, from),
@@ -147,14 +149,17 @@ impl Inner {
         let link = Link::new(stream, pool, kinds, outgoing, self.clock.now_ms());
         link.push(&Frame::Welcome(Welcome::Accepted { node: self.node }));
         let stream = is_stream.then_some((volume, replica));
-        inbound.conns.borrow_mut().insert(conn, Conn { link: link.clone(), stream, from });
+        inbound
+            .conns
+            .borrow_mut()
+            .insert(conn, InboundConnection { link: link.clone(), stream, from });
         let inner = self.clone();
         spawn_local(async move {
             let why = link
                 .run(|frame| {
                     let arrival = match frame {
-                        Frame::ToReplica(message) => Arrival::Message(conn, message),
-                        Frame::Question(question) => Arrival::Question(conn, question),
+                        Frame::ToReplica(message) => ServerInput::Message(conn, message),
+                        Frame::Question(question) => ServerInput::Question(conn, question),
                         _ => unreachable!("the link takes no other kinds"),
                     };
                     inner.core.borrow_mut().arrived(arrival);
@@ -163,15 +168,20 @@ impl Inner {
                 .await;
             tracing::debug!(%volume, %replica, peer = %from, why, "a connection from another node ended");
             inner.inbound.conns.borrow_mut().remove(&conn);
-            inner.core.borrow_mut().arrived(Arrival::Closed(conn));
+            inner.core.borrow_mut().arrived(ServerInput::Closed(conn));
         });
         Ok(())
     }
 }
 
 /// Opens a connection to a source and hands its answers to the core.
-pub(super) async fn fetch(inner: Rc<Inner>, pull: PullId, volume: VolumeId, source: Source) {
-    let purpose = Purpose::CatchUp { volume, replica: source.replica };
+pub(super) async fn fetch(
+    inner: Rc<ShardState>,
+    pull: PullId,
+    volume: VolumeId,
+    source: CatchUpSource,
+) {
+    let purpose = HelloPurpose::CatchUp { volume, replica: source.replica };
     let connected = match source.node == inner.node {
         true => inner.connect_locally(volume, source.replica).await,
         false => inner.connect(source.node, purpose).await,
@@ -180,11 +190,11 @@ pub(super) async fn fetch(inner: Rc<Inner>, pull: PullId, volume: VolumeId, sour
         Err(error) => error.to_string(),
         Ok(stream) => {
             let (pool, outgoing) = (inner.pool.clone(), inner.outgoing.clone());
-            let link = Link::new(stream, pool, Kinds::ANSWER, outgoing, inner.clock.now_ms());
+            let link = Link::new(stream, pool, KindSet::ANSWER, outgoing, inner.clock.now_ms());
             if let Some(pull) = inner.inbound.pulls.borrow_mut().get_mut(&pull) {
                 pull.link = Some(link.clone());
             }
-            inner.core.borrow_mut().arrived(Arrival::SourceUp(pull));
+            inner.core.borrow_mut().arrived(ServerInput::SourceUp(pull));
             link.run(|frame| {
                 let Frame::Answer(answer) = frame else {
                     unreachable!("the link takes no other kinds");
@@ -192,14 +202,14 @@ pub(super) async fn fetch(inner: Rc<Inner>, pull: PullId, volume: VolumeId, sour
                 let pulls = inner.inbound.pulls.borrow();
                 let mut core = inner.core.borrow_mut();
                 if let Some(asked) = pulls.get(&pull) {
-                    asked.yielding.answered(&answer, core.has_clients(), pulls.len());
+                    asked.throttle.answered(&answer, core.has_clients(), pulls.len());
                 }
-                core.arrived(Arrival::Answer(pull, answer));
+                core.arrived(ServerInput::Answer(pull, answer));
                 Ok(())
             })
             .await
         }
     };
     inner.inbound.pulls.borrow_mut().remove(&pull);
-    inner.core.borrow_mut().arrived(Arrival::SourceDown(pull, why));
+    inner.core.borrow_mut().arrived(ServerInput::SourceDown(pull, why));
 }

@@ -1,9 +1,10 @@
 //! Control plane operations on the shard's disks and replicas.
 
 use super::{
-    DiskChangeError, DiskParts, ReplicaError, SHUTDOWN_DRAIN_MAX, Shard, ShardGone, devices::Device,
+    DiskChangeError, DiskParts, ReplicaError, SHUTDOWN_DRAIN_MAX, Shard, ShardGone,
+    devices::DiskBackend,
 };
-use crate::shard::{Agenda, ShardCore};
+use crate::shard::{RunQueue, ShardCore};
 use holdfast_io::{BackingFile, BufPool, DiskWake};
 use holdfast_replica::{Event, NewVolume, ReadError, SlotDigest, Tag};
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
@@ -106,9 +107,9 @@ impl Shard {
         history: HistoryId,
     ) -> Result<(), ReplicaError> {
         // A damaged log accepts no entries, so abandon it first.
-        let suspect = self.inner.core.borrow().shelves().any(|(_, shelf)| {
-            let report = shelf.volume_report(copy.0);
-            shelf.disk_id() == disk && report.is_some_and(|report| report.suspect)
+        let suspect = self.inner.core.borrow().disk_stores().any(|(_, disk_store)| {
+            let report = disk_store.volume_report(copy.0);
+            disk_store.disk_id() == disk && report.is_some_and(|report| report.suspect)
         });
         if suspect {
             self.change(|core| core.abandon_replica(disk, copy.0, copy.1)).await?;
@@ -117,18 +118,18 @@ impl Shard {
         self.change(|core| core.begin_history(disk, copy, epoch, history, now_ms)).await
     }
 
-    /// See [`super::ShardHandle::set_memo`].
+    /// See [`super::ShardHandle::set_replica_label`].
     ///
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub fn set_memo(
+    pub fn set_replica_label(
         &self,
         disk: DiskId,
         copy: (VolumeId, ReplicaId),
-        memo: Arc<[u8]>,
+        replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
-        self.inner.core.borrow_mut().set_memo(disk, copy, memo)
+        self.inner.core.borrow_mut().set_replica_label(disk, copy, replica_label)
     }
 
     /// Makes a disk store change a replica, and waits for the result.
@@ -201,15 +202,16 @@ impl Shard {
         build: impl FnOnce(&BufPool) -> Result<DiskParts, E>,
     ) -> Result<DiskId, DiskChangeError<E>> {
         let inner = &self.inner;
-        let (mut device, shelf) = Device::new(build(&inner.pool).map_err(DiskChangeError::Build)?);
+        let (mut device, disk_store) =
+            DiskBackend::new(build(&inner.pool).map_err(DiskChangeError::Build)?);
         let (id, mut core) = (device.id, inner.core.borrow_mut());
-        if core.shelves().any(|(_, shelf)| shelf.disk_id() == id) {
+        if core.disk_stores().any(|(_, disk_store)| disk_store.disk_id() == id) {
             return Err(DiskChangeError::Present(id));
         }
-        listen(&mut device, &inner.agenda).map_err(DiskChangeError::Unusable)?;
+        listen(&mut device, &inner.run_queue).map_err(DiskChangeError::Unusable)?;
         // Use the current time, not the lock time, because this process may have granted leases
         // since.
-        let place = core.add_disk(shelf, inner.clock.now_ms());
+        let place = core.add_disk(disk_store, inner.clock.now_ms());
         inner.devices.borrow_mut().put(place, device);
         Ok(id)
     }
@@ -220,19 +222,20 @@ impl Shard {
     pub fn backing(&self, disk: DiskId) -> Option<Vec<BackingFile>> {
         let (core, devices) = (self.inner.core.borrow(), self.inner.devices.borrow());
         let (place, device) = devices.iter().find(|(_, device)| device.id == disk)?;
-        let shelf = core.shelf(place).filter(|shelf| shelf.failure().is_none())?;
-        Some(shelf.backing(&*device.disk))
+        let disk_store =
+            core.disk_store(place).filter(|disk_store| disk_store.failure().is_none())?;
+        Some(disk_store.backing(&*device.disk))
     }
 
-    /// See [`holdfast_replica::Shelf::enlarge`].
+    /// See [`holdfast_replica::DiskStore::enlarge`].
     pub fn enlarge_disk(&self, disk: DiskId, device_bytes: u64, capacity_bytes: Option<u64>) {
         let mut core = self.inner.core.borrow_mut();
-        core.change_disk(disk, |shelf| shelf.enlarge(device_bytes, capacity_bytes));
+        core.change_disk(disk, |disk_store| disk_store.enlarge(device_bytes, capacity_bytes));
     }
 
-    /// See [`holdfast_replica::Shelf::mark_failed`].
+    /// See [`holdfast_replica::DiskStore::mark_failed`].
     pub fn fail_disk(&self, disk: DiskId, cause: String) {
-        self.inner.core.borrow_mut().change_disk(disk, |shelf| shelf.mark_failed(cause));
+        self.inner.core.borrow_mut().change_disk(disk, |disk_store| disk_store.mark_failed(cause));
     }
 
     /// See [`super::ShardHandle::remove_disk`].
@@ -244,8 +247,10 @@ impl Shard {
         let inner = &self.inner;
         {
             let mut core = inner.core.borrow_mut();
-            let found = core.shelves().find(|(_, shelf)| shelf.disk_id() == disk);
-            match found.map(|(_, shelf)| shelf.volumes().is_empty() || shelf.failure().is_some()) {
+            let found = core.disk_stores().find(|(_, disk_store)| disk_store.disk_id() == disk);
+            match found.map(|(_, disk_store)| {
+                disk_store.volumes().is_empty() || disk_store.failure().is_some()
+            }) {
                 None => return Err(DiskChangeError::NoDisk(disk)),
                 Some(false) => return Err(DiskChangeError::InUse(disk)),
                 Some(true) => core.drain(Some(disk)),
@@ -273,15 +278,15 @@ impl Shard {
 }
 
 /// Spawns a task that wakes the driver whenever the disk has completions.
-pub(super) fn listen(device: &mut Device, agenda: &Rc<Agenda>) -> io::Result<()> {
+pub(super) fn listen(device: &mut DiskBackend, run_queue: &Rc<RunQueue>) -> io::Result<()> {
     let Some(wake) = DiskWake::new(device.disk.as_ref())? else {
         let error = format!("the disk at {} has no descriptor to wait on", device.label);
         return Err(io::Error::other(error));
     };
-    let agenda = agenda.clone();
+    let run_queue = run_queue.clone();
     let task = spawn_local(async move {
         while wake.woken().await.is_ok() {
-            agenda.wake();
+            run_queue.wake();
         }
     });
     device.waker = Some(task.abort_handle());

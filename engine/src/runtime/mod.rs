@@ -8,21 +8,21 @@
 
 mod attached;
 mod backoff;
+mod busy_poll;
 mod devices;
 mod driver;
 mod handle;
-mod hands;
 mod inbound;
 mod local;
 mod peers;
 mod proposal;
 mod remote;
+mod runtime_io;
 mod sets;
 mod shard;
 mod status;
-mod vigil;
+mod throttle;
 mod wake;
-mod yielding;
 
 pub use crate::{
     core::{
@@ -31,20 +31,20 @@ pub use crate::{
     error::{
         AttachError, DetachError, DiskChangeError, ReplicaError, ResizeError, ShardGone, SpawnError,
     },
-    shard::{AttachVolume, Desk, MemberSpec, PEER_SILENT_MS, Replicas, SetAnswer},
+    shard::{AttachVolume, MemberSpec, PEER_SILENT_MS, ReplicaList, RequestQueue, SetAnswer},
 };
 pub use handle::ShardHandle;
 pub use inbound::INBOUND_MAX;
 pub use proposal::SetProposal;
 pub use shard::Shard;
 pub use status::{
-    CatchUpStatus, DiskStatus, DiskWork, MemberState, MemberStatus, PeerStatus, ShardStatus,
+    CatchUpStatus, DiskCounters, DiskStatus, MemberState, MemberStatus, PeerStatus, ShardStatus,
     StreamStatus, VolumeStatus,
 };
 
 use crate::core::{APPEND_BYTES_MAX, WINDOW_BYTES_MAX};
 use holdfast_io::{BufPool, Disk};
-use holdfast_replica::{RecoveryReport, Shelf};
+use holdfast_replica::{DiskStore, RecoveryReport};
 use holdfast_types::NodeId;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -90,7 +90,7 @@ pub struct DiskParts {
     /// The backend.
     pub disk: Box<dyn Disk>,
     /// The disk store, opened with the shard's buffer pool.
-    pub shelf: Shelf,
+    pub disk_store: DiskStore,
     /// The result of recovering the disk store.
     pub recovery: RecoveryReport,
     /// The time at which this process locked the disk, on [`holdfast_io::BootClock`]. Leases that a

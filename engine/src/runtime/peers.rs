@@ -3,21 +3,21 @@
 //! This node keeps a dedicated connection to each peer, on which it renews its leases. The grants
 //! double as heartbeats. Each peer opens a similar connection to this node.
 
-use super::driver::Inner;
+use super::driver::ShardState;
 use crate::{
     lease::RENEWALS_PER_LEASE,
     runtime::{PeerStatus, backoff::Backoff},
-    shard::Nobody,
+    shard::NoopObserver,
 };
 use holdfast_io::net::Stream;
 use holdfast_link::{
-    gate::Gate,
+    gate::PeerGate,
     greeting::{self, GREETING_MAX, GreetingError},
 };
 use holdfast_types::{ClusterId, NodeId};
 use holdfast_wire::{
-    Frame, Kinds,
-    peer::{Hello, PROTOCOL_VERSION, Purpose, Welcome},
+    Frame, KindSet,
+    peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -40,13 +40,13 @@ const HOLDERS_MAX: usize = 256;
 pub(super) struct Peers {
     cluster: Cell<Option<ClusterId>>,
     /// Authenticates connections. Without a gate they are plain TCP.
-    gate: RefCell<Option<Gate>>,
-    known: RefCell<BTreeMap<NodeId, Peer>>,
+    gate: RefCell<Option<PeerGate>>,
+    known: RefCell<BTreeMap<NodeId, PeerNode>>,
     /// The tasks that serve other nodes' renewals.
     holders: RefCell<BTreeMap<NodeId, AbortHandle>>,
 }
 
-struct Peer {
+struct PeerNode {
     address: String,
     /// The task that maintains the lease connection.
     task: AbortHandle,
@@ -66,7 +66,7 @@ impl Peers {
         &self,
         me: NodeId,
         node: NodeId,
-        purpose: Purpose,
+        purpose: HelloPurpose,
     ) -> Result<(String, Hello), GreetingError> {
         let refused = |why: &str| GreetingError::Refused(why.to_owned());
         let cluster =
@@ -86,17 +86,17 @@ impl Peers {
 
 impl super::Shard {
     /// Connections to other nodes go through this gate from now on.
-    pub fn set_gate(&self, gate: Gate) {
+    pub fn set_gate(&self, gate: PeerGate) {
         self.inner.peers.gate.replace(Some(gate));
     }
 }
 
-impl Inner {
+impl ShardState {
     /// Connects to another node.
     pub(super) async fn connect(
         &self,
         node: NodeId,
-        purpose: Purpose,
+        purpose: HelloPurpose,
     ) -> Result<Stream, GreetingError> {
         let (address, hello) = self.peers.hello(self.node, node, purpose)?;
         let gate = self.peers.gate.borrow().clone();
@@ -128,7 +128,7 @@ impl Inner {
             }
             let task = spawn_local(hold(self.clone(), node)).abort_handle();
             let since_ms = self.clock.now_ms();
-            known.insert(node, Peer { address, task, error: None, alive: false, since_ms });
+            known.insert(node, PeerNode { address, task, error: None, alive: false, since_ms });
         }
     }
 
@@ -201,7 +201,7 @@ impl Inner {
         from: NodeId,
         bytes: &mut Vec<u8>,
     ) -> Result<(), GreetingError> {
-        let received = greeting::receive_with(stream, Kinds::RENEW, bytes);
+        let received = greeting::receive_with(stream, KindSet::RENEW, bytes);
         let renewal = timeout(HOLDER_SILENT, received).await;
         let Frame::Renew(renew) = renewal.unwrap_or(Err(GreetingError::TimedOut))? else {
             unreachable!("no other kind was asked for");
@@ -216,11 +216,11 @@ impl Inner {
 }
 
 /// Keeps a connection to `node` and renews the leases that it grants.
-async fn hold(inner: Rc<Inner>, node: NodeId) {
+async fn hold(inner: Rc<ShardState>, node: NodeId) {
     let mut backoff = Backoff::default();
     let mut bytes = Vec::new();
     loop {
-        let error = match inner.connect(node, Purpose::Pair).await {
+        let error = match inner.connect(node, HelloPurpose::Pair).await {
             Ok(mut stream) => loop {
                 if let Err(error) = renew(&inner, &mut stream, node, &mut bytes).await {
                     break error;
@@ -237,7 +237,7 @@ async fn hold(inner: Rc<Inner>, node: NodeId) {
 
 /// Renews the lease once, and sleeps until the next renewal is due. `bytes` is a reusable buffer.
 async fn renew(
-    inner: &Rc<Inner>,
+    inner: &Rc<ShardState>,
     stream: &mut Stream,
     node: NodeId,
     bytes: &mut Vec<u8>,
@@ -248,14 +248,14 @@ async fn renew(
         let now_ms = inner.clock.now_ms();
         let renewal = inner.core.borrow_mut().renewal(now_ms, node);
         greeting::send_with(stream, &Frame::Renew(renewal), bytes).await?;
-        match greeting::receive_with(stream, Kinds::GRANT, bytes).await? {
+        match greeting::receive_with(stream, KindSet::GRANT, bytes).await? {
             Frame::Grant(grant) => Ok(grant),
             _ => unreachable!("no other kind was asked for"),
         }
     };
     let grant = timeout(silence, asked).await.unwrap_or(Err(GreetingError::TimedOut))?;
     // This stops any engines that were fenced, which the next renewal confirms.
-    inner.core.borrow_mut().granted(inner.clock.now_ms(), node, &grant, &mut Nobody);
+    inner.core.borrow_mut().granted(inner.clock.now_ms(), node, &grant, &mut NoopObserver);
     inner.peer_is(node, true, None);
     sleep(Duration::from_millis(inner.lease_ms / RENEWALS_PER_LEASE)).await;
     Ok(())

@@ -1,10 +1,10 @@
 //! The stream to a remote member, which is reconnected whenever it ends.
 
-use super::{attached::Attached, backoff::Backoff, driver::Inner};
+use super::{attached::VolumeRuntime, backoff::Backoff, driver::ShardState};
 use crate::core::MemberId;
 use holdfast_link::Link;
 use holdfast_types::{NodeId, ReplicaId};
-use holdfast_wire::{Frame, FromReplica, Kinds, peer::Purpose};
+use holdfast_wire::{Frame, FromReplica, KindSet, peer::HelloPurpose};
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 const FINISH_MAX: Duration = Duration::from_secs(2);
 
 /// One remote member of an attached volume.
-pub(super) struct Remote {
+pub(super) struct RemoteMember {
     pub(super) member: MemberId,
     node: NodeId,
     replica: ReplicaId,
@@ -24,25 +24,25 @@ pub(super) struct Remote {
     /// The reason why the last stream or connection attempt failed.
     error: RefCell<Option<String>>,
     /// The member was removed from the volume, and its identifier may have been reused.
-    parted: Cell<bool>,
+    removed: Cell<bool>,
 }
 
-impl Remote {
+impl RemoteMember {
     pub(super) fn new(member: MemberId, node: NodeId, replica: ReplicaId) -> Self {
         let (link, error, parted) = (RefCell::default(), RefCell::default(), Cell::default());
-        Self { member, node, replica, link, error, parted }
+        Self { member, node, replica, link, error, removed: parted }
     }
 
     /// Closes the stream permanently. No further message from it reaches the engine.
-    pub(super) fn part(&self) {
-        self.parted.set(true);
+    pub(super) fn close_permanently(&self) {
+        self.removed.set(true);
         if let Some(link) = &*self.link.borrow() {
             link.kill("the replica no longer belongs to the volume".to_owned());
         }
     }
 
-    pub(super) fn has_parted(&self) -> bool {
-        self.parted.get()
+    pub(super) fn is_removed(&self) -> bool {
+        self.removed.get()
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
@@ -55,11 +55,15 @@ impl Remote {
 }
 
 /// Keeps a stream to a member open until the engine has stopped, or has no such member any more.
-pub(super) async fn keep(inner: Rc<Inner>, attached: Rc<Attached>, remote: Rc<Remote>) {
-    let (seat, member) = (attached.seat(), remote.member);
-    let purpose = Purpose::Stream { volume: attached.id(), replica: remote.replica };
+pub(super) async fn maintain_stream(
+    inner: Rc<ShardState>,
+    attached: Rc<VolumeRuntime>,
+    remote: Rc<RemoteMember>,
+) {
+    let (attached_volume, member) = (attached.attached_volume(), remote.member);
+    let purpose = HelloPurpose::Stream { volume: attached.id(), replica: remote.replica };
     let mut backoff = Backoff::default();
-    while !attached.is_stopped() && !remote.has_parted() {
+    while !attached.is_stopped() && !remote.is_removed() {
         let connected = tokio::select! {
             connected = inner.connect(remote.node, purpose) => connected,
             () = attached.done_with(&remote) => return,
@@ -69,9 +73,9 @@ pub(super) async fn keep(inner: Rc<Inner>, attached: Rc<Attached>, remote: Rc<Re
             Ok(stream) => {
                 let (pool, now_ms) = (inner.pool.clone(), inner.clock.now_ms());
                 let outgoing = inner.outgoing.clone();
-                let link = Link::new(stream, pool, Kinds::FROM_REPLICA, outgoing, now_ms);
+                let link = Link::new(stream, pool, KindSet::FROM_REPLICA, outgoing, now_ms);
                 *remote.link.borrow_mut() = Some(link.clone());
-                inner.core.borrow_mut().member_up(seat, member, now_ms);
+                inner.core.borrow_mut().member_up(attached_volume, member, now_ms);
                 let take = |frame| {
                     let Frame::FromReplica(message) = frame else {
                         unreachable!("the link takes no other kinds");
@@ -80,7 +84,7 @@ pub(super) async fn keep(inner: Rc<Inner>, attached: Rc<Attached>, remote: Rc<Re
                         backoff = Backoff::default();
                         remote.error.take();
                     }
-                    inner.core.borrow_mut().member_says(seat, member, message)
+                    inner.core.borrow_mut().deliver_member_message(attached_volume, member, message)
                 };
                 let gone = async {
                     attached.stopped().await;
@@ -91,10 +95,10 @@ pub(super) async fn keep(inner: Rc<Inner>, attached: Rc<Attached>, remote: Rc<Re
                     () = gone => return,
                 };
                 remote.link.take();
-                if attached.is_stopped() || remote.has_parted() {
+                if attached.is_stopped() || remote.is_removed() {
                     return;
                 }
-                inner.core.borrow_mut().member_down(seat, member);
+                inner.core.borrow_mut().member_down(attached_volume, member);
                 tracing::warn!(
                     volume = %attached.id(), replica = %remote.replica, node = %remote.node, why,
                     "the stream to a replica ended"

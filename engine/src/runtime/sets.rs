@@ -1,15 +1,15 @@
 //! Retries a replica set proposal until its outcome is known.
 
-use super::{SetProposal, attached::Attached, backoff::Backoff, driver::Inner};
-use crate::shard::Nobody;
+use super::{SetProposal, attached::VolumeRuntime, backoff::Backoff, driver::ShardState};
+use crate::shard::NoopObserver;
 use holdfast_types::{Generation, ReplicaId};
 use std::rc::Rc;
 use tokio::sync::oneshot;
 
 /// Proposes a replica set on behalf of a volume's engine, and delivers the answer.
 pub(super) async fn ask(
-    inner: Rc<Inner>,
-    attached: Rc<Attached>,
+    inner: Rc<ShardState>,
+    attached: Rc<VolumeRuntime>,
     generation: Generation,
     members: Vec<ReplicaId>,
 ) {
@@ -32,7 +32,7 @@ pub(super) async fn ask(
             Some(answer) => {
                 tracing::info!(%volume, ?answer, "replica set decided");
                 let mut core = inner.core.borrow_mut();
-                return core.set_answered(attached.seat(), &answer, &mut Nobody);
+                return core.set_answered(attached.attached_volume(), &answer, &mut NoopObserver);
             }
             None => backoff.wait().await,
         }

@@ -1,26 +1,26 @@
 //! The shard's interface for code on its own thread, and the thread's main function.
 
 use super::{
-    ATTACH_MAX, AttachError, AttachVolume, DETACH_DRAIN_MAX, DetachError, Replicas, ResizeError,
+    ATTACH_MAX, AttachError, AttachVolume, DETACH_DRAIN_MAX, DetachError, ReplicaList, ResizeError,
     ShardHandle, ShardParts, ShardStatus, SpawnError, VolumeStatus,
-    attached::Attached,
-    driver::Inner,
-    handle::{CALLS_MAX, Call},
+    attached::VolumeRuntime,
+    driver::ShardState,
+    handle::{CALLS_MAX, ShardCall},
     local,
     status::CatchUpStatus,
-    wake::{let_others_run, own_thread, wake_of_thread},
+    wake::{register_thread, wake_current_shard, yield_to_tasks},
 };
 use crate::{
     core::StopReason,
-    shard::{Desk, Nobody},
+    shard::{NoopObserver, RequestQueue},
 };
 use holdfast_io::{
     BootClock, BufPool,
-    net::{Detached, Stream},
+    net::{DetachedStream, Stream},
 };
 use holdfast_link::greeting::GreetingError;
 use holdfast_types::{BlockNo, ClusterId, NodeId, VolumeId};
-use holdfast_wire::peer::{Hello, Purpose};
+use holdfast_wire::peer::{Hello, HelloPurpose};
 use std::{
     io,
     rc::Rc,
@@ -40,7 +40,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// there runs in a `LocalSet`, so `tokio::task::spawn_local` is available.
 #[derive(Clone)]
 pub struct Shard {
-    pub(super) inner: Rc<Inner>,
+    pub(super) inner: Rc<ShardState>,
 }
 
 impl Shard {
@@ -83,10 +83,12 @@ impl Shard {
 
     /// A volume that is attached here and served.
     #[must_use]
-    pub fn volume(&self, volume: VolumeId) -> Option<Rc<Desk>> {
+    pub fn volume(&self, volume: VolumeId) -> Option<Rc<RequestQueue>> {
         let core = self.inner.core.borrow();
-        let seat = core.seat_of(volume).filter(|seat| core.is_serving(*seat))?;
-        core.desk(seat).cloned()
+        let attached_volume = core
+            .attached_volume_of(volume)
+            .filter(|attached_volume| core.is_serving(*attached_volume))?;
+        core.request_queue(attached_volume).cloned()
     }
 
     /// Connects to another node of the cluster.
@@ -94,7 +96,11 @@ impl Shard {
     /// # Errors
     ///
     /// Fails if the node is unreachable or refuses the connection.
-    pub async fn connect(&self, node: NodeId, purpose: Purpose) -> Result<Stream, GreetingError> {
+    pub async fn connect(
+        &self,
+        node: NodeId,
+        purpose: HelloPurpose,
+    ) -> Result<Stream, GreetingError> {
         self.inner.connect(node, purpose).await
     }
 
@@ -128,11 +134,11 @@ impl Shard {
         Err(error)
     }
 
-    fn is_serving(&self, attached: &Attached) -> bool {
-        self.inner.core.borrow().is_serving(attached.seat())
+    fn is_serving(&self, attached: &VolumeRuntime) -> bool {
+        self.inner.core.borrow().is_serving(attached.attached_volume())
     }
 
-    fn begin_attach(&self, attach: AttachVolume) -> Result<Rc<Attached>, AttachError> {
+    fn begin_attach(&self, attach: AttachVolume) -> Result<Rc<VolumeRuntime>, AttachError> {
         let inner = &self.inner;
         if let Some(old) = inner.attached(attach.volume) {
             if !old.is_stopped() {
@@ -144,17 +150,19 @@ impl Shard {
         let epoch = attach.epoch;
         let salt = crate::cipher::Salt::random().ok_or(AttachError::NoRandomness)?;
         let mut core = inner.core.borrow_mut();
-        let seat = core.attach(attach, salt, inner.now(), &mut Nobody)?;
-        let remotes: Vec<_> = core.remotes(seat).collect();
-        let Some(desk) = core.desk(seat) else { unreachable!("it was attached just now") };
-        let attached = Rc::new(Attached::new(desk.clone(), epoch));
-        inner.attached.borrow_mut().insert(seat, attached.clone());
-        inner.keep_streams(&attached, remotes);
+        let attached_volume = core.attach(attach, salt, inner.now(), &mut NoopObserver)?;
+        let remotes: Vec<_> = core.remotes(attached_volume).collect();
+        let Some(request_queue) = core.request_queue(attached_volume) else {
+            unreachable!("it was attached just now")
+        };
+        let attached = Rc::new(VolumeRuntime::new(request_queue.clone(), epoch));
+        inner.attached.borrow_mut().insert(attached_volume, attached.clone());
+        inner.spawn_stream_tasks(&attached, remotes);
         Ok(attached)
     }
 
     /// See [`ShardHandle::set_replicas`].
-    pub fn set_replicas(&self, volume: VolumeId, replicas: Replicas) {
+    pub fn set_replicas(&self, volume: VolumeId, replicas: ReplicaList) {
         if let Some(attached) = self.inner.attached(volume) {
             *attached.replicas.borrow_mut() = Some(replicas);
             self.inner.follow_replicas(&attached);
@@ -170,11 +178,11 @@ impl Shard {
         let attached = self.inner.attached(id).ok_or(DetachError::NotAttached(id))?;
         if !attached.is_stopped() {
             let deadline = Instant::now() + DETACH_DRAIN_MAX;
-            self.inner.core.borrow_mut().detach(attached.seat(), deadline);
+            self.inner.core.borrow_mut().detach(attached.attached_volume(), deadline);
         }
         attached.stopped().await;
         // Let the connections collect the last replies.
-        let_others_run().await;
+        yield_to_tasks().await;
         self.retire(&attached);
         Ok(())
     }
@@ -189,8 +197,8 @@ impl Shard {
         {
             let mut core = self.inner.core.borrow_mut();
             // Close the sessions first, so that no client receives an error.
-            core.close_sessions(attached.seat());
-            core.detach(attached.seat(), Instant::now());
+            core.close_sessions(attached.attached_volume());
+            core.detach(attached.attached_volume(), Instant::now());
         }
         attached.stopped().await;
         self.retire(&attached);
@@ -204,11 +212,11 @@ impl Shard {
     /// Fails in the same cases as that method.
     pub async fn resize(&self, id: VolumeId, blocks: u64) -> Result<(), ResizeError> {
         let attached = self.inner.attached(id).ok_or(ResizeError::NotAttached(id))?;
-        let held = || attached.desk.blocks();
+        let held = || attached.request_queue.blocks();
         if self.is_serving(&attached) && blocks < held() {
             return Err(ResizeError::Shrinks { volume: id, blocks: held() });
         }
-        self.inner.core.borrow_mut().resize(attached.seat(), blocks);
+        self.inner.core.borrow_mut().resize(attached.attached_volume(), blocks);
         loop {
             if let Some(reason) = attached.stop_reason() {
                 return Err(ResizeError::Stopped { volume: id, reason });
@@ -220,12 +228,12 @@ impl Shard {
         }
     }
 
-    /// See [`ShardHandle::mend`].
+    /// See [`ShardHandle::repair`].
     #[must_use]
-    pub fn mend(&self, volume: VolumeId, blocks: &[BlockNo]) -> bool {
+    pub fn repair(&self, volume: VolumeId, blocks: &[BlockNo]) -> bool {
         let Some(attached) = self.inner.attached(volume) else { return false };
         let mut core = self.inner.core.borrow_mut();
-        blocks.iter().for_each(|block| core.mend(attached.seat(), *block));
+        blocks.iter().for_each(|block| core.repair(attached.attached_volume(), *block));
         true
     }
 
@@ -240,17 +248,17 @@ impl Shard {
     }
 
     /// See [`ShardHandle::accept`].
-    pub async fn accept(&self, connection: Detached, hello: Hello) {
+    pub async fn accept(&self, connection: DetachedStream, hello: Hello) {
         self.inner.accept(connection, hello).await;
     }
 
     /// Removes an engine, including one that never served and whose streams are still connecting.
-    fn retire(&self, attached: &Attached) {
+    fn retire(&self, attached: &VolumeRuntime) {
         if !attached.is_stopped() {
             attached.stop(StopReason::Detached);
         }
-        self.inner.core.borrow_mut().retire(attached.seat());
-        self.inner.attached.borrow_mut().remove(&attached.seat());
+        self.inner.core.borrow_mut().retire(attached.attached_volume());
+        self.inner.attached.borrow_mut().remove(&attached.attached_volume());
     }
 
     /// Returns a volume's status, or `None` if it has no engine on this shard.
@@ -271,7 +279,8 @@ impl Shard {
         let mut volumes: Vec<_> = volumes.collect();
         volumes.sort_unstable_by_key(|status| status.volume);
         let devices = inner.devices.borrow();
-        let disks = devices.iter().filter_map(|(at, device)| Some(device.status(core.shelf(at)?)));
+        let disks =
+            devices.iter().filter_map(|(at, device)| Some(device.status(core.disk_store(at)?)));
         let pulls = core.pulls().into_iter();
         let catch_ups = pulls.map(|pull| CatchUpStatus::new(pull, now_ms));
         ShardStatus {
@@ -307,7 +316,7 @@ impl Shard {
     /// Ends the thread after this turn.
     pub fn stop(&self) {
         self.inner.stopping.set(true);
-        self.inner.agenda.wake();
+        self.inner.run_queue.wake();
     }
 }
 
@@ -315,7 +324,7 @@ impl Shard {
 fn run<E: Send>(
     name: String,
     build: impl FnOnce() -> Result<ShardParts, E>,
-    queue: mpsc::Receiver<Call>,
+    queue: mpsc::Receiver<ShardCall>,
     built: oneshot::Sender<Result<(), SpawnError<E>>>,
     changed: watch::Sender<u64>,
 ) {
@@ -334,19 +343,19 @@ fn run<E: Send>(
 fn run_with(
     name: String,
     parts: ShardParts,
-    queue: mpsc::Receiver<Call>,
+    queue: mpsc::Receiver<ShardCall>,
     started: Box<dyn FnOnce(io::Result<()>) + '_>,
     changed: watch::Sender<u64>,
 ) {
     let mut runtime = runtime::Builder::new_current_thread();
-    let runtime = match runtime.enable_all().on_thread_unpark(wake_of_thread).build() {
+    let runtime = match runtime.enable_all().on_thread_unpark(wake_current_shard).build() {
         Ok(runtime) => runtime,
         Err(error) => return started(Err(error)),
     };
     let tasks = LocalSet::new();
     tasks.block_on(&runtime, async move {
-        let inner = Rc::new(Inner::new(name, parts, changed, Box::new(BootClock::default())));
-        own_thread(inner.agenda.clone());
+        let inner = Rc::new(ShardState::new(name, parts, changed, Box::new(BootClock::default())));
+        register_thread(inner.run_queue.clone());
         let shard = Shard { inner };
         match shard.listen_to_disks() {
             Ok(()) => {
@@ -361,10 +370,10 @@ fn run_with(
 impl Shard {
     fn listen_to_disks(&self) -> io::Result<()> {
         let mut devices = self.inner.devices.borrow_mut();
-        devices.iter_mut().try_for_each(|(_, device)| local::listen(device, &self.inner.agenda))
+        devices.iter_mut().try_for_each(|(_, device)| local::listen(device, &self.inner.run_queue))
     }
 
-    async fn run_until_stopped(&self, mut queue: mpsc::Receiver<Call>) {
+    async fn run_until_stopped(&self, mut queue: mpsc::Receiver<ShardCall>) {
         let shard = self.clone();
         spawn_local(async move {
             while let Some(call) = queue.recv().await {

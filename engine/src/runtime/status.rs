@@ -1,7 +1,9 @@
 //! A shard's state as the management API shows it.
 
-use crate::core::{Latencies, Link, MemberView, StateName, StopReason, VolumeCounters};
-use holdfast_replica::{DiskSpace, LogSpace, Progress, PullReport, RecoveryReport, VolumeReport};
+use crate::core::{Latencies, LinkState, MemberView, StateName, StopReason, VolumeCounters};
+use holdfast_replica::{
+    CatchUpProgress, DiskSpace, LogSpace, PullReport, RecoveryReport, VolumeReport,
+};
 use holdfast_types::{DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::Credits;
 use std::{fmt, time::Duration};
@@ -67,7 +69,7 @@ pub struct CatchUpStatus {
     /// The last record that it holds.
     pub last: Lsn,
     /// The progress so far.
-    pub progress: Progress,
+    pub progress: CatchUpProgress,
     /// The elapsed time in milliseconds.
     pub for_ms: u64,
 }
@@ -96,12 +98,12 @@ pub struct DiskStatus {
     /// The space usage of its WAL.
     pub log: LogSpace,
     /// Its I/O counters since it was opened.
-    pub work: DiskWork,
+    pub work: DiskCounters,
 }
 
 /// The I/O counters of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskWork {
+pub struct DiskCounters {
     /// Completed operations.
     pub operations: u64,
     /// Completed operations that failed.
@@ -191,12 +193,12 @@ pub enum MemberState {
 impl From<&MemberView> for MemberState {
     fn from(view: &MemberView) -> Self {
         match view.link {
-            Link::Down => Self::Down,
-            Link::Fencing | Link::Promised | Link::Truncating => Self::Joining,
-            Link::Streaming if view.slow => Self::Slow,
-            Link::Streaming => Self::Streaming,
-            Link::Behind => Self::CatchingUp,
-            Link::Lost => Self::Lost,
+            LinkState::Down => Self::Down,
+            LinkState::Fencing | LinkState::Promised | LinkState::Truncating => Self::Joining,
+            LinkState::Streaming if view.slow => Self::Slow,
+            LinkState::Streaming => Self::Streaming,
+            LinkState::Behind => Self::CatchingUp,
+            LinkState::Lost => Self::Lost,
         }
     }
 }

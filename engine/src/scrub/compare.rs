@@ -9,7 +9,7 @@ const LISTED_MAX: usize = 100;
 
 /// What one replica said of a range of slots.
 #[derive(Debug, Default)]
-pub(super) struct Chunk {
+pub(super) struct ReplicaDigests {
     /// Slots with something present.
     pub(super) sums: BTreeMap<SlotNo, SlotDigest>,
     /// Blocks of the volume that do not match their checksums. Of the other blocks of such a
@@ -19,7 +19,7 @@ pub(super) struct Chunk {
 
 /// What a replica holds of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Value {
+enum BlockValue {
     Absent,
     Crc(u32),
     Unreadable,
@@ -29,7 +29,7 @@ enum Value {
 
 /// A block in which a replica differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct BlockDifference {
     /// Which replica, in the order of the chunks.
     pub replica: usize,
     /// The slot of the block.
@@ -50,7 +50,7 @@ pub struct Comparison {
     /// All differences.
     pub differences: u64,
     /// The first of them.
-    pub listed: Vec<Found>,
+    pub listed: Vec<BlockDifference>,
     /// Blocks of which some replica has a copy that does not match its checksum.
     pub unreadable: BTreeSet<u64>,
     /// How many copies that are.
@@ -70,7 +70,7 @@ impl Comparison {
     }
 
     /// Adds what all replicas said of the same slots; `None` for one that says nothing any more.
-    pub(super) fn add(&mut self, chunks: &[Option<Chunk>]) {
+    pub(super) fn add(&mut self, chunks: &[Option<ReplicaDigests>]) {
         let said = || chunks.iter().flatten();
         for corrupt in said().map(|chunk| &chunk.corrupt) {
             self.unreadable.extend(corrupt);
@@ -88,57 +88,59 @@ impl Comparison {
         }
     }
 
-    fn add_block(&mut self, slot: SlotNo, block: u64, values: &[Value]) {
-        let mut votes: BTreeMap<Value, usize> = BTreeMap::new();
+    fn add_block(&mut self, slot: SlotNo, block: u64, values: &[BlockValue]) {
+        let mut votes: BTreeMap<BlockValue, usize> = BTreeMap::new();
         for (value, present) in values.iter().zip(&mut self.present) {
             match value {
-                Value::Crc(_) => *present += 1,
-                Value::Absent | Value::Unreadable | Value::Unknown => {}
+                BlockValue::Crc(_) => *present += 1,
+                BlockValue::Absent | BlockValue::Unreadable | BlockValue::Unknown => {}
             }
-            if matches!(value, Value::Absent | Value::Crc(_)) {
+            if matches!(value, BlockValue::Absent | BlockValue::Crc(_)) {
                 *votes.entry(*value).or_default() += 1;
             }
         }
-        if values.iter().any(|value| matches!(value, Value::Crc(_) | Value::Unreadable)) {
+        if values.iter().any(|value| matches!(value, BlockValue::Crc(_) | BlockValue::Unreadable)) {
             self.blocks += 1;
         }
         // What most hold; with no majority, what the first of them holds.
         let most = votes.values().max().copied().unwrap_or(0);
         let reference = values.iter().find(|value| votes.get(value) == Some(&most)).copied();
         for (replica, value) in values.iter().enumerate() {
-            if *value == Value::Unknown || Some(*value) == reference {
+            if *value == BlockValue::Unknown || Some(*value) == reference {
                 continue;
             }
             self.differences += 1;
             if self.listed.len() < LISTED_MAX {
                 let what = describe(*value, reference);
-                self.listed.push(Found { replica, slot, block, what });
+                self.listed.push(BlockDifference { replica, slot, block, what });
             }
         }
     }
 }
 
-fn value(chunk: Option<&Chunk>, slot: SlotNo, block: usize) -> Value {
-    let Some(chunk) = chunk else { return Value::Unknown };
+fn value(chunk: Option<&ReplicaDigests>, slot: SlotNo, block: usize) -> BlockValue {
+    let Some(chunk) = chunk else { return BlockValue::Unknown };
     let first = slot.first_block().get();
     if chunk.corrupt.contains(&(first + block as u64)) {
-        return Value::Unreadable;
+        return BlockValue::Unreadable;
     }
     if chunk.corrupt.range(first..first + SLOT_BLOCKS as u64).next().is_some() {
-        return Value::Unknown;
+        return BlockValue::Unknown;
     }
     match chunk.sums.get(&slot).filter(|sum| sum.mask & (1 << block) != 0) {
-        Some(sum) => Value::Crc(sum.crcs[block]),
-        None => Value::Absent,
+        Some(sum) => BlockValue::Crc(sum.crcs[block]),
+        None => BlockValue::Absent,
     }
 }
 
-fn describe(value: Value, reference: Option<Value>) -> String {
+fn describe(value: BlockValue, reference: Option<BlockValue>) -> String {
     match (value, reference) {
-        (Value::Unreadable, _) => "it cannot be read: it does not match its checksum".to_owned(),
-        (Value::Absent, _) => "it is absent, and present elsewhere".to_owned(),
-        (_, Some(Value::Absent)) => "it is present, and absent elsewhere".to_owned(),
-        (Value::Crc(crc), Some(Value::Crc(other))) => {
+        (BlockValue::Unreadable, _) => {
+            "it cannot be read: it does not match its checksum".to_owned()
+        }
+        (BlockValue::Absent, _) => "it is absent, and present elsewhere".to_owned(),
+        (_, Some(BlockValue::Absent)) => "it is present, and absent elsewhere".to_owned(),
+        (BlockValue::Crc(crc), Some(BlockValue::Crc(other))) => {
             format!("its checksum is {crc:08x}, and {other:08x} elsewhere")
         }
         _ => "it differs".to_owned(),
@@ -150,8 +152,8 @@ mod tests {
     use super::*;
 
     /// A chunk whose slots hold these (block of the slot, checksum) pairs.
-    fn chunk(slots: &[(u64, &[(usize, u32)])]) -> Option<Chunk> {
-        let mut chunk = Chunk::default();
+    fn chunk(slots: &[(u64, &[(usize, u32)])]) -> Option<ReplicaDigests> {
+        let mut chunk = ReplicaDigests::default();
         for (slot, blocks) in slots {
             let slot = SlotNo::new(*slot);
             let mask = blocks.iter().fold(0, |mask, (block, _)| mask | 1 << block);
@@ -162,7 +164,7 @@ mod tests {
         Some(chunk)
     }
 
-    fn compare(chunks: &[Option<Chunk>]) -> Comparison {
+    fn compare(chunks: &[Option<ReplicaDigests>]) -> Comparison {
         let mut comparison = Comparison::of(chunks.len());
         comparison.add(chunks);
         comparison
@@ -199,12 +201,12 @@ mod tests {
 
     #[test]
     fn a_block_that_cannot_be_read_is_a_difference_even_of_one_replica() {
-        let mut bad = Chunk::default();
+        let mut bad = ReplicaDigests::default();
         bad.corrupt.insert(17);
         let found = compare(&[Some(bad), chunk(&[(1, &[(0, 7), (1, 8)])])]);
         assert_eq!((found.differences, found.listed[0].block), (1, 17), "{found:?}");
         assert!(found.listed[0].what.contains("checksum"));
-        let mut alone = Chunk::default();
+        let mut alone = ReplicaDigests::default();
         alone.corrupt.insert(0);
         assert_eq!(compare(&[Some(alone)]).differences, 1);
     }

@@ -11,8 +11,10 @@ mod compare;
 mod tests;
 mod walk;
 
-pub use compare::{Comparison, Found};
-pub use walk::{Answer, DIGEST_SLOTS, HOLD_MS, Question, Standing, Walk, WalkStep, Walked};
+pub use compare::{BlockDifference, Comparison};
+pub use walk::{
+    DIGEST_SLOTS, HOLD_MS, ReplicaPosition, Walk, WalkRequest, WalkResponse, WalkResult, WalkStep,
+};
 
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, BlockNo, SLOT_BLOCKS};
@@ -34,11 +36,11 @@ const WALKS_MAX: u32 = 8 * SLOT_BLOCKS as u32;
 
 /// What a scrub wants next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ScrubStep {
     /// Walk over these slots of the replicas that count now, and call [`Scrub::compared`].
     Compare(Range<u64>),
     /// Have an engine write these blocks anew. With none, the engine is needed to get replicas level.
-    Mend(Vec<BlockNo>),
+    Repair(Vec<BlockNo>),
     /// Wait so many milliseconds.
     Pause(u64),
     /// A replica could not be read, for this reason: go on after a good while.
@@ -49,20 +51,20 @@ pub enum Step {
 
 /// What a scrub has found, in blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct ScrubTotals {
     /// Blocks that were compared.
     pub blocks: u64,
     /// Bad on some replica, and good when they were read again.
-    pub mended: u64,
+    pub repaired: u64,
     /// Bad on some replica, and still so.
-    pub unmended: u64,
+    pub unrepaired: u64,
     /// Each in itself intact, and not what other replicas hold.
     pub different: u64,
 }
 
 /// The slots that are being worked on.
 #[derive(Clone, Debug, Default)]
-struct Part {
+struct ScrubPart {
     /// Those that the next walk covers.
     slots: Range<u64>,
     /// Blocks that were bad when they were read last.
@@ -83,13 +85,13 @@ pub struct Scrub {
     bytes_per_s: u64,
     /// Where the part begins.
     from: u64,
-    part: Part,
-    tally: Tally,
+    part: ScrubPart,
+    totals: ScrubTotals,
     /// The first part in which a replica was missed, the tally before it, and why.
-    missed: Option<(u64, Tally, String)>,
+    missed: Option<(u64, ScrubTotals, String)>,
     /// It has been to the end once, and reads only for the sake of a replica that it missed.
     makes_up: bool,
-    steps: VecDeque<Step>,
+    steps: VecDeque<ScrubStep>,
 }
 
 impl Scrub {
@@ -102,8 +104,8 @@ impl Scrub {
             part_slots: part_slots.clamp(1, PART_SLOTS),
             bytes_per_s: bytes_per_s.max(1),
             from: 0,
-            part: Part::default(),
-            tally: Tally::default(),
+            part: ScrubPart::default(),
+            totals: ScrubTotals::default(),
             missed: None,
             makes_up: false,
             steps: VecDeque::new(),
@@ -114,8 +116,8 @@ impl Scrub {
 
     /// What it has found so far.
     #[must_use]
-    pub fn tally(&self) -> Tally {
-        self.tally
+    pub fn totals(&self) -> ScrubTotals {
+        self.totals
     }
 
     /// How much of the volume lies behind it; at the end, how much before the place where it has to go on.
@@ -126,21 +128,25 @@ impl Scrub {
     }
 
     /// What comes next, once the step before is carried out.
-    pub fn step(&mut self) -> Step {
+    pub fn step(&mut self) -> ScrubStep {
         if let Some(step) = self.steps.pop_front() {
             return step;
         }
         if let Some((from, before, _)) = self.missed.take_if(|_| self.from == self.slots) {
             // The rest is counted again.
-            self.tally = Tally { mended: self.tally.mended, ..before };
+            self.totals = ScrubTotals { repaired: self.totals.repaired, ..before };
             self.makes_up = true;
             self.go_to(from);
         }
-        if self.from < self.slots { Step::Compare(self.part.slots.clone()) } else { Step::Done }
+        if self.from < self.slots {
+            ScrubStep::Compare(self.part.slots.clone())
+        } else {
+            ScrubStep::Done
+        }
     }
 
-    /// What came of [`Step::Compare`], and how long that took.
-    pub fn compared(&mut self, walked: &Walked, took_ms: u64) {
+    /// What came of [`ScrubStep::Compare`], and how long that took.
+    pub fn compared(&mut self, walked: &WalkResult, took_ms: u64) {
         let (found, part) = (&walked.found, &mut self.part);
         let unread = walked.errors.iter().flatten().next();
         let unread = unread.filter(|_| !active(Mutant::ScrubSkipsAbsent));
@@ -150,7 +156,7 @@ impl Scrub {
         part.futile = if found.unreadable == part.bad { part.futile + 1 } else { 0 };
         // A block is not good just because its replica has fallen silent.
         if unread.is_none() || part.misses > 0 {
-            self.tally.mended += part.bad.difference(&found.unreadable).count() as u64;
+            self.totals.repaired += part.bad.difference(&found.unreadable).count() as u64;
         }
         part.bad.clone_from(&found.unreadable);
         part.misses += u32::from(unread.is_some());
@@ -158,18 +164,19 @@ impl Scrub {
         let mends = !part.bad.is_empty() && part.futile < FUTILE_MAX && part.walks < WALKS_MAX;
         let waits = unread.is_some() && self.missed.is_none() && part.misses < MISSES_MAX;
         if mends || waits && walked.behind {
-            self.steps.push_back(Step::Mend(part.bad.iter().copied().map(BlockNo::new).collect()));
+            self.steps
+                .push_back(ScrubStep::Repair(part.bad.iter().copied().map(BlockNo::new).collect()));
         }
         let least_ms = (found.blocks * BLOCK_BYTES as u64 * 1000).div_ceil(self.bytes_per_s);
         let again = waits || mends && !active(Mutant::ScrubTrustsRepair);
         let again_ms = if again { AGAIN_MS << part.futile } else { 0 };
         let pause_ms = least_ms.saturating_sub(took_ms).max(again_ms);
-        self.steps.extend((pause_ms > 0).then_some(Step::Pause(pause_ms)));
+        self.steps.extend((pause_ms > 0).then_some(ScrubStep::Pause(pause_ms)));
         if waits {
             return;
         }
         if let Some(why) = unread {
-            self.missed.get_or_insert_with(|| (self.from, self.tally, why.clone()));
+            self.missed.get_or_insert_with(|| (self.from, self.totals, why.clone()));
         }
         match (part.bad.first(), part.bad.last()) {
             (Some(first), Some(last)) if again => {
@@ -180,18 +187,21 @@ impl Scrub {
     }
 
     fn end_part(&mut self) {
-        self.tally.blocks += self.part.blocks;
-        self.tally.different += self.part.different;
-        self.tally.unmended += self.part.bad.len() as u64;
+        self.totals.blocks += self.part.blocks;
+        self.totals.different += self.part.different;
+        self.totals.unrepaired += self.part.bad.len() as u64;
         let in_vain = self.makes_up && self.missed.is_some();
         self.go_to(if in_vain { self.slots } else { self.slots.min(self.from + self.part_slots) });
         if let Some((_, _, why)) = self.missed.as_ref().filter(|_| self.from == self.slots) {
-            self.steps.push_back(Step::Later(why.clone()));
+            self.steps.push_back(ScrubStep::Later(why.clone()));
         }
     }
 
     fn go_to(&mut self, from: u64) {
         self.from = from;
-        self.part = Part { slots: from..self.slots.min(from + self.part_slots), ..Part::default() };
+        self.part = ScrubPart {
+            slots: from..self.slots.min(from + self.part_slots),
+            ..ScrubPart::default()
+        };
     }
 }

@@ -5,7 +5,7 @@
 //! readable: below in its store, above in its log. It is read from the devices a few thousand slots at a time
 //! and compared. A replica that cannot be asked to the end is named in the result.
 
-use super::compare::{Chunk, Comparison};
+use super::compare::{Comparison, ReplicaDigests};
 use holdfast_replica::SlotDigest;
 use holdfast_types::{Lsn, SLOT_BLOCKS, SlotNo};
 use std::ops::Range;
@@ -23,7 +23,7 @@ const CORRUPT_MAX: u64 = super::PART_SLOTS;
 
 /// What a replica is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum WalkRequest {
     /// Apply nothing more for [`HOLD_MS`], and say where you stand.
     Hold,
     /// What do you hold?
@@ -39,7 +39,7 @@ pub enum Question {
 
 /// Where a replica stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct ReplicaPosition {
     /// Its size.
     pub blocks: u64,
     /// Its last record.
@@ -52,12 +52,12 @@ pub struct Standing {
 
 /// What a replica answers.
 #[derive(Clone, Debug)]
-pub enum Answer {
-    /// To [`Question::Hold`].
-    Held(Standing),
-    /// To [`Question::Digest`]: the slots with something present.
+pub enum WalkResponse {
+    /// To [`WalkRequest::Hold`].
+    Held(ReplicaPosition),
+    /// To [`WalkRequest::Digest`]: the slots with something present.
     Digest(Vec<SlotDigest>),
-    /// To [`Question::Digest`]: this block does not match its checksum.
+    /// To [`WalkRequest::Digest`]: this block does not match its checksum.
     Corrupt(u64),
     /// Why there is no answer.
     Failed(String),
@@ -67,18 +67,18 @@ pub enum Answer {
 #[derive(Debug)]
 pub enum WalkStep {
     /// Ask these replicas, and give every answer to [`Walk::answered`].
-    Ask(Vec<(usize, Question)>),
+    Ask(Vec<(usize, WalkRequest)>),
     /// Give the engine's commit LSN to [`Walk::committed`].
     AskEngine,
     /// Wait so many milliseconds.
     Pause(u64),
     /// It is over: release the holds.
-    Done(Walked),
+    Done(WalkResult),
 }
 
 /// What a walk has come to.
 #[derive(Debug, Default)]
-pub struct Walked {
+pub struct WalkResult {
     /// The LSN at which replicas were compared; none if no replica could be asked.
     pub at: Option<Lsn>,
     /// Slots that were compared.
@@ -92,10 +92,10 @@ pub struct Walked {
 }
 
 #[derive(Debug, Default)]
-struct Replica {
+struct WalkReplica {
     error: Option<String>,
-    standing: Option<Standing>,
-    chunk: Chunk,
+    position: Option<ReplicaPosition>,
+    chunk: ReplicaDigests,
     /// Slots of the chunk that are still to be read, the next ones last.
     left: Vec<Range<u64>>,
     asked: Range<u64>,
@@ -105,7 +105,7 @@ struct Replica {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum WalkStage {
     New,
     Holding,
     Settling { at: Lsn, since_ms: u64, paused: bool },
@@ -115,23 +115,23 @@ enum Stage {
 /// One pass that compares a range of slots across replicas at a fixed LSN.
 #[derive(Debug)]
 pub struct Walk {
-    replicas: Vec<Replica>,
+    replicas: Vec<WalkReplica>,
     /// Slots that no chunk has covered yet.
     left: Range<u64>,
-    stage: Stage,
-    walked: Walked,
+    stage: WalkStage,
+    walked: WalkResult,
 }
 
 impl Walk {
     /// A walk over these slots, as far as there are any, of so many replicas.
     #[must_use]
     pub fn new(replicas: usize, slots: Range<u64>) -> Self {
-        let replica = |_| Replica { stride: DIGEST_SLOTS, ..Replica::default() };
+        let replica = |_| WalkReplica { stride: DIGEST_SLOTS, ..WalkReplica::default() };
         Self {
             replicas: (0..replicas).map(replica).collect(),
             left: slots,
-            stage: Stage::New,
-            walked: Walked { found: Comparison::of(replicas), ..Walked::default() },
+            stage: WalkStage::New,
+            walked: WalkResult { found: Comparison::of(replicas), ..WalkResult::default() },
         }
     }
 
@@ -141,15 +141,15 @@ impl Walk {
             return self.end();
         }
         match self.stage {
-            Stage::New => {
-                self.stage = Stage::Holding;
-                WalkStep::Ask(self.ask(|_| Some(Question::Hold)))
+            WalkStage::New => {
+                self.stage = WalkStage::Holding;
+                WalkStep::Ask(self.ask(|_| Some(WalkRequest::Hold)))
             }
-            Stage::Holding => WalkStep::AskEngine,
-            Stage::Settling { at, since_ms, paused } => {
-                let late = self.ask(|replica| replica.lacks(at).map(|_| Question::Hold));
+            WalkStage::Holding => WalkStep::AskEngine,
+            WalkStage::Settling { at, since_ms, paused } => {
+                let late = self.ask(|replica| replica.lacks(at).map(|_| WalkRequest::Hold));
                 if !late.is_empty() && now_ms.saturating_sub(since_ms) <= SETTLE_MAX_MS {
-                    self.stage = Stage::Settling { at, since_ms, paused: !paused };
+                    self.stage = WalkStage::Settling { at, since_ms, paused: !paused };
                     return match paused {
                         true => WalkStep::Ask(late),
                         false => WalkStep::Pause(LOOK_AGAIN_MS),
@@ -159,35 +159,35 @@ impl Walk {
                     self.replicas[index].error = self.replicas[index].lacks(at);
                     self.walked.behind = true;
                 }
-                self.stage = Stage::Reading { at };
+                self.stage = WalkStage::Reading { at };
                 self.step(now_ms)
             }
-            Stage::Reading { at } => self.read(at),
+            WalkStage::Reading { at } => self.read(at),
         }
     }
 
     /// The engine's commit LSN, asked for after the holds began; none if no engine serves.
     pub fn committed(&mut self, commit: Option<Lsn>, now_ms: u64) {
-        let held = || self.replicas.iter().filter_map(|replica| replica.standing);
+        let held = || self.replicas.iter().filter_map(|replica| replica.position);
         // Detached: what any of them knows to be committed, the others have too.
         let at = commit.or_else(|| held().map(|held| held.commit).max()).unwrap_or(Lsn::ZERO);
         let blocks = held().map(|held| held.blocks).max().unwrap_or(0);
         self.left.end = self.left.end.min(blocks.div_ceil(SLOT_BLOCKS as u64));
         self.walked.at = Some(at);
-        self.stage = Stage::Settling { at, since_ms: now_ms, paused: true };
+        self.stage = WalkStage::Settling { at, since_ms: now_ms, paused: true };
     }
 
     /// What the replica of that number has answered. One that fails is compared no longer.
-    pub fn answered(&mut self, index: usize, answer: Answer) {
+    pub fn answered(&mut self, index: usize, answer: WalkResponse) {
         let replica = &mut self.replicas[index];
-        match (answer, matches!(self.stage, Stage::Reading { .. })) {
-            (Answer::Held(standing), false) => replica.standing = Some(standing),
-            (Answer::Digest(sums), true) => {
+        match (answer, matches!(self.stage, WalkStage::Reading { .. })) {
+            (WalkResponse::Held(standing), false) => replica.position = Some(standing),
+            (WalkResponse::Digest(sums), true) => {
                 replica.chunk.sums.extend(sums.into_iter().map(|sum| (sum.slot, sum)));
                 replica.stride = DIGEST_SLOTS.min(2 * replica.stride);
             }
-            (Answer::Corrupt(block), true) => replica.read_around(block),
-            (Answer::Failed(why), _) => replica.error = Some(why),
+            (WalkResponse::Corrupt(block), true) => replica.read_around(block),
+            (WalkResponse::Failed(why), _) => replica.error = Some(why),
             _ => replica.error = Some("its node sent an unexpected reply".to_owned()),
         }
     }
@@ -197,7 +197,10 @@ impl Walk {
         (0..self.replicas.len()).filter(|index| self.replicas[*index].error.is_some())
     }
 
-    fn ask(&mut self, what: impl Fn(&mut Replica) -> Option<Question>) -> Vec<(usize, Question)> {
+    fn ask(
+        &mut self,
+        what: impl Fn(&mut WalkReplica) -> Option<WalkRequest>,
+    ) -> Vec<(usize, WalkRequest)> {
         let compared = self.replicas.iter_mut().enumerate().filter(|(_, one)| one.error.is_none());
         compared.filter_map(|(index, replica)| Some((index, what(replica)?))).collect()
     }
@@ -209,7 +212,7 @@ impl Walk {
                 return WalkStep::Ask(questions);
             }
             let said =
-                |one: &mut Replica| one.error.is_none().then(|| std::mem::take(&mut one.chunk));
+                |one: &mut WalkReplica| one.error.is_none().then(|| std::mem::take(&mut one.chunk));
             let chunks: Vec<_> = self.replicas.iter_mut().map(said).collect();
             self.walked.found.add(&chunks);
             if self.left.is_empty() {
@@ -226,14 +229,14 @@ impl Walk {
 
     fn end(&mut self) -> WalkStep {
         let errors = self.replicas.drain(..).map(|replica| replica.error).collect();
-        WalkStep::Done(Walked { errors, ..std::mem::take(&mut self.walked) })
+        WalkStep::Done(WalkResult { errors, ..std::mem::take(&mut self.walked) })
     }
 }
 
-impl Replica {
+impl WalkReplica {
     /// Why it cannot be read at that LSN yet.
     fn lacks(&self, at: Lsn) -> Option<String> {
-        let Standing { last, commit, fetched, .. } = self.standing.unwrap_or_default();
+        let ReplicaPosition { last, commit, fetched, .. } = self.position.unwrap_or_default();
         if fetched > last {
             return Some("it is still catching up".to_owned());
         }
@@ -242,13 +245,13 @@ impl Replica {
         })
     }
 
-    fn next_digest(&mut self, at: Lsn) -> Option<Question> {
+    fn next_digest(&mut self, at: Lsn) -> Option<WalkRequest> {
         self.left.retain(|slots| !slots.is_empty());
         let slots = self.left.last_mut()?;
         let count = self.stride.min(slots.end - slots.start);
         self.asked = slots.start..slots.start + count;
         slots.start += count;
-        Some(Question::Digest { at, from: SlotNo::new(self.asked.start), count })
+        Some(WalkRequest::Digest { at, from: SlotNo::new(self.asked.start), count })
     }
 
     fn read_around(&mut self, block: u64) {

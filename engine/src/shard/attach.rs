@@ -1,9 +1,12 @@
 //! Attaches and detaches volumes, and passes calls and stream events to their engines.
 
-use super::{Desk, Now, SeatNo, ShardCore, Witness, seat::Seat, seats::SEATS_MAX};
+use super::{
+    AttachedVolumeNo, RequestQueue, ShardCore, ShardObserver, TurnTime,
+    attached_volume::AttachedVolume, attached_volumes::ATTACHED_VOLUMES_MAX,
+};
 use crate::{
     cipher::{Encryption, Salt},
-    core::{EngineCore, Event, MemberId},
+    core::{EngineCore, EngineEvent, MemberId},
     error::AttachError,
 };
 use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
@@ -27,7 +30,7 @@ pub struct MemberSpec {
 
 /// The volume's replicas, and how many there should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replicas {
+pub struct ReplicaList {
     /// Generation of the replica set.
     pub generation: Generation,
     /// The members of the set and its learners; at most one voter on a node, and
@@ -58,7 +61,7 @@ pub struct AttachVolume {
     /// The encryption mode. It must match what the replicas were created with.
     pub encryption: Encryption,
     /// Its replicas.
-    pub replicas: Replicas,
+    pub replicas: ReplicaList,
 }
 
 impl ShardCore {
@@ -73,34 +76,39 @@ impl ShardCore {
         &mut self,
         attach: AttachVolume,
         salt: Salt,
-        now: Now,
-        witness: &mut impl Witness,
-    ) -> Result<SeatNo, AttachError> {
+        now: TurnTime,
+        witness: &mut impl ShardObserver,
+    ) -> Result<AttachedVolumeNo, AttachError> {
         let (volume, blocks) = (attach.volume, attach.size_blocks);
-        if self.seats.find(volume).is_some() {
+        if self.attached_volumes.find(volume).is_some() {
             return Err(AttachError::Attached(volume));
         }
-        let Some(no) = self.seats.free_no() else {
-            return Err(AttachError::TooMany(SEATS_MAX));
+        let Some(no) = self.attached_volumes.free_no() else {
+            return Err(AttachError::TooMany(ATTACHED_VOLUMES_MAX));
         };
-        let seat = Seat::new(attach, salt, no, self.means(), now, witness)
-            .map_err(|why| AttachError::Members { volume, why })?;
-        self.check_only_copy(&seat, blocks)?;
-        self.seats.insert(seat);
+        let attached_volume =
+            AttachedVolume::new(attach, salt, no, self.engine_resources(), now, witness)
+                .map_err(|why| AttachError::Members { volume, why })?;
+        self.check_only_copy(&attached_volume, blocks)?;
+        self.attached_volumes.insert(attached_volume);
         self.find_copies();
         Ok(no)
     }
 
     /// Fails immediately if the only voter is a local replica that is missing, since waiting cannot
     /// help.
-    fn check_only_copy(&self, seat: &Seat, blocks: u64) -> Result<(), AttachError> {
-        let voter = seat.local_specs().find(|spec| spec.voter);
-        let Some(spec) = voter.filter(|_| seat.is_alone()) else { return Ok(()) };
-        if self.places.find(spec.disk).is_none() {
+    fn check_only_copy(
+        &self,
+        attached_volume: &AttachedVolume,
+        blocks: u64,
+    ) -> Result<(), AttachError> {
+        let voter = attached_volume.local_specs().find(|spec| spec.voter);
+        let Some(spec) = voter.filter(|_| attached_volume.is_alone()) else { return Ok(()) };
+        if self.disks.find(spec.disk).is_none() {
             return Err(AttachError::NoDisk(spec.disk));
         }
-        let volume = seat.desk.volume();
-        match self.places.holding(volume, spec.replica) {
+        let volume = attached_volume.request_queue.volume();
+        match self.disks.holding(volume, spec.replica) {
             Some(_) => Ok(()),
             None => Err(AttachError::NoReplica { volume, replica: spec.replica, blocks }),
         }
@@ -110,108 +118,124 @@ impl ShardCore {
     /// ignored. Returns the new remote members, to which the caller must keep streams open.
     pub fn set_replicas(
         &mut self,
-        seat: SeatNo,
-        replicas: &Replicas,
+        attached_volume: AttachedVolumeNo,
+        replicas: &ReplicaList,
     ) -> Vec<(MemberId, MemberSpec)> {
-        let Some(seat) = self.seats.get_mut(seat) else { return Vec::new() };
-        let joined = seat.follow(replicas, self.node);
+        let Some(attached_volume) = self.attached_volumes.get_mut(attached_volume) else {
+            return Vec::new();
+        };
+        let joined = attached_volume.follow(replicas, self.node);
         self.find_copies();
         joined
     }
 
     /// Makes an engine finish its submitted requests, until `deadline` at the latest, and stop.
-    pub fn detach(&mut self, seat: SeatNo, deadline: Instant) {
-        self.tell(seat, Event::Detach { deadline });
+    pub fn detach(&mut self, attached_volume: AttachedVolumeNo, deadline: Instant) {
+        self.queue_event(attached_volume, EngineEvent::Detach { deadline });
     }
 
     /// Queues the repair of a block of which a member has a corrupt copy.
-    pub fn mend(&mut self, seat: SeatNo, block: BlockNo) {
-        self.tell(seat, Event::Damaged { block });
+    pub fn repair(&mut self, attached_volume: AttachedVolumeNo, block: BlockNo) {
+        self.queue_event(attached_volume, EngineEvent::Damaged { block });
     }
 
     /// Grows a volume to `blocks` blocks.
-    pub fn resize(&mut self, seat: SeatNo, blocks: u64) {
-        self.tell(seat, Event::Resize { blocks });
+    pub fn resize(&mut self, attached_volume: AttachedVolumeNo, blocks: u64) {
+        self.queue_event(attached_volume, EngineEvent::Resize { blocks });
     }
 
-    fn tell(&mut self, seat: SeatNo, event: Event) {
-        if let Some(seat) = self.seats.get(seat) {
-            seat.desk.tell(event);
+    fn queue_event(&mut self, attached_volume: AttachedVolumeNo, event: EngineEvent) {
+        if let Some(attached_volume) = self.attached_volumes.get(attached_volume) {
+            attached_volume.request_queue.queue_event(event);
         }
     }
 
     /// Closes a volume's sessions without answering their requests in flight.
-    pub fn close_sessions(&mut self, seat: SeatNo) {
-        if let Some(seat) = self.seats.get(seat) {
-            seat.desk.close_sessions();
+    pub fn close_sessions(&mut self, attached_volume: AttachedVolumeNo) {
+        if let Some(attached_volume) = self.attached_volumes.get(attached_volume) {
+            attached_volume.request_queue.close_sessions();
         }
     }
 
     /// Removes an engine, whether or not it has stopped.
-    pub fn retire(&mut self, seat: SeatNo) {
-        if let Some(seat) = self.seats.remove(seat) {
-            seat.desk.retire();
+    pub fn retire(&mut self, attached_volume: AttachedVolumeNo) {
+        if let Some(attached_volume) = self.attached_volumes.remove(attached_volume) {
+            attached_volume.request_queue.retire();
         }
     }
 
     /// The volumes that have an engine here.
-    pub fn volumes(&self) -> impl Iterator<Item = (VolumeId, SeatNo)> {
-        self.seats.iter().map(|seat| (seat.desk.volume(), seat.desk.seat()))
+    pub fn volumes(&self) -> impl Iterator<Item = (VolumeId, AttachedVolumeNo)> {
+        self.attached_volumes.iter().map(|attached_volume| {
+            (
+                attached_volume.request_queue.volume(),
+                attached_volume.request_queue.attached_volume(),
+            )
+        })
     }
 
-    /// Returns the seat number of a volume that has an engine on this shard.
+    /// Returns the attached volume number of a volume that has an engine on this shard.
     #[must_use]
-    pub fn seat_of(&self, volume: VolumeId) -> Option<SeatNo> {
-        self.seats.find(volume)
+    pub fn attached_volume_of(&self, volume: VolumeId) -> Option<AttachedVolumeNo> {
+        self.attached_volumes.find(volume)
     }
 
     /// Returns a volume's request queue, which frontends use as a block device.
     #[must_use]
-    pub fn desk(&self, seat: SeatNo) -> Option<&Rc<Desk>> {
-        self.seats.get(seat).map(|seat| &seat.desk)
+    pub fn request_queue(&self, attached_volume: AttachedVolumeNo) -> Option<&Rc<RequestQueue>> {
+        self.attached_volumes
+            .get(attached_volume)
+            .map(|attached_volume| &attached_volume.request_queue)
     }
 
     /// The engine of a volume.
     #[must_use]
-    pub fn engine(&self, seat: SeatNo) -> Option<&EngineCore> {
-        self.seats.get(seat).map(|seat| &seat.engine)
+    pub fn engine(&self, attached_volume: AttachedVolumeNo) -> Option<&EngineCore> {
+        self.attached_volumes.get(attached_volume).map(|attached_volume| &attached_volume.engine)
     }
 
     /// Updates an engine's leases, so that its status is current.
-    pub fn tell_leases(&mut self, seat: SeatNo) {
-        if let Some(seat) = self.seats.get_mut(seat) {
-            seat.tell_leases(&self.leases);
+    pub fn update_leases(&mut self, attached_volume: AttachedVolumeNo) {
+        if let Some(attached_volume) = self.attached_volumes.get_mut(attached_volume) {
+            attached_volume.update_leases(&self.leases);
         }
     }
 
     /// Whether requests to a volume are carried out.
     #[must_use]
-    pub fn is_serving(&self, seat: SeatNo) -> bool {
-        self.seats.get(seat).is_some_and(Seat::is_serving)
+    pub fn is_serving(&self, attached_volume: AttachedVolumeNo) -> bool {
+        self.attached_volumes.get(attached_volume).is_some_and(AttachedVolume::is_serving)
     }
 
     /// Returns the description of one of a volume's members.
     #[must_use]
-    pub fn member(&self, seat: SeatNo, member: MemberId) -> Option<MemberSpec> {
-        self.seats.get(seat)?.spec(member)
+    pub fn member(
+        &self,
+        attached_volume: AttachedVolumeNo,
+        member: MemberId,
+    ) -> Option<MemberSpec> {
+        self.attached_volumes.get(attached_volume)?.spec(member)
     }
 
     /// The members of a volume that are on other nodes.
-    pub fn remotes(&self, seat: SeatNo) -> impl Iterator<Item = (MemberId, MemberSpec)> {
-        self.seats.get(seat).into_iter().flat_map(Seat::remotes)
+    pub fn remotes(
+        &self,
+        attached_volume: AttachedVolumeNo,
+    ) -> impl Iterator<Item = (MemberId, MemberSpec)> {
+        self.attached_volumes.get(attached_volume).into_iter().flat_map(AttachedVolume::remotes)
     }
 
     /// Reports that a stream to a member has opened.
-    pub fn member_up(&mut self, seat: SeatNo, member: MemberId, now_ms: u64) {
-        if let Some(seat) = self.seats.get_mut(seat) {
-            seat.set_stream(member, Some(super::stream::MemberStream::new(now_ms)));
+    pub fn member_up(&mut self, attached_volume: AttachedVolumeNo, member: MemberId, now_ms: u64) {
+        if let Some(attached_volume) = self.attached_volumes.get_mut(attached_volume) {
+            attached_volume.set_stream(member, Some(super::stream::MemberStream::new(now_ms)));
         }
     }
 
     /// Reports that the stream to a member has closed.
-    pub fn member_down(&mut self, seat: SeatNo, member: MemberId) {
-        if let Some(seat) = self.seats.get_mut(seat) {
-            seat.set_stream(member, None);
+    pub fn member_down(&mut self, attached_volume: AttachedVolumeNo, member: MemberId) {
+        if let Some(attached_volume) = self.attached_volumes.get_mut(attached_volume) {
+            attached_volume.set_stream(member, None);
         }
     }
 
@@ -220,12 +244,14 @@ impl ShardCore {
     /// # Errors
     ///
     /// Fails if the message is not a valid reply. The caller must then close the stream.
-    pub fn member_says(
+    pub fn deliver_member_message(
         &mut self,
-        seat: SeatNo,
+        attached_volume: AttachedVolumeNo,
         member: MemberId,
         message: FromReplica,
     ) -> Result<(), String> {
-        self.seats.get_mut(seat).map_or(Ok(()), |seat| seat.take(member, message))
+        self.attached_volumes
+            .get_mut(attached_volume)
+            .map_or(Ok(()), |attached_volume| attached_volume.take(member, message))
     }
 }

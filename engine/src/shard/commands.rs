@@ -2,181 +2,189 @@
 //! replicas on other nodes.
 
 use super::{
-    Now, Outlet,
-    seat::{Seat, SeatMember, Way},
+    ShardIo, TurnTime,
+    attached_volume::{AttachedVolume, AttachedVolumeMember, Route},
 };
-use crate::core::{Command, MemberId, OpTag};
-use holdfast_replica::{Server, Shelf, Tag};
+use crate::core::{EngineCommand, MemberId, OpTag};
+use holdfast_replica::{DiskStore, ReplicaServer, Tag};
 use holdfast_wire::{StreamTag, ToReplica};
 
-/// Packs the volume's seat number and the engine's operation tag into a disk store tag.
-fn tag_of(seat: super::SeatNo, call: OpTag) -> Tag {
-    Tag(u64::from(seat.0) << OpTag::BITS | call.0)
+/// Packs the volume's attached volume number and the engine's operation tag into a disk store tag.
+fn tag_of(attached_volume: super::AttachedVolumeNo, call: OpTag) -> Tag {
+    Tag(u64::from(attached_volume.0) << OpTag::BITS | call.0)
 }
 
 /// The reverse of [`tag_of`].
-pub(super) fn call_of(tag: Tag) -> (super::SeatNo, OpTag) {
-    let seat = (tag.0 >> OpTag::BITS) as u16;
-    (super::SeatNo(seat), OpTag(tag.0 & ((1 << OpTag::BITS) - 1)))
+pub(super) fn call_of(tag: Tag) -> (super::AttachedVolumeNo, OpTag) {
+    let attached_volume = (tag.0 >> OpTag::BITS) as u16;
+    (super::AttachedVolumeNo(attached_volume), OpTag(tag.0 & ((1 << OpTag::BITS) - 1)))
 }
 
 /// Returns the member that a command is addressed to, if any.
-pub(super) fn member_of(command: &Command) -> Option<MemberId> {
+pub(super) fn member_of(command: &EngineCommand) -> Option<MemberId> {
     match command {
-        Command::Fence { member, .. }
-        | Command::Truncate { member, .. }
-        | Command::Append { member, .. }
-        | Command::Commit { member, .. }
-        | Command::Read { member, .. }
-        | Command::Stamps { member, .. }
-        | Command::Status { member, .. }
-        | Command::Reserve { member, .. }
-        | Command::Unreserve { member, .. }
-        | Command::CatchUp { member, .. }
-        | Command::Release { member, .. } => Some(*member),
-        Command::ProposeSet { .. }
-        | Command::Dropped { .. }
-        | Command::Mends { .. }
-        | Command::Forged { .. }
-        | Command::Resized { .. }
-        | Command::Reply { .. }
-        | Command::Serving
-        | Command::Stopped { .. } => None,
+        EngineCommand::Fence { member, .. }
+        | EngineCommand::Truncate { member, .. }
+        | EngineCommand::Append { member, .. }
+        | EngineCommand::Commit { member, .. }
+        | EngineCommand::Read { member, .. }
+        | EngineCommand::ReadAuthMetadata { member, .. }
+        | EngineCommand::Status { member, .. }
+        | EngineCommand::Reserve { member, .. }
+        | EngineCommand::Unreserve { member, .. }
+        | EngineCommand::CatchUp { member, .. }
+        | EngineCommand::Release { member, .. } => Some(*member),
+        EngineCommand::ProposeSet { .. }
+        | EngineCommand::Dropped { .. }
+        | EngineCommand::Repairing { .. }
+        | EngineCommand::Forged { .. }
+        | EngineCommand::Resized { .. }
+        | EngineCommand::Reply { .. }
+        | EngineCommand::Serving
+        | EngineCommand::Stopped { .. } => None,
     }
 }
 
-impl Seat {
+impl AttachedVolume {
     /// Executes a command on the local replica.
-    pub(super) fn tell_here(
+    pub(super) fn execute_local(
         &mut self,
-        shelf: &mut Shelf,
-        server: &mut Server,
-        command: Command,
-        now: Now,
+        disk_store: &mut DiskStore,
+        server: &mut ReplicaServer,
+        command: EngineCommand,
+        now: TurnTime,
     ) {
-        let (no, volume) = (self.desk.seat(), self.desk.volume());
+        let (no, volume) = (self.request_queue.attached_volume(), self.request_queue.volume());
         match command {
-            Command::Append { append, .. } => self.engine.recycle(shelf.append(append)),
-            Command::Commit { lsn, .. } => shelf.advance_commit(volume, lsn),
-            Command::Read { tag, epoch, at, range, .. } => {
-                shelf.read(tag_of(no, tag), volume, epoch, at, range);
+            EngineCommand::Append { append, .. } => self.engine.recycle(disk_store.append(append)),
+            EngineCommand::Commit { lsn, .. } => disk_store.advance_commit(volume, lsn),
+            EngineCommand::Read { tag, epoch, at, range, .. } => {
+                disk_store.read(tag_of(no, tag), volume, epoch, at, range);
             }
-            Command::Stamps { tag, epoch, at, range, .. } => {
-                shelf.stamps(tag_of(no, tag), volume, epoch, at, range);
+            EngineCommand::ReadAuthMetadata { tag, epoch, at, range, .. } => {
+                disk_store.read_auth(tag_of(no, tag), volume, epoch, at, range);
             }
-            Command::Status { tag, epoch, at, range, .. } => {
-                shelf.status(tag_of(no, tag), volume, epoch, at, range);
+            EngineCommand::Status { tag, epoch, at, range, .. } => {
+                disk_store.status(tag_of(no, tag), volume, epoch, at, range);
             }
-            Command::Reserve { tag, range, .. } => shelf.reserve(tag_of(no, tag), volume, range),
-            Command::Unreserve { tag, range, .. } => {
-                shelf.unreserve(tag_of(no, tag), volume, range)
+            EngineCommand::Reserve { tag, range, .. } => {
+                disk_store.reserve(tag_of(no, tag), volume, range)
             }
-            Command::Fence { fence, .. } => {
+            EngineCommand::Unreserve { tag, range, .. } => {
+                disk_store.unreserve(tag_of(no, tag), volume, range)
+            }
+            EngineCommand::Fence { fence, .. } => {
                 // The server goes first, because it closes the streams that this promise fences.
-                server.local_fence(&fence, shelf, now.boot_ms);
-                shelf.fence(tag_of(no, OpTag(0)), &fence);
+                server.local_fence(&fence, disk_store, now.boot_ms);
+                disk_store.fence(tag_of(no, OpTag(0)), &fence);
             }
-            Command::Truncate { truncate, .. } => shelf.truncate(tag_of(no, OpTag(0)), &truncate),
-            Command::CatchUp { catch_up, .. } => {
-                server.local_catch_up(volume, self.locate(catch_up), shelf, now.boot_ms);
+            EngineCommand::Truncate { truncate, .. } => {
+                disk_store.truncate(tag_of(no, OpTag(0)), &truncate)
             }
-            Command::Release { epoch, .. } => server.local_release(volume, epoch),
-            Command::ProposeSet { .. }
-            | Command::Dropped { .. }
-            | Command::Mends { .. }
-            | Command::Forged { .. }
-            | Command::Resized { .. }
-            | Command::Reply { .. }
-            | Command::Serving
-            | Command::Stopped { .. } => unreachable!("this is for no member"),
+            EngineCommand::CatchUp { catch_up, .. } => {
+                server.local_catch_up(volume, self.locate(catch_up), disk_store, now.boot_ms);
+            }
+            EngineCommand::Release { epoch, .. } => server.local_release(volume, epoch),
+            EngineCommand::ProposeSet { .. }
+            | EngineCommand::Dropped { .. }
+            | EngineCommand::Repairing { .. }
+            | EngineCommand::Forged { .. }
+            | EngineCommand::Resized { .. }
+            | EngineCommand::Reply { .. }
+            | EngineCommand::Serving
+            | EngineCommand::Stopped { .. } => unreachable!("this is for no member"),
         }
     }
 
     /// Sends a command to a remote member. Without an open stream the command is dropped, and the
     /// engine learns separately that the member is down.
-    pub(super) fn tell_elsewhere(
+    pub(super) fn send_remote(
         &mut self,
         member: MemberId,
-        command: Command,
-        now: Now,
-        outlet: &mut impl Outlet,
+        command: EngineCommand,
+        now: TurnTime,
+        outlet: &mut impl ShardIo,
     ) {
-        let Some(SeatMember { way: Way::Open(stream), .. }) =
+        let Some(AttachedVolumeMember { route: Route::Open(stream), .. }) =
             self.members.get_mut(usize::from(member.0))
         else {
-            if let Command::Append { append, .. } = command {
+            if let EngineCommand::Append { append, .. } = command {
                 self.engine.recycle(append.records);
             }
             return;
         };
         let message = match command {
-            Command::Append { append, .. } => ToReplica::Append(append),
-            Command::Commit { lsn, .. } => ToReplica::Commit(lsn),
-            Command::Read { tag, epoch, at, range, .. } => {
+            EngineCommand::Append { append, .. } => ToReplica::Append(append),
+            EngineCommand::Commit { lsn, .. } => ToReplica::Commit(lsn),
+            EngineCommand::Read { tag, epoch, at, range, .. } => {
                 ToReplica::Read { tag: stream.asks(tag, range), epoch, at, range }
             }
-            Command::Stamps { tag, epoch, at, range, .. } => {
-                ToReplica::Stamps { tag: stream.asks(tag, range), epoch, at, range }
+            EngineCommand::ReadAuthMetadata { tag, epoch, at, range, .. } => {
+                ToReplica::ReadAuth { tag: stream.asks(tag, range), epoch, at, range }
             }
-            Command::Status { tag, epoch, at, range, .. } => {
+            EngineCommand::Status { tag, epoch, at, range, .. } => {
                 ToReplica::Status { tag: stream.asks(tag, range), epoch, at, range }
             }
-            Command::Reserve { tag, range, .. } => {
+            EngineCommand::Reserve { tag, range, .. } => {
                 ToReplica::Reserve { tag: StreamTag(tag.0), range }
             }
-            Command::Unreserve { tag, range, .. } => {
+            EngineCommand::Unreserve { tag, range, .. } => {
                 ToReplica::Unreserve { tag: StreamTag(tag.0), range }
             }
-            Command::Fence { fence, session, .. } => {
+            EngineCommand::Fence { fence, session, .. } => {
                 stream.fences(now.boot_ms);
                 ToReplica::Fence(fence, session)
             }
-            Command::Truncate { truncate, .. } => ToReplica::Truncate(truncate),
-            Command::CatchUp { catch_up, .. } => ToReplica::CatchUp(self.locate(catch_up)),
-            Command::Release { epoch, .. } => ToReplica::Release(epoch),
-            Command::ProposeSet { .. }
-            | Command::Dropped { .. }
-            | Command::Mends { .. }
-            | Command::Forged { .. }
-            | Command::Resized { .. }
-            | Command::Reply { .. }
-            | Command::Serving
-            | Command::Stopped { .. } => unreachable!("this is for no member"),
+            EngineCommand::Truncate { truncate, .. } => ToReplica::Truncate(truncate),
+            EngineCommand::CatchUp { catch_up, .. } => ToReplica::CatchUp(self.locate(catch_up)),
+            EngineCommand::Release { epoch, .. } => ToReplica::Release(epoch),
+            EngineCommand::ProposeSet { .. }
+            | EngineCommand::Dropped { .. }
+            | EngineCommand::Repairing { .. }
+            | EngineCommand::Forged { .. }
+            | EngineCommand::Resized { .. }
+            | EngineCommand::Reply { .. }
+            | EngineCommand::Serving
+            | EngineCommand::Stopped { .. } => unreachable!("this is for no member"),
         };
-        if let Some(records) = outlet.send_to_member(self.desk.seat(), member, message) {
+        if let Some(records) =
+            outlet.send_to_member(self.request_queue.attached_volume(), member, message)
+        {
             self.engine.recycle(records);
         }
     }
 
     /// Executes a command that is not addressed to a member, such as a reply or a state change.
-    pub(super) fn tell_others(&mut self, command: Command, outlet: &mut impl Outlet) {
-        let no = self.desk.seat();
+    pub(super) fn execute_non_member(&mut self, command: EngineCommand, outlet: &mut impl ShardIo) {
+        let no = self.request_queue.attached_volume();
         match command {
-            Command::Reply { session, tag, result } => self.desk.reply(session, tag, result),
-            Command::ProposeSet { generation, members } => {
+            EngineCommand::Reply { session, tag, result } => {
+                self.request_queue.reply(session, tag, result)
+            }
+            EngineCommand::ProposeSet { generation, members } => {
                 self.proposed = members;
                 let specs = members.iter().filter_map(|member| self.spec(member));
                 outlet.propose_set(no, generation, specs.map(|spec| spec.replica).collect());
             }
-            Command::Dropped { member } => {
+            EngineCommand::Dropped { member } => {
                 self.forget(member);
                 outlet.dropped(no, member);
             }
-            Command::Mends { block } => outlet.mends(no, block),
-            Command::Forged { member, block } => {
+            EngineCommand::Repairing { block } => outlet.repairing(no, block),
+            EngineCommand::Forged { member, block } => {
                 let spec = member.and_then(|member| self.spec(member));
-                outlet.forged(self.desk.volume(), spec, block);
+                outlet.forged(self.request_queue.volume(), spec, block);
             }
-            Command::Resized { blocks } => {
-                self.desk.resized(blocks);
+            EngineCommand::Resized { blocks } => {
+                self.request_queue.resized(blocks);
                 outlet.resized(no);
             }
-            Command::Serving => {
-                self.desk.resized(self.engine.blocks());
+            EngineCommand::Serving => {
+                self.request_queue.resized(self.engine.blocks());
                 outlet.serving(no, &self.engine);
             }
-            Command::Stopped { reason } => {
-                self.desk.stop();
+            EngineCommand::Stopped { reason } => {
+                self.request_queue.stop();
                 outlet.stopped(no, &self.engine, reason);
             }
             _ => unreachable!("this is for a member"),

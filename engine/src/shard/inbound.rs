@@ -1,40 +1,40 @@
 //! Routes the connections of the replica [`Server`](holdfast_replica::Server): streams from remote
 //! engines, and catch-up connections in both directions. The server holds the protocol logic.
 
-use super::{Now, Outlet, ShardCore};
-use crate::core::Event;
-use holdfast_replica::{ConnId, Output, PullId};
+use super::{ShardCore, ShardIo, TurnTime};
+use crate::core::EngineEvent;
+use holdfast_replica::{ConnId, PullId, ServerOutput};
 use holdfast_types::{DiskId, IdMap, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{
     Refusal, ToReplica,
-    catchup::{Answer, Question},
+    catchup::{CatchUpRequest, CatchUpResponse},
 };
 use std::collections::VecDeque;
 
 /// A message or state change on one of the replica server's connections.
 #[derive(Debug)]
-pub enum Arrival {
+pub enum ServerInput {
     /// A message from a remote engine.
     Message(ConnId, ToReplica),
     /// A request from a replica that is catching up from this node.
-    Question(ConnId, Question),
+    Question(ConnId, CatchUpRequest),
     /// An inbound connection is gone.
     Closed(ConnId),
     /// A connection to a catch-up source has opened.
     SourceUp(PullId),
     /// An answer from a catch-up source.
-    Answer(PullId, Answer),
+    Answer(PullId, CatchUpResponse),
     /// A connection to a catch-up source was lost or could not be opened.
     SourceDown(PullId, String),
 }
 
 /// The server's connections, each with the disk that it concerns.
 #[derive(Default)]
-pub(super) struct Inbound {
+pub(super) struct ServerConnections {
     conns: IdMap<ConnId, DiskId>,
     pulls: IdMap<PullId, DiskId>,
     /// Pending input in arrival order, bounded by one read from each connection.
-    arrivals: VecDeque<Arrival>,
+    arrivals: VecDeque<ServerInput>,
 }
 
 impl ShardCore {
@@ -52,10 +52,10 @@ impl ShardCore {
         replica: ReplicaId,
         from: NodeId,
     ) -> Result<(), Refusal> {
-        let place = self.places.holding(volume, replica).and_then(|place| self.places.get(place));
-        let shelf = place.ok_or(Refusal::Unknown)?;
-        self.server.open_stream(conn, volume, replica, from, shelf)?;
-        self.inbound.conns.insert(conn, shelf.disk_id());
+        let place = self.disks.holding(volume, replica).and_then(|place| self.disks.get(place));
+        let disk_store = place.ok_or(Refusal::Unknown)?;
+        self.server.open_stream(conn, volume, replica, from, disk_store)?;
+        self.inbound.conns.insert(conn, disk_store.disk_id());
         self.touch();
         Ok(())
     }
@@ -73,11 +73,11 @@ impl ShardCore {
         replica: ReplicaId,
         from: NodeId,
     ) -> Result<(), Refusal> {
-        let place = self.places.holding(volume, replica).and_then(|place| self.places.get(place));
-        let shelf = place.ok_or(Refusal::Unknown)?;
-        let opened = self.server.open_source(conn, volume, replica, from, shelf);
+        let place = self.disks.holding(volume, replica).and_then(|place| self.disks.get(place));
+        let disk_store = place.ok_or(Refusal::Unknown)?;
+        let opened = self.server.open_source(conn, volume, replica, from, disk_store);
         if opened.is_ok() {
-            self.inbound.conns.insert(conn, shelf.disk_id());
+            self.inbound.conns.insert(conn, disk_store.disk_id());
         }
         // An older connection may have been closed, even if this one was refused.
         self.touch();
@@ -85,13 +85,13 @@ impl ShardCore {
     }
 
     /// Queues input for the next turn, which processes it in arrival order.
-    pub fn arrived(&mut self, arrival: Arrival) {
+    pub fn arrived(&mut self, arrival: ServerInput) {
         self.inbound.arrivals.push_back(arrival);
-        self.agenda.wake();
+        self.run_queue.wake();
     }
 
     /// Passes the queued input to the server. Returns whether there was any.
-    pub(super) fn take_arrivals(&mut self, now: Now, outlet: &mut impl Outlet) -> bool {
+    pub(super) fn take_arrivals(&mut self, now: TurnTime, outlet: &mut impl ShardIo) -> bool {
         let any = !self.inbound.arrivals.is_empty();
         while let Some(arrival) = self.inbound.arrivals.pop_front() {
             self.take_arrival(arrival, now.boot_ms, outlet);
@@ -99,60 +99,67 @@ impl ShardCore {
         any
     }
 
-    fn take_arrival(&mut self, arrival: Arrival, now_ms: u64, outlet: &mut impl Outlet) {
-        let Self { inbound: Inbound { conns, pulls, .. }, places, server, .. } = self;
+    fn take_arrival(&mut self, arrival: ServerInput, now_ms: u64, outlet: &mut impl ShardIo) {
+        let Self { inbound: ServerConnections { conns, pulls, .. }, disks: places, server, .. } =
+            self;
         let disk = match &arrival {
-            Arrival::Message(conn, _) | Arrival::Question(conn, _) => conns.get(conn).copied(),
-            Arrival::Closed(conn) => conns.remove(conn),
-            Arrival::SourceUp(pull) | Arrival::Answer(pull, _) => pulls.get(pull).copied(),
-            Arrival::SourceDown(pull, _) => pulls.remove(pull),
+            ServerInput::Message(conn, _) | ServerInput::Question(conn, _) => {
+                conns.get(conn).copied()
+            }
+            ServerInput::Closed(conn) => conns.remove(conn),
+            ServerInput::SourceUp(pull) | ServerInput::Answer(pull, _) => pulls.get(pull).copied(),
+            ServerInput::SourceDown(pull, _) => pulls.remove(pull),
         };
-        let Some(shelf) = disk.and_then(|disk| places.by_id(disk)) else { return };
+        let Some(disk_store) = disk.and_then(|disk| places.by_id(disk)) else { return };
         match arrival {
-            Arrival::Message(conn, message) => {
+            ServerInput::Message(conn, message) => {
                 let lists = matches!(message, ToReplica::Append(_));
-                server.message(conn, message, shelf, now_ms);
+                server.message(conn, message, disk_store, now_ms);
                 if lists {
                     outlet.recycle(conn, server.spare_records());
                 }
             }
-            Arrival::Question(conn, question) => server.question(conn, question, shelf, now_ms),
-            Arrival::Closed(conn) => server.close(conn, shelf, now_ms),
-            Arrival::SourceUp(pull) => server.source_up(pull, shelf, now_ms),
-            Arrival::Answer(pull, answer) => server.answer(pull, answer, shelf, now_ms),
-            Arrival::SourceDown(pull, cause) => server.source_down(pull, cause, shelf, now_ms),
+            ServerInput::Question(conn, question) => {
+                server.question(conn, question, disk_store, now_ms)
+            }
+            ServerInput::Closed(conn) => server.close(conn, disk_store, now_ms),
+            ServerInput::SourceUp(pull) => server.source_up(pull, disk_store, now_ms),
+            ServerInput::Answer(pull, answer) => server.answer(pull, answer, disk_store, now_ms),
+            ServerInput::SourceDown(pull, cause) => {
+                server.source_down(pull, cause, disk_store, now_ms)
+            }
         }
     }
 
     /// Executes the server's output. Returns whether there was any.
-    pub(super) fn hear_server(&mut self, outlet: &mut impl Outlet) -> bool {
+    pub(super) fn handle_server_output(&mut self, outlet: &mut impl ShardIo) -> bool {
         let mut outputs = std::mem::take(&mut self.buffers.outputs);
         self.server.take(&mut outputs);
         let any = !outputs.is_empty();
         for output in outputs.drain(..) {
             match output {
-                Output::EngineFenced { volume, promised } => {
-                    self.seats.fence_off(volume, promised, outlet);
+                ServerOutput::EngineFenced { volume, promised } => {
+                    self.attached_volumes.fence_off(volume, promised, outlet);
                 }
-                Output::Send(conn, message) => outlet.send_to_engine(conn, message),
-                Output::Answer(conn, answer) => outlet.answer(conn, answer),
-                Output::Close(conn, reason) => {
+                ServerOutput::Send(conn, message) => outlet.send_to_engine(conn, message),
+                ServerOutput::Answer(conn, answer) => outlet.send_catch_up_answer(conn, answer),
+                ServerOutput::Close(conn, reason) => {
                     self.inbound.conns.remove(&conn);
                     outlet.close(conn, reason);
                 }
-                Output::Connect { pull, disk, volume, source } => {
+                ServerOutput::Connect { pull, disk, volume, source } => {
                     self.inbound.pulls.insert(pull, disk);
                     outlet.connect(pull, volume, source);
                 }
-                Output::Ask(pull, question) => outlet.ask(pull, question),
-                Output::Hangup(pull) => {
+                ServerOutput::Ask(pull, question) => outlet.send_to_source(pull, question),
+                ServerOutput::Hangup(pull) => {
                     self.inbound.pulls.remove(&pull);
-                    outlet.hang_up(pull);
+                    outlet.disconnect_source(pull);
                 }
-                Output::CaughtUp { disk, volume, session, result } => {
-                    let caught_up = |member| Event::CaughtUp { member, session, result };
-                    if let Some(place) = self.places.find(disk) {
-                        self.seats.to_engine_of(place, volume, caught_up);
+                ServerOutput::CaughtUp { disk, volume, session, result } => {
+                    let caught_up = |member| EngineEvent::CaughtUp { member, session, result };
+                    if let Some(place) = self.disks.find(disk) {
+                        self.attached_volumes.to_engine_of(place, volume, caught_up);
                     }
                 }
             }

@@ -1,8 +1,8 @@
 //! The shard's interface for granting and holding leases, which also detects unresponsive nodes.
 
-use super::{ShardCore, Witness};
+use super::{ShardCore, ShardObserver};
 use holdfast_types::NodeId;
-use holdfast_wire::peer::{Grant, Renew};
+use holdfast_wire::peer::{LeaseGrant, LeaseRenewal};
 
 /// A node that answers no renewal for this long, or for one lease period if that is longer, is
 /// considered down and the streams to it are closed. With the default lease, this allows three
@@ -11,14 +11,14 @@ pub const PEER_SILENT_MS: u64 = 1000;
 
 impl ShardCore {
     /// Answers a node's renewal.
-    pub fn grant(&mut self, now_ms: u64, from: NodeId, renew: &Renew) -> Grant {
+    pub fn grant(&mut self, now_ms: u64, from: NodeId, renew: &LeaseRenewal) -> LeaseGrant {
         self.server.renew(now_ms, from, renew)
     }
 
     /// Builds a renewal to send to a node now. The lease counts from this moment. The renewal
     /// confirms that the engines listed in the last grant have stopped, which [`Self::granted`]
     /// ensures.
-    pub fn renewal(&mut self, now_ms: u64, to: NodeId) -> Renew {
+    pub fn renewal(&mut self, now_ms: u64, to: NodeId) -> LeaseRenewal {
         self.leases.renewal(now_ms, to)
     }
 
@@ -27,14 +27,16 @@ impl ShardCore {
         &mut self,
         now_ms: u64,
         from: NodeId,
-        grant: &Grant,
-        witness: &mut impl Witness,
+        grant: &LeaseGrant,
+        witness: &mut impl ShardObserver,
     ) {
         for (volume, promised) in self.leases.granted(now_ms, from, grant) {
-            self.seats.fence_off(volume, promised, witness);
+            self.attached_volumes.fence_off(volume, promised, witness);
         }
-        for seat in self.seats.iter().filter(|seat| seat.waits_for(from)) {
-            seat.desk.list();
+        for attached_volume in
+            self.attached_volumes.iter().filter(|attached_volume| attached_volume.waits_for(from))
+        {
+            attached_volume.request_queue.schedule();
         }
     }
 

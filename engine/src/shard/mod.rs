@@ -3,58 +3,58 @@
 //!
 //! The caller feeds [`ShardCore`] disk completions, messages, requests and the time. A
 //! [turn](ShardCore::turn) then processes them until no work remains. The core uses no clock,
-//! thread, socket or file, and performs all I/O through the [`Outlet`] trait. The
+//! thread, socket or file, and performs all I/O through the [`ShardIo`] trait. The
 //! [runtime](crate::runtime) and the simulator each implement that trait, so both run the same
 //! logic in the same order (`docs/adr/0018-one-shard-core.md`).
 //!
-//! In this module, a `Shelf` is the disk store that holds the replicas on one disk, and a `PlaceNo`
-//! is that disk's index. A `Seat` is an attached volume, its `Desk` is its request queue, and the
-//! `Agenda` is the run queue of volumes.
+//! In this module, a `DiskStore` is the disk store that holds the replicas on one disk, and a `DiskIndex`
+//! is that disk's index. A `AttachedVolume` is an attached volume, its `RequestQueue` is its request queue, and the
+//! `RunQueue` is the run queue of volumes.
 
-mod agenda;
 mod attach;
+mod attached_volume;
+mod attached_volumes;
 mod commands;
-mod desk;
+mod disk_stores;
+mod disk_table;
 mod inbound;
 mod leases;
-mod outlet;
-mod places;
+mod membership;
 mod replicas;
-mod roster;
-mod seat;
-mod seats;
+mod request_queue;
+mod run_queue;
 mod sets;
-mod shelves;
+mod shard_io;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod tick;
 mod turn;
 
-pub use agenda::{Agenda, SeatNo};
-pub use attach::{AttachVolume, MemberSpec, Replicas};
-pub use desk::Desk;
-pub use inbound::Arrival;
+pub use attach::{AttachVolume, MemberSpec, ReplicaList};
+pub use attached_volumes::ATTACHED_VOLUMES_MAX;
+pub use disk_table::DiskIndex;
+pub use inbound::ServerInput;
 pub use leases::PEER_SILENT_MS;
-pub use outlet::{Nobody, Outlet, Witness};
-pub use places::PlaceNo;
-pub use seats::SEATS_MAX;
+pub use request_queue::RequestQueue;
+pub use run_queue::{AttachedVolumeNo, RunQueue};
 pub use sets::SetAnswer;
+pub use shard_io::{NoopObserver, ShardIo, ShardObserver};
 pub use turn::TurnEnd;
 
-use crate::{core::Command, lease::LeaseHolder};
+use crate::{core::EngineCommand, lease::LeaseHolder};
+use attached_volume::EngineResources;
+use attached_volumes::AttachedVolumes;
+use disk_table::DiskTable;
 use holdfast_io::{BufPool, IoQueue};
-use holdfast_replica::{self as replica, Output, PullReport, Server, Shelf};
+use holdfast_replica::{self as replica, DiskStore, PullReport, ReplicaServer, ServerOutput};
 use holdfast_types::{NodeId, VolumeId};
-use inbound::Inbound;
-use places::Places;
-use seat::Means;
-use seats::Seats;
+use inbound::ServerConnections;
 use std::{rc::Rc, time::Instant};
 
 /// The time of a turn. It must be read after the turn's input was received.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct TurnTime {
     /// The monotonic time, used for deadlines.
     pub instant: Instant,
     /// The boot clock in milliseconds, used for leases.
@@ -81,27 +81,27 @@ pub struct ShardCore {
     lease_ms: u64,
     shrink_after_ms: u64,
     pool: BufPool,
-    agenda: Rc<Agenda>,
-    places: Places,
-    seats: Seats,
+    run_queue: Rc<RunQueue>,
+    disks: DiskTable,
+    attached_volumes: AttachedVolumes,
     /// Serves other nodes' requests to the local replicas.
-    server: Server,
+    server: ReplicaServer,
     /// The leases that this node's engines hold from other nodes.
     leases: LeaseHolder,
-    inbound: Inbound,
+    inbound: ServerConnections,
     last_call: u64,
     ticks: u32,
     /// The work that calls and completions have left for the disk stores since the last turn.
-    touched: turn::Moved,
-    buffers: Buffers,
+    touched: turn::PendingWork,
+    buffers: ScratchBuffers,
 }
 
 /// Vectors that are reused across turns to avoid allocation.
 #[derive(Default)]
-struct Buffers {
+struct ScratchBuffers {
     events: Vec<replica::Event>,
-    outputs: Vec<Output>,
-    commands: Vec<Command>,
+    outputs: Vec<ServerOutput>,
+    commands: Vec<EngineCommand>,
     queue: IoQueue,
 }
 
@@ -116,47 +116,47 @@ impl ShardCore {
             lease_ms,
             shrink_after_ms,
             pool,
-            agenda: Rc::default(),
-            places: Places::default(),
-            seats: Seats::default(),
-            server: Server::new(node, lease_ms, started_ms),
+            run_queue: Rc::default(),
+            disks: DiskTable::default(),
+            attached_volumes: AttachedVolumes::default(),
+            server: ReplicaServer::new(node, lease_ms, started_ms),
             leases: LeaseHolder::new(),
-            inbound: Inbound::default(),
+            inbound: ServerConnections::default(),
             last_call: 0,
             ticks: 0,
-            touched: turn::Moved::Nothing,
-            buffers: Buffers::default(),
+            touched: turn::PendingWork::Nothing,
+            buffers: ScratchBuffers::default(),
         }
     }
 
     /// Returns the run queue, which signals when a turn is due.
     #[must_use]
-    pub fn agenda(&self) -> &Rc<Agenda> {
-        &self.agenda
+    pub fn run_queue(&self) -> &Rc<RunQueue> {
+        &self.run_queue
     }
 
     /// Returns the disk stores with their disk indexes.
-    pub fn shelves(&self) -> impl Iterator<Item = (PlaceNo, &Shelf)> {
-        self.places.iter()
+    pub fn disk_stores(&self) -> impl Iterator<Item = (DiskIndex, &DiskStore)> {
+        self.disks.iter()
     }
 
     /// Returns whether clients are using any of the disk stores.
     #[must_use]
     pub fn has_clients(&self) -> bool {
-        self.shelves().any(|(_, shelf)| shelf.has_clients())
+        self.disk_stores().any(|(_, disk_store)| disk_store.has_clients())
     }
 
     /// Returns the disk store at a disk index.
     #[must_use]
-    pub fn shelf(&self, place: PlaceNo) -> Option<&Shelf> {
-        self.places.get(place)
+    pub fn disk_store(&self, place: DiskIndex) -> Option<&DiskStore> {
+        self.disks.get(place)
     }
 
     /// Consumes the shard and returns its disk stores.
     #[must_use]
-    pub fn into_shelves(mut self) -> Vec<(PlaceNo, Shelf)> {
-        let places: Vec<PlaceNo> = self.shelves().map(|(place, _)| place).collect();
-        places.into_iter().filter_map(|place| Some((place, self.places.take(place)?))).collect()
+    pub fn into_disk_stores(mut self) -> Vec<(DiskIndex, DiskStore)> {
+        let places: Vec<DiskIndex> = self.disk_stores().map(|(place, _)| place).collect();
+        places.into_iter().filter_map(|place| Some((place, self.disks.take(place)?))).collect()
     }
 
     /// Replicas here that are catching up.
@@ -172,14 +172,19 @@ impl ShardCore {
         self.server.unfloored()
     }
 
-    fn means(&self) -> Means {
+    fn engine_resources(&self) -> EngineResources {
         let (node, shrink_after_ms) = (self.node, self.shrink_after_ms);
-        Means { node, shrink_after_ms, pool: self.pool.clone(), agenda: self.agenda.clone() }
+        EngineResources {
+            node,
+            shrink_after_ms,
+            pool: self.pool.clone(),
+            run_queue: self.run_queue.clone(),
+        }
     }
 
     /// Schedules a turn to process the effects of a call made to a disk store between turns.
     fn touch(&mut self) {
-        self.touched = turn::Moved::More;
-        self.agenda.wake();
+        self.touched = turn::PendingWork::More;
+        self.run_queue.wake();
     }
 }

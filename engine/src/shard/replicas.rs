@@ -1,40 +1,40 @@
 //! Control plane operations on a shard's disks and replicas. An asynchronous operation returns a
-//! tag, and its result arrives through [`super::Outlet::called`] with that tag.
+//! tag, and its result arrives through [`super::ShardIo::called`] with that tag.
 
-use super::{PlaceNo, ShardCore};
+use super::{DiskIndex, ShardCore};
 use crate::error::ReplicaError;
-use holdfast_replica::{NewVolume, Server, Shelf, ShelfError, Tag};
+use holdfast_replica::{DiskStore, DiskStoreError, NewVolume, ReplicaServer, Tag};
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
 use std::sync::Arc;
 
 impl ShardCore {
     /// Adds a newly opened disk store that has received no calls. No lease may have been granted
     /// for its replicas after `since_ms`.
-    pub fn add_disk(&mut self, shelf: Shelf, since_ms: u64) -> PlaceNo {
-        self.server.adopt(&shelf, since_ms);
-        let place = self.places.add(shelf);
+    pub fn add_disk(&mut self, disk_store: DiskStore, since_ms: u64) -> DiskIndex {
+        self.server.adopt(&disk_store, since_ms);
+        let place = self.disks.add(disk_store);
         self.find_copies();
         self.touch();
         place
     }
 
     /// Removes a disk store and returns it.
-    pub fn remove_disk(&mut self, disk: DiskId, now_ms: u64) -> Option<(PlaceNo, Shelf)> {
-        let place = self.places.find(disk)?;
-        let mut shelf = self.places.take(place)?;
-        self.server.disown(&mut shelf, now_ms);
-        for report in shelf.volumes() {
+    pub fn remove_disk(&mut self, disk: DiskId, now_ms: u64) -> Option<(DiskIndex, DiskStore)> {
+        let place = self.disks.find(disk)?;
+        let mut disk_store = self.disks.take(place)?;
+        self.server.disown(&mut disk_store, now_ms);
+        for report in disk_store.volumes() {
             self.keep_promises(disk, report.volume, now_ms);
         }
         self.find_copies();
         self.touch();
-        Some((place, shelf))
+        Some((place, disk_store))
     }
 
     /// Changes a disk that is here, and schedules a turn for the consequences.
-    pub fn change_disk(&mut self, disk: DiskId, change: impl FnOnce(&mut Shelf)) {
-        if let Some(shelf) = self.places.by_id(disk) {
-            change(shelf);
+    pub fn change_disk(&mut self, disk: DiskId, change: impl FnOnce(&mut DiskStore)) {
+        if let Some(disk_store) = self.disks.by_id(disk) {
+            change(disk_store);
             self.touch();
         }
     }
@@ -43,16 +43,18 @@ impl ShardCore {
     fn call(
         &mut self,
         disk: DiskId,
-        what: impl FnOnce(&mut Shelf, &mut Server, Tag),
+        what: impl FnOnce(&mut DiskStore, &mut ReplicaServer, Tag),
     ) -> Result<Tag, ReplicaError> {
-        let Some(shelf) = self.places.by_id(disk) else { return Err(ReplicaError::NoDisk(disk)) };
-        if let Some(failure) = shelf.failure() {
-            return Err(ShelfError::Disk(failure.clone()).into());
+        let Some(disk_store) = self.disks.by_id(disk) else {
+            return Err(ReplicaError::NoDisk(disk));
+        };
+        if let Some(failure) = disk_store.failure() {
+            return Err(DiskStoreError::Disk(failure.clone()).into());
         }
-        // Seat number zero is never used, so these tags cannot collide with an engine's.
+        // Attached volume number zero is never used, so these tags cannot collide with an engine's.
         self.last_call += 1;
         let tag = Tag(self.last_call);
-        what(shelf, &mut self.server, tag);
+        what(disk_store, &mut self.server, tag);
         self.touch();
         Ok(tag)
     }
@@ -62,7 +64,7 @@ impl ShardCore {
     /// # Errors
     /// The disk is not here, or has failed.
     pub fn create_replica(&mut self, disk: DiskId, new: &NewVolume) -> Result<Tag, ReplicaError> {
-        self.call(disk, |shelf, _, tag| shelf.create_volume(tag, new))
+        self.call(disk, |disk_store, _, tag| disk_store.create_volume(tag, new))
     }
 
     /// Deletes a replica that no local engine is using.
@@ -77,9 +79,9 @@ impl ShardCore {
         now_ms: u64,
     ) -> Result<Tag, ReplicaError> {
         self.must_be_unused(disk, volume)?;
-        let tag = self.call(disk, |shelf, server, tag| {
-            server.delete(volume, shelf, now_ms);
-            shelf.delete_volume(tag, volume);
+        let tag = self.call(disk, |disk_store, server, tag| {
+            server.delete(volume, disk_store, now_ms);
+            disk_store.delete_volume(tag, volume);
         })?;
         self.keep_promises(disk, volume, now_ms);
         Ok(tag)
@@ -88,14 +90,16 @@ impl ShardCore {
     /// Restores the promises of a volume's replicas on other local disks after the one on `disk`
     /// has gone. Leases are tracked per node, so the server has dropped those promises too.
     fn keep_promises(&mut self, disk: DiskId, volume: VolumeId, now_ms: u64) {
-        for (_, shelf) in self.places.iter_mut().filter(|(_, shelf)| shelf.disk_id() != disk) {
-            if shelf.volume_report(volume).is_some() {
-                self.server.adopt(shelf, now_ms);
+        for (_, disk_store) in
+            self.disks.iter_mut().filter(|(_, disk_store)| disk_store.disk_id() != disk)
+        {
+            if disk_store.volume_report(volume).is_some() {
+                self.server.adopt(disk_store, now_ms);
             }
         }
     }
 
-    /// Resets a replica that is about to be deleted ([`Shelf::abandon`]).
+    /// Resets a replica that is about to be deleted ([`DiskStore::abandon`]).
     ///
     /// # Errors
     ///
@@ -107,20 +111,22 @@ impl ShardCore {
         replica: ReplicaId,
     ) -> Result<Tag, ReplicaError> {
         self.must_be_unused(disk, volume)?;
-        self.call(disk, |shelf, _, tag| shelf.abandon(tag, volume, replica))
+        self.call(disk, |disk_store, _, tag| disk_store.abandon(tag, volume, replica))
     }
 
     /// Fails if a local engine uses the volume's replica on this disk. It may use other replicas.
     fn must_be_unused(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
-        let seat = self.seats.of(volume);
-        match seat.is_some_and(|seat| seat.local_specs().any(|spec| spec.disk == disk)) {
+        let attached_volume = self.attached_volumes.of(volume);
+        match attached_volume.is_some_and(|attached_volume| {
+            attached_volume.local_specs().any(|spec| spec.disk == disk)
+        }) {
             true => Err(ReplicaError::Attached(volume)),
             false => Ok(()),
         }
     }
 
     /// Gives a suspect replica an upper bound on the epochs of the promises that it may have lost
-    /// ([`Shelf::set_floor`]).
+    /// ([`DiskStore::set_floor`]).
     ///
     /// # Errors
     ///
@@ -134,10 +140,10 @@ impl ShardCore {
     ) -> Result<Tag, ReplicaError> {
         // Do this even if the disk has failed, because the leases of all other volumes wait for it.
         self.floor_leases(volume, epoch);
-        self.call(disk, |shelf, _, tag| shelf.set_floor(tag, volume, replica, epoch))
+        self.call(disk, |disk_store, _, tag| disk_store.set_floor(tag, volume, replica, epoch))
     }
 
-    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt ([`Shelf::reset`]).
+    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt ([`DiskStore::reset`]).
     ///
     /// # Errors
     ///
@@ -149,10 +155,10 @@ impl ShardCore {
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<Tag, ReplicaError> {
-        self.call(disk, |shelf, _, tag| shelf.reset(tag, volume, replica, epoch))
+        self.call(disk, |disk_store, _, tag| disk_store.reset(tag, volume, replica, epoch))
     }
 
-    /// Continues a volume from this replica under a new history ([`Shelf::begin_history`]).
+    /// Continues a volume from this replica under a new history ([`DiskStore::begin_history`]).
     ///
     /// # Errors
     ///
@@ -165,30 +171,30 @@ impl ShardCore {
         history: HistoryId,
         now_ms: u64,
     ) -> Result<Tag, ReplicaError> {
-        self.call(disk, |shelf, server, tag| {
-            server.leave_history(volume, epoch, shelf, now_ms);
-            shelf.begin_history(tag, volume, replica, epoch, history);
+        self.call(disk, |disk_store, server, tag| {
+            server.leave_history(volume, epoch, disk_store, now_ms);
+            disk_store.begin_history(tag, volume, replica, epoch, history);
         })
     }
 
-    /// Stores a label with a replica ([`Shelf::set_memo`]).
+    /// Stores a label with a replica ([`DiskStore::set_replica_label`]).
     ///
     /// # Errors
     ///
     /// Fails if the disk or the replica is not on this shard.
-    pub fn set_memo(
+    pub fn set_replica_label(
         &mut self,
         disk: DiskId,
         (volume, replica): (VolumeId, ReplicaId),
-        memo: Arc<[u8]>,
+        replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
-        let shelf = self.places.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
-        shelf.set_memo(volume, replica, memo)?;
+        let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
+        disk_store.set_replica_label(volume, replica, replica_label)?;
         self.touch();
         Ok(())
     }
 
-    /// Requests digests of a replica's contents at an LSN ([`Shelf::digest`]).
+    /// Requests digests of a replica's contents at an LSN ([`DiskStore::digest`]).
     ///
     /// # Errors
     ///
@@ -201,11 +207,11 @@ impl ShardCore {
         from: SlotNo,
         count: u64,
     ) -> Result<Tag, ReplicaError> {
-        self.call(disk, |shelf, _, tag| shelf.digest(tag, volume, at, from, count))
+        self.call(disk, |disk_store, _, tag| disk_store.digest(tag, volume, at, from, count))
     }
 
     /// Stops a replica from applying records beyond those it knows to be committed, until
-    /// `until_ms`, and returns that LSN ([`Shelf::hold`]).
+    /// `until_ms`, and returns that LSN ([`DiskStore::hold`]).
     ///
     /// # Errors
     ///
@@ -216,8 +222,8 @@ impl ShardCore {
         volume: VolumeId,
         until_ms: u64,
     ) -> Result<Lsn, ReplicaError> {
-        let shelf = self.places.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
-        let held = shelf.hold(volume, until_ms)?;
+        let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
+        let held = disk_store.hold(volume, until_ms)?;
         self.touch();
         Ok(held)
     }
@@ -227,8 +233,8 @@ impl ShardCore {
     /// # Errors
     /// The disk is not here.
     pub fn release(&mut self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
-        let shelf = self.places.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
-        shelf.release(volume);
+        let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
+        disk_store.release(volume);
         self.touch();
         Ok(())
     }
@@ -252,24 +258,30 @@ impl ShardCore {
 
     /// Makes one disk, or all with `None`, apply and checkpoint the rest of its log.
     pub fn drain(&mut self, disk: Option<DiskId>) {
-        let wanted = |shelf: &Shelf| disk.is_none_or(|disk| shelf.disk_id() == disk);
-        self.places
+        let wanted = |disk_store: &DiskStore| disk.is_none_or(|disk| disk_store.disk_id() == disk);
+        self.disks
             .iter_mut()
-            .filter(|(_, shelf)| wanted(shelf))
-            .for_each(|(_, shelf)| shelf.drain());
+            .filter(|(_, disk_store)| wanted(disk_store))
+            .for_each(|(_, disk_store)| disk_store.drain());
         self.touch();
     }
 
     /// Returns whether the disk, or all with `None`, has applied its whole log or has failed.
     #[must_use]
     pub fn is_drained(&self, disk: Option<DiskId>) -> bool {
-        let wanted = |shelf: &Shelf| disk.is_none_or(|disk| shelf.disk_id() == disk);
-        let mut shelves = self.places.iter().map(|(_, shelf)| shelf).filter(|shelf| wanted(shelf));
-        shelves.all(|shelf| shelf.is_drained() || shelf.failure().is_some())
+        let wanted = |disk_store: &DiskStore| disk.is_none_or(|disk| disk_store.disk_id() == disk);
+        let mut disk_stores = self
+            .disks
+            .iter()
+            .map(|(_, disk_store)| disk_store)
+            .filter(|disk_store| wanted(disk_store));
+        disk_stores.all(|disk_store| disk_store.is_drained() || disk_store.failure().is_some())
     }
 
     /// Connects attached volumes to local replicas that have become available.
     pub(super) fn find_copies(&mut self) {
-        self.seats.iter_mut().for_each(|seat| seat.find_copies(&self.places));
+        self.attached_volumes
+            .iter_mut()
+            .for_each(|attached_volume| attached_volume.find_copies(&self.disks));
     }
 }

@@ -1,7 +1,7 @@
 //! Delivers the metadata group's answer to a replica set proposal.
 
-use super::{SeatNo, ShardCore, Witness};
-use crate::core::{Event, MemberId, MemberSet};
+use super::{AttachedVolumeNo, ShardCore, ShardObserver};
+use crate::core::{EngineEvent, MemberId, MemberSet};
 use holdfast_types::{Epoch, Generation, ReplicaId};
 
 /// The metadata group's answer to a replica set proposal.
@@ -23,18 +23,27 @@ pub enum SetAnswer {
 }
 
 impl ShardCore {
-    /// Delivers the answer to [`super::Outlet::propose_set`].
-    pub fn set_answered(&mut self, seat: SeatNo, answer: &SetAnswer, witness: &mut impl Witness) {
-        let Some(seat) = self.seats.get_mut(seat) else { return };
+    /// Delivers the answer to [`super::ShardIo::propose_set`].
+    pub fn set_answered(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        answer: &SetAnswer,
+        witness: &mut impl ShardObserver,
+    ) {
+        let Some(attached_volume) = self.attached_volumes.get_mut(attached_volume) else { return };
         match answer {
-            SetAnswer::Fenced { epoch } => seat.fence_off(*epoch, witness),
+            SetAnswer::Fenced { epoch } => attached_volume.fence_off(*epoch, witness),
             SetAnswer::InForce { generation, members } => {
-                let known = members.iter().map(|replica| seat.member_of(*replica));
+                let known = members.iter().map(|replica| attached_volume.member_of(*replica));
                 // A set that includes a replica unknown to this engine cannot be its proposal.
                 let known: Option<Vec<MemberId>> = known.collect();
                 let members: MemberSet = known.unwrap_or_default().into_iter().collect();
-                let (generation, accepted) = (*generation, members == seat.proposed);
-                seat.desk.tell(Event::SetDecided { generation, members, accepted });
+                let (generation, accepted) = (*generation, members == attached_volume.proposed);
+                attached_volume.request_queue.queue_event(EngineEvent::SetDecided {
+                    generation,
+                    members,
+                    accepted,
+                });
             }
         }
     }

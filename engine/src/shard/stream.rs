@@ -1,7 +1,7 @@
 //! Tracks the requests outstanding on a stream to a remote member, and validates its replies.
 
 use super::MemberSpec;
-use crate::core::{Event, MemberId, OpTag};
+use crate::core::{EngineEvent, MemberId, OpTag};
 use holdfast_io::{DiskError, DiskErrorKind};
 use holdfast_replica::ReadError;
 use holdfast_types::{BLOCK_BYTES, BlockRange, IdMap, VolumeId};
@@ -16,14 +16,14 @@ const FENCE_ANSWER_MAX_MS: u64 = 10_000;
 pub(super) struct MemberStream {
     opened_ms: u64,
     /// The outstanding reads and queries by tag, each with its block count.
-    questions: IdMap<u64, u64>,
+    outstanding: IdMap<u64, u64>,
     /// The time at which the oldest unanswered fence was sent.
     fenced_ms: Option<u64>,
 }
 
 impl MemberStream {
     pub(super) fn new(now_ms: u64) -> Self {
-        Self { opened_ms: now_ms, questions: IdMap::default(), fenced_ms: None }
+        Self { opened_ms: now_ms, outstanding: IdMap::default(), fenced_ms: None }
     }
 
     pub(super) fn opened_ms(&self) -> u64 {
@@ -37,7 +37,7 @@ impl MemberStream {
 
     /// Records that a read or query for `range` is being sent.
     pub(super) fn asks(&mut self, tag: OpTag, range: BlockRange) -> StreamTag {
-        self.questions.insert(tag.0, range.count);
+        self.outstanding.insert(tag.0, range.count);
         StreamTag(tag.0)
     }
 
@@ -57,7 +57,7 @@ impl MemberStream {
         volume: VolumeId,
         (member, spec): (MemberId, &MemberSpec),
         message: FromReplica,
-    ) -> Result<Event, String> {
+    ) -> Result<EngineEvent, String> {
         let another = || "the replica replied for a different volume".to_owned();
         Ok(match message {
             FromReplica::Promised(result) => {
@@ -65,12 +65,14 @@ impl MemberStream {
                 if result.as_ref().is_ok_and(|promise| promise.volume != volume) {
                     return Err(another());
                 }
-                Event::Promised { member, result }
+                EngineEvent::Promised { member, result }
             }
-            FromReplica::Truncated(result) => Event::Truncated { member, result },
+            FromReplica::Truncated(result) => EngineEvent::Truncated { member, result },
             FromReplica::Ack(ack) if ack.volume != volume => return Err(another()),
-            FromReplica::Ack(ack) => Event::Ack { member, ack },
-            FromReplica::Refused(session, refusal) => Event::Refused { member, session, refusal },
+            FromReplica::Ack(ack) => EngineEvent::Ack { member, ack },
+            FromReplica::Refused(session, refusal) => {
+                EngineEvent::Refused { member, session, refusal }
+            }
             FromReplica::ReadDone { tag, result } => {
                 let blocks = self.answered(tag)?;
                 if let Ok(segments) = &result
@@ -84,7 +86,7 @@ impl MemberStream {
                     }
                 }
                 let result = result.map_err(|failure| read_error(spec, failure));
-                Event::ReadDone { member, tag: OpTag(tag.0), result }
+                EngineEvent::ReadDone { member, tag: OpTag(tag.0), result }
             }
             FromReplica::StatusDone { tag, result } => {
                 let blocks = self.answered(tag)?;
@@ -98,20 +100,22 @@ impl MemberStream {
                     }
                 }
                 let result = result.map_err(|failure| read_error(spec, failure));
-                Event::StatusDone { member, tag: OpTag(tag.0), result }
+                EngineEvent::StatusDone { member, tag: OpTag(tag.0), result }
             }
             FromReplica::Reserved { tag, granted } => {
-                Event::Reserved { member, tag: OpTag(tag.0), granted }
+                EngineEvent::Reserved { member, tag: OpTag(tag.0), granted }
             }
             FromReplica::Credits { as_of, slots, wal_bytes } => {
-                Event::Credits { member, as_of, credits: Credits { slots, wal_bytes } }
+                EngineEvent::Credits { member, as_of, credits: Credits { slots, wal_bytes } }
             }
-            FromReplica::CaughtUp(session, result) => Event::CaughtUp { member, session, result },
+            FromReplica::CaughtUp(session, result) => {
+                EngineEvent::CaughtUp { member, session, result }
+            }
         })
     }
 
     fn answered(&mut self, tag: StreamTag) -> Result<u64, String> {
-        self.questions
+        self.outstanding
             .remove(&tag.0)
             .ok_or_else(|| "the reply does not match any request".to_owned())
     }

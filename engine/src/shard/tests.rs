@@ -10,8 +10,8 @@ use holdfast_replica::{ConnId, PullId, ReadError, Tag};
 use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{
     FromReplica, Record, StreamTag, ToReplica,
-    catchup::{Answer, Question, Source},
-    peer::Grant,
+    catchup::{CatchUpRequest, CatchUpResponse, CatchUpSource},
+    peer::LeaseGrant,
 };
 
 const VOLUME: VolumeId = VolumeId::from_u128(7);
@@ -34,51 +34,56 @@ struct Hands {
     called: Vec<Tag>,
 }
 
-impl Witness for Hands {}
+impl ShardObserver for Hands {}
 
-impl Outlet for Hands {
-    fn submit(&mut self, place: PlaceNo, queue: &mut IoQueue) {
+impl ShardIo for Hands {
+    fn submit(&mut self, place: DiskIndex, queue: &mut IoQueue) {
         self.disks[place.0].submit(queue);
     }
-    fn dropped(&mut self, _: SeatNo, _: MemberId) {}
+    fn dropped(&mut self, _: AttachedVolumeNo, _: MemberId) {}
     fn forged(&mut self, _: VolumeId, _: Option<MemberSpec>, _: holdfast_types::BlockNo) {}
-    fn mends(&mut self, _: SeatNo, _: BlockNo) {}
-    fn room(&mut self, _: PlaceNo) -> Option<u64> {
+    fn repairing(&mut self, _: AttachedVolumeNo, _: BlockNo) {}
+    fn free_space(&mut self, _: DiskIndex) -> Option<u64> {
         None
     }
-    fn send_to_member(&mut self, _: SeatNo, to: MemberId, what: ToReplica) -> Option<Vec<Record>> {
+    fn send_to_member(
+        &mut self,
+        _: AttachedVolumeNo,
+        to: MemberId,
+        what: ToReplica,
+    ) -> Option<Vec<Record>> {
         self.sent.push((to, what));
         None
     }
-    fn cut(&mut self, _: SeatNo, member: MemberId, why: String) {
+    fn close_member_stream(&mut self, _: AttachedVolumeNo, member: MemberId, why: String) {
         self.cut.push((member, why));
     }
     fn send_to_engine(&mut self, _: ConnId, _: FromReplica) {}
-    fn answer(&mut self, _: ConnId, _: Answer) {}
+    fn send_catch_up_answer(&mut self, _: ConnId, _: CatchUpResponse) {}
     fn close(&mut self, _: ConnId, _: String) {}
     fn recycle(&mut self, _: ConnId, _: Vec<Record>) {}
-    fn connect(&mut self, _: PullId, _: VolumeId, _: Source) {}
-    fn ask(&mut self, _: PullId, _: Question) {}
-    fn hang_up(&mut self, _: PullId) {}
-    fn propose_set(&mut self, _: SeatNo, _: Generation, members: Vec<ReplicaId>) {
+    fn connect(&mut self, _: PullId, _: VolumeId, _: CatchUpSource) {}
+    fn send_to_source(&mut self, _: PullId, _: CatchUpRequest) {}
+    fn disconnect_source(&mut self, _: PullId) {}
+    fn propose_set(&mut self, _: AttachedVolumeNo, _: Generation, members: Vec<ReplicaId>) {
         self.proposed.push(members);
     }
-    fn serving(&mut self, _: SeatNo, _: &EngineCore) {}
-    fn resized(&mut self, _: SeatNo) {}
-    fn stopped(&mut self, _: SeatNo, _: &EngineCore, reason: StopReason) {
+    fn serving(&mut self, _: AttachedVolumeNo, _: &EngineCore) {}
+    fn resized(&mut self, _: AttachedVolumeNo) {}
+    fn stopped(&mut self, _: AttachedVolumeNo, _: &EngineCore, reason: StopReason) {
         self.stopped.push(reason);
     }
-    fn called(&mut self, tag: Tag, _: replica::Event) {
+    fn call_completed(&mut self, tag: Tag, _: replica::Event) {
         self.called.push(tag);
     }
-    fn disk_failed(&mut self, _: PlaceNo, _: &DiskError) {}
-    fn read_failed(&mut self, _: PlaceNo, _: VolumeId, _: &ReadError) {}
+    fn disk_failed(&mut self, _: DiskIndex, _: &DiskError) {}
+    fn read_failed(&mut self, _: DiskIndex, _: VolumeId, _: &ReadError) {}
 }
 
 struct Rig {
     core: ShardCore,
     hands: Hands,
-    seat: SeatNo,
+    attached_volume: AttachedVolumeNo,
     start: Instant,
 }
 
@@ -102,7 +107,7 @@ impl Rig {
             logical_block_bytes: 4096,
             encryption: crate::Encryption::Plain,
             read_only: false,
-            replicas: Replicas {
+            replicas: ReplicaList {
                 generation: Generation::new(1),
                 members: (1..4).map(member).collect(),
                 wanted: 7,
@@ -110,48 +115,49 @@ impl Rig {
             },
         };
         let start = Instant::now();
-        let now = Now { instant: start, boot_ms: 0 };
-        let seat = core.attach(attach, crate::cipher::Salt([0; 12]), now, &mut Nobody).unwrap();
-        Self { core, hands: Hands::default(), seat, start }
+        let now = TurnTime { instant: start, boot_ms: 0 };
+        let attached_volume =
+            core.attach(attach, crate::cipher::Salt([0; 12]), now, &mut NoopObserver).unwrap();
+        Self { core, hands: Hands::default(), attached_volume, start }
     }
 
     fn turn(&mut self, now_ms: u64) -> TurnEnd {
         let instant = self.start + std::time::Duration::from_millis(now_ms);
-        self.core.turn(Now { instant, boot_ms: now_ms }, &mut self.hands)
+        self.core.turn(TurnTime { instant, boot_ms: now_ms }, &mut self.hands)
     }
 
-    fn desk(&self) -> Rc<Desk> {
-        self.core.desk(self.seat).unwrap().clone()
+    fn request_queue(&self) -> Rc<RequestQueue> {
+        self.core.request_queue(self.attached_volume).unwrap().clone()
     }
 
     fn ask(&self, session: &Rc<Session>, tag: u64) {
-        let context = Context { arrived: self.start, priority: Priority::Normal, patience: None };
+        let context = Context { arrived: self.start, priority: Priority::Normal, io_timeout: None };
         let op = Op::Read { offset: 0, len: 4096 };
-        self.desk().submit(session, Request { tag, context, op });
+        self.request_queue().submit(session, Request { tag, context, op });
     }
 
     fn state(&self) -> StateName {
-        self.core.engine(self.seat).unwrap().state()
+        self.core.engine(self.attached_volume).unwrap().state()
     }
 }
 
 #[test]
 fn an_engine_that_a_grant_names_has_stopped_before_the_next_renewal_says_so() {
     let mut rig = Rig::new();
-    let session = rig.desk().open();
+    let session = rig.request_queue().open();
     rig.turn(1);
     assert_eq!(rig.state(), StateName::Fencing);
     let renewal = rig.core.renewal(2, node(1));
     let fenced = vec![(VOLUME, Epoch::new(4))];
-    let grant = Grant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: fenced.clone() };
-    rig.core.granted(3, node(1), &grant, &mut Nobody);
+    let grant = LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: fenced.clone() };
+    rig.core.granted(3, node(1), &grant, &mut NoopObserver);
     assert_eq!(rig.state(), StateName::Stopped);
     assert_eq!(rig.core.renewal(4, node(1)).confirmed, fenced);
     // A request that comes before the turn does not keep the others from hearing of it.
     rig.ask(&session, 1);
     assert_eq!(rig.turn(5), TurnEnd::Quiet);
     assert!(matches!(rig.hands.stopped[..], [StopReason::Fenced { .. }]));
-    assert!(session.is_closed() && rig.desk().open().is_closed());
+    assert!(session.is_closed() && rig.request_queue().open().is_closed());
 }
 
 #[test]
@@ -159,8 +165,8 @@ fn an_engine_outlives_word_of_its_own_epoch() {
     let mut rig = Rig::new();
     let renewal = rig.core.renewal(2, node(1));
     let grant =
-        Grant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: vec![(VOLUME, Epoch::new(3))] };
-    rig.core.granted(3, node(1), &grant, &mut Nobody);
+        LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: vec![(VOLUME, Epoch::new(3))] };
+    rig.core.granted(3, node(1), &grant, &mut NoopObserver);
     rig.turn(4);
     assert_eq!((rig.state(), rig.hands.stopped.len()), (StateName::Fencing, 0));
 }
@@ -169,7 +175,7 @@ fn an_engine_outlives_word_of_its_own_epoch() {
 fn a_stream_is_cut_when_its_node_is_silent_or_answers_no_fence() {
     let mut rig = Rig::new();
     for member in [0, 1] {
-        rig.core.member_up(rig.seat, MemberId(member), 100);
+        rig.core.member_up(rig.attached_volume, MemberId(member), 100);
     }
     rig.turn(100);
     let fences = rig.hands.sent.iter().filter(|(_, sent)| matches!(sent, ToReplica::Fence(..)));
@@ -177,11 +183,11 @@ fn a_stream_is_cut_when_its_node_is_silent_or_answers_no_fence() {
     // One node goes on granting leases, the other says nothing.
     for now_ms in (200..20_000).step_by(500) {
         let renewal = rig.core.renewal(now_ms, node(1));
-        let grant = Grant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: Vec::new() };
-        rig.core.granted(now_ms, node(1), &grant, &mut Nobody);
+        let grant = LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: Vec::new() };
+        rig.core.granted(now_ms, node(1), &grant, &mut NoopObserver);
         rig.core.tick(now_ms, &mut rig.hands);
         for (member, why) in std::mem::take(&mut rig.hands.cut) {
-            rig.core.member_down(rig.seat, member);
+            rig.core.member_down(rig.attached_volume, member);
             rig.hands.cut.push((member, why));
         }
         if rig.hands.cut.len() == 2 {
@@ -198,9 +204,9 @@ fn a_stream_is_cut_when_its_node_is_silent_or_answers_no_fence() {
 #[test]
 fn a_member_that_answers_what_was_not_asked_is_not_listened_to() {
     let mut rig = Rig::new();
-    rig.core.member_up(rig.seat, MemberId(0), 0);
+    rig.core.member_up(rig.attached_volume, MemberId(0), 0);
     let answer = FromReplica::ReadDone { tag: StreamTag(5), result: Ok(Default::default()) };
-    assert!(rig.core.member_says(rig.seat, MemberId(0), answer).is_err());
+    assert!(rig.core.deliver_member_message(rig.attached_volume, MemberId(0), answer).is_err());
 }
 
 #[test]
@@ -208,26 +214,26 @@ fn a_set_with_a_copy_that_nobody_knows_is_none_of_the_engine_s() {
     let mut rig = Rig::new();
     let members = vec![ReplicaId::from_u128(1), ReplicaId::from_u128(99)];
     let answer = SetAnswer::InForce { generation: Generation::new(2), members };
-    rig.core.set_answered(rig.seat, &answer, &mut Nobody);
+    rig.core.set_answered(rig.attached_volume, &answer, &mut NoopObserver);
     rig.turn(1);
     assert_eq!(rig.state(), StateName::Fencing, "nothing was asked for, so nothing is decided");
     let fenced = SetAnswer::Fenced { epoch: Epoch::new(9) };
-    rig.core.set_answered(rig.seat, &fenced, &mut Nobody);
+    rig.core.set_answered(rig.attached_volume, &fenced, &mut NoopObserver);
     assert_eq!(rig.state(), StateName::Stopped);
 }
 
 #[test]
 fn what_is_let_go_of_takes_nothing_more() {
     let mut rig = Rig::new();
-    let (desk, session) = (rig.desk(), rig.desk().open());
+    let (request_queue, session) = (rig.request_queue(), rig.request_queue().open());
     rig.ask(&session, 1);
-    rig.core.retire(rig.seat);
-    assert!(session.is_closed() && desk.waiting() == 0);
-    assert_eq!((rig.turn(1), rig.core.seat_of(VOLUME)), (TurnEnd::Quiet, None));
+    rig.core.retire(rig.attached_volume);
+    assert!(session.is_closed() && request_queue.waiting() == 0);
+    assert_eq!((rig.turn(1), rig.core.attached_volume_of(VOLUME)), (TurnEnd::Quiet, None));
     let late = Rc::new(Session::new(session.id()));
-    let context = Context { arrived: rig.start, priority: Priority::Normal, patience: None };
-    desk.submit(&late, Request { tag: 2, context, op: Op::Flush });
-    assert!(late.is_closed() && desk.waiting() == 0);
+    let context = Context { arrived: rig.start, priority: Priority::Normal, io_timeout: None };
+    request_queue.submit(&late, Request { tag: 2, context, op: Op::Flush });
+    assert!(late.is_closed() && request_queue.waiting() == 0);
 }
 
 #[test]
@@ -244,8 +250,8 @@ fn a_copy_whose_disk_was_brought_to_another_node_is_another_member_there() {
         };
         let members = (1..4).map(|n| copy(n, n, true)).chain([copy(4, at, false)]).collect();
         let generation = Generation::new(generation);
-        let replicas = Replicas { generation, members, wanted: 3, least: 1 };
-        let joined = rig.core.set_replicas(rig.seat, &replicas);
+        let replicas = ReplicaList { generation, members, wanted: 3, least: 1 };
+        let joined = rig.core.set_replicas(rig.attached_volume, &replicas);
         now += 1;
         rig.turn(now);
         joined.into_iter().map(|(_, spec)| spec.node).collect::<Vec<_>>()

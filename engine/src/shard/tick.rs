@@ -1,6 +1,6 @@
 //! The shard's periodic work, which runs a few times a second.
 
-use super::{Outlet, ShardCore};
+use super::{ShardCore, ShardIo};
 
 /// The number of ticks between checks of idle volumes.
 const TICKS_PER_SWEEP: u32 = 10;
@@ -9,22 +9,22 @@ impl ShardCore {
     /// Ticks every disk store, schedules the volumes that may have time-driven work, and closes the
     /// streams whose node is silent or whose fence has timed out. Call it a few times a second.
     /// Returns whether idle volumes were checked too.
-    pub fn tick(&mut self, now_ms: u64, outlet: &mut impl Outlet) -> bool {
+    pub fn tick(&mut self, now_ms: u64, outlet: &mut impl ShardIo) -> bool {
         self.server.tick(now_ms);
-        for (place, shelf) in self.places.iter_mut() {
-            shelf.set_room(outlet.room(place));
-            shelf.tick(now_ms);
-            self.server.review(shelf, now_ms);
+        for (place, disk_store) in self.disks.iter_mut() {
+            disk_store.set_free_space(outlet.free_space(place));
+            disk_store.tick(now_ms);
+            self.server.review(disk_store, now_ms);
         }
         // Checking thousands of idle volumes at every tick costs too much. When a node is silent,
         // though, their streams to it must close together with the others.
-        let swept = self.ticks.is_multiple_of(TICKS_PER_SWEEP) || self.misses_a_node(now_ms);
+        let swept = self.ticks.is_multiple_of(TICKS_PER_SWEEP) || self.has_silent_node(now_ms);
         self.ticks = self.ticks.wrapping_add(1);
-        for seat in self.seats.iter() {
-            if !swept && seat.desk.rests() {
+        for attached_volume in self.attached_volumes.iter() {
+            if !swept && attached_volume.request_queue.is_idle() {
                 continue;
             }
-            for (member, node, stream) in seat.streams() {
+            for (member, node, stream) in attached_volume.streams() {
                 let why = match self.is_silent(node, stream.opened_ms(), now_ms) {
                     true => Some(format!(
                         "the replica's node has not responded for {} ms",
@@ -33,17 +33,21 @@ impl ShardCore {
                     false => stream.defect(now_ms),
                 };
                 if let Some(why) = why {
-                    outlet.cut(seat.desk.seat(), member, why);
+                    outlet.close_member_stream(
+                        attached_volume.request_queue.attached_volume(),
+                        member,
+                        why,
+                    );
                 }
             }
-            seat.list_if_due();
+            attached_volume.schedule_if_due();
         }
         self.touch();
         swept
     }
 
     /// Returns whether any node from which this one renews leases is silent.
-    fn misses_a_node(&self, now_ms: u64) -> bool {
+    fn has_silent_node(&self, now_ms: u64) -> bool {
         self.leases.nodes().any(|node| self.is_silent(node, 0, now_ms))
     }
 }

@@ -25,14 +25,17 @@
 //!
 //! A turn never blocks. Client tasks collect their completions after it ends.
 
-use super::{Now, Outlet, PlaceNo, SeatNo, ShardCore, commands::member_of, seat::Way};
-use crate::core::{Command, Event, StateName, StopReason};
+use super::{
+    AttachedVolumeNo, DiskIndex, ShardCore, ShardIo, TurnTime, attached_volume::Route,
+    commands::member_of,
+};
+use crate::core::{EngineCommand, EngineEvent, StateName, StopReason};
 use holdfast_io::Completion;
 use holdfast_replica as replica;
 
 /// The maximum iterations in one turn. Normal turns need far fewer, so the limit only guards
 /// against a livelock.
-const ROUNDS_MAX: u32 = 1000;
+const ITERATIONS_MAX: u32 = 1000;
 
 /// How a turn has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,19 +46,19 @@ pub enum TurnEnd {
     More,
     /// The turn reached the iteration limit, which indicates a bug. The next turn continues the
     /// work.
-    BrokenOff,
+    IterationLimit,
 }
 
 /// The kind of work that is pending: none, only reads, or anything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Moved {
+pub(super) enum PendingWork {
     #[default]
     Nothing,
     Reads,
     More,
 }
 
-impl Moved {
+impl PendingWork {
     fn by(is_read: bool) -> Self {
         if is_read { Self::Reads } else { Self::More }
     }
@@ -65,7 +68,7 @@ impl Moved {
     }
 }
 
-impl std::ops::BitOrAssign for Moved {
+impl std::ops::BitOrAssign for PendingWork {
     fn bitor_assign(&mut self, other: Self) {
         *self = other.max(*self);
     }
@@ -73,65 +76,67 @@ impl std::ops::BitOrAssign for Moved {
 
 impl ShardCore {
     /// Passes a disk's completions to its disk store, draining `done`. Call it before a turn.
-    pub fn complete(&mut self, place: PlaceNo, done: &mut Vec<Completion>) {
-        let mut shelf = self.places.get_mut(place);
+    pub fn complete(&mut self, place: DiskIndex, done: &mut Vec<Completion>) {
+        let mut disk_store = self.disks.get_mut(place);
         for completion in done.drain(..) {
-            self.touched |= Moved::by(replica::Shelf::ends_read(&completion));
-            if let Some(shelf) = &mut shelf {
-                shelf.complete(completion);
+            self.touched |= PendingWork::by(replica::DiskStore::ends_read(&completion));
+            if let Some(disk_store) = &mut disk_store {
+                disk_store.complete(completion);
             }
         }
     }
 
     /// Processes all pending input until no work remains, performing I/O through `outlet`.
-    pub fn turn(&mut self, now: Now, outlet: &mut impl Outlet) -> TurnEnd {
+    pub fn turn(&mut self, now: TurnTime, outlet: &mut impl ShardIo) -> TurnEnd {
         let mut moved = std::mem::take(&mut self.touched);
-        moved |= Moved::more_if(self.take_arrivals(now, outlet));
-        for _ in 0..ROUNDS_MAX {
-            moved |= self.hear_shelves(now, outlet);
-            moved |= Moved::more_if(self.hear_server(outlet));
-            while let Some(seat) = self.agenda.next() {
-                moved |= self.decide(seat, now, outlet);
+        moved |= PendingWork::more_if(self.take_arrivals(now, outlet));
+        for _ in 0..ITERATIONS_MAX {
+            moved |= self.route_disk_store_events(now, outlet);
+            moved |= PendingWork::more_if(self.handle_server_output(outlet));
+            while let Some(attached_volume) = self.run_queue.next() {
+                moved |= self.run_engine(attached_volume, now, outlet);
             }
             let round = std::mem::take(&mut moved);
-            if round == Moved::Nothing {
-                let more = self.places.iter().any(|(_, shelf)| shelf.wants_turn());
-                self.touched |= Moved::more_if(more);
+            if round == PendingWork::Nothing {
+                let more = self.disks.iter().any(|(_, disk_store)| disk_store.wants_turn());
+                self.touched |= PendingWork::more_if(more);
                 return if more { TurnEnd::More } else { TurnEnd::Quiet };
             }
-            outlet.send_gathered();
+            outlet.flush_streams();
             let queue = &mut self.buffers.queue;
-            for (place, shelf) in self.places.iter_mut() {
-                if round == Moved::Reads {
-                    shelf.flush_reads(queue);
+            for (place, disk_store) in self.disks.iter_mut() {
+                if round == PendingWork::Reads {
+                    disk_store.flush_reads(queue);
                 } else {
-                    shelf.flush(queue);
+                    disk_store.flush(queue);
                 }
                 if !queue.is_empty() {
                     outlet.submit(place, queue);
                 }
             }
         }
-        self.touched = Moved::More;
-        TurnEnd::BrokenOff
+        self.touched = PendingWork::More;
+        TurnEnd::IterationLimit
     }
 
     /// Routes the disk stores' events to the replica server and the local engines.
-    fn hear_shelves(&mut self, now: Now, outlet: &mut impl Outlet) -> Moved {
-        let (mut moved, mut changed) = (Moved::Nothing, false);
+    fn route_disk_store_events(&mut self, now: TurnTime, outlet: &mut impl ShardIo) -> PendingWork {
+        let (mut moved, mut changed) = (PendingWork::Nothing, false);
         let events = &mut self.buffers.events;
-        for (place, shelf) in self.places.iter_mut() {
-            shelf.drain_events(events);
+        for (place, disk_store) in self.disks.iter_mut() {
+            disk_store.drain_events(events);
             for event in events.drain(..) {
-                outlet.shelf_says(place, shelf, &event);
+                outlet.on_disk_store_event(place, disk_store, &event);
                 changed |= matches!(event, replica::Event::VolumeChanged { .. });
                 // The server takes the events for remote engines and returns those for local ones.
-                let here = self.server.event(event, shelf, now.boot_ms);
-                moved |=
-                    Moved::by(matches!(here, Some(replica::Event::Read { result: Ok(_), .. })));
+                let here = self.server.event(event, disk_store, now.boot_ms);
+                moved |= PendingWork::by(matches!(
+                    here,
+                    Some(replica::Event::Read { result: Ok(_), .. })
+                ));
                 if let Some(event) = here {
                     let owed = (&self.server, self.node);
-                    self.seats.hear_shelf(place, event, owed, now, outlet);
+                    self.attached_volumes.route_disk_store_event(place, event, owed, now, outlet);
                 }
             }
         }
@@ -142,44 +147,54 @@ impl ShardCore {
     }
 
     /// Runs one engine on its queued events and executes the resulting commands.
-    fn decide(&mut self, seat: SeatNo, now: Now, outlet: &mut impl Outlet) -> Moved {
-        let Self { seats, places, server, leases, buffers, .. } = self;
-        let Some(seat) = seats.get_mut(seat) else { return Moved::Nothing };
-        let is_short = seat.desk.unlisted() == Moved::Reads && seat.engine.only_reads();
-        seat.engine.handle(Event::Tick { now: now.instant, boot_ms: now.boot_ms });
+    fn run_engine(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        now: TurnTime,
+        outlet: &mut impl ShardIo,
+    ) -> PendingWork {
+        let Self { attached_volumes, disks: places, server, leases, buffers, .. } = self;
+        let Some(attached_volume) = attached_volumes.get_mut(attached_volume) else {
+            return PendingWork::Nothing;
+        };
+        let is_short = attached_volume.request_queue.mark_unscheduled() == PendingWork::Reads
+            && attached_volume.engine.only_reads();
+        attached_volume.engine.handle(EngineEvent::Tick { now: now.instant, boot_ms: now.boot_ms });
         if !is_short {
-            seat.tell_credits(places, server);
+            attached_volume.update_credits(places, server);
         }
-        seat.tell_leases(leases);
-        seat.tell_waiting(outlet);
+        attached_volume.update_leases(leases);
+        attached_volume.deliver_queued_events(outlet);
         if !is_short {
-            seat.engine.flush();
-            seat.desk.discarded(seat.engine.discards());
-        } else if !seat.engine.only_reads() {
-            seat.desk.list();
+            attached_volume.engine.flush();
+            attached_volume.request_queue.discarded(attached_volume.engine.discards());
+        } else if !attached_volume.engine.only_reads() {
+            attached_volume.request_queue.schedule();
         }
         let commands = &mut buffers.commands;
-        seat.engine.take_commands(commands);
-        outlet.engine_wants(&seat.engine, commands);
-        if seat.engine.state() == StateName::Stopped && commands.iter().any(is_failure) {
+        attached_volume.engine.take_commands(commands);
+        outlet.on_engine_commands(&attached_volume.engine, commands);
+        if attached_volume.engine.state() == StateName::Stopped && commands.iter().any(is_failure) {
             // Close the sessions instead of returning errors. Clients reconnect and retry, and the
             // next engine may succeed.
-            seat.desk.close_sessions();
+            attached_volume.request_queue.close_sessions();
         }
-        let is_of_read = |it: &Command| matches!(it, Command::Read { .. } | Command::Reply { .. });
-        let moved = Moved::by(is_short && commands.iter().all(is_of_read));
+        let is_of_read = |it: &EngineCommand| {
+            matches!(it, EngineCommand::Read { .. } | EngineCommand::Reply { .. })
+        };
+        let moved = PendingWork::by(is_short && commands.iter().all(is_of_read));
         for command in commands.drain(..) {
             let Some(member) = member_of(&command) else {
-                seat.tell_others(command, outlet);
+                attached_volume.execute_non_member(command, outlet);
                 continue;
             };
-            match seat.members.get(usize::from(member.0)).map(|member| &member.way) {
-                Some(Way::Here(place)) => {
-                    if let Some(shelf) = place.and_then(|place| places.get_mut(place)) {
-                        seat.tell_here(shelf, server, command, now);
+            match attached_volume.members.get(usize::from(member.0)).map(|member| &member.route) {
+                Some(Route::Here(place)) => {
+                    if let Some(disk_store) = place.and_then(|place| places.get_mut(place)) {
+                        attached_volume.execute_local(disk_store, server, command, now);
                     }
                 }
-                _ => seat.tell_elsewhere(member, command, now, outlet),
+                _ => attached_volume.send_remote(member, command, now, outlet),
             }
         }
         moved
@@ -187,6 +202,6 @@ impl ShardCore {
 }
 
 /// Returns whether the command reports that the engine stopped for a reason other than a detach.
-fn is_failure(command: &Command) -> bool {
-    matches!(command, Command::Stopped { reason } if *reason != StopReason::Detached)
+fn is_failure(command: &EngineCommand) -> bool {
+    matches!(command, EngineCommand::Stopped { reason } if *reason != StopReason::Detached)
 }

@@ -8,7 +8,7 @@ use holdfast_engine::{
     runtime::Shard,
 };
 use holdfast_types::{BlockNo, VolumeId, block_crc};
-use holdfast_wire::Stamp;
+use holdfast_wire::BlockAuth;
 use std::{fs::File, io::Read as _};
 
 const SECRET: &[u8; 16] = b"nobody may know!";
@@ -69,8 +69,8 @@ async fn only_an_engine_with_the_key_sees_what_was_written() {
     }
 }
 
-fn stamp(hex: &str) -> Stamp {
-    Stamp(std::array::from_fn(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).unwrap()))
+fn stamp(hex: &str) -> BlockAuth {
+    BlockAuth(std::array::from_fn(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).unwrap()))
 }
 
 /// The values are OpenSSL's, for what `docs/format/records.md` says.

@@ -3,7 +3,7 @@
 
 use holdfast_io::net::{Address, Listener, Stream};
 use holdfast_link::greeting;
-use holdfast_wire::{Frame, peer::Purpose, plain};
+use holdfast_wire::{Frame, peer::HelloPurpose, plain};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -34,10 +34,10 @@ impl Gate {
         self.changed.notify_waiters();
     }
 
-    async fn pass(&self, purpose: Purpose) {
+    async fn pass(&self, purpose: HelloPurpose) {
         let held = match purpose {
-            Purpose::Stream { .. } => &self.streams,
-            Purpose::Pair => &self.pairs,
+            HelloPurpose::Stream { .. } => &self.streams,
+            HelloPurpose::Pair => &self.pairs,
             _ => return,
         };
         loop {
@@ -77,7 +77,7 @@ async fn pump(
     mut from: tokio::io::ReadHalf<Stream>,
     mut to: tokio::io::WriteHalf<Stream>,
     gate: &Gate,
-    purpose: Purpose,
+    purpose: HelloPurpose,
 ) {
     let mut buffer = vec![0; 64 << 10];
     loop {

@@ -3,7 +3,7 @@
 use super::relay::{Gate, relay};
 use holdfast_engine::Encryption;
 use holdfast_engine::runtime::{
-    AttachError, AttachVolume, DiskParts, MemberSpec, MemberState, Replicas, SetAnswer,
+    AttachError, AttachVolume, DiskParts, MemberSpec, MemberState, ReplicaList, SetAnswer,
     SetProposal, Shard, ShardHandle, ShardParts, VolumeStatus,
 };
 use holdfast_io::{
@@ -12,9 +12,11 @@ use holdfast_io::{
     open_disk,
 };
 use holdfast_link::greeting;
-use holdfast_meta::{Catalogue, Command, Disk, Member, Node as MetaNode, Outcome, Rejected};
+use holdfast_meta::{
+    Catalogue, Command, CommandOutcome, Disk, Node as MetaNode, Rejected, ReplicaMember,
+};
 use holdfast_replica::{
-    FormatOptions, NewVolume, Shelf, ShelfError, ShelfOptions, SlotDigest, SpareSpace,
+    DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, NewVolume, SlotDigest, SpareSpace,
 };
 use holdfast_types::{ClusterId, DiskId, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId};
 use std::{
@@ -36,7 +38,7 @@ const CLUSTER: ClusterId = ClusterId::from_u128(1);
 const HISTORY: HistoryId = HistoryId::from_u128(9);
 const LEASE_MS: u64 = 1000;
 /// Longer than anything here should take, on a machine that does other things, too.
-const PATIENCE: Duration = Duration::from_secs(40);
+const MAX_WAIT: Duration = Duration::from_secs(40);
 
 pub(crate) fn node_id(n: usize) -> NodeId {
     NodeId::from_u128(100 + n as u128)
@@ -174,7 +176,7 @@ impl Cluster {
         &self.node(n).shard
     }
 
-    fn apply(&self, command: &Command) -> Result<Outcome, Rejected> {
+    fn apply(&self, command: &Command) -> Result<CommandOutcome, Rejected> {
         self.catalogue.lock().unwrap().apply(command)
     }
 
@@ -194,7 +196,7 @@ impl Cluster {
             .unwrap();
             let (path, capacity_bytes) = (format!("/disk{n}"), 1 << 40);
             self.apply(&Command::PutDisk(Disk { id: disk, node, path, capacity_bytes })).unwrap();
-            members.push(Member { replica: replica_id(n), node, disk, ready: false });
+            members.push(ReplicaMember { replica: replica_id(n), node, disk, ready: false });
         }
         self.apply(&Command::CreateVolume {
             volume: VOLUME,
@@ -239,7 +241,7 @@ impl Cluster {
         let expected = self.volume().epoch;
         self.apply(&Command::GrantEpoch { volume: VOLUME, node, expected }).unwrap();
         let volume = self.volume();
-        let spec = |member: &Member, voter| MemberSpec {
+        let spec = |member: &ReplicaMember, voter| MemberSpec {
             replica: member.replica,
             node: member.node,
             disk: member.disk,
@@ -256,7 +258,7 @@ impl Cluster {
             logical_block_bytes: 512,
             encryption: self.encryption.clone(),
             read_only: false,
-            replicas: Replicas {
+            replicas: ReplicaList {
                 generation: volume.set.generation,
                 members: voters.chain(learners).collect(),
                 wanted: 7,
@@ -283,7 +285,7 @@ impl Cluster {
             if status.as_ref().is_some_and(&test) {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "not {what}: {status:#?}");
+            assert!(began.elapsed() < MAX_WAIT, "not {what}: {status:#?}");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -308,7 +310,7 @@ impl Cluster {
     {
         let working = self.shard(n).run(client);
         tokio::pin!(working);
-        match timeout(PATIENCE, &mut working).await {
+        match timeout(MAX_WAIT, &mut working).await {
             Ok(done) => done.unwrap(),
             Err(_) => panic!("its client waits: {:#?}", self.shard(n).status().await),
         }
@@ -328,7 +330,7 @@ impl Cluster {
             if ends.iter().all(|(last, commit)| last == commit && *last == ends[0].0) {
                 break ends[0].0;
             }
-            assert!(began.elapsed() < PATIENCE, "the logs end at {ends:?}");
+            assert!(began.elapsed() < MAX_WAIT, "the logs end at {ends:?}");
             sleep(Duration::from_millis(50)).await;
         };
         for n in 0..self.nodes.len() {
@@ -350,31 +352,31 @@ fn open(
     shrink_after_ms: u64,
     lease_ms: u64,
     proposals: mpsc::Sender<SetProposal>,
-) -> Result<ShardParts, ShelfError> {
+) -> Result<ShardParts, DiskStoreError> {
     let pool = BufPool::new(32 << 20);
     let pools = std::slice::from_ref(&pool);
     let mut disk = open_disk(root, BackendChoice::Threads, pools).unwrap();
-    let options = || ShelfOptions {
+    let options = || DiskStoreOptions {
         unapplied_bytes_max: 16 << 20,
         payload_cache_bytes: 8 << 20,
         map_cache_bytes: 4 << 20,
         spare: SpareSpace::default(),
-        slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+        slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     };
-    let mut opened = Shelf::open(&mut *disk, pool.clone(), options());
-    if matches!(opened, Err(ShelfError::NotFormatted)) {
+    let mut opened = DiskStore::open(&mut *disk, pool.clone(), options());
+    if matches!(opened, Err(DiskStoreError::NotFormatted)) {
         let format = FormatOptions { segment_bytes: 4 << 20, segments: 8, capacity_bytes: None };
-        Shelf::format(&mut *disk, &format)?;
-        opened = Shelf::open(&mut *disk, pool.clone(), options());
+        DiskStore::format(&mut *disk, &format)?;
+        opened = DiskStore::open(&mut *disk, pool.clone(), options());
     }
-    let (shelf, recovery) = opened?;
+    let (disk_store, recovery) = opened?;
     let label = root.display().to_string();
     Ok(ShardParts {
         pool,
         disks: vec![DiskParts {
             label,
             disk,
-            shelf,
+            disk_store,
             recovery,
             locked_ms: BootClock::default().now_ms(),
         }],

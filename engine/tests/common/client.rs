@@ -3,14 +3,14 @@
 use holdfast_block::{
     BlockDevice as _, BlockError, Context, Op, Payload, Priority, Reply, Request, Session,
 };
-use holdfast_engine::runtime::{Desk, Shard};
+use holdfast_engine::runtime::{RequestQueue, Shard};
 use holdfast_io::BufPool;
 use holdfast_types::VolumeId;
 use std::{future::poll_fn, rc::Rc, time::Instant};
 
 /// A client that has one request under way at a time.
 pub(crate) struct Client {
-    pub(crate) device: Rc<Desk>,
+    pub(crate) device: Rc<RequestQueue>,
     pub(crate) session: Rc<Session>,
     pool: BufPool,
 }
@@ -23,7 +23,7 @@ impl Client {
 
     pub(crate) fn submit(&self, tag: u64, op: Op) {
         let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, patience: None };
+            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
         self.device.submit(&self.session, Request { tag, context, op });
     }
 

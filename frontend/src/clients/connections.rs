@@ -6,11 +6,11 @@
 //! - **Shutdown.** [`Connections::stop`] makes every connection finish its requests in flight and
 //!   close.
 //! - **Switching devices.** [`Connections::pause`] makes every connection finish its requests in
-//!   flight and hold back the rest. [`Connections::go_on`] resumes them on another device. Clients
+//!   flight and hold back the rest. [`Connections::resume_with`] resumes them on another device. Clients
 //!   see only a short delay, except that an identified connection is closed and must reconnect.
 
-use super::memory::{Memory, Purse, STALLED_MAX, Share, Watcher};
-use holdfast_block::{Arrival, BlockDevice, Peer, Session, Writer, Writers};
+use super::memory::{DeviceShare, MemoryBudget, MemoryPool, STALLED_MAX, StallWatcher};
+use holdfast_block::{ArrivalOrder, BlockDevice, PeerProbe, Session, Writer, Writers};
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -25,7 +25,7 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(27);
 
 /// The reason why the server closed a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Closed {
+pub enum CloseReason {
     /// The client's host stopped responding. Requests that had no LSN yet were dropped.
     #[error("the client's machine has not answered for {} s", SILENCE_MAX.as_secs())]
     Vanished,
@@ -41,24 +41,24 @@ pub enum Closed {
 /// The registry of one device's connections on its shard. Clones are cheap and share state.
 #[derive(Clone, Default)]
 pub struct Connections {
-    shared: Rc<Shared>,
+    shared: Rc<RegistryState>,
 }
 
 #[derive(Default)]
-struct Shared {
-    memory: Memory,
+struct RegistryState {
+    memory: MemoryPool,
     /// The memory that these connections have borrowed in total.
-    share: Rc<Share>,
-    members: RefCell<Vec<Rc<Member>>>,
+    share: Rc<DeviceShare>,
+    members: RefCell<Vec<Rc<ConnectionEntry>>>,
     writers: Writers,
-    course: RefCell<Course>,
+    directive: RefCell<Directive>,
     /// Tasks that wait for connections to close or to quiesce.
     watchers: RefCell<Vec<Waker>>,
 }
 
 /// The directive that all connections of a device follow.
 #[derive(Clone, Default)]
-pub(crate) enum Course {
+pub(crate) enum Directive {
     /// Keep using the current device.
     #[default]
     Same,
@@ -71,23 +71,23 @@ pub(crate) enum Course {
 }
 
 /// A connection's entry.
-struct Member {
-    peer: Rc<dyn Peer>,
+struct ConnectionEntry {
+    peer: Rc<dyn PeerProbe>,
     session: Rc<Session>,
     waker: RefCell<Option<Waker>>,
     /// The reason for closing the session, if the registry closed it.
-    closed: Cell<Option<Closed>>,
-    borrows: Watcher,
+    closed: Cell<Option<CloseReason>>,
+    borrows: StallWatcher,
     /// The client's host had exceeded `SILENCE_MAX` at the previous check.
     silent: Cell<bool>,
     /// The connection is quiesced: it has no requests in flight and submits none.
-    rests: Cell<bool>,
+    is_quiesced: Cell<bool>,
 }
 
 /// A connection's registration. Dropping it removes the connection from the registry.
-pub(crate) struct Membership {
-    shared: Rc<Shared>,
-    member: Rc<Member>,
+pub(crate) struct ConnectionRegistration {
+    shared: Rc<RegistryState>,
+    member: Rc<ConnectionEntry>,
     writer: Writer,
 }
 
@@ -100,8 +100,10 @@ impl Connections {
 
     /// Creates an empty registry whose requests share `memory` with other devices.
     #[must_use]
-    pub fn sharing(memory: &Memory) -> Self {
-        Self { shared: Rc::new(Shared { memory: memory.clone(), ..Shared::default() }) }
+    pub fn sharing(memory: &MemoryPool) -> Self {
+        Self {
+            shared: Rc::new(RegistryState { memory: memory.clone(), ..RegistryState::default() }),
+        }
     }
 
     /// How many connections there are.
@@ -119,24 +121,24 @@ impl Connections {
     /// Makes every connection, including future ones, stop reading requests, answer those in
     /// flight, and close. [`Self::idle`] waits for that.
     pub fn stop(&self) {
-        self.steer(Course::Stop);
+        self.set_directive(Directive::Stop);
     }
 
     /// Makes every connection, including future ones, stop submitting requests. Wait for those in
-    /// flight with [`Self::rest`], then resume with [`Self::go_on`].
+    /// flight with [`Self::quiesced`], then resume with [`Self::resume_with`].
     pub fn pause(&self) {
-        self.steer(Course::Pause);
+        self.set_directive(Directive::Pause);
     }
 
     /// Switches every connection to `device`, and resumes it if it was paused.
-    pub fn go_on(&self, device: Rc<dyn BlockDevice>) {
-        self.steer(Course::With(device));
+    pub fn resume_with(&self, device: Rc<dyn BlockDevice>) {
+        self.set_directive(Directive::With(device));
     }
 
     /// Closes every connection immediately, without answering requests in flight. A connection that
     /// is still being admitted closes when it joins.
     pub fn close(&self) {
-        *self.shared.course.borrow_mut() = Course::Stop;
+        *self.shared.directive.borrow_mut() = Directive::Stop;
         for member in self.shared.members.borrow().iter() {
             member.session.close();
             // A quiesced connection checks its session only if it is woken here.
@@ -146,13 +148,13 @@ impl Connections {
         }
     }
 
-    fn steer(&self, course: Course) {
-        if matches!(*self.shared.course.borrow(), Course::Stop) {
+    fn set_directive(&self, course: Directive) {
+        if matches!(*self.shared.directive.borrow(), Directive::Stop) {
             return;
         }
-        *self.shared.course.borrow_mut() = course;
+        *self.shared.directive.borrow_mut() = course;
         for member in self.shared.members.borrow().iter() {
-            member.rests.set(false);
+            member.is_quiesced.set(false);
             if let Some(waker) = member.waker.borrow_mut().take() {
                 waker.wake();
             }
@@ -166,8 +168,9 @@ impl Connections {
     }
 
     /// Waits, after [`Self::pause`], until no connection has a request in flight on the device.
-    pub async fn rest(&self) {
-        self.wait_until(|all| all.shared.members.borrow().iter().all(|one| one.rests.get())).await;
+    pub async fn quiesced(&self) {
+        self.wait_until(|all| all.shared.members.borrow().iter().all(|one| one.is_quiesced.get()))
+            .await;
     }
 
     async fn wait_until(&self, done: impl Fn(&Self) -> bool) {
@@ -185,15 +188,15 @@ impl Connections {
     }
 
     /// Closes the connections whose host has been silent for longer than [`SILENCE_MAX`] at two
-    /// consecutive calls, and stalled connections that hold memory which others need ([`Memory`]).
+    /// consecutive calls, and stalled connections that hold memory which others need ([`MemoryPool`]).
     /// Call it about once a second. It makes one system call per connection.
     pub fn close_lost(&self, now: Instant) {
         for member in self.shared.members.borrow().iter() {
             let silent = member.peer.silence().is_some_and(|silence| silence > SILENCE_MAX);
             let vanished = member.silent.replace(silent) && silent;
             let end = match (vanished, member.borrows.is_stalled(now)) {
-                (true, _) => Closed::Vanished,
-                (_, true) => Closed::Stalled,
+                (true, _) => CloseReason::Vanished,
+                (_, true) => CloseReason::Stalled,
                 _ => continue,
             };
             member.closed.set(Some(end));
@@ -202,84 +205,84 @@ impl Connections {
     }
 
     /// Opens a memory budget for a new connection.
-    pub(crate) fn purse(&self) -> Purse {
+    pub(crate) fn memory_budget(&self) -> MemoryBudget {
         self.shared.memory.open(self.shared.share.clone())
     }
 
     pub(crate) fn join(
         &self,
-        arrival: Arrival,
-        peer: Rc<dyn Peer>,
+        arrival: ArrivalOrder,
+        peer: Rc<dyn PeerProbe>,
         session: Rc<Session>,
-        purse: &Purse,
-    ) -> Membership {
+        memory_budget: &MemoryBudget,
+    ) -> ConnectionRegistration {
         let writer = self.shared.writers.join(arrival, peer.clone(), session.clone());
-        let member = Rc::new(Member {
+        let member = Rc::new(ConnectionEntry {
             peer,
             session,
             waker: RefCell::new(None),
             closed: Cell::new(None),
-            borrows: purse.watcher(),
+            borrows: memory_budget.watcher(),
             silent: Cell::new(false),
-            rests: Cell::new(false),
+            is_quiesced: Cell::new(false),
         });
         self.shared.members.borrow_mut().push(member.clone());
-        Membership { shared: self.shared.clone(), member, writer }
+        ConnectionRegistration { shared: self.shared.clone(), member, writer }
     }
 }
 
-impl Membership {
+impl ConnectionRegistration {
     /// Returns the connection's handle for fencing late writes.
     pub(crate) fn writer(&self) -> &Writer {
         &self.writer
     }
 
     /// Why the session is closed.
-    pub(crate) fn why_closed(&self) -> Closed {
-        self.member.closed.get().unwrap_or(Closed::ByVolume)
+    pub(crate) fn close_reason(&self) -> CloseReason {
+        self.member.closed.get().unwrap_or(CloseReason::ByVolume)
     }
 
     /// Registers the same connection again with another session.
-    pub(crate) fn renew(&self, session: Rc<Session>, purse: &Purse) -> Self {
+    pub(crate) fn renew(&self, session: Rc<Session>, memory_budget: &MemoryBudget) -> Self {
         let connections = Connections { shared: self.shared.clone() };
         let peer = self.member.peer.clone();
-        let renewed = connections.join(self.writer.arrival(), peer, session, purse);
+        let renewed = connections.join(self.writer.arrival(), peer, session, memory_budget);
         // The same task serves the connection, so its waker carries over.
         *renewed.member.waker.borrow_mut() = self.member.waker.take();
         renewed
     }
 
     /// Returns the current directive, and registers `cx` to be woken when it changes.
-    pub(crate) fn poll_course(&self, cx: &mut Context<'_>) -> Course {
+    pub(crate) fn poll_directive(&self, cx: &mut Context<'_>) -> Directive {
         let mut waker = self.member.waker.borrow_mut();
         match &mut *waker {
             Some(held) => held.clone_from(cx.waker()),
             None => *waker = Some(cx.waker().clone()),
         }
-        self.shared.course.borrow().clone()
+        self.shared.directive.borrow().clone()
     }
 
     /// Returns whether `set_rests` has been called since the directive last changed.
-    pub(crate) fn rests(&self) -> bool {
-        self.member.rests.get()
+    pub(crate) fn is_quiesced(&self) -> bool {
+        self.member.is_quiesced.get()
     }
 
     /// Marks the connection as quiesced: it has no requests in flight and submits none until it is
     /// resumed.
-    pub(crate) fn set_rests(&self) {
-        if !self.member.rests.replace(true) {
+    pub(crate) fn set_quiesced(&self) {
+        if !self.member.is_quiesced.replace(true) {
             self.shared.tell();
         }
     }
 }
 
-impl Shared {
+impl RegistryState {
     fn tell(&self) {
         self.watchers.borrow_mut().drain(..).for_each(Waker::wake);
     }
 }
 
-impl Drop for Membership {
+impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
         let mut members = self.shared.members.borrow_mut();
         members.retain(|member| !Rc::ptr_eq(member, &self.member));

@@ -21,14 +21,14 @@ const PARTS_MAX: usize = 16;
 
 /// A payload being received.
 #[derive(Debug)]
-pub(crate) struct Filling {
+pub(crate) struct PartialPayload {
     payload: Payload,
     filled: usize,
     /// The payload offset at which the current transfer ends.
     until: usize,
 }
 
-impl Filling {
+impl PartialPayload {
     pub(crate) fn new(payload: Payload) -> Self {
         let until = payload.len;
         Self { payload, filled: 0, until }
@@ -93,11 +93,11 @@ fn between(payload: &mut Payload, from: usize, to: usize) -> impl Iterator<Item 
 }
 
 /// The destination buffers of one vectored read, in order.
-pub type Room<'a> = SmallVec<[IoSliceMut<'a>; PARTS_MAX + 1]>;
+pub type ReadBuffers<'a> = SmallVec<[IoSliceMut<'a>; PARTS_MAX + 1]>;
 
 /// The receive buffer.
 #[derive(Debug)]
-pub(crate) struct Inbox {
+pub(crate) struct ReceiveBuffer {
     buffer: Box<[u8]>,
     start: usize,
     end: usize,
@@ -105,7 +105,7 @@ pub(crate) struct Inbox {
     direct: usize,
 }
 
-impl Inbox {
+impl ReceiveBuffer {
     /// Creates a buffer that starts with the bytes that the handshake read ahead.
     ///
     /// # Panics
@@ -129,7 +129,7 @@ impl Inbox {
     }
 
     /// Moves buffered bytes into the payload that is being received.
-    pub(crate) fn fill(&mut self, filling: &mut Filling) {
+    pub(crate) fn fill(&mut self, filling: &mut PartialPayload) {
         self.start += filling.put(&self.buffer[self.start..self.end]);
     }
 
@@ -138,10 +138,13 @@ impl Inbox {
     ///
     /// If `filling` is given, the receive buffer must be empty, because buffered bytes belong to
     /// the payload.
-    pub(crate) fn room<'a>(&'a mut self, filling: Option<&'a mut Filling>) -> Room<'a> {
-        self.make_room();
+    pub(crate) fn read_buffers<'a>(
+        &'a mut self,
+        filling: Option<&'a mut PartialPayload>,
+    ) -> ReadBuffers<'a> {
+        self.compact();
         self.direct = 0;
-        let mut room = Room::new();
+        let mut room = ReadBuffers::new();
         let Some(filling) = filling else {
             let free = &mut self.buffer[self.end..];
             assert!(!free.is_empty(), "reading without room");
@@ -163,7 +166,7 @@ impl Inbox {
 
     /// Records that `bytes` bytes were read into the buffers that `room` last returned. `filling`
     /// must be the same as in that call.
-    pub(crate) fn received(&mut self, bytes: usize, filling: Option<&mut Filling>) {
+    pub(crate) fn received(&mut self, bytes: usize, filling: Option<&mut PartialPayload>) {
         let placed = bytes.min(self.direct);
         if let Some(filling) = filling {
             filling.filled += placed;
@@ -175,7 +178,7 @@ impl Inbox {
 
     /// Moves unread bytes to the front if they are few or the buffer is used up to its end. They
     /// are at most a partial header, unless requests are waiting for admission.
-    fn make_room(&mut self) {
+    fn compact(&mut self) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
         } else if self.end == self.buffer.len() || self.end - self.start < BEHIND_LARGE_BYTES {

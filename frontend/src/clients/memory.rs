@@ -39,25 +39,25 @@ pub const STALLED_MAX: Duration = Duration::from_secs(30);
 
 /// The shared memory pool of a shard. Clones are cheap and refer to the same pool.
 #[derive(Clone, Debug)]
-pub struct Memory {
-    pot: Rc<Pot>,
+pub struct MemoryPool {
+    pool: Rc<PoolState>,
 }
 
 #[derive(Debug)]
-struct Pot {
+struct PoolState {
     /// Free bytes. Negative if connections were opened while most of the pool was borrowed.
     free: Cell<isize>,
     /// The waiting connections, in arrival order.
-    queue: RefCell<VecDeque<Rc<Account>>>,
+    queue: RefCell<VecDeque<Rc<BudgetAccount>>>,
     /// The number of passes over the queue so far.
-    rounds: Cell<u64>,
+    passes: Cell<u64>,
     /// Whether freed memory is currently reserved for the first waiter.
     keeps: Cell<bool>,
 }
 
 /// What the connections of one device have borrowed together.
 #[derive(Debug, Default)]
-pub(crate) struct Share {
+pub(crate) struct DeviceShare {
     borrowed: Cell<usize>,
     /// The last queue pass in which one of these connections could not be served. The device's
     /// other connections wait behind it in that pass.
@@ -66,19 +66,19 @@ pub(crate) struct Share {
 
 /// The source of a request's memory: the private allowance or the shared pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum MemorySource {
     Own,
-    Pot,
+    Pool,
 }
 
 /// The memory budget of one connection. Dropping it returns everything that it holds.
 #[derive(Debug)]
-pub(crate) struct Purse(Rc<Account>);
+pub(crate) struct MemoryBudget(Rc<BudgetAccount>);
 
 #[derive(Debug)]
-struct Account {
-    pot: Rc<Pot>,
-    share: Rc<Share>,
+struct BudgetAccount {
+    pool: Rc<PoolState>,
+    share: Rc<DeviceShare>,
     own: Cell<usize>,
     borrowed: Cell<usize>,
     /// The number of bytes that the connection is waiting for, or zero.
@@ -94,7 +94,7 @@ struct Account {
     seen: Cell<Option<(usize, Instant)>>,
 }
 
-impl Memory {
+impl MemoryPool {
     /// Creates a pool of `bytes` bytes for connections and their requests.
     ///
     /// The caller must limit connections so that the largest request still fits after
@@ -104,31 +104,31 @@ impl Memory {
         let free = Cell::new(isize::try_from(bytes).unwrap_or(isize::MAX / 2));
         let queue = RefCell::new(VecDeque::with_capacity(64));
         let (rounds, keeps) = (Cell::new(0), Cell::new(true));
-        Self { pot: Rc::new(Pot { free, queue, rounds, keeps }) }
+        Self { pool: Rc::new(PoolState { free, queue, passes: rounds, keeps }) }
     }
 
     /// Toggles whether freed memory is reserved for the first waiter. Call it once a second.
     pub fn turn(&self) {
-        self.pot.keeps.set(!self.pot.keeps.get());
-        self.pot.serve_queue();
+        self.pool.keeps.set(!self.pool.keeps.get());
+        self.pool.serve_queue();
     }
 
     /// Bytes that could be borrowed now.
     #[must_use]
     pub fn free_bytes(&self) -> usize {
-        self.pot.free.get().max(0) as usize
+        self.pool.free.get().max(0) as usize
     }
 
     /// Returns the number of connections that are waiting for memory.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.pot.queue.borrow().len()
+        self.pool.queue.borrow().len()
     }
 
-    pub(crate) fn open(&self, share: Rc<Share>) -> Purse {
-        self.pot.add(-(CONNECTION_BYTES as isize));
-        Purse(Rc::new(Account {
-            pot: self.pot.clone(),
+    pub(crate) fn open(&self, share: Rc<DeviceShare>) -> MemoryBudget {
+        self.pool.add(-(CONNECTION_BYTES as isize));
+        MemoryBudget(Rc::new(BudgetAccount {
+            pool: self.pool.clone(),
             share,
             own: Cell::new(0),
             borrowed: Cell::new(0),
@@ -142,31 +142,31 @@ impl Memory {
     }
 }
 
-impl Default for Memory {
+impl Default for MemoryPool {
     /// Creates a pool without a limit.
     fn default() -> Self {
         Self::new(usize::MAX)
     }
 }
 
-impl Pot {
+impl PoolState {
     fn add(&self, bytes: isize) {
         self.free.set(self.free.get() + bytes);
     }
 
-    fn fits(&self, account: &Account, bytes: usize) -> bool {
+    fn fits(&self, account: &BudgetAccount, bytes: usize) -> bool {
         let borrowed = account.share.borrowed.get();
         let needed = if borrowed == 0 { bytes } else { borrowed + bytes };
         needed as isize <= self.free.get()
     }
 
-    fn lend(&self, account: &Account, bytes: usize) {
+    fn lend(&self, account: &BudgetAccount, bytes: usize) {
         self.add(-(bytes as isize));
         account.borrowed.set(account.borrowed.get() + bytes);
         account.share.borrowed.set(account.share.borrowed.get() + bytes);
     }
 
-    fn take_back(&self, account: &Account, bytes: usize) {
+    fn take_back(&self, account: &BudgetAccount, bytes: usize) {
         self.add(bytes as isize);
         account.borrowed.set(account.borrowed.get() - bytes);
         account.share.borrowed.set(account.share.borrowed.get() - bytes);
@@ -178,8 +178,8 @@ impl Pot {
         if queue.is_empty() {
             return;
         }
-        let round = self.rounds.get() + 1;
-        self.rounds.set(round);
+        let round = self.passes.get() + 1;
+        self.passes.set(round);
         let mut is_reserved = false;
         queue.retain(|account| {
             let bytes = account.wanted.get();
@@ -206,21 +206,21 @@ impl Pot {
     }
 }
 
-impl Purse {
+impl MemoryBudget {
     /// Allocates memory for a request's data. If there is not enough, it queues the connection and
     /// returns `None`. [`Self::poll`] signals when to retry with the same size.
-    pub(crate) fn take(&self, bytes: usize) -> Option<Source> {
+    pub(crate) fn take(&self, bytes: usize) -> Option<MemorySource> {
         let account = &self.0;
         if account.own.get() + bytes <= OWN_BYTES {
-            self.resign();
+            self.cancel_wait();
             account.own.set(account.own.get() + bytes);
-            return Some(Source::Own);
+            return Some(MemorySource::Own);
         }
-        let pot = &account.pot;
+        let pot = &account.pool;
         if account.wanted.get() == 0 {
             if pot.queue.borrow().is_empty() && pot.fits(account, bytes) {
                 pot.lend(account, bytes);
-                return Some(Source::Pot);
+                return Some(MemorySource::Pool);
             }
             account.wanted.set(bytes);
             pot.queue.borrow_mut().push_back(account.clone());
@@ -229,30 +229,30 @@ impl Purse {
         debug_assert_eq!(account.wanted.get(), bytes, "a connection waits with one request");
         account.granted.replace(false).then(|| {
             account.wanted.set(0);
-            Source::Pot
+            MemorySource::Pool
         })
     }
 
     /// Allocates memory for data that cannot wait, overcommitting the pool if necessary. The caller
     /// must bound the total.
-    pub(crate) fn take_anyway(&self, bytes: usize) -> Source {
+    pub(crate) fn take_overcommitted(&self, bytes: usize) -> MemorySource {
         let account = &self.0;
         if account.own.get() + bytes <= OWN_BYTES {
             account.own.set(account.own.get() + bytes);
-            return Source::Own;
+            return MemorySource::Own;
         }
-        account.pot.lend(account, bytes);
-        Source::Pot
+        account.pool.lend(account, bytes);
+        MemorySource::Pool
     }
 
     /// Releases memory that [`Self::take`] allocated.
-    pub(crate) fn give_back(&self, bytes: usize, source: Source) {
+    pub(crate) fn release(&self, bytes: usize, source: MemorySource) {
         let account = &self.0;
         match source {
-            Source::Own => account.own.set(account.own.get() - bytes),
-            Source::Pot => {
-                account.pot.take_back(account, bytes);
-                account.pot.serve_queue();
+            MemorySource::Own => account.own.set(account.own.get() - bytes),
+            MemorySource::Pool => {
+                account.pool.take_back(account, bytes);
+                account.pool.serve_queue();
             }
         }
     }
@@ -274,18 +274,18 @@ impl Purse {
     }
 
     /// Cancels the pending allocation, and returns the memory if it was already granted.
-    pub(crate) fn resign(&self) {
+    pub(crate) fn cancel_wait(&self) {
         let account = &self.0;
         let wanted = account.wanted.replace(0);
         if wanted == 0 {
             return;
         }
         if account.granted.replace(false) {
-            account.pot.take_back(account, wanted);
+            account.pool.take_back(account, wanted);
         } else {
-            account.pot.queue.borrow_mut().retain(|other| !Rc::ptr_eq(other, account));
+            account.pool.queue.borrow_mut().retain(|other| !Rc::ptr_eq(other, account));
         }
-        account.pot.serve_queue();
+        account.pool.serve_queue();
     }
 
     /// Records bytes sent to or received from the client, for stall detection.
@@ -299,33 +299,33 @@ impl Purse {
     }
 
     /// Returns a handle for periodic stall checks.
-    pub(crate) fn watcher(&self) -> Watcher {
-        Watcher(self.0.clone())
+    pub(crate) fn watcher(&self) -> StallWatcher {
+        StallWatcher(self.0.clone())
     }
 }
 
-impl Drop for Purse {
+impl Drop for MemoryBudget {
     fn drop(&mut self) {
-        self.resign();
+        self.cancel_wait();
         let account = &self.0;
-        account.pot.take_back(account, account.borrowed.get());
-        account.pot.add(CONNECTION_BYTES as isize);
-        account.pot.serve_queue();
+        account.pool.take_back(account, account.borrowed.get());
+        account.pool.add(CONNECTION_BYTES as isize);
+        account.pool.serve_queue();
     }
 }
 
 /// A handle that checks whether a connection has stalled while holding borrowed memory.
 #[derive(Debug)]
-pub(crate) struct Watcher(Rc<Account>);
+pub(crate) struct StallWatcher(Rc<BudgetAccount>);
 
-impl Watcher {
+impl StallWatcher {
     /// Returns whether the client holds memory that others are waiting for, and has transferred
     /// nothing for [`STALLED_MAX`] although the server is waiting for it.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let account = &self.0;
         let idle = account.borrowed.get() == 0
             || !account.is_clients_turn.get()
-            || account.pot.queue.borrow().is_empty();
+            || account.pool.queue.borrow().is_empty();
         let moved = account.moved.get();
         match account.seen.get() {
             Some((seen, since)) if seen == moved && !idle => now - since >= STALLED_MAX,

@@ -3,45 +3,45 @@ use super::*;
 const MIB: usize = 1 << 20;
 
 /// So many bytes beside those that connections take.
-fn memory(bytes: usize, connections: usize) -> Memory {
-    Memory::new(bytes + connections * CONNECTION_BYTES)
+fn memory(bytes: usize, connections: usize) -> MemoryPool {
+    MemoryPool::new(bytes + connections * CONNECTION_BYTES)
 }
 
-fn purses(memory: &Memory, count: usize) -> Vec<Purse> {
+fn memory_budgets(memory: &MemoryPool, count: usize) -> Vec<MemoryBudget> {
     (0..count).map(|_| memory.open(Rc::default())).collect()
 }
 
-fn is_granted(purse: &Purse) -> bool {
-    purse.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+fn is_granted(memory_budget: &MemoryBudget) -> bool {
+    memory_budget.poll(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
 #[test]
 fn small_requests_go_on_whatever_others_have() {
     let memory = memory(32 * MIB, 3);
-    let all = purses(&memory, 3);
-    assert_eq!(all[0].take(32 * MIB), Some(Source::Pot));
+    let all = memory_budgets(&memory, 3);
+    assert_eq!(all[0].take(32 * MIB), Some(MemorySource::Pool));
     assert_eq!(all[1].take(MIB), None);
-    assert_eq!(all[2].take(OWN_BYTES), Some(Source::Own));
+    assert_eq!(all[2].take(OWN_BYTES), Some(MemorySource::Own));
     assert_eq!(all[2].take(512), None, "that was all that is its own");
-    all[2].give_back(OWN_BYTES, Source::Own);
-    assert_eq!(all[2].take(512), Some(Source::Own), "it waits no longer");
+    all[2].release(OWN_BYTES, MemorySource::Own);
+    assert_eq!(all[2].take(512), Some(MemorySource::Own), "it waits no longer");
     assert_eq!(memory.waiting(), 1);
-    all[0].give_back(32 * MIB, Source::Pot);
+    all[0].release(32 * MIB, MemorySource::Pool);
     assert!(is_granted(&all[1]) && !is_granted(&all[2]));
-    assert_eq!(all[1].take(MIB), Some(Source::Pot));
+    assert_eq!(all[1].take(MIB), Some(MemorySource::Pool));
 }
 
 #[test]
 fn large_requests_are_not_overtaken_for_ever() {
     let memory = memory(32 * MIB, 4);
-    let all = purses(&memory, 4);
+    let all = memory_budgets(&memory, 4);
     assert!(all[0].take(8 * MIB).is_some() && all[1].take(8 * MIB).is_some());
     assert_eq!(all[2].take(32 * MIB), None);
     assert_eq!(all[3].take(MIB), None, "there are 16 MiB, but another came first");
-    all[0].give_back(8 * MIB, Source::Pot);
+    all[0].release(8 * MIB, MemorySource::Pool);
     assert!(!is_granted(&all[2]) && !is_granted(&all[3]));
-    all[1].give_back(8 * MIB, Source::Pot);
-    assert_eq!(all[2].take(32 * MIB), Some(Source::Pot));
+    all[1].release(8 * MIB, MemorySource::Pool);
+    assert_eq!(all[2].take(32 * MIB), Some(MemorySource::Pool));
     drop(all.into_iter().nth(2));
     assert_eq!(
         memory.free_bytes(),
@@ -54,14 +54,14 @@ fn large_requests_are_not_overtaken_for_ever() {
 #[test]
 fn small_requests_do_not_wait_for_ever_behind_large_ones() {
     let memory = memory(32 * MIB, 3);
-    let all = purses(&memory, 3);
+    let all = memory_budgets(&memory, 3);
     assert!(all[0].take(MIB).is_some(), "and is never given back");
     assert_eq!(all[1].take(32 * MIB), None);
     assert_eq!(all[2].take(MIB), None, "behind it");
     memory.turn();
     assert!(is_granted(&all[2]) && !is_granted(&all[1]));
-    assert_eq!(all[2].take(MIB), Some(Source::Pot));
-    all[2].give_back(MIB, Source::Pot);
+    assert_eq!(all[2].take(MIB), Some(MemorySource::Pool));
+    all[2].release(MIB, MemorySource::Pool);
     memory.turn();
     assert_eq!(all[2].take(MIB), None, "its turn comes again");
 }
@@ -69,28 +69,28 @@ fn small_requests_do_not_wait_for_ever_behind_large_ones() {
 #[test]
 fn a_stuck_device_leaves_as_much_as_it_takes() {
     let memory = memory(256 * MIB, 17);
-    let stuck: Rc<Share> = Rc::default();
+    let stuck: Rc<DeviceShare> = Rc::default();
     let clients: Vec<_> = (0..16).map(|_| memory.open(stuck.clone())).collect();
     let taken = clients.iter().filter(|client| client.take(32 * MIB).is_some()).count();
     assert_eq!(taken, 4);
     assert_eq!(memory.waiting(), 12);
     // Those who wait for their own device are in nobody's way.
     let other = memory.open(Rc::default());
-    assert_eq!(other.take(32 * MIB), Some(Source::Pot));
-    assert_eq!(other.take(32 * MIB), Some(Source::Pot));
-    clients[0].give_back(32 * MIB, Source::Pot);
+    assert_eq!(other.take(32 * MIB), Some(MemorySource::Pool));
+    assert_eq!(other.take(32 * MIB), Some(MemorySource::Pool));
+    clients[0].release(32 * MIB, MemorySource::Pool);
     assert!(!clients.iter().any(is_granted), "it still has more than it leaves");
-    other.give_back(64 * MIB, Source::Pot);
+    other.release(64 * MIB, MemorySource::Pool);
     assert_eq!(clients.iter().filter(|client| is_granted(client)).count(), 1);
 }
 
 #[test]
 fn who_leaves_while_it_waits_blocks_nobody() {
     let memory = memory(32 * MIB, 3);
-    let mut all = purses(&memory, 3);
+    let mut all = memory_budgets(&memory, 3);
     assert!(all[0].take(32 * MIB).is_some());
     assert!(all[1].take(32 * MIB).is_none() && all[2].take(MIB).is_none());
-    all[0].give_back(32 * MIB, Source::Pot);
+    all[0].release(32 * MIB, MemorySource::Pool);
     assert!(is_granted(&all[1]) && !is_granted(&all[2]));
     drop(all.remove(1));
     assert!(is_granted(&all[1]), "granted and never taken");
@@ -101,7 +101,7 @@ fn who_leaves_while_it_waits_blocks_nobody() {
 #[test]
 fn only_who_keeps_others_waiting_and_does_nothing_is_stalled() {
     let memory = memory(32 * MIB, 2);
-    let all = purses(&memory, 2);
+    let all = memory_budgets(&memory, 2);
     let watcher = all[0].watcher();
     let began = Instant::now();
     assert!(all[0].take(32 * MIB).is_some());

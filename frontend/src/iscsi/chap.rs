@@ -9,8 +9,8 @@
 //! ```
 
 use super::{
-    credentials::{Credentials, Secret},
-    text::{Text, binary, hex, number},
+    credentials::{ChapSecret, Credentials},
+    text::{TextPairs, binary, hex, number},
 };
 use md5::{Digest, Md5};
 use sha2::Sha256;
@@ -47,7 +47,7 @@ impl Algorithm {
 /// The initiator is not let in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Refused(pub &'static str);
+pub(super) struct ChapRefused(pub &'static str);
 
 /// An initiator that is to show who it is.
 #[derive(Debug)]
@@ -55,11 +55,11 @@ pub(super) struct Chap {
     credentials: Credentials,
     id: u8,
     challenge: [u8; CHALLENGE_BYTES],
-    step: Step,
+    step: ChapStep,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum ChapStep {
     Method,
     Algorithm,
     Response(Algorithm),
@@ -70,13 +70,13 @@ impl Chap {
     /// Asks with this id and challenge, which must be random.
     #[must_use]
     pub(super) fn new(credentials: Credentials, id: u8, challenge: [u8; CHALLENGE_BYTES]) -> Self {
-        Self { credentials, id, challenge, step: Step::Method }
+        Self { credentials, id, challenge, step: ChapStep::Method }
     }
 
     /// Whether the initiator has shown it.
     #[must_use]
     pub(super) fn is_done(&self) -> bool {
-        self.step == Step::Done
+        self.step == ChapStep::Done
     }
 
     /// Takes what the initiator said in one request, and adds what it is told. Who the initiator is, once
@@ -87,55 +87,55 @@ impl Chap {
     pub(super) fn advance<'a>(
         &mut self,
         find: impl Fn(&str) -> Option<&'a str>,
-        said: &mut Text,
-    ) -> Result<Option<String>, Refused> {
+        said: &mut TextPairs,
+    ) -> Result<Option<String>, ChapRefused> {
         match self.step {
-            Step::Method => {
+            ChapStep::Method => {
                 let Some(offered) = find("AuthMethod") else { return Ok(None) };
                 if !offered.split(',').any(|method| method == "CHAP") {
                     said.push("AuthMethod", "Reject");
-                    return Err(Refused("CHAP authentication is required"));
+                    return Err(ChapRefused("CHAP authentication is required"));
                 }
                 said.push("AuthMethod", "CHAP");
-                self.step = Step::Algorithm;
+                self.step = ChapStep::Algorithm;
             }
-            Step::Algorithm => {
+            ChapStep::Algorithm => {
                 let Some(offered) = find("CHAP_A") else { return Ok(None) };
                 let offered: Vec<u32> = offered.split(',').filter_map(number).collect();
                 let mut known = ALGORITHMS.iter().filter(|(number, _)| offered.contains(number));
                 let Some((number, algorithm)) = known.next() else {
-                    return Err(Refused("it supports neither MD5 nor SHA-256 for CHAP"));
+                    return Err(ChapRefused("it supports neither MD5 nor SHA-256 for CHAP"));
                 };
                 said.push("CHAP_A", &number.to_string());
                 said.push("CHAP_I", &self.id.to_string());
                 said.push("CHAP_C", &hex(&self.challenge));
-                self.step = Step::Response(*algorithm);
+                self.step = ChapStep::Response(*algorithm);
             }
-            Step::Response(algorithm) => {
+            ChapStep::Response(algorithm) => {
                 let (Some(name), Some(response)) = (find("CHAP_N"), find("CHAP_R")) else {
-                    return Err(Refused("it did not answer the challenge"));
+                    return Err(ChapRefused("it did not answer the challenge"));
                 };
                 self.judge(algorithm, name, response)?;
                 if let (Some(id), Some(challenge)) = (find("CHAP_I"), find("CHAP_C")) {
                     self.answer(algorithm, id, challenge, said)?;
                 }
-                self.step = Step::Done;
+                self.step = ChapStep::Done;
                 return Ok(Some(name.to_owned()));
             }
-            Step::Done => {}
+            ChapStep::Done => {}
         }
         Ok(None)
     }
 
-    fn judge(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), Refused> {
+    fn judge(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), ChapRefused> {
         let known = self.credentials.initiator(name);
         // An unknown name takes as long as a wrong secret.
-        let secret = known.map_or(&b"unknown name"[..], Secret::bytes);
+        let secret = known.map_or(&b"unknown name"[..], ChapSecret::bytes);
         let expected = algorithm.response(self.id, secret, &self.challenge);
         let given = binary(response).unwrap_or_default();
         let differs = expected.iter().zip(&given).fold(0, |all, (a, b)| all | (a ^ b));
         if known.is_none() || given.len() != expected.len() || differs != 0 {
-            return Err(Refused("its name or secret is wrong"));
+            return Err(ChapRefused("its name or secret is wrong"));
         }
         Ok(())
     }
@@ -146,18 +146,20 @@ impl Chap {
         algorithm: Algorithm,
         id: &str,
         challenge: &str,
-        said: &mut Text,
-    ) -> Result<(), Refused> {
+        said: &mut TextPairs,
+    ) -> Result<(), ChapRefused> {
         let Some((name, secret)) = self.credentials.target() else {
-            return Err(Refused("it requested mutual CHAP, but no target secret is configured"));
+            return Err(ChapRefused(
+                "it requested mutual CHAP, but no target secret is configured",
+            ));
         };
         let id = number(id).and_then(|id| u8::try_from(id).ok());
         let challenge = binary(challenge).filter(|bytes| bytes.len() <= CHALLENGE_BYTES_MAX);
         let (Some(id), Some(challenge)) = (id, challenge) else {
-            return Err(Refused("its CHAP challenge is malformed"));
+            return Err(ChapRefused("its CHAP challenge is malformed"));
         };
         if challenge == self.challenge {
-            return Err(Refused("it sent the target's own challenge back"));
+            return Err(ChapRefused("it sent the target's own challenge back"));
         }
         said.push("CHAP_N", name);
         said.push("CHAP_R", &hex(&algorithm.response(id, secret.bytes(), &challenge)));
@@ -177,8 +179,8 @@ mod tests {
         Chap::new(Credentials::parse(text).unwrap(), 3, CHALLENGE)
     }
 
-    fn say(chap: &mut Chap, asked: &[(&str, &str)]) -> Result<Vec<(String, String)>, Refused> {
-        let mut said = Text::default();
+    fn say(chap: &mut Chap, asked: &[(&str, &str)]) -> Result<Vec<(String, String)>, ChapRefused> {
+        let mut said = TextPairs::default();
         let find = |key: &str| asked.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         chap.advance(find, &mut said)?;
         let said = pairs(said.bytes()).unwrap();

@@ -1,15 +1,15 @@
 //! The way of a command: begun in its turn, given memory, brought its data, run.
 
 use super::{
-    intake::Intake,
-    pdu::{BHS_BYTES, Header, NO_TAG, at, flag, response},
-    receiving::Place,
-    session::{Session, Short},
-    speaker::Number,
+    data_out::DataOutState,
+    encoder::StatSnMode,
+    parser::DataDestination,
+    pdu::{BHS_BYTES, NO_TAG, PduHeader, at, flag, response},
+    session::{IscsiSession, MemoryWaiter},
 };
 use crate::{
-    clients::Filling,
-    scsi::{Attribute, Command, Expected, Function, FunctionId, Lun, Tag},
+    clients::PartialPayload,
+    scsi::{Attribute, Command, ExpectedTransfer, Function, FunctionId, Lun, Tag},
 };
 use holdfast_block::Payload;
 use std::time::Instant;
@@ -17,9 +17,9 @@ use std::time::Instant;
 /// The name of aborts that no initiator asked for.
 const OWN_FUNCTION: FunctionId = FunctionId(0);
 
-impl Session {
+impl IscsiSession {
     /// Begins a command; there is room for it.
-    pub(super) fn begin(&mut self, header: &Header) -> Tag {
+    pub(super) fn begin(&mut self, header: &PduHeader) -> Tag {
         let expected = expected(header);
         let attribute = match header.flags() & 0x07 {
             2 => Attribute::Ordered,
@@ -35,46 +35,50 @@ impl Session {
     }
 
     /// Finds memory for a command and makes buffers for what it wants from the initiator.
-    fn prepare(&mut self, tag: Tag, header: &Header) -> bool {
+    fn prepare(&mut self, tag: Tag, header: &PduHeader) -> bool {
         // One that is to be carried out at once does not wait behind another.
         let must = header.is_immediate() && self.short.is_some();
-        if !self.tasks.fund(tag, must) {
+        if !self.tasks.allocate_memory(tag, must) {
             return false;
         }
         let Some(task) = self.tasks.get(tag) else { return false };
         if let Some(wants) = task.begun.wants {
-            task.filling = Some(Filling::new(wants.alloc(&self.pool)));
+            task.filling = Some(PartialPayload::new(wants.alloc(&self.pool)));
             let expected = expected(header).out_bytes();
-            let intake = Intake::new(header, wants.len, expected, &self.parameters);
+            let intake = DataOutState::new(header, wants.len, expected, &self.parameters);
             self.tasks.owe(tag, Some(intake));
         }
         true
     }
 
     /// Where the data goes that comes with a command that was just begun.
-    pub(super) fn place_immediate(&mut self, tag: Tag, header: &Header) -> Place {
+    pub(super) fn immediate_destination(
+        &mut self,
+        tag: Tag,
+        header: &PduHeader,
+    ) -> DataDestination {
         if self.prepare(tag, header)
             && let Some(task) = self.tasks.get(tag)
             && let Some(wants) = task.begun.wants
             && let Some(mut filling) = task.filling.take()
         {
             filling.expect(header.data_bytes().min(wants.len as usize));
-            return Place::Task(tag, filling);
+            return DataDestination::Task(tag, filling);
         }
-        Place::Aside(Vec::with_capacity(header.data_bytes()))
+        DataDestination::Aside(Vec::with_capacity(header.data_bytes()))
     }
 
     /// It has come.
     pub(super) fn take_immediate(
         &mut self,
         tag: Tag,
-        header: &Header,
-        filling: Filling,
+        header: &PduHeader,
+        filling: PartialPayload,
         now: Instant,
     ) {
         if let Some(task) = self.tasks.get(tag) {
             task.filling = Some(filling);
-            if let Some(intake) = &mut task.intake {
+            if let Some(intake) = &mut task.data_out {
                 intake.immediate(header.data_bytes());
             }
             self.proceed(tag, now);
@@ -86,7 +90,7 @@ impl Session {
         let Some(task) = self.tasks.get(tag) else { return };
         let header = task.header;
         if task.source.is_none() && !self.prepare(tag, &header) {
-            self.short = Some(Short { tag, data });
+            self.short = Some(MemoryWaiter { tag, data });
             return;
         }
         if let Some(task) = self.tasks.get(tag)
@@ -94,7 +98,7 @@ impl Session {
         {
             filling.expect(data.len().min(wants.len as usize));
             filling.put(&data);
-            if let Some(intake) = &mut task.intake {
+            if let Some(intake) = &mut task.data_out {
                 intake.immediate(data.len());
             }
         }
@@ -102,41 +106,41 @@ impl Session {
     }
 
     /// Looks whether there is memory now for the command that waits for some.
-    pub(super) fn relieve(&mut self, now: Instant) -> bool {
-        let Some(Short { tag, data }) = self.short.take() else { return false };
+    pub(super) fn retry_memory_wait(&mut self, now: Instant) -> bool {
+        let Some(MemoryWaiter { tag, data }) = self.short.take() else { return false };
         self.bring(tag, data, now);
         self.short.is_none()
     }
 
     /// Where the data goes that a write gets behind its command.
-    pub(super) fn place_data(&mut self, header: &Header) -> Place {
+    pub(super) fn data_destination(&mut self, header: &PduHeader) -> DataDestination {
         // What is for a task that has ended is of no use any more.
-        let Some(tag) = self.tasks.receiver(header) else { return Place::Nowhere };
-        let Some(task) = self.tasks.get(tag) else { return Place::Nowhere };
-        let (Some(intake), Some(mut filling)) = (&mut task.intake, task.filling.take()) else {
-            return Place::Nowhere;
+        let Some(tag) = self.tasks.receiver(header) else { return DataDestination::Nowhere };
+        let Some(task) = self.tasks.get(tag) else { return DataDestination::Nowhere };
+        let (Some(intake), Some(mut filling)) = (&mut task.data_out, task.filling.take()) else {
+            return DataDestination::Nowhere;
         };
         filling.expect(intake.expect(header));
-        Place::Task(tag, filling)
+        DataDestination::Task(tag, filling)
     }
 
     /// It has come.
     pub(super) fn take_data(
         &mut self,
-        header: &Header,
-        place: Place,
+        header: &PduHeader,
+        place: DataDestination,
         is_intact: bool,
         now: Instant,
     ) {
         if !is_intact {
             self.reject(header, super::control::DATA_DIGEST);
         }
-        let Place::Task(tag, filling) = place else { return };
+        let DataDestination::Task(tag, filling) = place else { return };
         let Some(task) = self.tasks.get(tag) else { return };
         task.filling = Some(filling);
-        if let Some(intake) = &mut task.intake {
+        if let Some(intake) = &mut task.data_out {
             if !is_intact {
-                intake.fail(super::intake::Fault::Damaged);
+                intake.fail(super::data_out::DataOutFault::Damaged);
             }
             intake.received(header);
         }
@@ -146,7 +150,7 @@ impl Session {
     /// Asks for more data, or runs the command if all is there.
     fn proceed(&mut self, tag: Tag, now: Instant) {
         let Some(task) = self.tasks.get(tag) else { return };
-        let Some(intake) = &mut task.intake else { return self.run(tag, None, now) };
+        let Some(intake) = &mut task.data_out else { return self.run(tag, None, now) };
         let command = task.header;
         let names = &mut self.names;
         let name = || {
@@ -156,7 +160,7 @@ impl Session {
         let asked = intake.ask(&self.parameters, name);
         match intake.end() {
             Some(Ok(())) => {
-                let payload = task.filling.take().map(Filling::into_payload);
+                let payload = task.filling.take().map(PartialPayload::into_payload);
                 self.tasks.owe(tag, None);
                 self.run(tag, payload, now);
             }
@@ -167,14 +171,14 @@ impl Session {
             }
             None => {
                 let Some(asked) = asked else { return };
-                let header = Header::new(response::READY_TO_TRANSFER, flag::FINAL)
+                let header = PduHeader::new(response::READY_TO_TRANSFER, flag::FINAL)
                     .with(at::LUN, command.array::<8>(at::LUN))
                     .with_u32(at::TASK_TAG, command.task_tag())
                     .with_u32(at::SECOND_TAG, asked.tag)
                     .with_u32(at::DATA_SN, asked.number)
                     .with_u32(at::BUFFER_OFFSET, asked.offset)
                     .with_u32(at::DESIRED_BYTES, asked.len);
-                self.speaker.unit(header, Number::Next, &[], &self.window);
+                self.encoder.queue_task_pdu(header, StatSnMode::Next, &[], &self.window);
                 // As many as may be open.
                 self.proceed(tag, now);
             }
@@ -195,12 +199,12 @@ impl Session {
 }
 
 /// The data that the initiator is prepared for.
-fn expected(header: &Header) -> Expected {
+fn expected(header: &PduHeader) -> ExpectedTransfer {
     let bytes = header.u32(at::SECOND_TAG);
     match (header.has(flag::WRITE), header.has(flag::READ)) {
-        (true, _) => Expected::Out(bytes),
-        (false, true) => Expected::In(bytes),
-        (false, false) => Expected::Nothing,
+        (true, _) => ExpectedTransfer::Out(bytes),
+        (false, true) => ExpectedTransfer::In(bytes),
+        (false, false) => ExpectedTransfer::Nothing,
     }
 }
 

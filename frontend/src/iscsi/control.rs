@@ -2,13 +2,13 @@
 //! without being asked.
 
 use super::{
-    pdu::{BHS_BYTES, Header, NO_TAG, Serial, at, flag, request, response},
-    session::{End, Session},
-    speaker::Number,
-    talk::send_targets,
-    text::{Text, number},
+    encoder::StatSnMode,
+    pdu::{BHS_BYTES, NO_TAG, PduHeader, SerialNumber, at, flag, request, response},
+    session::{IscsiSession, SessionEnd},
+    text::{TextPairs, number},
+    text_exchange::send_targets,
 };
-use crate::scsi::{Function, FunctionId, Lun, Response};
+use crate::scsi::{Function, FunctionId, FunctionResponse, Lun};
 use std::time::{Duration, Instant};
 
 /// Task management requests of a session that may wait for their end.
@@ -51,14 +51,14 @@ mod event {
     pub(super) const SESSION_DROPPED: u8 = 3;
 }
 
-impl Session {
+impl IscsiSession {
     /// Carries a request out whose turn it is.
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         &mut self,
-        header: &Header,
+        header: &PduHeader,
         data: &[u8],
         now: Instant,
-    ) -> Result<(), End> {
+    ) -> Result<(), SessionEnd> {
         if header.opcode() == request::COMMAND {
             if self.tasks.is_full() {
                 // Only one that is to be carried out at once comes here then.
@@ -78,44 +78,44 @@ impl Session {
             request::TASK_MANAGEMENT => self.manage(header),
             request::TEXT => self.answer_text(header, data)?,
             request::LOGOUT => {
-                self.membership().writer().leave_in_order();
-                self.farewell = Some(*header);
-                self.leave(End::LoggedOut);
+                self.membership().writer().mark_clean_disconnect();
+                self.pending_logout = Some(*header);
+                self.leave(SessionEnd::LoggedOut);
             }
             request::SNACK => self.reject(header, SNACK),
             request::LOGIN => {
                 self.reject(header, PROTOCOL);
-                return Err(End::Violation("a login request in an established session"));
+                return Err(SessionEnd::Violation("a login request in an established session"));
             }
             _ => self.reject(header, UNSUPPORTED),
         }
         Ok(())
     }
 
-    fn answer_ping(&mut self, header: &Header, data: &[u8]) {
+    fn answer_ping(&mut self, header: &PduHeader, data: &[u8]) {
         if header.task_tag() == NO_TAG {
             // It answers one of ours.
             return;
         }
-        let reply = Header::new(response::NOP_IN, flag::FINAL)
+        let reply = PduHeader::new(response::NOP_IN, flag::FINAL)
             .with(at::LUN, header.array::<8>(at::LUN))
             .with_u32(at::TASK_TAG, header.task_tag())
             .with_u32(at::SECOND_TAG, NO_TAG);
-        let data = &data[..data.len().min(self.speaker.receives())];
-        self.speaker.say(reply, Number::Own, data, &self.window);
+        let data = &data[..data.len().min(self.encoder.receives())];
+        self.encoder.queue_pdu(reply, StatSnMode::Own, data, &self.window);
     }
 
     /// Asks whether the initiator is there.
     pub(super) fn ping(&mut self) {
-        let header = Header::new(response::NOP_IN, flag::FINAL)
+        let header = PduHeader::new(response::NOP_IN, flag::FINAL)
             .with_u32(at::TASK_TAG, NO_TAG)
             .with_u32(at::SECOND_TAG, 1);
-        self.speaker.say(header, Number::Next, &[], &self.window);
+        self.encoder.queue_pdu(header, StatSnMode::Next, &[], &self.window);
     }
 
-    fn answer_text(&mut self, header: &Header, data: &[u8]) -> Result<(), End> {
+    fn answer_text(&mut self, header: &PduHeader, data: &[u8]) -> Result<(), SessionEnd> {
         let (target, mut receives) = (&self.target, None);
-        let answer = |key: &str, value: &str, said: &mut Text| match key {
+        let answer = |key: &str, value: &str, said: &mut TextPairs| match key {
             "SendTargets" if value.is_empty() || value == target.name => {
                 send_targets(std::iter::once(target), said);
             }
@@ -126,16 +126,17 @@ impl Session {
             }
             _ => said.push(key, "NotUnderstood"),
         };
-        let heard = self.talk.hear(header, data, self.speaker.receives(), answer);
-        let (reply, said) = heard.map_err(|malformed| End::Violation(malformed.0))?;
+        let heard =
+            self.text_exchange.handle_request(header, data, self.encoder.receives(), answer);
+        let (reply, said) = heard.map_err(|malformed| SessionEnd::Violation(malformed.0))?;
         if let Some(bytes) = receives {
-            self.speaker.set_receives(bytes);
+            self.encoder.set_receives(bytes);
         }
-        self.speaker.say(reply, Number::Own, &said, &self.window);
+        self.encoder.queue_pdu(reply, StatSnMode::Own, &said, &self.window);
         Ok(())
     }
 
-    fn manage(&mut self, header: &Header) {
+    fn manage(&mut self, header: &PduHeader) {
         if self.managing.len() == MANAGING_MAX {
             return self.reject(header, TOO_MANY_IMMEDIATE);
         }
@@ -146,8 +147,9 @@ impl Session {
                 match self.tasks.find(task) {
                     Some(tag) => Function::AbortTask(tag),
                     None => {
-                        let outcome = self.abort_unseen(task, Serial(header.u32(at::REF_CMD_SN)));
-                        return self.say_managed(header, outcome);
+                        let outcome =
+                            self.abort_unseen(task, SerialNumber(header.u32(at::REF_CMD_SN)));
+                        return self.send_task_management_response(header, outcome);
                     }
                 }
             }
@@ -155,8 +157,10 @@ impl Session {
             function::CLEAR_TASK_SET => Function::ClearTaskSet(lun),
             function::LUN_RESET => Function::LunReset(lun),
             function::WARM_RESET | function::COLD_RESET => Function::TargetReset,
-            function::REASSIGN => return self.say_managed(header, outcome::NO_REASSIGNMENT),
-            _ => return self.say_managed(header, outcome::UNSUPPORTED),
+            function::REASSIGN => {
+                return self.send_task_management_response(header, outcome::NO_REASSIGNMENT);
+            }
+            _ => return self.send_task_management_response(header, outcome::UNSUPPORTED),
         };
         if !matches!(function, Function::AbortTask(_)) {
             self.window.give_up_all();
@@ -168,7 +172,7 @@ impl Session {
     }
 
     /// Aborts a task that was not begun; what comes of it (§11.5.5, §11.6.1).
-    fn abort_unseen(&mut self, task: u32, number: Serial) -> u8 {
+    fn abort_unseen(&mut self, task: u32, number: SerialNumber) -> u8 {
         if self.window.give_up(number, task).is_some() {
             return outcome::COMPLETE;
         }
@@ -181,63 +185,63 @@ impl Session {
     }
 
     /// A task management function has ended.
-    pub(super) fn managed(&mut self, id: FunctionId, response: Response) {
+    pub(super) fn managed(&mut self, id: FunctionId, response: FunctionResponse) {
         // One that nobody asked for has no answer.
         let Some(at) = self.managing.iter().position(|(known, _)| *known == id) else { return };
         let (_, header) = self.managing.remove(at);
         let outcome = match response {
-            Response::Complete => outcome::COMPLETE,
-            Response::NoTask => outcome::NO_TASK,
-            Response::NoLun => outcome::NO_LUN,
+            FunctionResponse::Complete => outcome::COMPLETE,
+            FunctionResponse::NoTask => outcome::NO_TASK,
+            FunctionResponse::NoLun => outcome::NO_LUN,
         };
-        self.say_managed(&header, outcome);
+        self.send_task_management_response(&header, outcome);
     }
 
-    fn say_managed(&mut self, request: &Header, outcome: u8) {
-        let header = Header::new(response::TASK_MANAGEMENT, flag::FINAL)
+    fn send_task_management_response(&mut self, request: &PduHeader, outcome: u8) {
+        let header = PduHeader::new(response::TASK_MANAGEMENT, flag::FINAL)
             .with(2, [outcome])
             .with_u32(at::TASK_TAG, request.task_tag());
-        self.speaker.say(header, Number::Own, &[], &self.window);
+        self.encoder.queue_pdu(header, StatSnMode::Own, &[], &self.window);
     }
 
     /// Answers a logout: nothing follows.
-    pub(super) fn say_farewell(&mut self, request: &Header) {
+    pub(super) fn send_logout_response(&mut self, request: &PduHeader) {
         // To keep the session and take a connection out would need a second one.
         let outcome = if request.flags() & 0x7f == 2 { 2 } else { 0 };
-        let header = Header::new(response::LOGOUT, flag::FINAL)
+        let header = PduHeader::new(response::LOGOUT, flag::FINAL)
             .with(2, [outcome])
             .with_u32(at::TASK_TAG, request.task_tag());
-        self.speaker.say(header, Number::Own, &[], &self.window);
+        self.encoder.queue_pdu(header, StatSnMode::Own, &[], &self.window);
     }
 
     /// Says that a request is not carried out, and why.
-    pub(super) fn reject(&mut self, request: &Header, reason: u8) {
-        let header = Header::new(response::REJECT, flag::FINAL)
+    pub(super) fn reject(&mut self, request: &PduHeader, reason: u8) {
+        let header = PduHeader::new(response::REJECT, flag::FINAL)
             .with(2, [reason])
             .with_u32(at::TASK_TAG, NO_TAG);
         let copy: &[u8; BHS_BYTES] = request.bytes();
-        self.speaker.say(header, Number::Own, copy, &self.window);
+        self.encoder.queue_pdu(header, StatSnMode::Own, copy, &self.window);
     }
 
     /// Asks the initiator to log out, once: the server stops. It has [`LOGOUT_WAIT`] to do so.
-    pub fn ask_to_leave(&mut self) {
+    pub fn request_logout(&mut self) {
         if !std::mem::replace(&mut self.asked_to_leave, true) {
             self.tell(event::LOG_OUT, [0, 0, LOGOUT_WAIT.as_secs() as u16]);
         }
     }
 
     /// Says that the session is over, and when the initiator may come back.
-    pub fn say_dropped(&mut self) {
+    pub fn send_session_dropped(&mut self) {
         self.tell(event::SESSION_DROPPED, [0, COME_BACK_AFTER.as_secs() as u16, 0]);
     }
 
     fn tell(&mut self, event: u8, parameters: [u16; 3]) {
-        let mut header = Header::new(response::ASYNC, flag::FINAL)
+        let mut header = PduHeader::new(response::ASYNC, flag::FINAL)
             .with_u32(at::TASK_TAG, NO_TAG)
             .with(36, [event]);
         for (index, parameter) in parameters.into_iter().enumerate() {
             header = header.with(38 + 2 * index, parameter.to_be_bytes());
         }
-        self.speaker.say(header, Number::Own, &[], &self.window);
+        self.encoder.queue_pdu(header, StatSnMode::Own, &[], &self.window);
     }
 }

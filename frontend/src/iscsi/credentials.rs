@@ -16,15 +16,15 @@ const BYTES_MAX: usize = 255;
 
 /// What only both sides know. Never shown.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(Vec<u8>);
+pub struct ChapSecret(Vec<u8>);
 
-impl Secret {
+impl ChapSecret {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for ChapSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret")
     }
@@ -33,8 +33,8 @@ impl fmt::Debug for Secret {
 /// Names and secrets for CHAP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
-    initiators: BTreeMap<String, Secret>,
-    target: Option<(String, Secret)>,
+    initiators: BTreeMap<String, ChapSecret>,
+    target: Option<(String, ChapSecret)>,
 }
 
 /// What is wrong with a file of secrets; names none of them.
@@ -69,7 +69,7 @@ impl Credentials {
             if name.len() > BYTES_MAX || secret.len() > BYTES_MAX {
                 return Err(wrong("the name and the secret must not exceed 255 bytes each"));
             }
-            let secret = Secret(secret);
+            let secret = ChapSecret(secret);
             let is_second = match kind {
                 "initiator" => all.initiators.insert(name, secret).is_some(),
                 "target" => all.target.replace((name, secret)).is_some(),
@@ -81,7 +81,8 @@ impl Credentials {
                 ));
             }
         }
-        let shared = |(_, own): &(String, Secret)| all.initiators.values().any(|one| one == own);
+        let shared =
+            |(_, own): &(String, ChapSecret)| all.initiators.values().any(|one| one == own);
         if all.initiators.is_empty() {
             let what = "no initiator is listed, so no login could succeed";
             return Err(BadCredentials { line: lines, what });
@@ -94,11 +95,11 @@ impl Credentials {
         Ok(all)
     }
 
-    pub(super) fn initiator(&self, name: &str) -> Option<&Secret> {
+    pub(super) fn initiator(&self, name: &str) -> Option<&ChapSecret> {
         self.initiators.get(name)
     }
 
-    pub(super) fn target(&self) -> Option<&(String, Secret)> {
+    pub(super) fn target(&self) -> Option<&(String, ChapSecret)> {
         self.target.as_ref()
     }
 }

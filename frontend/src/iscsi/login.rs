@@ -4,9 +4,9 @@
 use super::{
     Target, Targets,
     chap::{CHALLENGE_BYTES, Chap},
-    parameters::{Answer, Parameters, RECEIVE_BYTES_MAX},
-    pdu::{Header, Serial, at, flag, request, response},
-    text::{TEXT_BYTES_MAX, Text, pairs},
+    parameters::{KeyResponse, Parameters, RECEIVE_BYTES_MAX},
+    pdu::{PduHeader, SerialNumber, at, flag, request, response},
+    text::{TEXT_BYTES_MAX, TextPairs, pairs},
     window::COMMANDS_MAX,
 };
 use crate::Export;
@@ -20,7 +20,7 @@ const NAME_BYTES_MAX: usize = 223;
 
 /// Why a login fails: the class and detail of its status (§11.13.5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum LoginFailure {
     /// The target is at another address, which is told.
     Moved,
     /// Something that a login cannot have.
@@ -43,7 +43,7 @@ pub enum Failure {
     Unavailable,
 }
 
-impl Failure {
+impl LoginFailure {
     fn status(self) -> [u8; 2] {
         match self {
             Self::Moved => [1, 1],
@@ -63,22 +63,22 @@ impl Failure {
 /// Why an initiator is not let in, for it and for people.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
-pub struct Refusal {
+pub struct LoginRefusal {
     /// What the initiator is told.
-    pub failure: Failure,
+    pub failure: LoginFailure,
     /// What the log says.
     pub reason: String,
 }
 
-impl Refusal {
-    fn new(failure: Failure, reason: impl Into<String>) -> Self {
+impl LoginRefusal {
+    fn new(failure: LoginFailure, reason: impl Into<String>) -> Self {
         Self { failure, reason: reason.into() }
     }
 }
 
 /// Who logs in, to what.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct LoginIdentity {
     /// The initiator's iSCSI name.
     pub initiator: String,
     /// What tells its sessions apart.
@@ -89,34 +89,34 @@ pub struct Identity {
 
 /// A response and what comes behind it.
 #[derive(Debug)]
-pub(super) struct Reply {
+pub(super) struct LoginResponse {
     /// Header and text of the response.
-    pub(super) header: Header,
+    pub(super) header: PduHeader,
     /// Its text.
-    pub(super) text: Text,
+    pub(super) text: TextPairs,
 }
 
 /// How a login goes on.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum LoginStep {
     /// With this response, and another request.
-    Respond(Reply),
+    Respond(LoginResponse),
     /// With [`Exports::decide`](crate::Exports::decide) for this, then [`Login::decided`].
     Undecided(Export),
     /// With a session, once this response is sent. `None`: a discovery session.
-    Done(Reply, Option<Export>),
+    Done(LoginResponse, Option<Export>),
     /// Not at all, once this response is sent.
-    Refused(Reply, Refusal),
+    Refused(LoginResponse, LoginRefusal),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum LoginStage {
     Security = 0,
     Operational = 1,
     Full = 3,
 }
 
-impl Stage {
+impl LoginStage {
     fn of(bits: u8) -> Option<Self> {
         match bits & 3 {
             0 => Some(Self::Security),
@@ -134,23 +134,23 @@ pub(super) struct Login {
     tsih: u16,
     random: [u8; CHALLENGE_BYTES + 1],
     chap: Option<Chap>,
-    stage: Option<Stage>,
+    stage: Option<LoginStage>,
     requests: u32,
-    identity: Identity,
+    identity: LoginIdentity,
     target: Option<String>,
     discovery: bool,
     parameters: Parameters,
-    stat_sn: Serial,
-    cmd_sn: Serial,
+    stat_sn: SerialNumber,
+    cmd_sn: SerialNumber,
     /// Text whose end is still to come.
     partial: Vec<u8>,
     /// What goes out with the next response.
-    said: Text,
+    response_text: TextPairs,
     declared: bool,
     /// Keys that were negotiated: each is once.
     seen: Vec<String>,
     /// The last request, while it is undecided.
-    held: Option<(Header, Export)>,
+    held: Option<(PduHeader, Export)>,
 }
 
 impl Login {
@@ -163,14 +163,14 @@ impl Login {
             chap: None,
             stage: None,
             requests: 0,
-            identity: Identity { initiator: String::new(), isid: [0; 6], user: None },
+            identity: LoginIdentity { initiator: String::new(), isid: [0; 6], user: None },
             target: None,
             discovery: false,
             parameters: Parameters::default(),
-            stat_sn: Serial(0),
-            cmd_sn: Serial(0),
+            stat_sn: SerialNumber(0),
+            cmd_sn: SerialNumber(0),
             partial: Vec::new(),
-            said: Text::default(),
+            response_text: TextPairs::default(),
             declared: false,
             seen: Vec::new(),
             held: None,
@@ -179,7 +179,7 @@ impl Login {
 
     /// Who logs in.
     #[must_use]
-    pub(super) fn identity(&self) -> &Identity {
+    pub(super) fn identity(&self) -> &LoginIdentity {
         &self.identity
     }
 
@@ -197,12 +197,17 @@ impl Login {
 
     /// The numbers of the first command and of the next response.
     #[must_use]
-    pub(super) fn numbers(&self) -> (Serial, Serial) {
+    pub(super) fn numbers(&self) -> (SerialNumber, SerialNumber) {
         (self.cmd_sn, self.stat_sn)
     }
 
     /// Takes a request.
-    pub(super) fn advance(&mut self, header: &Header, data: &[u8], targets: &dyn Targets) -> Step {
+    pub(super) fn advance(
+        &mut self,
+        header: &PduHeader,
+        data: &[u8],
+        targets: &dyn Targets,
+    ) -> LoginStep {
         match self.take(header, data, targets) {
             Ok(step) => step,
             Err(refusal) => self.refuse(header, refusal),
@@ -210,7 +215,7 @@ impl Login {
     }
 
     /// What is said to the last request, now that [`Exports::admit`](crate::Exports::admit) has an answer.
-    pub(super) fn decided(&mut self, targets: &dyn Targets) -> Step {
+    pub(super) fn decided(&mut self, targets: &dyn Targets) -> LoginStep {
         let Some((header, export)) = self.held.take() else {
             unreachable!("nothing was undecided")
         };
@@ -222,41 +227,44 @@ impl Login {
 
     fn take(
         &mut self,
-        header: &Header,
+        header: &PduHeader,
         data: &[u8],
         targets: &dyn Targets,
-    ) -> Result<Step, Refusal> {
+    ) -> Result<LoginStep, LoginRefusal> {
         let stage = self.check(header, targets)?;
         self.partial.extend_from_slice(data);
         if self.partial.len() > TEXT_BYTES_MAX {
-            return Err(Refusal::new(Failure::Initiator, "the login text is too long"));
+            return Err(LoginRefusal::new(LoginFailure::Initiator, "the login text is too long"));
         }
         if header.has(flag::CONTINUE) {
             if header.has(flag::FINAL) {
-                return Err(Refusal::new(
-                    Failure::Initiator,
+                return Err(LoginRefusal::new(
+                    LoginFailure::Initiator,
                     "the continue and transit flags are both set",
                 ));
             }
-            return Ok(Step::Respond(self.reply(header, stage, None)));
+            return Ok(LoginStep::Respond(self.reply(header, stage, None)));
         }
         let text = std::mem::take(&mut self.partial);
         self.listen(&text, stage, targets)?;
         if !header.has(flag::FINAL) || self.chap.as_ref().is_some_and(|chap| !chap.is_done()) {
-            return Ok(Step::Respond(self.reply(header, stage, None)));
+            return Ok(LoginStep::Respond(self.reply(header, stage, None)));
         }
-        let next = Stage::of(header.flags());
+        let next = LoginStage::of(header.flags());
         let Some(next) = next.filter(|next| *next as u8 > stage as u8) else {
-            return Err(Refusal::new(Failure::Initiator, "invalid login stage transition"));
+            return Err(LoginRefusal::new(
+                LoginFailure::Initiator,
+                "invalid login stage transition",
+            ));
         };
-        if next != Stage::Full {
+        if next != LoginStage::Full {
             self.stage = Some(next);
-            return Ok(Step::Respond(self.reply(header, stage, Some(next))));
+            return Ok(LoginStep::Respond(self.reply(header, stage, Some(next))));
         }
         self.parameters.settle();
         if self.discovery {
             let reply = self.reply(header, stage, Some(next)).with_handle(self.tsih);
-            return Ok(Step::Done(reply, None));
+            return Ok(LoginStep::Done(reply, None));
         }
         let target = self.target.as_deref().unwrap_or_default();
         let Some(export) = targets.served(target) else {
@@ -266,53 +274,66 @@ impl Login {
     }
 
     /// Whether the request has its place here; in which stage.
-    fn check(&mut self, header: &Header, targets: &dyn Targets) -> Result<Stage, Refusal> {
+    fn check(
+        &mut self,
+        header: &PduHeader,
+        targets: &dyn Targets,
+    ) -> Result<LoginStage, LoginRefusal> {
         self.requests += 1;
         if header.opcode() != request::LOGIN || self.requests > REQUESTS_MAX {
             let reason = "a request that has no place in a login, or one too many";
-            return Err(Refusal::new(Failure::OutOfPlace, reason));
+            return Err(LoginRefusal::new(LoginFailure::OutOfPlace, reason));
         }
-        let Some(stage) = Stage::of(header.flags() >> 2).filter(|stage| *stage != Stage::Full)
+        let Some(stage) =
+            LoginStage::of(header.flags() >> 2).filter(|stage| *stage != LoginStage::Full)
         else {
-            return Err(Refusal::new(Failure::Initiator, "invalid login stage"));
+            return Err(LoginRefusal::new(LoginFailure::Initiator, "invalid login stage"));
         };
         match self.stage {
             None => self.begin(header, targets)?,
             Some(_) if header.array(at::ISID) != self.identity.isid => {
-                return Err(Refusal::new(Failure::Initiator, "the ISID changed during login"));
+                return Err(LoginRefusal::new(
+                    LoginFailure::Initiator,
+                    "the ISID changed during login",
+                ));
             }
             Some(now) if now != stage => {
-                return Err(Refusal::new(
-                    Failure::OutOfPlace,
+                return Err(LoginRefusal::new(
+                    LoginFailure::OutOfPlace,
                     "the request is not for the current login stage",
                 ));
             }
             Some(_) => {}
         }
         self.stage = Some(stage);
-        if stage == Stage::Operational && self.chap.as_ref().is_some_and(|chap| !chap.is_done()) {
+        if stage == LoginStage::Operational
+            && self.chap.as_ref().is_some_and(|chap| !chap.is_done())
+        {
             let reason = "it did not authenticate itself";
-            return Err(Refusal::new(Failure::Authentication, reason));
+            return Err(LoginRefusal::new(LoginFailure::Authentication, reason));
         }
         Ok(stage)
     }
 
     /// The first request.
-    fn begin(&mut self, header: &Header, targets: &dyn Targets) -> Result<(), Refusal> {
+    fn begin(&mut self, header: &PduHeader, targets: &dyn Targets) -> Result<(), LoginRefusal> {
         self.identity.isid = header.array(at::ISID);
         self.cmd_sn = header.cmd_sn();
-        self.stat_sn = Serial(header.u32(at::EXP_STAT_SN));
+        self.stat_sn = SerialNumber(header.u32(at::EXP_STAT_SN));
         let lowest_version = header.u8(3);
         if lowest_version > 0 {
-            return Err(Refusal::new(Failure::Version, "it supports only later versions of iSCSI"));
+            return Err(LoginRefusal::new(
+                LoginFailure::Version,
+                "it supports only later versions of iSCSI",
+            ));
         }
         if header.u16(at::TSIH) != 0 {
             let reason = "it wants to add a connection to a session, which has one";
-            return Err(Refusal::new(Failure::NoSession, reason));
+            return Err(LoginRefusal::new(LoginFailure::NoSession, reason));
         }
         let credentials = targets.credentials();
         let credentials =
-            credentials.map_err(|reason| Refusal::new(Failure::Unavailable, reason))?;
+            credentials.map_err(|reason| LoginRefusal::new(LoginFailure::Unavailable, reason))?;
         if let Some(credentials) = credentials {
             let [id, challenge @ ..] = self.random;
             self.chap = Some(Chap::new(credentials, id, challenge));
@@ -321,8 +342,13 @@ impl Login {
     }
 
     /// Takes what the initiator says in one request.
-    fn listen(&mut self, text: &[u8], stage: Stage, targets: &dyn Targets) -> Result<(), Refusal> {
-        let bad = |reason: &'static str| Refusal::new(Failure::Initiator, reason);
+    fn listen(
+        &mut self,
+        text: &[u8],
+        stage: LoginStage,
+        targets: &dyn Targets,
+    ) -> Result<(), LoginRefusal> {
+        let bad = |reason: &'static str| LoginRefusal::new(LoginFailure::Initiator, reason);
         let pairs = pairs(text).map_err(|malformed| bad(malformed.0))?;
         if pairs.len() > PAIRS_MAX {
             return Err(bad("it sent too many login keys"));
@@ -332,13 +358,14 @@ impl Login {
             self.introduce(&pairs)?;
         }
         match (&mut self.chap, stage) {
-            (Some(chap), Stage::Security) => {
+            (Some(chap), LoginStage::Security) => {
                 let find = |key: &str| {
                     pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| *value)
                 };
-                let shown = chap.advance(find, &mut self.said);
-                let shown =
-                    shown.map_err(|refused| Refusal::new(Failure::Authentication, refused.0))?;
+                let shown = chap.advance(find, &mut self.response_text);
+                let shown = shown.map_err(|refused| {
+                    LoginRefusal::new(LoginFailure::Authentication, refused.0)
+                })?;
                 self.identity.user = shown.or(self.identity.user.take());
             }
             _ => {
@@ -346,47 +373,49 @@ impl Login {
                     if !offered.split(',').any(|method| method == "None") {
                         let reason =
                             "it requires authentication, but no CHAP secrets are configured";
-                        return Err(Refusal::new(Failure::Authentication, reason));
+                        return Err(LoginRefusal::new(LoginFailure::Authentication, reason));
                     }
-                    self.said.push("AuthMethod", "None");
+                    self.response_text.push("AuthMethod", "None");
                 }
             }
         }
         if is_first && !self.discovery {
-            self.said.push("TargetPortalGroupTag", &targets.portal_group().to_string());
+            self.response_text.push("TargetPortalGroupTag", &targets.portal_group().to_string());
         }
         for (key, value) in pairs {
             self.negotiate(key, value)?;
         }
-        if stage == Stage::Operational && !self.declared {
+        if stage == LoginStage::Operational && !self.declared {
             self.declared = true;
-            self.said.push("MaxRecvDataSegmentLength", &RECEIVE_BYTES_MAX.to_string());
+            self.response_text.push("MaxRecvDataSegmentLength", &RECEIVE_BYTES_MAX.to_string());
         }
         Ok(())
     }
 
     /// The names that come first.
-    fn introduce(&mut self, pairs: &[(&str, &str)]) -> Result<(), Refusal> {
+    fn introduce(&mut self, pairs: &[(&str, &str)]) -> Result<(), LoginRefusal> {
         let find = |key: &str| pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         let fits = |name: &&str| !name.is_empty() && name.len() <= NAME_BYTES_MAX;
         let Some(initiator) = find("InitiatorName").filter(fits) else {
-            return Err(Refusal::new(Failure::Missing, "InitiatorName is missing"));
+            return Err(LoginRefusal::new(LoginFailure::Missing, "InitiatorName is missing"));
         };
         // Names differ in more than the size of letters (§4.2.7.2).
         self.identity.initiator = initiator.to_lowercase();
         self.discovery = match find("SessionType") {
             None | Some("Normal") => false,
             Some("Discovery") => true,
-            Some(_) => return Err(Refusal::new(Failure::SessionType, "invalid SessionType")),
+            Some(_) => {
+                return Err(LoginRefusal::new(LoginFailure::SessionType, "invalid SessionType"));
+            }
         };
         self.target = find("TargetName").filter(fits).map(str::to_lowercase);
         if self.target.is_none() && !self.discovery {
-            return Err(Refusal::new(Failure::Missing, "TargetName is missing"));
+            return Err(LoginRefusal::new(LoginFailure::Missing, "TargetName is missing"));
         }
         Ok(())
     }
 
-    fn negotiate(&mut self, key: &str, value: &str) -> Result<(), Refusal> {
+    fn negotiate(&mut self, key: &str, value: &str) -> Result<(), LoginRefusal> {
         match key {
             "InitiatorName" | "InitiatorAlias" | "SessionType" | "TargetName" | "AuthMethod"
             | "CHAP_A" | "CHAP_I" | "CHAP_C" | "CHAP_N" | "CHAP_R" => return Ok(()),
@@ -395,72 +424,82 @@ impl Login {
             _ => {}
         }
         if self.seen.iter().any(|seen| seen == key) {
-            return Err(Refusal::new(Failure::Initiator, "a key was negotiated twice"));
+            return Err(LoginRefusal::new(LoginFailure::Initiator, "a key was negotiated twice"));
         }
         self.seen.push(key.to_owned());
         match self.parameters.propose(key, value, self.discovery) {
-            Ok(Some(Answer::Nothing)) => {}
-            Ok(Some(Answer::Value(answer))) => self.said.push(key, &answer),
-            Ok(None) => self.said.push(key, "NotUnderstood"),
-            Err(bad) => return Err(Refusal::new(Failure::Initiator, format!("{key}: {bad}"))),
+            Ok(Some(KeyResponse::Nothing)) => {}
+            Ok(Some(KeyResponse::Value(answer))) => self.response_text.push(key, &answer),
+            Ok(None) => self.response_text.push(key, "NotUnderstood"),
+            Err(bad) => {
+                return Err(LoginRefusal::new(LoginFailure::Initiator, format!("{key}: {bad}")));
+            }
         }
         Ok(())
     }
 
     fn admit(
         &mut self,
-        header: &Header,
+        header: &PduHeader,
         export: Export,
         targets: &dyn Targets,
-    ) -> Result<Step, Refusal> {
+    ) -> Result<LoginStep, LoginRefusal> {
         match targets.admit(&export) {
             None => {
                 self.held = Some((*header, export.clone()));
-                Ok(Step::Undecided(export))
+                Ok(LoginStep::Undecided(export))
             }
-            Some(Err(reason)) => Err(Refusal::new(Failure::Unavailable, reason)),
+            Some(Err(reason)) => Err(LoginRefusal::new(LoginFailure::Unavailable, reason)),
             Some(Ok(export)) => {
-                let stage = self.stage.unwrap_or(Stage::Operational);
-                let reply = self.reply(header, stage, Some(Stage::Full));
-                Ok(Step::Done(reply.with_handle(self.tsih), Some(export)))
+                let stage = self.stage.unwrap_or(LoginStage::Operational);
+                let reply = self.reply(header, stage, Some(LoginStage::Full));
+                Ok(LoginStep::Done(reply.with_handle(self.tsih), Some(export)))
             }
         }
     }
 
     /// Why the target is not to be had, and where it is.
-    fn not_here(&mut self, targets: &dyn Targets) -> Refusal {
+    fn not_here(&mut self, targets: &dyn Targets) -> LoginRefusal {
         let name = self.target.as_deref().unwrap_or_default();
         let all = targets.targets();
         let portal = all.iter().find(|target| target.name == name).map(Target::first_portal);
         match portal {
-            None => Refusal::new(Failure::NotFound, format!("there is no target {name:?}")),
-            Some(None) => {
-                Refusal::new(Failure::Unavailable, format!("no node serves the target {name} now"))
+            None => {
+                LoginRefusal::new(LoginFailure::NotFound, format!("there is no target {name:?}"))
             }
+            Some(None) => LoginRefusal::new(
+                LoginFailure::Unavailable,
+                format!("no node serves the target {name} now"),
+            ),
             Some(Some(portal)) => {
-                self.said = Text::default();
-                self.said.push("TargetAddress", &portal.address);
+                self.response_text = TextPairs::default();
+                self.response_text.push("TargetAddress", &portal.address);
                 let reason =
                     format!("it was redirected to {}, where {name} is served", portal.address);
-                Refusal::new(Failure::Moved, reason)
+                LoginRefusal::new(LoginFailure::Moved, reason)
             }
         }
     }
 
-    fn refuse(&mut self, header: &Header, refusal: Refusal) -> Step {
-        if refusal.failure != Failure::Moved {
-            self.said = Text::default();
+    fn refuse(&mut self, header: &PduHeader, refusal: LoginRefusal) -> LoginStep {
+        if refusal.failure != LoginFailure::Moved {
+            self.response_text = TextPairs::default();
         }
-        let stage = Stage::of(header.flags() >> 2).unwrap_or(Stage::Security);
+        let stage = LoginStage::of(header.flags() >> 2).unwrap_or(LoginStage::Security);
         let mut reply = self.reply(header, stage, None);
         reply.header = reply.header.with(at::STATUS_CLASS, refusal.failure.status());
-        Step::Refused(reply, refusal)
+        LoginStep::Refused(reply, refusal)
     }
 
-    fn reply(&mut self, header: &Header, stage: Stage, next: Option<Stage>) -> Reply {
+    fn reply(
+        &mut self,
+        header: &PduHeader,
+        stage: LoginStage,
+        next: Option<LoginStage>,
+    ) -> LoginResponse {
         let transit = next.map_or(0, |next| flag::FINAL | next as u8);
-        let text = std::mem::take(&mut self.said);
-        let header = Header::new(response::LOGIN, transit | (stage as u8) << 2)
+        let text = std::mem::take(&mut self.response_text);
+        let header = PduHeader::new(response::LOGIN, transit | (stage as u8) << 2)
             .with(at::ISID, header.array::<6>(at::ISID))
             .with_u32(at::TASK_TAG, header.task_tag())
             .with_u32(at::STAT_SN, self.stat_sn.0)
@@ -468,7 +507,7 @@ impl Login {
             .with_u32(at::MAX_CMD_SN, self.cmd_sn.plus(COMMANDS_MAX as u32 - 1).0)
             .with_data_bytes(text.bytes().len());
         self.stat_sn = self.stat_sn.plus(1);
-        Reply { header, text }
+        LoginResponse { header, text }
     }
 }
 
@@ -478,7 +517,7 @@ impl Target {
     }
 }
 
-impl Reply {
+impl LoginResponse {
     fn with_handle(mut self, tsih: u16) -> Self {
         self.header = self.header.with(at::TSIH, tsih.to_be_bytes());
         self

@@ -3,13 +3,13 @@
 use super::{
     Parameters, Target, Targets,
     chap::CHALLENGE_BYTES,
-    login::{Identity, Login, Refusal, Reply, Step},
-    pdu::{BHS_BYTES, Header, NO_TAG, Serial, at, flag, padding, request, response},
-    talk::{Talk, send_targets},
+    login::{Login, LoginIdentity, LoginRefusal, LoginResponse, LoginStep},
+    pdu::{BHS_BYTES, NO_TAG, PduHeader, SerialNumber, at, flag, padding, request, response},
     text::TEXT_BYTES_MAX,
+    text_exchange::{TextExchange, send_targets},
 };
 use crate::Export;
-use holdfast_block::{Arrival, Geometry};
+use holdfast_block::{ArrivalOrder, Geometry};
 use std::{
     io,
     sync::atomic::{AtomicU16, Ordering},
@@ -45,7 +45,7 @@ pub enum LoginEnd {
         /// Its name, if it said one.
         initiator: String,
         /// The reason for the refusal.
-        refusal: Refusal,
+        refusal: LoginRefusal,
     },
     /// The initiator broke the protocol.
     #[error("protocol violation by the initiator: {0}")]
@@ -57,7 +57,7 @@ pub enum LoginEnd {
 
 /// What initiator and target have agreed on. May be sent to another thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Negotiated {
+pub struct NegotiatedSession {
     /// Canonical name of the export.
     pub export: String,
     /// Its geometry as it was.
@@ -67,15 +67,15 @@ pub struct Negotiated {
     /// The tag of the portal group by which the initiator came.
     pub group: u16,
     /// Who it is.
-    pub identity: Identity,
+    pub identity: LoginIdentity,
     /// What holds for the session.
     pub parameters: Parameters,
     /// The number of its first command.
-    pub cmd_sn: Serial,
+    pub cmd_sn: SerialNumber,
     /// The number of the next response.
-    pub stat_sn: Serial,
+    pub stat_sn: SerialNumber,
     /// Whether it comes before or after another.
-    pub arrival: Arrival,
+    pub arrival: ArrivalOrder,
     /// The response that lets the initiator begin: sent when the session has its place.
     pub welcome: Vec<u8>,
     /// Bytes that arrived behind the login.
@@ -85,16 +85,16 @@ pub struct Negotiated {
 /// A login without I/O, with what was received and not yet used and what is to be sent:
 /// first [`Self::step`], then send [`Self::output`], in any case; and so on.
 #[derive(Debug)]
-pub struct Negotiation {
-    arrival: Arrival,
+pub struct LoginNegotiation {
+    arrival: ArrivalOrder,
     login: Login,
-    state: State,
+    state: NegotiationState,
     input: Vec<u8>,
     output: Vec<u8>,
 }
 
 #[derive(Debug)]
-enum State {
+enum NegotiationState {
     Login,
     Undecided,
     Discovery(Discovery),
@@ -102,25 +102,25 @@ enum State {
 
 /// How a negotiation goes on when its output has been sent.
 #[derive(Debug)]
-pub enum Progress {
+pub enum LoginProgress {
     /// With more bytes of the initiator.
     NeedMore,
     /// After [`Exports::decide`](crate::Exports::decide) for this.
     Undecided(Export),
     /// With the session.
-    Done(Box<Negotiated>),
+    Done(Box<NegotiatedSession>),
     /// Not at all.
     End(LoginEnd),
 }
 
-impl Negotiation {
+impl LoginNegotiation {
     /// A negotiation; `random` is for what is asked of the initiator.
     #[must_use]
     pub fn new(random: [u8; CHALLENGE_BYTES + 1]) -> Self {
         Self {
-            arrival: Arrival::next(),
+            arrival: ArrivalOrder::next(),
             login: Login::new(next_handle(), random),
-            state: State::Login,
+            state: NegotiationState::Login,
             input: Vec::new(),
             output: Vec::new(),
         }
@@ -144,25 +144,25 @@ impl Negotiation {
 
     /// Decides about one request of what was received; `None` if more can be decided when
     /// the output has been sent.
-    pub fn step(&mut self, targets: &dyn Targets) -> Option<Progress> {
-        if let State::Undecided = self.state {
-            self.state = State::Login;
+    pub fn step(&mut self, targets: &dyn Targets) -> Option<LoginProgress> {
+        if let NegotiationState::Undecided = self.state {
+            self.state = NegotiationState::Login;
             let step = self.login.decided(targets);
             return self.follow(step, targets);
         }
         let (header, data) = match unit(&self.input) {
             Ok(Some(unit)) => unit,
-            Ok(None) => return Some(Progress::NeedMore),
-            Err(what) => return Some(Progress::End(LoginEnd::Violation(what))),
+            Ok(None) => return Some(LoginProgress::NeedMore),
+            Err(what) => return Some(LoginProgress::End(LoginEnd::Violation(what))),
         };
         let used = data.end + padding(data.len());
         let data: Vec<u8> = self.input[data].to_vec();
         self.input.drain(..used);
         match &mut self.state {
-            State::Discovery(discovery) => {
+            NegotiationState::Discovery(discovery) => {
                 match discovery.answer(&header, &data, targets, &mut self.output) {
                     Ok(()) => None,
-                    Err(end) => Some(Progress::End(end)),
+                    Err(end) => Some(LoginProgress::End(end)),
                 }
             }
             _ => {
@@ -172,36 +172,41 @@ impl Negotiation {
         }
     }
 
-    fn follow(&mut self, step: Step, targets: &dyn Targets) -> Option<Progress> {
+    fn follow(&mut self, step: LoginStep, targets: &dyn Targets) -> Option<LoginProgress> {
         match step {
-            Step::Respond(reply) => {
+            LoginStep::Respond(reply) => {
                 self.say(&reply);
                 None
             }
-            Step::Undecided(export) => {
-                self.state = State::Undecided;
-                Some(Progress::Undecided(export))
+            LoginStep::Undecided(export) => {
+                self.state = NegotiationState::Undecided;
+                Some(LoginProgress::Undecided(export))
             }
-            Step::Refused(reply, refusal) => {
+            LoginStep::Refused(reply, refusal) => {
                 self.say(&reply);
                 let initiator = self.login.identity().initiator.clone();
-                Some(Progress::End(LoginEnd::Refused { initiator, refusal }))
+                Some(LoginProgress::End(LoginEnd::Refused { initiator, refusal }))
             }
-            Step::Done(reply, None) => {
+            LoginStep::Done(reply, None) => {
                 self.say(&reply);
                 let (cmd_sn, stat_sn) = self.login.numbers();
                 let most = self.login.parameters().initiator_receives as usize;
-                let talk = Talk::default();
-                self.state =
-                    State::Discovery(Discovery { cmd_sn, stat_sn, most, talk, requests: 0 });
+                let talk = TextExchange::default();
+                self.state = NegotiationState::Discovery(Discovery {
+                    cmd_sn,
+                    stat_sn,
+                    most,
+                    text_exchange: talk,
+                    requests: 0,
+                });
                 None
             }
-            Step::Done(reply, Some(export)) => {
+            LoginStep::Done(reply, Some(export)) => {
                 self.say(&reply);
                 let (cmd_sn, stat_sn) = self.login.numbers();
                 let name = self.login.target().unwrap_or_default().to_owned();
                 let known = targets.targets().into_iter().find(|target| target.name == name);
-                Some(Progress::Done(Box::new(Negotiated {
+                Some(LoginProgress::Done(Box::new(NegotiatedSession {
                     export: export.name,
                     geometry: export.geometry,
                     target: known.unwrap_or(Target { name, portals: Vec::new() }),
@@ -219,7 +224,7 @@ impl Negotiation {
         }
     }
 
-    fn say(&mut self, reply: &Reply) {
+    fn say(&mut self, reply: &LoginResponse) {
         emit(&mut self.output, &reply.header, reply.text.bytes());
     }
 }
@@ -235,15 +240,15 @@ fn next_handle() -> u16 {
 }
 
 /// Adds a unit without digests.
-fn emit(output: &mut Vec<u8>, header: &Header, data: &[u8]) {
+fn emit(output: &mut Vec<u8>, header: &PduHeader, data: &[u8]) {
     output.extend_from_slice(header.bytes());
     output.extend_from_slice(data);
     output.resize(output.len() + padding(data.len()), 0);
 }
 
 /// The first unit of `input`, without digests, if it is there as a whole: its header, and where its data is.
-fn unit(input: &[u8]) -> Result<Option<(Header, std::ops::Range<usize>)>, &'static str> {
-    let Some(header) = Header::parse(input) else { return Ok(None) };
+fn unit(input: &[u8]) -> Result<Option<(PduHeader, std::ops::Range<usize>)>, &'static str> {
+    let Some(header) = PduHeader::parse(input) else { return Ok(None) };
     if header.data_bytes() > TEXT_BYTES_MAX {
         return Err("a login request is too long");
     }
@@ -256,18 +261,18 @@ fn unit(input: &[u8]) -> Result<Option<(Header, std::ops::Range<usize>)>, &'stat
 /// A session in which an initiator asks for targets.
 #[derive(Debug)]
 struct Discovery {
-    cmd_sn: Serial,
-    stat_sn: Serial,
+    cmd_sn: SerialNumber,
+    stat_sn: SerialNumber,
     /// Bytes of data that the initiator takes in one unit.
     most: usize,
-    talk: Talk,
+    text_exchange: TextExchange,
     requests: u32,
 }
 
 impl Discovery {
     fn answer(
         &mut self,
-        header: &Header,
+        header: &PduHeader,
         data: &[u8],
         targets: &dyn Targets,
         output: &mut Vec<u8>,
@@ -280,10 +285,10 @@ impl Discovery {
             self.cmd_sn = self.cmd_sn.plus(1);
         }
         let plain =
-            |opcode| Header::new(opcode, flag::FINAL).with_u32(at::TASK_TAG, header.task_tag());
+            |opcode| PduHeader::new(opcode, flag::FINAL).with_u32(at::TASK_TAG, header.task_tag());
         match header.opcode() {
             request::TEXT => {
-                let list = |key: &str, value: &str, said: &mut super::text::Text| {
+                let list = |key: &str, value: &str, said: &mut super::text::TextPairs| {
                     if key != "SendTargets" {
                         return said.push(key, "NotUnderstood");
                     }
@@ -292,8 +297,8 @@ impl Discovery {
                     send_targets(all.iter().filter(named), said);
                 };
                 let (reply, said) = self
-                    .talk
-                    .hear(header, data, self.most, list)
+                    .text_exchange
+                    .handle_request(header, data, self.most, list)
                     .map_err(|malformed| LoginEnd::Violation(malformed.0))?;
                 self.say(reply, &said, output);
             }
@@ -317,7 +322,7 @@ impl Discovery {
         Ok(())
     }
 
-    fn say(&mut self, reply: Header, data: &[u8], output: &mut Vec<u8>) {
+    fn say(&mut self, reply: PduHeader, data: &[u8], output: &mut Vec<u8>) {
         let reply = reply
             .with_u32(at::STAT_SN, self.stat_sn.0)
             .with_u32(at::EXP_CMD_SN, self.cmd_sn.0)
@@ -335,23 +340,26 @@ impl Discovery {
 pub async fn negotiate<S>(
     stream: &mut S,
     targets: &dyn Targets,
-) -> Result<Box<Negotiated>, LoginEnd>
+) -> Result<Box<NegotiatedSession>, LoginEnd>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    match tokio::time::timeout(LOGIN_TIMEOUT, haggle(stream, targets)).await {
+    match tokio::time::timeout(LOGIN_TIMEOUT, run_negotiation(stream, targets)).await {
         Ok(result) => result,
         Err(_) => Err(LoginEnd::TimedOut),
     }
 }
 
-async fn haggle<S>(stream: &mut S, targets: &dyn Targets) -> Result<Box<Negotiated>, LoginEnd>
+async fn run_negotiation<S>(
+    stream: &mut S,
+    targets: &dyn Targets,
+) -> Result<Box<NegotiatedSession>, LoginEnd>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     let mut random = [0; CHALLENGE_BYTES + 1];
     getrandom::fill(&mut random).map_err(|error| LoginEnd::Io(error.into()))?;
-    let mut negotiation = Negotiation::new(random);
+    let mut negotiation = LoginNegotiation::new(random);
     loop {
         let progress = negotiation.step(targets);
         // What was decided is said before anything else happens, an end included.
@@ -360,8 +368,8 @@ where
         negotiation.sent();
         match progress {
             None => {}
-            Some(Progress::NeedMore) => receive(stream, &mut negotiation).await?,
-            Some(Progress::Undecided(export)) => {
+            Some(LoginProgress::NeedMore) => receive(stream, &mut negotiation).await?,
+            Some(LoginProgress::Undecided(export)) => {
                 let mut decided = targets.decide(&export);
                 loop {
                     // Who has gone is waited for no longer.
@@ -373,15 +381,15 @@ where
                     }
                 }
             }
-            Some(Progress::Done(negotiated)) => return Ok(negotiated),
-            Some(Progress::End(end)) => return Err(end),
+            Some(LoginProgress::Done(negotiated)) => return Ok(negotiated),
+            Some(LoginProgress::End(end)) => return Err(end),
         }
     }
 }
 
 async fn receive<S: AsyncRead + Unpin>(
     stream: &mut S,
-    negotiation: &mut Negotiation,
+    negotiation: &mut LoginNegotiation,
 ) -> Result<(), LoginEnd> {
     let mut chunk = [0; READ_BYTES];
     let read = stream.read(&mut chunk).await?;

@@ -58,14 +58,14 @@ impl Default for Parameters {
 
 /// What is to be said to a pair of the initiator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum KeyResponse {
     /// Nothing: it was no question.
     Nothing,
     /// This value.
     Value(String),
 }
 
-impl Answer {
+impl KeyResponse {
     fn fixed(value: &str) -> Self {
         Self::Value(value.to_owned())
     }
@@ -86,18 +86,18 @@ impl Parameters {
         key: &str,
         value: &str,
         discovery: bool,
-    ) -> Result<Option<Answer>, BadValue> {
+    ) -> Result<Option<KeyResponse>, BadValue> {
         let answer = match key {
             // Names of targets are all that is at stake.
             "HeaderDigest" | "DataDigest" if discovery => {
                 let none = value.split(',').any(|one| one == "None");
-                Answer::fixed(if none { "None" } else { "Reject" })
+                KeyResponse::fixed(if none { "None" } else { "Reject" })
             }
             "HeaderDigest" => digest(value, &mut self.header_digest),
             "DataDigest" => digest(value, &mut self.data_digest),
             "MaxRecvDataSegmentLength" => {
                 self.initiator_receives = within(value, BYTES_LEAST, BYTES_MOST)?;
-                Answer::Nothing
+                KeyResponse::Nothing
             }
             "DefaultTime2Wait" => said(within(value, 0, 3600)?),
             // A session ends with its connection; there is nothing to come back to.
@@ -120,7 +120,7 @@ impl Parameters {
             | "DataSequenceInOrder"
                 if discovery =>
             {
-                Answer::fixed("Irrelevant")
+                KeyResponse::fixed("Irrelevant")
             }
             "MaxConnections" => said(within(value, 1, 65_535)?.min(1)),
             "InitialR2T" => {
@@ -150,12 +150,12 @@ impl Parameters {
             }
             "TaskReporting" => {
                 let known = value.split(',').any(|one| one == "RFC3720");
-                Answer::fixed(if known { "RFC3720" } else { "Reject" })
+                KeyResponse::fixed(if known { "RFC3720" } else { "Reject" })
             }
             "iSCSIProtocolLevel" => said(within(value, 0, 31)?.min(1)),
             // Of an earlier edition; "NotUnderstood" is ruled out (§13.25).
-            "IFMarker" | "OFMarker" => Answer::fixed("No"),
-            "IFMarkInt" | "OFMarkInt" => Answer::fixed("Irrelevant"),
+            "IFMarker" | "OFMarker" => KeyResponse::fixed("No"),
+            "IFMarkInt" | "OFMarkInt" => KeyResponse::fixed("Irrelevant"),
             _ => return Ok(None),
         };
         Ok(Some(answer))
@@ -168,12 +168,12 @@ impl Parameters {
     }
 }
 
-fn said(value: u32) -> Answer {
-    Answer::Value(value.to_string())
+fn said(value: u32) -> KeyResponse {
+    KeyResponse::Value(value.to_string())
 }
 
-fn shown(value: bool) -> Answer {
-    Answer::fixed(if value { "Yes" } else { "No" })
+fn shown(value: bool) -> KeyResponse {
+    KeyResponse::fixed(if value { "Yes" } else { "No" })
 }
 
 fn within(value: &str, least: u32, most: u32) -> Result<u32, BadValue> {
@@ -189,13 +189,13 @@ fn truth(value: &str) -> Result<bool, BadValue> {
 }
 
 /// The first of the listed that is known.
-fn digest(listed: &str, is_on: &mut bool) -> Answer {
+fn digest(listed: &str, is_on: &mut bool) -> KeyResponse {
     match listed.split(',').find(|one| matches!(*one, "None" | "CRC32C")) {
         Some(chosen) => {
             *is_on = chosen == "CRC32C";
-            Answer::fixed(chosen)
+            KeyResponse::fixed(chosen)
         }
-        None => Answer::fixed("Reject"),
+        None => KeyResponse::fixed("Reject"),
     }
 }
 
@@ -207,8 +207,8 @@ mod tests {
         let mut parameters = Parameters::default();
         let said = pairs.iter().map(|(key, value)| {
             match parameters.propose(key, value, discovery).unwrap().unwrap() {
-                Answer::Value(value) => value,
-                Answer::Nothing => "-".to_owned(),
+                KeyResponse::Value(value) => value,
+                KeyResponse::Nothing => "-".to_owned(),
             }
         });
         let said = said.collect();

@@ -85,9 +85,9 @@ pub mod at {
 
 /// A number that counts on beyond its greatest value (RFC 1982).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Serial(pub u32);
+pub struct SerialNumber(pub u32);
 
-impl Serial {
+impl SerialNumber {
     /// So many further.
     #[must_use]
     pub fn plus(self, count: u32) -> Self {
@@ -104,9 +104,9 @@ impl Serial {
 
 /// A basic header segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Header([u8; BHS_BYTES]);
+pub struct PduHeader([u8; BHS_BYTES]);
 
-impl Header {
+impl PduHeader {
     /// The header at the front of `bytes`; `None` if they are too few.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
@@ -171,8 +171,8 @@ impl Header {
 
     /// The command's number.
     #[must_use]
-    pub fn cmd_sn(&self) -> Serial {
-        Serial(self.u32(at::CMD_SN))
+    pub fn cmd_sn(&self) -> SerialNumber {
+        SerialNumber(self.u32(at::CMD_SN))
     }
 
     /// A field of one byte.
@@ -239,7 +239,7 @@ impl Header {
     }
 }
 
-impl fmt::Debug for Header {
+impl fmt::Debug for PduHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Header({:02x?})", &self.0[..])
     }
@@ -263,8 +263,8 @@ mod tests {
 
     #[test]
     fn serial_numbers_go_on_beyond_the_last() {
-        let last = Serial(u32::MAX);
-        assert_eq!(last.plus(3), Serial(2));
+        let last = SerialNumber(u32::MAX);
+        assert_eq!(last.plus(3), SerialNumber(2));
         assert_eq!(last.plus(3).since(last), Some(3));
         assert_eq!(last.since(last.plus(3)), None);
         assert_eq!(last.since(last), Some(0));
@@ -272,13 +272,13 @@ mod tests {
 
     #[test]
     fn fields_are_where_the_specification_has_them() {
-        let header = Header::new(request::COMMAND | 0x40, flag::FINAL | flag::WRITE)
+        let header = PduHeader::new(request::COMMAND | 0x40, flag::FINAL | flag::WRITE)
             .with_data_bytes(0x01_02_03)
             .with_u32(at::TASK_TAG, 7)
             .with_u32(at::CMD_SN, 9);
         assert_eq!(header.bytes()[..8], [0x41, 0xa0, 0, 0, 0, 1, 2, 3]);
         assert_eq!((header.opcode(), header.is_immediate()), (request::COMMAND, true));
-        assert_eq!((header.task_tag(), header.cmd_sn()), (7, Serial(9)));
+        assert_eq!((header.task_tag(), header.cmd_sn()), (7, SerialNumber(9)));
         assert_eq!((header.data_bytes(), header.additional_bytes()), (0x01_02_03, 0));
         assert!(header.has(flag::WRITE) && !header.has(flag::WRITE | flag::READ));
         assert_eq!([0, 1, 2, 3, 4, 5].map(padding), [0, 3, 2, 1, 0, 3]);

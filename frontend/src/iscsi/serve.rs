@@ -1,14 +1,14 @@
 //! A session over a socket: one future for each, on the shard of its volume.
 //!
-//! One task handles both directions, in rounds, as for NBD. What is decided, [`Session`] decides.
+//! One task handles both directions, in rounds, as for NBD. What is decided, [`IscsiSession`] decides.
 
 use super::{
-    Negotiated,
+    NegotiatedSession,
     control::LOGOUT_WAIT,
-    door::Door,
-    session::{End, PING_EVERY, Session},
+    session::{IscsiSession, PING_EVERY, SessionEnd},
+    target_context::TargetContext,
 };
-use crate::{clients::Course, scsi::Initiator};
+use crate::{clients::Directive, scsi::Initiator};
 use holdfast_io::{
     BufPool,
     net::{Hangup, Stream},
@@ -24,26 +24,31 @@ use tokio::time::{Interval, MissedTickBehavior, Sleep, interval_at, sleep};
 
 /// Rounds of completing, sending and reading before other tasks of the shard get
 /// their turn.
-const ROUNDS_MAX: usize = 4;
+const ITERATIONS_MAX: usize = 4;
 
 /// Serves one session until it ends. Runs on a `LocalSet` of the shard that owns the device. An older session
 /// of the same initiator ends first. Dropping the future ends the session at once.
-pub async fn serve(stream: Stream, negotiated: Negotiated, door: &Door, pool: BufPool) -> End {
+pub async fn serve(
+    stream: Stream,
+    negotiated: NegotiatedSession,
+    door: &TargetContext,
+    pool: BufPool,
+) -> SessionEnd {
     let identity = &negotiated.identity;
     let initiator = Initiator { name: identity.initiator.clone(), isid: identity.isid };
     door.sessions.replace(&initiator).await;
     let stream = Rc::new(stream);
-    let session = Session::new(negotiated, door, stream.clone(), pool);
+    let session = IscsiSession::new(negotiated, door, stream.clone(), pool);
     let mut looks = interval_at(tokio::time::Instant::now() + PING_EVERY, PING_EVERY);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut connection =
-        Connection { stream, session, looks, goes: None, readable: true, writable: true };
+        IscsiConnection { stream, session, looks, goes: None, readable: true, writable: true };
     std::future::poll_fn(|cx| connection.poll(cx)).await
 }
 
-struct Connection {
+struct IscsiConnection {
     stream: Rc<Stream>,
-    session: Session,
+    session: IscsiSession,
     looks: Interval,
     /// Until then the initiator may log out.
     goes: Option<Pin<Box<Sleep>>>,
@@ -53,18 +58,18 @@ struct Connection {
     writable: bool,
 }
 
-impl Connection {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        match self.rounds(cx) {
+impl IscsiConnection {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<SessionEnd> {
+        match self.run_io_loop(cx) {
             Ok(true) => Poll::Pending,
             Ok(false) => {
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
             Err(end) => {
-                if matches!(end, End::Closed(_) | End::Stopped) {
+                if matches!(end, SessionEnd::Closed(_) | SessionEnd::Stopped) {
                     // Nobody waits for it to be read.
-                    self.session.say_dropped();
+                    self.session.send_session_dropped();
                     let _ = self.send();
                 }
                 Poll::Ready(end)
@@ -74,19 +79,19 @@ impl Connection {
 
     /// Whether everything that could be done has been done and a wake-up will
     /// come; the error is the end.
-    fn rounds(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        let course = self.session.membership().poll_course(cx);
+    fn run_io_loop(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
+        let course = self.session.membership().poll_directive(cx);
         self.follow(&course);
         while self.looks.poll_tick(cx).is_ready() {
-            self.session.look()?;
+            self.session.check_liveness()?;
         }
         if self.goes.as_mut().is_some_and(|goes| goes.as_mut().poll(cx).is_ready()) {
             self.goes = None;
-            self.session.leave(End::Stopped);
+            self.session.leave(SessionEnd::Stopped);
         }
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..ITERATIONS_MAX {
             if self.session.session().is_closed() {
-                return Err(self.session.why_closed());
+                return Err(self.session.close_reason());
             }
             let mut moved = self.session.complete();
             if moved {
@@ -107,23 +112,23 @@ impl Connection {
         Ok(false)
     }
 
-    fn follow(&mut self, course: &Course) {
+    fn follow(&mut self, course: &Directive) {
         match course {
-            Course::Same => {}
-            Course::Pause => self.session.pause(),
-            Course::With(device) => self.session.go_on_with(device, Instant::now()),
-            Course::Stop if !self.session.asked_to_leave => {
-                self.session.ask_to_leave();
+            Directive::Same => {}
+            Directive::Pause => self.session.pause(),
+            Directive::With(device) => self.session.switch_device(device, Instant::now()),
+            Directive::Stop if !self.session.asked_to_leave => {
+                self.session.request_logout();
                 self.goes = Some(Box::pin(sleep(LOGOUT_WAIT)));
             }
-            Course::Stop => {}
+            Directive::Stop => {}
         }
     }
 
     /// Arranges to be woken; false if there is something to do at once.
-    fn wait(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn wait(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let session = &self.session;
-        session.rests();
+        session.prepare_to_sleep();
         let mut idle = session.poll_ready(cx).is_pending();
         if self.goes.as_mut().is_some_and(|goes| goes.as_mut().poll(cx).is_ready()) {
             idle = false;
@@ -154,14 +159,14 @@ impl Connection {
                 break;
             }
             if self.stream.hangup() != Hangup::No {
-                return Err(End::Lost);
+                return Err(SessionEnd::Lost);
             }
         }
         Ok(idle)
     }
 
     /// Sends what is queued; whether anything was sent.
-    fn send(&mut self) -> Result<bool, End> {
+    fn send(&mut self) -> Result<bool, SessionEnd> {
         let mut moved = false;
         while self.writable && self.session.has_output() {
             let (pieces, total) = self.session.gather();
@@ -171,7 +176,7 @@ impl Connection {
                 Ok(sent) => sent,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                Err(_) => return Err(self.session.leaving().unwrap_or(End::Lost)),
+                Err(_) => return Err(self.session.leaving().unwrap_or(SessionEnd::Lost)),
             };
             if sent < total {
                 self.stream.forget_writable();
@@ -185,12 +190,12 @@ impl Connection {
 
     /// Reads once, if there is anything to read and room for it, and handles all requests that are there;
     /// whether there were any.
-    fn receive(&mut self) -> Result<bool, End> {
+    fn receive(&mut self) -> Result<bool, SessionEnd> {
         let moved = self.session.take_requests(Instant::now())?;
         if self.session.is_full() || self.session.leaving().is_some() || !self.readable {
             return Ok(moved);
         }
-        let mut room = self.session.room();
+        let mut room = self.session.read_buffers();
         let wanted: usize = room.iter().map(|target| target.len()).sum();
         let outcome = loop {
             match self.stream.read_vectored(&mut room) {
@@ -201,10 +206,10 @@ impl Connection {
         drop(room);
         let received = match outcome {
             // Without a logout: what is not sequenced is sent again in the next session.
-            Ok(0) => return Err(End::Lost),
+            Ok(0) => return Err(SessionEnd::Lost),
             Ok(received) => received,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-            Err(_) => return Err(End::Lost),
+            Err(_) => return Err(SessionEnd::Lost),
         };
         if received < wanted {
             // The socket is empty.
@@ -217,10 +222,10 @@ impl Connection {
 }
 
 /// Readiness as a truth value; an error means that the socket is of no more use.
-fn ready(poll: Poll<io::Result<()>>) -> Result<bool, End> {
+fn ready(poll: Poll<io::Result<()>>) -> Result<bool, SessionEnd> {
     match poll {
         Poll::Ready(Ok(())) => Ok(true),
-        Poll::Ready(Err(_)) => Err(End::Lost),
+        Poll::Ready(Err(_)) => Err(SessionEnd::Lost),
         Poll::Pending => Ok(false),
     }
 }

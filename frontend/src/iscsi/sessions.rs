@@ -12,25 +12,25 @@ use tokio::sync::Notify;
 /// The sessions with one target on this node. Cheap to clone; clones are the same.
 #[derive(Clone, Default)]
 pub struct Sessions {
-    shared: Rc<Shared>,
+    shared: Rc<SessionTable>,
 }
 
 #[derive(Default)]
-struct Shared {
-    seats: RefCell<Vec<Rc<Seat>>>,
+struct SessionTable {
+    entries: RefCell<Vec<Rc<SessionEntry>>>,
     left: Notify,
 }
 
-struct Seat {
+struct SessionEntry {
     initiator: Initiator,
     session: RefCell<Rc<Session>>,
     is_replaced: Cell<bool>,
 }
 
 /// One of them, until it is dropped.
-pub(super) struct Presence {
-    shared: Rc<Shared>,
-    seat: Rc<Seat>,
+pub(super) struct SessionRegistration {
+    shared: Rc<SessionTable>,
+    entry: Rc<SessionEntry>,
 }
 
 impl Sessions {
@@ -40,44 +40,44 @@ impl Sessions {
         loop {
             let left = self.shared.left.notified();
             let older: Vec<_> = {
-                let seats = self.shared.seats.borrow();
-                seats.iter().filter(|seat| seat.initiator == *initiator).cloned().collect()
+                let entries = self.shared.entries.borrow();
+                entries.iter().filter(|entry| entry.initiator == *initiator).cloned().collect()
             };
             if older.is_empty() {
                 return;
             }
-            for seat in older {
-                seat.is_replaced.set(true);
-                seat.session.borrow().close();
+            for entry in older {
+                entry.is_replaced.set(true);
+                entry.session.borrow().close();
             }
             left.await;
         }
     }
 
     /// A session begins.
-    pub(super) fn join(&self, initiator: Initiator, session: Rc<Session>) -> Presence {
+    pub(super) fn join(&self, initiator: Initiator, session: Rc<Session>) -> SessionRegistration {
         let (session, is_replaced) = (RefCell::new(session), Cell::new(false));
-        let seat = Rc::new(Seat { initiator, session, is_replaced });
-        self.shared.seats.borrow_mut().push(seat.clone());
-        Presence { shared: self.shared.clone(), seat }
+        let entry = Rc::new(SessionEntry { initiator, session, is_replaced });
+        self.shared.entries.borrow_mut().push(entry.clone());
+        SessionRegistration { shared: self.shared.clone(), entry }
     }
 }
 
-impl Presence {
+impl SessionRegistration {
     /// The same initiator, with another session of the device.
     pub(super) fn renew(&self, session: Rc<Session>) {
-        self.seat.session.replace(session);
+        self.entry.session.replace(session);
     }
 
     /// Whether the initiator has logged in anew.
     pub(super) fn is_replaced(&self) -> bool {
-        self.seat.is_replaced.get()
+        self.entry.is_replaced.get()
     }
 }
 
-impl Drop for Presence {
+impl Drop for SessionRegistration {
     fn drop(&mut self) {
-        self.shared.seats.borrow_mut().retain(|seat| !Rc::ptr_eq(seat, &self.seat));
+        self.shared.entries.borrow_mut().retain(|entry| !Rc::ptr_eq(entry, &self.entry));
         self.shared.left.notify_waiters();
     }
 }

@@ -1,12 +1,12 @@
 //! The commands of a session that are under way, and the memory that they hold.
 
 use super::{
-    intake::{Fault, Intake},
-    pdu::{Header, at},
+    data_out::{DataOutFault, DataOutState},
+    pdu::{PduHeader, at},
 };
 use crate::{
-    clients::{Filling, Purse, Source},
-    scsi::{Begun, Tag},
+    clients::{MemoryBudget, MemorySource, PartialPayload},
+    scsi::{CommandRequirements, Tag},
 };
 
 /// Commands that were taken and whose answers have not been sent: those that the window lets in, as many
@@ -21,26 +21,26 @@ const HELD_BYTES_MAX: usize = 32 << 20;
 
 /// A command under way.
 #[derive(Debug)]
-pub(super) struct Task {
+pub(super) struct IscsiTask {
     /// As it came.
-    pub(super) header: Header,
+    pub(super) header: PduHeader,
     /// What it needs.
-    pub(super) begun: Begun,
+    pub(super) begun: CommandRequirements,
     /// Where its memory is from, once it has it.
-    pub(super) source: Option<Source>,
+    pub(super) source: Option<MemorySource>,
     /// Data that is still to come.
-    pub(super) intake: Option<Intake>,
+    pub(super) data_out: Option<DataOutState>,
     /// Where that goes; away while some arrives.
-    pub(super) filling: Option<Filling>,
+    pub(super) filling: Option<PartialPayload>,
     /// Why its data is of no use.
-    pub(super) fault: Option<Fault>,
+    pub(super) fault: Option<DataOutFault>,
     /// Where it stands.
-    pub(super) state: State,
+    pub(super) state: TaskState,
 }
 
 /// How far a command is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum TaskState {
     /// It lacks memory or data.
     Waits,
     /// It was handed over to be carried out.
@@ -51,26 +51,33 @@ pub(super) enum State {
 
 /// The table of a session's commands in flight, with their memory budget.
 #[derive(Debug)]
-pub(super) struct Tasks {
-    entries: Vec<Option<Task>>,
+pub(super) struct IscsiTasks {
+    entries: Vec<Option<IscsiTask>>,
     free: Vec<u16>,
-    purse: Purse,
+    memory_budget: MemoryBudget,
     running: usize,
     held_bytes: usize,
     /// Tasks for which the initiator has data to send.
     owed: usize,
 }
 
-impl Tasks {
+impl IscsiTasks {
     /// None yet; their memory comes from there.
     #[must_use]
-    pub(super) fn new(purse: Purse) -> Self {
-        Self { entries: Vec::new(), free: Vec::new(), purse, running: 0, held_bytes: 0, owed: 0 }
+    pub(super) fn new(memory_budget: MemoryBudget) -> Self {
+        Self {
+            entries: Vec::new(),
+            free: Vec::new(),
+            memory_budget,
+            running: 0,
+            held_bytes: 0,
+            owed: 0,
+        }
     }
 
     /// The session's part of the memory for all.
-    pub(super) fn purse(&self) -> &Purse {
-        &self.purse
+    pub(super) fn memory_budget(&self) -> &MemoryBudget {
+        &self.memory_budget
     }
 
     /// Whether there is no room for a further one.
@@ -102,11 +109,11 @@ impl Tasks {
     }
 
     /// A command was begun with [`Self::next_tag`].
-    pub(super) fn insert(&mut self, header: Header, begun: Begun) -> Tag {
+    pub(super) fn insert(&mut self, header: PduHeader, begun: CommandRequirements) -> Tag {
         let tag = self.next_tag();
-        let state = State::Waits;
+        let state = TaskState::Waits;
         let (source, intake, filling, fault) = (None, None, None, None);
-        let task = Task { header, begun, source, intake, filling, fault, state };
+        let task = IscsiTask { header, begun, source, data_out: intake, filling, fault, state };
         match self.free.pop() {
             Some(at) => self.entries[usize::from(at)] = Some(task),
             None => self.entries.push(Some(task)),
@@ -115,25 +122,26 @@ impl Tasks {
     }
 
     /// The task with this tag, if there is one.
-    pub(super) fn get(&mut self, tag: Tag) -> Option<&mut Task> {
+    pub(super) fn get(&mut self, tag: Tag) -> Option<&mut IscsiTask> {
         self.entries.get_mut(usize::from(tag.0))?.as_mut()
     }
 
     /// The one that the initiator calls so and that has no answer yet.
     #[must_use]
     pub(super) fn find(&self, task_tag: u32) -> Option<Tag> {
-        let is_it = |task: &Task| task.header.task_tag() == task_tag && task.state != State::Ended;
+        let is_it =
+            |task: &IscsiTask| task.header.task_tag() == task_tag && task.state != TaskState::Ended;
         let at = self.entries.iter().position(|task| task.as_ref().is_some_and(is_it))?;
         Some(Tag(at as u16))
     }
 
     /// The one that a unit with data is for.
     #[must_use]
-    pub(super) fn receiver(&self, unit: &Header) -> Option<Tag> {
+    pub(super) fn receiver(&self, unit: &PduHeader) -> Option<Tag> {
         let asked = unit.u32(at::SECOND_TAG);
-        let takes = |task: &Task| {
+        let takes = |task: &IscsiTask| {
             task.header.task_tag() == unit.task_tag()
-                && task.intake.as_ref().is_some_and(|intake| intake.knows(asked))
+                && task.data_out.as_ref().is_some_and(|intake| intake.knows(asked))
         };
         // What was asked for has the task's tag in its name.
         let named = asked as u16;
@@ -147,15 +155,15 @@ impl Tasks {
 
     /// Finds memory for the task; whether there is some. It is waited for if not, by one task at a time.
     /// `must`: it gets it in any case.
-    pub(super) fn fund(&mut self, tag: Tag, must: bool) -> bool {
+    pub(super) fn allocate_memory(&mut self, tag: Tag, must: bool) -> bool {
         let Some(task) = self.get(tag) else { return false };
         let bytes = task.begun.holds_bytes;
         let source = if must {
-            self.purse.take_anyway(bytes)
+            self.memory_budget.take_overcommitted(bytes)
         } else if self.held_bytes > 0 && self.held_bytes + bytes > HELD_BYTES_MAX {
             return false;
         } else {
-            let Some(source) = self.purse.take(bytes) else { return false };
+            let Some(source) = self.memory_budget.take(bytes) else { return false };
             source
         };
         self.held_bytes += bytes;
@@ -168,16 +176,16 @@ impl Tasks {
     /// The device gets it.
     pub(super) fn runs(&mut self, tag: Tag) {
         if let Some(task) = self.get(tag) {
-            task.state = State::Runs;
+            task.state = TaskState::Runs;
             self.running += 1;
         }
     }
 
     /// Data for it is to come, or not any more.
-    pub(super) fn owe(&mut self, tag: Tag, intake: Option<Intake>) {
+    pub(super) fn owe(&mut self, tag: Tag, intake: Option<DataOutState>) {
         let Some(task) = self.get(tag) else { return };
-        let before = std::mem::replace(&mut task.intake, intake).is_some();
-        let now = task.intake.is_some();
+        let before = std::mem::replace(&mut task.data_out, intake).is_some();
+        let now = task.data_out.is_some();
         self.owed = self.owed + usize::from(now) - usize::from(before);
     }
 
@@ -185,11 +193,11 @@ impl Tasks {
     ///
     /// # Panics
     /// If there is none, or it has ended before.
-    pub(super) fn end(&mut self, tag: Tag) -> (Header, Option<Fault>) {
+    pub(super) fn end(&mut self, tag: Tag) -> (PduHeader, Option<DataOutFault>) {
         self.owe(tag, None);
         let Some(task) = self.get(tag) else { unreachable!("task {} is not under way", tag.0) };
-        assert!(task.state != State::Ended, "a task ends once");
-        let ran = std::mem::replace(&mut task.state, State::Ended) == State::Runs;
+        assert!(task.state != TaskState::Ended, "a task ends once");
+        let ran = std::mem::replace(&mut task.state, TaskState::Ended) == TaskState::Runs;
         task.filling = None;
         let ended = (task.header, task.fault);
         self.running -= usize::from(ran);
@@ -203,7 +211,7 @@ impl Tasks {
         };
         if let Some(source) = task.source {
             self.held_bytes -= task.begun.holds_bytes;
-            self.purse.give_back(task.begun.holds_bytes, source);
+            self.memory_budget.release(task.begun.holds_bytes, source);
         }
         self.free.push(tag.0);
     }

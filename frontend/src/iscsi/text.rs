@@ -8,21 +8,22 @@ const KEY_BYTES_MAX: usize = 63;
 /// Text that is not what it should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Malformed(pub &'static str);
+pub struct MalformedText(pub &'static str);
 
 /// The pairs in `text`, in order.
 ///
 /// # Errors
 /// Something in it is no pair.
-pub fn pairs(text: &[u8]) -> Result<Vec<(&str, &str)>, Malformed> {
+pub fn pairs(text: &[u8]) -> Result<Vec<(&str, &str)>, MalformedText> {
     let parts = text.split(|byte| *byte == 0).filter(|part| !part.is_empty());
     parts
         .map(|part| {
-            let part =
-                std::str::from_utf8(part).map_err(|_| Malformed("text that is not valid UTF-8"))?;
-            let (key, value) = part.split_once('=').ok_or(Malformed("a key without a value"))?;
+            let part = std::str::from_utf8(part)
+                .map_err(|_| MalformedText("text that is not valid UTF-8"))?;
+            let (key, value) =
+                part.split_once('=').ok_or(MalformedText("a key without a value"))?;
             if key.is_empty() || key.len() > KEY_BYTES_MAX {
-                return Err(Malformed("a key name is empty or too long"));
+                return Err(MalformedText("a key name is empty or too long"));
             }
             Ok((key, value))
         })
@@ -31,9 +32,9 @@ pub fn pairs(text: &[u8]) -> Result<Vec<(&str, &str)>, Malformed> {
 
 /// Pairs for the other side.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Text(Vec<u8>);
+pub struct TextPairs(Vec<u8>);
 
-impl Text {
+impl TextPairs {
     /// Adds one.
     pub fn push(&mut self, key: &str, value: &str) {
         for part in [key, "=", value, "\0"] {
@@ -127,7 +128,7 @@ mod tests {
 
     #[test]
     fn pairs_are_taken_apart_and_put_together() {
-        let mut text = Text::default();
+        let mut text = TextPairs::default();
         text.push("TargetName", "iqn.x:y");
         text.push("Empty", "");
         assert_eq!(pairs(text.bytes()), Ok(vec![("TargetName", "iqn.x:y"), ("Empty", "")]));

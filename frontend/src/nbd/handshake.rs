@@ -2,9 +2,9 @@
 //! at last a decision out ("Fixed newstyle negotiation", "Option types").
 
 use super::{
-    answers::{acknowledge, list, refuse, refuse_malformed, send_context, send_info},
     constraints::Constraints,
     option::{InfoRequest, MetaRequest, named, text},
+    option_replies::{acknowledge, list, refuse, refuse_malformed, send_context, send_info},
     proto::{self, OPTION_HEADER_BYTES, handshake_flag, info, option, option_reply as reply},
     starttls::{self, Tls},
 };
@@ -74,13 +74,13 @@ pub struct Chosen {
 
 /// What to do next.
 #[derive(Debug)]
-pub enum Step {
+pub enum HandshakeStep {
     /// Send the output, then call again: more input may be usable.
     Again,
     /// Send the output, then read.
     NeedMore,
     /// Send the output, await the answer to this, then call again.
-    Undecided(Question),
+    Undecided(ExportQuery),
     /// Send the output, carry out a TLS handshake, then read what comes through TLS.
     StartTls,
     /// Send the output, then begin the transmission with the unused input.
@@ -91,9 +91,9 @@ pub enum Step {
 
 /// What the exports have to find out first.
 #[derive(Debug)]
-pub enum Question {
+pub enum ExportQuery {
     /// Whether there is one of this name: [`Exports::hear`].
-    Hear(String),
+    Refresh(String),
     /// Whether the client may begin with this one: [`Exports::decide`].
     Decide(Export),
 }
@@ -101,7 +101,7 @@ pub enum Question {
 /// A handshake in progress.
 #[derive(Debug)]
 pub struct Handshake {
-    state: State,
+    state: HandshakeState,
     options_left: u32,
     tls: Tls,
     padding: bool,
@@ -111,7 +111,7 @@ pub struct Handshake {
 }
 
 #[derive(Debug)]
-enum State {
+enum HandshakeState {
     /// The client's flags come next.
     Flags,
     /// An option comes next.
@@ -141,7 +141,7 @@ impl Handshake {
     #[must_use]
     pub fn with_tls(options_max: u32, tls: Tls) -> Self {
         Self {
-            state: State::Flags,
+            state: HandshakeState::Flags,
             options_left: options_max,
             tls,
             padding: true,
@@ -169,47 +169,47 @@ impl Handshake {
         input: &[u8],
         exports: &dyn Exports,
         out: &mut Vec<u8>,
-    ) -> (usize, Step) {
+    ) -> (usize, HandshakeStep) {
         match self.state {
-            State::Flags => self.take_flags(input),
-            State::Option => self.take_option(input, exports, out),
-            State::Skip { left, option, error } => {
+            HandshakeState::Flags => self.take_flags(input),
+            HandshakeState::Option => self.take_option(input, exports, out),
+            HandshakeState::Skip { left, option, error } => {
                 let used = input.len().min(left as usize);
                 let left = left - used as u32;
                 if left > 0 {
-                    self.state = State::Skip { left, option, error };
-                    return (used, Step::NeedMore);
+                    self.state = HandshakeState::Skip { left, option, error };
+                    return (used, HandshakeStep::NeedMore);
                 }
-                self.state = State::Option;
+                self.state = HandshakeState::Option;
                 match self.tls {
                     Tls::Required if option != option::STARTTLS => {
                         refuse(out, option, reply::ERR_TLS_REQD, starttls::REQUIRED)
                     }
                     _ => refuse(out, option, error, "the option is too long or unknown"),
                 }
-                (used, Step::Again)
+                (used, HandshakeStep::Again)
             }
         }
     }
 
-    fn take_flags(&mut self, input: &[u8]) -> (usize, Step) {
+    fn take_flags(&mut self, input: &[u8]) -> (usize, HandshakeStep) {
         let Some((flags, _)) = input.split_first_chunk::<4>() else {
-            return (0, Step::NeedMore);
+            return (0, HandshakeStep::NeedMore);
         };
         let flags = u32::from_be_bytes(*flags);
         if flags & !u32::from(SERVER_FLAGS) != 0 {
-            return (4, Step::End(HandshakeEnd::Violation("unknown client flags")));
+            return (4, HandshakeStep::End(HandshakeEnd::Violation("unknown client flags")));
         }
         // "TLS requires fixed newstyle negotiation".
         if flags & u32::from(handshake_flag::FIXED_NEWSTYLE) == 0 {
             if self.tls == Tls::Required {
-                return (4, Step::End(HandshakeEnd::TlsRequired));
+                return (4, HandshakeStep::End(HandshakeEnd::TlsRequired));
             }
             self.tls = Tls::Absent;
         }
         self.padding = flags & u32::from(handshake_flag::NO_ZEROES) == 0;
-        self.state = State::Option;
-        (4, Step::Again)
+        self.state = HandshakeState::Option;
+        (4, HandshakeStep::Again)
     }
 
     fn take_option(
@@ -217,42 +217,42 @@ impl Handshake {
         input: &[u8],
         exports: &dyn Exports,
         out: &mut Vec<u8>,
-    ) -> (usize, Step) {
+    ) -> (usize, HandshakeStep) {
         let Some((header, rest)) = input.split_first_chunk::<OPTION_HEADER_BYTES>() else {
-            return (0, Step::NeedMore);
+            return (0, HandshakeStep::NeedMore);
         };
         let [a, b, c, d, e, f, g, h, o0, o1, o2, o3, l0, l1, l2, l3] = *header;
         if u64::from_be_bytes([a, b, c, d, e, f, g, h]) != proto::OPTION_MAGIC {
-            return (0, Step::End(HandshakeEnd::Violation("bad option magic")));
+            return (0, HandshakeStep::End(HandshakeEnd::Violation("bad option magic")));
         }
         let option = u32::from_be_bytes([o0, o1, o2, o3]);
         let len = u32::from_be_bytes([l0, l1, l2, l3]);
         if self.options_left == 0 {
-            return (0, Step::End(HandshakeEnd::Violation("too many options")));
+            return (0, HandshakeStep::End(HandshakeEnd::Violation("too many options")));
         }
         if len > OPTION_BYTES_MAX {
             if len > SKIP_BYTES_MAX || option == option::EXPORT_NAME {
-                return (0, Step::End(HandshakeEnd::Violation("an option is too long")));
+                return (0, HandshakeStep::End(HandshakeEnd::Violation("an option is too long")));
             }
             self.options_left -= 1;
             if option == option::SET_META_CONTEXT {
                 self.selected = None;
             }
             let error = if is_known(option) { reply::ERR_TOO_BIG } else { reply::ERR_UNSUP };
-            self.state = State::Skip { left: len, option, error };
-            return (OPTION_HEADER_BYTES, Step::Again);
+            self.state = HandshakeState::Skip { left: len, option, error };
+            return (OPTION_HEADER_BYTES, HandshakeStep::Again);
         }
         let Some(data) = rest.get(..len as usize) else {
-            return (0, Step::NeedMore);
+            return (0, HandshakeStep::NeedMore);
         };
         let answered = self.tls.answer(option, data, rest.len() > data.len(), out);
-        if matches!(answered, Some(Step::StartTls)) {
+        if matches!(answered, Some(HandshakeStep::StartTls)) {
             // What was agreed in the clear may be the work of somebody on the way.
             (self.tls, self.mode, self.selected) = (Tls::Begun, Mode::Simple, None);
         }
         match answered.unwrap_or_else(|| self.act(option, data, exports, out)) {
             // The option is looked at again.
-            undecided @ Step::Undecided(_) => (0, undecided),
+            undecided @ HandshakeStep::Undecided(_) => (0, undecided),
             step => {
                 self.options_left -= 1;
                 (OPTION_HEADER_BYTES + data.len(), step)
@@ -260,36 +260,44 @@ impl Handshake {
         }
     }
 
-    fn act(&mut self, option: u32, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) -> Step {
+    fn act(
+        &mut self,
+        option: u32,
+        data: &[u8],
+        exports: &dyn Exports,
+        out: &mut Vec<u8>,
+    ) -> HandshakeStep {
         if let Some(name) = named(option, data) {
             if let Err(reason) = exports.permit(name) {
                 match option {
-                    option::EXPORT_NAME => return Step::End(HandshakeEnd::Refused(reason)),
+                    option::EXPORT_NAME => {
+                        return HandshakeStep::End(HandshakeEnd::Refused(reason));
+                    }
                     option::SET_META_CONTEXT => self.selected = None,
                     _ => {}
                 }
                 refuse(out, option, reply::ERR_POLICY, &reason);
-                return Step::Again;
+                return HandshakeStep::Again;
             }
-            if exports.is_unheard(name) {
-                return Step::Undecided(Question::Hear(name.to_owned()));
+            if exports.may_be_stale(name) {
+                return HandshakeStep::Undecided(ExportQuery::Refresh(name.to_owned()));
             }
         }
         let takes_no_data =
             matches!(option, option::LIST | option::STRUCTURED_REPLY | option::EXTENDED_HEADERS);
         if takes_no_data && !data.is_empty() {
             refuse(out, option, reply::ERR_INVALID, "the option takes no data");
-            return Step::Again;
+            return HandshakeStep::Again;
         }
         match option {
             option::EXPORT_NAME => return self.export_name(data, exports, out),
             option::ABORT => {
                 acknowledge(out, option);
-                return Step::End(HandshakeEnd::Aborted);
+                return HandshakeStep::End(HandshakeEnd::Aborted);
             }
             option::LIST => list(exports, out),
             option::INFO => match self.info(option, data, exports, out) {
-                Step::Chosen(_) => {}
+                HandshakeStep::Chosen(_) => {}
                 step => return step,
             },
             option::GO => return self.info(option, data, exports, out),
@@ -311,24 +319,24 @@ impl Handshake {
             option::SET_META_CONTEXT => self.set_contexts(data, exports, out),
             _ => refuse(out, option, reply::ERR_UNSUP, "unknown option"),
         }
-        Step::Again
+        HandshakeStep::Again
     }
 
     /// "NBD_OPT_EXPORT_NAME": success or the end of the session.
-    fn export_name(&self, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) -> Step {
+    fn export_name(&self, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) -> HandshakeStep {
         if self.mode == Mode::Extended {
             let why = "NBD_OPT_EXPORT_NAME after NBD_OPT_EXTENDED_HEADERS";
-            return Step::End(HandshakeEnd::Violation(why));
+            return HandshakeStep::End(HandshakeEnd::Violation(why));
         }
         let Some(name) = text(data) else {
-            return Step::End(HandshakeEnd::Violation("the export name is not a string"));
+            return HandshakeStep::End(HandshakeEnd::Violation("the export name is not a string"));
         };
         let Some(export) = exports.find(name) else {
-            return Step::End(HandshakeEnd::UnknownExport(name.to_owned()));
+            return HandshakeStep::End(HandshakeEnd::UnknownExport(name.to_owned()));
         };
         let export = match exports.admit(&export) {
-            None => return Step::Undecided(Question::Decide(export)),
-            Some(Err(reason)) => return Step::End(HandshakeEnd::Refused(reason)),
+            None => return HandshakeStep::Undecided(ExportQuery::Decide(export)),
+            Some(Err(reason)) => return HandshakeStep::End(HandshakeEnd::Refused(reason)),
             Some(Ok(export)) => export,
         };
         out.extend(export.geometry.size_bytes.to_be_bytes());
@@ -336,33 +344,39 @@ impl Handshake {
         if self.padding {
             out.extend([0; proto::EXPORT_NAME_PADDING_BYTES]);
         }
-        Step::Chosen(self.choose(export))
+        HandshakeStep::Chosen(self.choose(export))
     }
 
     /// "NBD_OPT_INFO and NBD_OPT_GO". The size constraints are always sent: ours
     /// are never the default ones. A refusal is `NBD_REP_ERR_POLICY`: of all errors the one that
     /// nbd-client and QEMU show with its text, and that libnbd does not turn into something
     /// untrue, such as that there is no such export.
-    fn info(&self, option: u32, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) -> Step {
+    fn info(
+        &self,
+        option: u32,
+        data: &[u8],
+        exports: &dyn Exports,
+        out: &mut Vec<u8>,
+    ) -> HandshakeStep {
         let request = match InfoRequest::parse(data) {
             Ok(request) => request,
             Err(malformed) => {
                 refuse_malformed(out, option, malformed);
-                return Step::Again;
+                return HandshakeStep::Again;
             }
         };
         let Some(export) = exports.find(request.name) else {
-            refuse(out, option, reply::ERR_UNKNOWN, &exports.absent(request.name));
-            return Step::Again;
+            refuse(out, option, reply::ERR_UNKNOWN, &exports.not_found_reason(request.name));
+            return HandshakeStep::Again;
         };
         // Who only looks is not let in: what an export is does not depend on whether it answers.
         let admitted =
             if option == option::GO { exports.admit(&export) } else { Some(Ok(export.clone())) };
         let export = match admitted {
-            None => return Step::Undecided(Question::Decide(export)),
+            None => return HandshakeStep::Undecided(ExportQuery::Decide(export)),
             Some(Err(reason)) => {
                 refuse(out, option, reply::ERR_POLICY, &reason);
-                return Step::Again;
+                return HandshakeStep::Again;
             }
             Some(Ok(export)) => export,
         };
@@ -381,7 +395,7 @@ impl Handshake {
             send_info(out, option, info::DESCRIPTION, &[export.description.as_bytes()]);
         }
         acknowledge(out, option);
-        Step::Chosen(self.choose(export))
+        HandshakeStep::Chosen(self.choose(export))
     }
 
     fn list_contexts(&self, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) {
@@ -429,7 +443,7 @@ impl Handshake {
             }
         };
         let Some(export) = exports.find(request.name) else {
-            refuse(out, option, reply::ERR_UNKNOWN, &exports.absent(request.name));
+            refuse(out, option, reply::ERR_UNKNOWN, &exports.not_found_reason(request.name));
             return None;
         };
         Some((request, export))

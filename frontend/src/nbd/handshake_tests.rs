@@ -87,11 +87,11 @@ impl Client {
         let mut handshake = Handshake::new(100);
         let (used, step) = handshake.advance(&[0, 0, 0, 3], &exports, &mut Vec::new());
         assert_eq!(used, 4);
-        assert!(matches!(step, Step::Again));
+        assert!(matches!(step, HandshakeStep::Again));
         Self { handshake, exports }
     }
 
-    fn send(&mut self, option: u32, data: &[u8]) -> (Vec<u8>, Step) {
+    fn send(&mut self, option: u32, data: &[u8]) -> (Vec<u8>, HandshakeStep) {
         let bytes = option_bytes(option, data);
         let mut out = Vec::new();
         let (used, step) = self.handshake.advance(&bytes, &self.exports, &mut out);
@@ -102,7 +102,7 @@ impl Client {
     /// The replies to an option that does not end the handshake.
     fn ask(&mut self, option: u32, data: &[u8]) -> Vec<OptionReply> {
         let (out, step) = self.send(option, data);
-        assert!(matches!(step, Step::Again), "{step:?}");
+        assert!(matches!(step, HandshakeStep::Again), "{step:?}");
         replies(&out)
     }
 
@@ -113,7 +113,7 @@ impl Client {
 
     fn go(&mut self, name: &str) -> Chosen {
         match self.send(option::GO, &info_data(name, &[])).1 {
-            Step::Chosen(chosen) => chosen,
+            HandshakeStep::Chosen(chosen) => chosen,
             other => panic!("{other:?}"),
         }
     }
@@ -132,12 +132,12 @@ fn client_flags_that_were_not_offered_end_the_session() {
     for flags in [4u32, 0x8000_0000, 7] {
         let mut handshake = Handshake::new(1);
         let step = handshake.advance(&flags.to_be_bytes(), &one(), &mut Vec::new()).1;
-        assert!(matches!(step, Step::End(HandshakeEnd::Violation(_))), "{flags}");
+        assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Violation(_))), "{flags}");
     }
     for flags in 0..4u32 {
         let mut handshake = Handshake::new(1);
         let step = handshake.advance(&flags.to_be_bytes(), &one(), &mut Vec::new()).1;
-        assert!(matches!(step, Step::Again));
+        assert!(matches!(step, HandshakeStep::Again));
     }
 }
 
@@ -150,7 +150,7 @@ fn export_name_answers_with_size_flags_and_padding() {
         let bytes = option_bytes(option::EXPORT_NAME, b"demo");
         let (used, step) = handshake.advance(&bytes, &one(), &mut out);
         assert_eq!(used, bytes.len());
-        let Step::Chosen(chosen) = step else { panic!("{step:?}") };
+        let HandshakeStep::Chosen(chosen) = step else { panic!("{step:?}") };
         assert_eq!((chosen.export.name.as_str(), chosen.mode), ("demo", Mode::Simple));
         assert_eq!(out[..8], (1u64 << 30).to_be_bytes());
         // HAS_FLAGS, FLUSH, FUA, TRIM, WRITE_ZEROES, MULTI_CONN, CACHE, FAST_ZERO.
@@ -162,19 +162,21 @@ fn export_name_answers_with_size_flags_and_padding() {
 #[test]
 fn export_name_of_what_is_not_there_ends_the_session() {
     let step = Client::new(two()).send(option::EXPORT_NAME, b"nope").1;
-    assert!(matches!(step, Step::End(HandshakeEnd::UnknownExport(name)) if name == "nope"));
+    assert!(
+        matches!(step, HandshakeStep::End(HandshakeEnd::UnknownExport(name)) if name == "nope")
+    );
     // There is no default among two.
     let step = Client::new(two()).send(option::EXPORT_NAME, b"").1;
-    assert!(matches!(step, Step::End(HandshakeEnd::UnknownExport(_))));
+    assert!(matches!(step, HandshakeStep::End(HandshakeEnd::UnknownExport(_))));
     let step = Client::new(two()).send(option::EXPORT_NAME, b"\xff").1;
-    assert!(matches!(step, Step::End(HandshakeEnd::Violation(_))));
+    assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Violation(_))));
 }
 
 #[test]
 fn abort_is_acknowledged_with_or_without_data() {
     for data in [&b""[..], b"bye"] {
         let (out, step) = Client::new(one()).send(option::ABORT, data);
-        assert!(matches!(step, Step::End(HandshakeEnd::Aborted)));
+        assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Aborted)));
         assert_eq!(replies(&out), [(option::ABORT, reply::ACK, vec![])]);
     }
 }
@@ -276,7 +278,7 @@ fn export_name_after_extended_headers_ends_the_session() {
     let mut client = Client::new(one());
     client.ask(option::EXTENDED_HEADERS, b"");
     let step = client.send(option::EXPORT_NAME, b"demo").1;
-    assert!(matches!(step, Step::End(HandshakeEnd::Violation(_))));
+    assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Violation(_))));
 }
 
 #[test]
@@ -391,8 +393,8 @@ fn a_long_option_is_skipped_in_any_number_of_steps() {
                 client.handshake.advance(&bytes[at..seen], &client.exports, &mut out);
             at += used;
             match step {
-                Step::Again | Step::NeedMore => {}
-                Step::Chosen(_) => break,
+                HandshakeStep::Again | HandshakeStep::NeedMore => {}
+                HandshakeStep::Chosen(_) => break,
                 end => panic!("{end:?}"),
             }
         }
@@ -407,21 +409,21 @@ fn options_without_end_are_not_read() {
     header.extend((SKIP_BYTES_MAX + 1).to_be_bytes());
     let mut client = Client::new(one());
     let step = client.handshake.advance(&header, &client.exports, &mut Vec::new()).1;
-    assert!(matches!(step, Step::End(HandshakeEnd::Violation(_))));
+    assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Violation(_))));
 }
 
 #[test]
 fn bad_magic_and_too_many_options_end_the_session() {
     let mut client = Client::new(one());
     let step = client.handshake.advance(&[0; 16], &client.exports, &mut Vec::new()).1;
-    assert!(matches!(step, Step::End(HandshakeEnd::Violation(_))));
+    assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Violation(_))));
     let mut client = Client::new(one());
     for _ in 0..100 {
         client.ask(option::LIST, b"");
     }
     let bytes = option_bytes(option::LIST, b"");
     let step = client.handshake.advance(&bytes, &client.exports, &mut Vec::new()).1;
-    assert!(matches!(step, Step::End(HandshakeEnd::Violation(_))));
+    assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Violation(_))));
 }
 
 /// Runs a whole input in random portions: what was said, and how it ended.
@@ -435,16 +437,16 @@ fn run(input: &[u8], rng: &mut ChaCha8Rng) -> (Vec<u8>, String) {
         at += used;
         assert!(at <= seen);
         match step {
-            Step::StartTls => unreachable!("no TLS is offered"),
-            Step::Again => {}
-            Step::NeedMore if seen == input.len() => return (out, "starved".into()),
-            Step::NeedMore => {
+            HandshakeStep::StartTls => unreachable!("no TLS is offered"),
+            HandshakeStep::Again => {}
+            HandshakeStep::NeedMore if seen == input.len() => return (out, "starved".into()),
+            HandshakeStep::NeedMore => {
                 assert!(seen - at <= OPTION_BYTES_MAX as usize + OPTION_HEADER_BYTES);
                 seen = (seen + rng.random_range(1..2000)).min(input.len());
             }
-            Step::Chosen(chosen) => return (out, format!("{at} {chosen:?}")),
-            Step::Undecided(_) => unreachable!("these exports admit everyone"),
-            Step::End(end) => return (out, end.to_string()),
+            HandshakeStep::Chosen(chosen) => return (out, format!("{at} {chosen:?}")),
+            HandshakeStep::Undecided(_) => unreachable!("these exports admit everyone"),
+            HandshakeStep::End(end) => return (out, end.to_string()),
         }
     }
 }

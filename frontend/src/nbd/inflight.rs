@@ -5,7 +5,7 @@ use super::{
     reply::{EXTENTS_MAX, Echo},
     request::Command,
 };
-use crate::clients::{Purse, Source};
+use crate::clients::{MemoryBudget, MemorySource};
 
 /// The maximum number of requests per connection that have been read but not fully answered. It
 /// exceeds the queue depth of common clients. Further requests wait in the socket.
@@ -24,14 +24,14 @@ pub(super) type Tag = u16;
 
 /// A request in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Entry {
+pub(super) struct InFlightEntry {
     /// The request fields that its replies must repeat.
     pub(super) echo: Echo,
     /// The command. A rejected request is recorded as [`Command::Nothing`].
     pub(super) command: Command,
 }
 
-impl Entry {
+impl InFlightEntry {
     fn charge_bytes(&self) -> usize {
         match self.command {
             Command::Read { len, .. } | Command::Write { len } => len as usize,
@@ -49,35 +49,35 @@ impl Entry {
 /// The requests in flight, by tag. The table is allocated once, on creation.
 #[derive(Debug)]
 pub(super) struct InFlight {
-    entries: Vec<Option<(Entry, Source)>>,
+    entries: Vec<Option<(InFlightEntry, MemorySource)>>,
     free: Vec<Tag>,
     bytes: usize,
-    purse: Purse,
+    memory_budget: MemoryBudget,
 }
 
 impl InFlight {
-    pub(super) fn new(purse: Purse) -> Self {
+    pub(super) fn new(memory_budget: MemoryBudget) -> Self {
         Self {
             entries: vec![None; IN_FLIGHT_REQUESTS_MAX],
             free: (0..IN_FLIGHT_REQUESTS_MAX as Tag).rev().collect(),
             bytes: 0,
-            purse,
+            memory_budget,
         }
     }
 
     /// Returns the connection's memory budget.
-    pub(super) fn purse(&self) -> &Purse {
-        &self.purse
+    pub(super) fn memory_budget(&self) -> &MemoryBudget {
+        &self.memory_budget
     }
 
     /// Admits a request and returns its tag, or `None` if it must wait. An empty table admits any
     /// request for which there is memory.
-    pub(super) fn admit(&mut self, entry: Entry) -> Option<Tag> {
+    pub(super) fn admit(&mut self, entry: InFlightEntry) -> Option<Tag> {
         let bytes = self.bytes + entry.charge_bytes();
         if bytes > IN_FLIGHT_BYTES_MAX || self.free.is_empty() {
             return None;
         }
-        let source = self.purse.take(entry.charge_bytes())?;
+        let source = self.memory_budget.take(entry.charge_bytes())?;
         let tag = self.free.pop()?;
         self.bytes = bytes;
         self.entries[usize::from(tag)] = Some((entry, source));
@@ -88,11 +88,11 @@ impl InFlight {
     ///
     /// # Panics
     /// If there is none.
-    pub(super) fn get(&self, tag: Tag) -> Entry {
+    pub(super) fn get(&self, tag: Tag) -> InFlightEntry {
         self.held(tag).0
     }
 
-    fn held(&self, tag: Tag) -> (Entry, Source) {
+    fn held(&self, tag: Tag) -> (InFlightEntry, MemorySource) {
         match self.entries[usize::from(tag)] {
             Some(held) => held,
             None => unreachable!("tag {tag} is not under way"),
@@ -107,7 +107,7 @@ impl InFlight {
     pub(super) fn release(&mut self, tag: Tag) {
         let (entry, source) = self.held(tag);
         self.bytes -= entry.charge_bytes();
-        self.purse.give_back(entry.charge_bytes(), source);
+        self.memory_budget.release(entry.charge_bytes(), source);
         self.entries[usize::from(tag)] = None;
         self.free.push(tag);
     }
@@ -120,20 +120,20 @@ impl InFlight {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::Memory;
+    use crate::clients::MemoryPool;
     use std::rc::Rc;
 
-    fn entry(command: Command) -> Entry {
-        Entry { echo: Echo { cookie: 0, offset: 0 }, command }
+    fn entry(command: Command) -> InFlightEntry {
+        InFlightEntry { echo: Echo { cookie: 0, offset: 0 }, command }
     }
 
-    fn read(len: u32) -> Entry {
+    fn read(len: u32) -> InFlightEntry {
         entry(Command::Read { len, unfragmented: false })
     }
 
     #[test]
     fn the_number_of_requests_is_bounded_also_of_those_without_data() {
-        let mut in_flight = InFlight::new(Memory::default().open(Rc::default()));
+        let mut in_flight = InFlight::new(MemoryPool::default().open(Rc::default()));
         let tags: Vec<_> = (0..IN_FLIGHT_REQUESTS_MAX)
             .map(|_| in_flight.admit(entry(Command::Nothing)).unwrap())
             .collect();
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn bytes_are_bounded_and_one_request_may_have_them_all() {
-        let mut in_flight = InFlight::new(Memory::default().open(Rc::default()));
+        let mut in_flight = InFlight::new(MemoryPool::default().open(Rc::default()));
         let all = in_flight.admit(read(PAYLOAD_BYTES_MAX)).unwrap();
         assert_eq!(in_flight.admit(read(512)), None);
         assert!(in_flight.admit(entry(Command::Flush)).is_some());

@@ -11,21 +11,21 @@
 //!    disconnects.
 //!
 //! The protocol logic does no I/O, so tests, fuzzers and the simulator can drive it.
-//! [`Negotiation`] is the server's side of the handshake, [`Greeting`] is the client's side, and
+//! [`Negotiation`] is the server's side of the handshake, [`ClientHandshake`] is the client's side, and
 //! [`Transmission`] is the transmission phase. They build on [`handshake`], [`request`] and
 //! [`reply`]. [`proto`] has the protocol constants, with their sections of the specification.
 //!
 //! The specification is `doc/proto.md` of the NetworkBlockDevice project. Extended headers are
 //! described on its branch `extension-ext-header`.
 
-mod answers;
+mod client_handshake;
 mod constraints;
 mod failure;
-mod greeting;
 pub mod handshake;
 mod inflight;
 mod negotiate;
 mod option;
+mod option_replies;
 pub mod proto;
 pub mod reply;
 pub mod request;
@@ -34,16 +34,17 @@ mod starttls;
 mod transmission;
 
 pub use crate::clients::{
-    CONNECTION_BYTES, Closed, Connections, Memory, OWN_BYTES, Room, SILENCE_MAX, STALLED_MAX,
+    CONNECTION_BYTES, CloseReason, Connections, MemoryPool, OWN_BYTES, ReadBuffers, SILENCE_MAX,
+    STALLED_MAX,
 };
+pub use client_handshake::{AgreedExport, ClientHandshake, ExportRefusal};
 pub use constraints::Constraints;
-pub use greeting::{Agreed, Greeting, Refusal};
-pub use handshake::{Contexts, HandshakeEnd, Mode, Question};
+pub use handshake::{Contexts, ExportQuery, HandshakeEnd, Mode};
 pub use inflight::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX};
 pub use negotiate::{
-    Limits, Negotiated, Negotiation, Progress, StartTls, negotiate, negotiate_tls,
+    HandshakeLimits, HandshakeProgress, Negotiated, Negotiation, StartTls, negotiate, negotiate_tls,
 };
 pub use proto::PAYLOAD_BYTES_MAX;
 pub use serve::serve;
 pub use starttls::Tls;
-pub use transmission::{End, Transmission};
+pub use transmission::{ConnectionEnd, Transmission};

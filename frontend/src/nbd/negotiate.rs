@@ -2,10 +2,10 @@
 
 use super::{
     Tls,
-    handshake::{Contexts, Handshake, HandshakeEnd, Mode, Question, Step},
+    handshake::{Contexts, ExportQuery, Handshake, HandshakeEnd, HandshakeStep, Mode},
 };
 use crate::Exports;
-use holdfast_block::{Arrival, Geometry};
+use holdfast_block::{ArrivalOrder, Geometry};
 use holdfast_io::net::Stream;
 use rustls::ServerConfig;
 use std::{sync::Arc, time::Duration};
@@ -20,14 +20,14 @@ const OPTIONS_MAX: u32 = 4096;
 
 /// What a handshake may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct HandshakeLimits {
     /// Time for the whole handshake.
     pub handshake_timeout: Duration,
     /// Number of options.
     pub options_max: u32,
 }
 
-impl Default for Limits {
+impl Default for HandshakeLimits {
     fn default() -> Self {
         Self { handshake_timeout: HANDSHAKE_TIMEOUT, options_max: OPTIONS_MAX }
     }
@@ -58,7 +58,7 @@ pub struct Negotiated {
     /// The client is another node that passes on what its own clients ask.
     pub by_node: bool,
     /// Whether it comes before or after another.
-    pub arrival: Arrival,
+    pub arrival: ArrivalOrder,
     /// Bytes that arrived behind the handshake and belong to the transmission.
     pub leftover: Vec<u8>,
 }
@@ -72,7 +72,7 @@ const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// sent: first [`Self::step`], then send [`Self::output`], in any case; and so on.
 #[derive(Debug)]
 pub struct Negotiation {
-    arrival: Arrival,
+    arrival: ArrivalOrder,
     handshake: Handshake,
     input: Vec<u8>,
     output: Vec<u8>,
@@ -80,11 +80,11 @@ pub struct Negotiation {
 
 /// How a negotiation goes on when its output has been sent.
 #[derive(Debug)]
-pub enum Progress {
+pub enum HandshakeProgress {
     /// With more bytes of the client.
     NeedMore,
     /// After the answer to this.
-    Undecided(Question),
+    Undecided(ExportQuery),
     /// After a TLS handshake, with what comes through TLS. Only by [`Negotiation::with_tls`], once.
     StartTls,
     /// With the transmission.
@@ -106,7 +106,7 @@ impl Negotiation {
         let handshake = Handshake::with_tls(options_max, tls);
         let mut output = Vec::new();
         handshake.greet(&mut output);
-        Self { arrival: Arrival::next(), handshake, input: Vec::new(), output }
+        Self { arrival: ArrivalOrder::next(), handshake, input: Vec::new(), output }
     }
 
     /// The client sent these bytes.
@@ -127,15 +127,15 @@ impl Negotiation {
 
     /// Decides about one thing of what was received; `None` if more can be decided when
     /// the output has been sent.
-    pub fn step(&mut self, exports: &dyn Exports) -> Option<Progress> {
+    pub fn step(&mut self, exports: &dyn Exports) -> Option<HandshakeProgress> {
         let (used, step) = self.handshake.advance(&self.input, exports, &mut self.output);
         self.input.drain(..used);
         match step {
-            Step::Again => None,
-            Step::NeedMore => Some(Progress::NeedMore),
-            Step::Undecided(question) => Some(Progress::Undecided(question)),
-            Step::StartTls => Some(Progress::StartTls),
-            Step::Chosen(chosen) => Some(Progress::Done(Negotiated {
+            HandshakeStep::Again => None,
+            HandshakeStep::NeedMore => Some(HandshakeProgress::NeedMore),
+            HandshakeStep::Undecided(question) => Some(HandshakeProgress::Undecided(question)),
+            HandshakeStep::StartTls => Some(HandshakeProgress::StartTls),
+            HandshakeStep::Chosen(chosen) => Some(HandshakeProgress::Done(Negotiated {
                 export: chosen.export.name,
                 geometry: chosen.export.geometry,
                 mode: chosen.mode,
@@ -144,7 +144,7 @@ impl Negotiation {
                 arrival: self.arrival,
                 leftover: std::mem::take(&mut self.input),
             })),
-            Step::End(end) => Some(Progress::End(end)),
+            HandshakeStep::End(end) => Some(HandshakeProgress::End(end)),
         }
     }
 }
@@ -155,7 +155,7 @@ impl Negotiation {
 pub async fn negotiate<S>(
     stream: &mut S,
     exports: &dyn Exports,
-    limits: &Limits,
+    limits: &HandshakeLimits,
 ) -> Result<Negotiated, HandshakeEnd>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -167,14 +167,14 @@ where
 pub async fn negotiate_tls(
     stream: &mut Stream,
     exports: &dyn Exports,
-    limits: &Limits,
+    limits: &HandshakeLimits,
     tls: Option<StartTls<'_>>,
 ) -> Result<Negotiated, HandshakeEnd> {
     let Some(tls) = tls else { return negotiate(stream, exports, limits).await };
     let offer = if tls.required { Tls::Required } else { Tls::Offered };
     let mut negotiation = Negotiation::with_tls(limits.options_max, offer);
     in_time(limits, async {
-        match haggle(stream, exports, &mut negotiation).await {
+        match run_negotiation(stream, exports, &mut negotiation).await {
             Ok(None) => {}
             Ok(Some(negotiated)) => return Ok(negotiated),
             // It asked for something, was told to use TLS, and left.
@@ -193,7 +193,7 @@ pub async fn negotiate_tls(
 }
 
 async fn in_time(
-    limits: &Limits,
+    limits: &HandshakeLimits,
     handshake: impl Future<Output = Result<Negotiated, HandshakeEnd>>,
 ) -> Result<Negotiated, HandshakeEnd> {
     let ended = tokio::time::timeout(limits.handshake_timeout, handshake).await;
@@ -209,12 +209,12 @@ async fn conclude<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    let negotiated = haggle(stream, exports, negotiation).await?;
+    let negotiated = run_negotiation(stream, exports, negotiation).await?;
     Ok(negotiated.unwrap_or_else(|| unreachable!("TLS begins only where it is offered")))
 }
 
 /// `None`: TLS begins.
-async fn haggle<S>(
+async fn run_negotiation<S>(
     stream: &mut S,
     exports: &dyn Exports,
     negotiation: &mut Negotiation,
@@ -230,11 +230,11 @@ where
         negotiation.sent();
         match progress {
             None => {}
-            Some(Progress::NeedMore) => receive(stream, negotiation).await?,
-            Some(Progress::Undecided(question)) => {
+            Some(HandshakeProgress::NeedMore) => receive(stream, negotiation).await?,
+            Some(HandshakeProgress::Undecided(question)) => {
                 let mut answered = match &question {
-                    Question::Hear(name) => exports.hear(name),
-                    Question::Decide(export) => exports.decide(export),
+                    ExportQuery::Refresh(name) => exports.refresh(name),
+                    ExportQuery::Decide(export) => exports.decide(export),
                 };
                 loop {
                     // Who has gone is waited for no longer.
@@ -246,9 +246,9 @@ where
                     }
                 }
             }
-            Some(Progress::StartTls) => return Ok(None),
-            Some(Progress::Done(negotiated)) => return Ok(Some(negotiated)),
-            Some(Progress::End(end)) => return Err(end),
+            Some(HandshakeProgress::StartTls) => return Ok(None),
+            Some(HandshakeProgress::Done(negotiated)) => return Ok(Some(negotiated)),
+            Some(HandshakeProgress::End(end)) => return Err(end),
         }
     }
 }
@@ -339,7 +339,7 @@ mod tests {
             // It may ask again, and the answer may be another.
             client.write_all(&go()).await.unwrap();
         };
-        let limits = Limits::default();
+        let limits = HandshakeLimits::default();
         let (negotiated, ()) = tokio::join!(negotiate(&mut server, &exports, &limits), asks);
         assert_eq!(negotiated.unwrap().export, "demo");
     }
@@ -352,11 +352,11 @@ mod tests {
             if self.0.load(Ordering::Relaxed) { vec![export()] } else { Vec::new() }
         }
 
-        fn is_unheard(&self, name: &str) -> bool {
+        fn may_be_stale(&self, name: &str) -> bool {
             name == "demo" && !self.0.load(Ordering::Relaxed)
         }
 
-        fn hear<'a>(&'a self, _: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        fn refresh<'a>(&'a self, _: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
             Box::pin(async { self.0.store(true, Ordering::Relaxed) })
         }
     }
@@ -383,7 +383,7 @@ mod tests {
             assert_eq!(replies[32..36], option_reply::ACK.to_be_bytes());
             client.write_all(&go()).await.unwrap();
         };
-        let (exports, limits) = (Late(AtomicBool::new(false)), Limits::default());
+        let (exports, limits) = (Late(AtomicBool::new(false)), HandshakeLimits::default());
         let (negotiated, ()) = tokio::join!(negotiate(&mut server, &exports, &limits), asks);
         assert_eq!(negotiated.unwrap().export, "demo");
     }

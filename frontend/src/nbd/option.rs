@@ -1,5 +1,5 @@
 //! The data of options that have any, taken apart ("Option types"). Whatever is
-//! not exactly of the specified shape is [`Malformed`].
+//! not exactly of the specified shape is [`MalformedOption`].
 
 use super::proto::{STRING_BYTES_MAX, info, option};
 
@@ -12,7 +12,7 @@ const BASE_WILDCARD: &str = "base:";
 
 /// Why an option's data was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Malformed {
+pub(super) enum MalformedOption {
     /// Lengths, encoding or syntax are wrong.
     Invalid,
     /// Right, but more than is taken.
@@ -44,7 +44,7 @@ pub(super) struct MetaRequest<'a> {
 }
 
 impl<'a> InfoRequest<'a> {
-    pub(super) fn parse(data: &'a [u8]) -> Result<Self, Malformed> {
+    pub(super) fn parse(data: &'a [u8]) -> Result<Self, MalformedOption> {
         let mut fields = Fields(data);
         let name = fields.string()?;
         let count = fields.u16()?;
@@ -63,18 +63,18 @@ impl<'a> InfoRequest<'a> {
 }
 
 impl<'a> MetaRequest<'a> {
-    pub(super) fn parse(data: &'a [u8]) -> Result<Self, Malformed> {
+    pub(super) fn parse(data: &'a [u8]) -> Result<Self, MalformedOption> {
         let mut fields = Fields(data);
         let name = fields.string()?;
         let count = fields.u32()?;
         if count > QUERIES_MAX {
-            return Err(Malformed::TooBig);
+            return Err(MalformedOption::TooBig);
         }
         let mut request = Self { name, no_queries: count == 0, allocation: false, wildcard: false };
         for _ in 0..count {
             let query = fields.string()?;
             if !query.contains(':') {
-                return Err(Malformed::Invalid);
+                return Err(MalformedOption::Invalid);
             }
             // Other namespaces and unknown leaves of this one are ignored.
             request.allocation |= query == BASE_ALLOCATION;
@@ -108,33 +108,33 @@ pub(super) fn text(bytes: &[u8]) -> Option<&str> {
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], MalformedOption> {
         let Some((head, rest)) = self.0.split_first_chunk::<N>() else {
-            return Err(Malformed::Invalid);
+            return Err(MalformedOption::Invalid);
         };
         self.0 = rest;
         Ok(*head)
     }
 
-    fn u16(&mut self) -> Result<u16, Malformed> {
+    fn u16(&mut self) -> Result<u16, MalformedOption> {
         self.bytes().map(u16::from_be_bytes)
     }
 
-    fn u32(&mut self) -> Result<u32, Malformed> {
+    fn u32(&mut self) -> Result<u32, MalformedOption> {
         self.bytes().map(u32::from_be_bytes)
     }
 
     /// A 32-bit length and that many bytes of text.
-    fn string(&mut self) -> Result<&'a str, Malformed> {
+    fn string(&mut self) -> Result<&'a str, MalformedOption> {
         let len = self.u32()? as usize;
         let Some((head, rest)) = self.0.split_at_checked(len) else {
-            return Err(Malformed::Invalid);
+            return Err(MalformedOption::Invalid);
         };
         self.0 = rest;
-        text(head).ok_or(Malformed::Invalid)
+        text(head).ok_or(MalformedOption::Invalid)
     }
 
-    fn end(&self) -> Result<(), Malformed> {
-        if self.0.is_empty() { Ok(()) } else { Err(Malformed::Invalid) }
+    fn end(&self) -> Result<(), MalformedOption> {
+        if self.0.is_empty() { Ok(()) } else { Err(MalformedOption::Invalid) }
     }
 }

@@ -10,11 +10,11 @@ use super::{
         command_flag,
     },
 };
-use holdfast_block::Identity;
+use holdfast_block::ClientIdentity;
 
 /// A request's header as it came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct RequestHeader {
     /// Command flags.
     pub flags: u16,
     /// The request type (`NBD_CMD_*`).
@@ -53,7 +53,7 @@ pub enum Command {
     /// Makes completed writes durable (`NBD_CMD_FLUSH`).
     Flush,
     /// Identifies the connection, which fences the client's older ones ([`command::IDENTIFY`]).
-    Identify(Identity),
+    Identify(ClientIdentity),
     /// Deallocates a range (`NBD_CMD_TRIM`).
     Trim {
         /// Bytes, not zero.
@@ -77,7 +77,7 @@ pub enum Command {
 
 /// What is to be done with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RequestVerdict {
     /// Carry it out.
     Execute(Command),
     /// Read and drop `payload_bytes`, then answer with the error.
@@ -95,7 +95,7 @@ pub enum Verdict {
 
 /// Takes requests apart and judges them, for one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rules {
+pub struct RequestValidator {
     mode: Mode,
     contexts: Contexts,
     size: u64,
@@ -104,7 +104,7 @@ pub struct Rules {
     constraints: Constraints,
 }
 
-impl Rules {
+impl RequestValidator {
     /// The rules that the handshake set.
     #[must_use]
     pub fn of(negotiated: &Negotiated) -> Self {
@@ -133,7 +133,7 @@ impl Rules {
     /// # Panics
     /// If there are fewer bytes.
     #[must_use]
-    pub fn parse(&self, bytes: &[u8]) -> Option<Header> {
+    pub fn parse(&self, bytes: &[u8]) -> Option<RequestHeader> {
         let (magic, len) = match self.mode {
             Mode::Simple | Mode::Structured => {
                 (proto::REQUEST_MAGIC, u64::from(u32::from_be_bytes(field(bytes, 24))))
@@ -143,7 +143,7 @@ impl Rules {
         if u32::from_be_bytes(field(bytes, 0)) != magic {
             return None;
         }
-        Some(Header {
+        Some(RequestHeader {
             flags: u16::from_be_bytes(field(bytes, 4)),
             command: u16::from_be_bytes(field(bytes, 6)),
             cookie: u64::from_be_bytes(field(bytes, 8)),
@@ -154,17 +154,17 @@ impl Rules {
 
     /// What is to be done with a request. Never panics, whatever the header says.
     #[must_use]
-    pub fn judge(&self, header: &Header) -> Verdict {
+    pub fn validate(&self, header: &RequestHeader) -> RequestVerdict {
         let payload_bytes = match self.payload_bytes(header) {
             Ok(bytes) => bytes,
-            Err(violation) => return Verdict::Violation(violation),
+            Err(violation) => return RequestVerdict::Violation(violation),
         };
         if header.command == command::DISC {
-            return Verdict::Disconnect;
+            return RequestVerdict::Disconnect;
         }
         match self.command(header, payload_bytes) {
-            Ok(command) => Verdict::Execute(command),
-            Err(error) => Verdict::Refuse { error, payload_bytes },
+            Ok(command) => RequestVerdict::Execute(command),
+            Err(error) => RequestVerdict::Refuse { error, payload_bytes },
         }
     }
 
@@ -173,7 +173,7 @@ impl Rules {
     /// With extended headers that is what the flag says, except that a write
     /// always has its data behind it: QEMU 10.0 leaves the flag out there,
     /// and taken at its word could not write at all.
-    fn payload_bytes(&self, header: &Header) -> Result<u32, &'static str> {
+    fn payload_bytes(&self, header: &RequestHeader) -> Result<u32, &'static str> {
         let has_payload = match self.mode {
             Mode::Simple | Mode::Structured => header.command == command::WRITE,
             Mode::Extended => {
@@ -189,7 +189,7 @@ impl Rules {
         }
     }
 
-    fn command(&self, header: &Header, payload_bytes: u32) -> Result<Command, Errno> {
+    fn command(&self, header: &RequestHeader, payload_bytes: u32) -> Result<Command, Errno> {
         self.check_flags(header)?;
         let len = header.len;
         match header.command {
@@ -219,7 +219,7 @@ impl Rules {
             }
             command::COMPARE_AND_WRITE if self.by_node => {
                 self.check_writable()?;
-                let halves = Header { len: len / 2, ..*header };
+                let halves = RequestHeader { len: len / 2, ..*header };
                 self.check_range(&halves, Errno::NoSpc)?;
                 if !len.is_multiple_of(2) || payload_bytes == 0 {
                     return Err(Errno::Inval);
@@ -235,7 +235,7 @@ impl Rules {
             // A connection that cannot write has nothing to fence, and may not end a writer's.
             command::IDENTIFY if self.read_only => Ok(Command::Nothing),
             command::IDENTIFY => {
-                Ok(Command::Identify(Identity { client: header.offset, generation: len }))
+                Ok(Command::Identify(ClientIdentity { client: header.offset, generation: len }))
             }
             command::TRIM => {
                 self.check_writable()?;
@@ -274,7 +274,7 @@ impl Rules {
 
     /// "[NBD_EINVAL] if it receives a request with a flag not explicitly
     /// documented as applicable to the given request".
-    fn check_flags(&self, header: &Header) -> Result<(), Errno> {
+    fn check_flags(&self, header: &RequestHeader) -> Result<(), Errno> {
         let own = match header.command {
             command::READ if self.mode != Mode::Simple => command_flag::DF,
             command::WRITE if self.mode == Mode::Extended => command_flag::PAYLOAD_LEN,
@@ -293,7 +293,7 @@ impl Rules {
         if self.read_only { Err(Errno::Perm) } else { Ok(()) }
     }
 
-    fn check_range(&self, header: &Header, beyond_end: Errno) -> Result<(), Errno> {
+    fn check_range(&self, header: &RequestHeader, beyond_end: Errno) -> Result<(), Errno> {
         let unit = u64::from(self.constraints.min_block);
         let Some(end) = header.offset.checked_add(header.len) else {
             return Err(beyond_end);

@@ -1,15 +1,15 @@
 use super::*;
 use crate::nbd::proto::{EXTENDED_REQUEST_MAGIC, REQUEST_MAGIC};
 use command_flag::{DF, FAST_ZERO, FUA, NO_HOLE, PAYLOAD_LEN, REQ_ONE};
-use holdfast_block::{Arrival, Geometry};
+use holdfast_block::{ArrivalOrder, Geometry};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const SIZE: u64 = 1 << 32;
 const MAX: u32 = 16 << 20;
 
-fn rules(mode: Mode, allocation: bool, read_only: bool) -> Rules {
-    Rules::of(&Negotiated {
+fn rules(mode: Mode, allocation: bool, read_only: bool) -> RequestValidator {
+    RequestValidator::of(&Negotiated {
         export: "demo".into(),
         geometry: Geometry {
             size_bytes: SIZE,
@@ -21,24 +21,24 @@ fn rules(mode: Mode, allocation: bool, read_only: bool) -> Rules {
         mode,
         contexts: Contexts { allocation },
         by_node: false,
-        arrival: Arrival::next(),
+        arrival: ArrivalOrder::next(),
         leftover: vec![],
     })
 }
 
-fn header(command: u16, flags: u16, offset: u64, len: u64) -> Header {
-    Header { flags, command, cookie: 0x0123_4567_89ab_cdef, offset, len }
+fn header(command: u16, flags: u16, offset: u64, len: u64) -> RequestHeader {
+    RequestHeader { flags, command, cookie: 0x0123_4567_89ab_cdef, offset, len }
 }
 
-fn refuse(error: Errno) -> Verdict {
-    Verdict::Refuse { error, payload_bytes: 0 }
+fn refuse(error: Errno) -> RequestVerdict {
+    RequestVerdict::Refuse { error, payload_bytes: 0 }
 }
 
-fn drain(error: Errno, payload_bytes: u32) -> Verdict {
-    Verdict::Refuse { error, payload_bytes }
+fn drain(error: Errno, payload_bytes: u32) -> RequestVerdict {
+    RequestVerdict::Refuse { error, payload_bytes }
 }
 
-use Verdict::Execute;
+use RequestVerdict::Execute;
 
 #[test]
 fn a_compact_header_byte_by_byte() {
@@ -61,14 +61,14 @@ fn a_compact_header_byte_by_byte() {
 fn only_other_nodes_compare_and_write() {
     let rules = rules(Mode::Extended, true, false);
     let request = |offset, len| header(command::COMPARE_AND_WRITE, PAYLOAD_LEN, offset, len);
-    assert_eq!(rules.judge(&request(0, 1024)), drain(Errno::Inval, 1024));
-    let node = Rules { by_node: true, ..rules };
+    assert_eq!(rules.validate(&request(0, 1024)), drain(Errno::Inval, 1024));
+    let node = RequestValidator { by_node: true, ..rules };
     let last = SIZE - 512;
-    assert_eq!(node.judge(&request(last, 1024)), Execute(Command::CompareAndWrite { len: 512 }));
-    assert_eq!(node.judge(&request(last, 2048)), drain(Errno::NoSpc, 2048));
-    assert_eq!(node.judge(&request(0, 512)), drain(Errno::Inval, 512));
-    let read_only = Rules { read_only: true, ..node };
-    assert_eq!(read_only.judge(&request(0, 1024)), drain(Errno::Perm, 1024));
+    assert_eq!(node.validate(&request(last, 1024)), Execute(Command::CompareAndWrite { len: 512 }));
+    assert_eq!(node.validate(&request(last, 2048)), drain(Errno::NoSpc, 2048));
+    assert_eq!(node.validate(&request(0, 512)), drain(Errno::Inval, 512));
+    let read_only = RequestValidator { read_only: true, ..node };
+    assert_eq!(read_only.validate(&request(0, 1024)), drain(Errno::Perm, 1024));
 }
 
 #[test]
@@ -99,11 +99,11 @@ fn another_formats_magic_is_refused() {
 }
 
 /// (command, flags, offset, length, verdict)
-type Row = (u16, u16, u64, u64, Verdict);
+type Row = (u16, u16, u64, u64, RequestVerdict);
 
-fn check(rules: Rules, rows: &[Row]) {
+fn check(rules: RequestValidator, rows: &[Row]) {
     for &(command, flags, offset, len, expected) in rows {
-        let got = rules.judge(&header(command, flags, offset, len));
+        let got = rules.validate(&header(command, flags, offset, len));
         assert_eq!(got, expected, "command {command} flags {flags} {offset}+{len} {rules:?}");
     }
 }
@@ -137,7 +137,7 @@ fn what_every_mode_accepts() {
             // Without a payload a length may exceed the largest payload.
             (command::TRIM, 0, 0, 1 << 31, Execute(Trim { len: 1 << 31 })),
             (command::CACHE, 0, 0, 1 << 31, Execute(Nothing)),
-            (command::DISC, 0, 0, 0, Verdict::Disconnect),
+            (command::DISC, 0, 0, 0, RequestVerdict::Disconnect),
             // Commands of no length are carried out by doing nothing.
             (command::READ, 0, SIZE, 0, Execute(Nothing)),
             (command::TRIM, 0, 0, 0, Execute(Nothing)),
@@ -228,8 +228,8 @@ fn compact_writes_always_carry_their_length() {
             (8, PAYLOAD_LEN, 0, u64::from(u32::MAX), refuse(Errno::Inval)),
         ];
         check(rules(mode, false, false), &rows);
-        let verdict = rules(mode, false, false).judge(&header(command::WRITE, 0, 0, most + 512));
-        assert!(matches!(verdict, Verdict::Violation(_)));
+        let verdict = rules(mode, false, false).validate(&header(command::WRITE, 0, 0, most + 512));
+        assert!(matches!(verdict, RequestVerdict::Violation(_)));
     }
 }
 
@@ -265,8 +265,8 @@ fn extended_requests_carry_a_payload_if_they_say_so() {
     for command in [command::WRITE, command::READ, command::DISC, 99] {
         let len = u64::from(PAYLOAD_BYTES_MAX) + 1;
         let verdict =
-            rules(Mode::Extended, true, false).judge(&header(command, PAYLOAD_LEN, 0, len));
-        assert!(matches!(verdict, Verdict::Violation(_)));
+            rules(Mode::Extended, true, false).validate(&header(command, PAYLOAD_LEN, 0, len));
+        assert!(matches!(verdict, RequestVerdict::Violation(_)));
     }
 }
 
@@ -334,8 +334,8 @@ fn any_header_is_judged_safely() {
             }
         }
         let header = rules.parse(&bytes).unwrap();
-        match rules.judge(&header) {
-            Verdict::Execute(command) => {
+        match rules.validate(&header) {
+            RequestVerdict::Execute(command) => {
                 executed += 1;
                 let len = match command {
                     Command::Nothing | Command::Flush | Command::Identify(_) => continue,
@@ -351,9 +351,11 @@ fn any_header_is_judged_safely() {
                 assert!(len > 0 && len.is_multiple_of(512) && header.offset.is_multiple_of(512));
                 assert!(header.offset + len <= SIZE);
             }
-            Verdict::Refuse { payload_bytes, .. } => assert!(payload_bytes <= PAYLOAD_BYTES_MAX),
-            Verdict::Violation(_) => violations += 1,
-            Verdict::Disconnect => {}
+            RequestVerdict::Refuse { payload_bytes, .. } => {
+                assert!(payload_bytes <= PAYLOAD_BYTES_MAX)
+            }
+            RequestVerdict::Violation(_) => violations += 1,
+            RequestVerdict::Disconnect => {}
         }
     }
     assert!(executed > 20_000 && violations > 1000, "{executed} {violations}");

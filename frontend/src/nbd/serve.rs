@@ -8,7 +8,7 @@
 //!
 //! This module does only socket I/O. The protocol logic is in [`Transmission`].
 
-use super::{End, Negotiated, Transmission};
+use super::{ConnectionEnd, Negotiated, Transmission};
 use crate::clients::Connections;
 use holdfast_block::BlockDevice;
 use holdfast_io::{
@@ -24,7 +24,7 @@ use std::{
 
 /// Maximum iterations of the complete, send and receive loop before the task yields to the shard's
 /// other tasks.
-const ROUNDS_MAX: usize = 4;
+const ITERATIONS_MAX: usize = 4;
 
 /// Serves one connection until it ends, and returns the reason.
 ///
@@ -37,14 +37,14 @@ pub async fn serve(
     device: Rc<dyn BlockDevice>,
     connections: &Connections,
     pool: BufPool,
-) -> End {
+) -> ConnectionEnd {
     let stream = Rc::new(stream);
     let transmission = Transmission::new(&negotiated, device, connections, stream.clone(), pool);
-    let mut connection = Connection { stream, transmission, readable: true, writable: true };
+    let mut connection = NbdConnection { stream, transmission, readable: true, writable: true };
     std::future::poll_fn(|cx| connection.poll(cx)).await
 }
 
-struct Connection {
+struct NbdConnection {
     stream: Rc<Stream>,
     transmission: Transmission,
     /// The socket may have data to read.
@@ -53,9 +53,9 @@ struct Connection {
     writable: bool,
 }
 
-impl Connection {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        match self.rounds(cx) {
+impl NbdConnection {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
+        match self.run_io_loop(cx) {
             Ok(true) => Poll::Pending,
             Ok(false) => {
                 cx.waker().wake_by_ref();
@@ -67,12 +67,12 @@ impl Connection {
 
     /// Runs the I/O loop. Returns `true` if no work remains and a waker is registered, `false` if
     /// the iteration limit was reached, and `Err` if the connection has ended.
-    fn rounds(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        let course = self.transmission.membership().poll_course(cx);
+    fn run_io_loop(&mut self, cx: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
+        let course = self.transmission.membership().poll_directive(cx);
         self.transmission.steer(&course);
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..ITERATIONS_MAX {
             if self.transmission.session().is_closed() {
-                return Err(self.transmission.membership().why_closed().into());
+                return Err(self.transmission.membership().close_reason().into());
             }
             let mut moved = self.transmission.complete();
             if moved {
@@ -94,9 +94,9 @@ impl Connection {
     }
 
     /// Registers the task's waker. Returns `false` if there is work to do immediately.
-    fn wait(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn wait(&mut self, cx: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
         let transmission = &self.transmission;
-        transmission.rests();
+        transmission.prepare_to_sleep();
         let mut idle = transmission.session().poll_ready(cx).is_pending();
         if transmission.has_output() && !self.writable && ready(self.stream.poll_writable(cx))? {
             self.writable = true;
@@ -127,14 +127,14 @@ impl Connection {
             match self.stream.hangup() {
                 Hangup::No => {}
                 Hangup::Half => transmission.hang_up(),
-                Hangup::Full => return Err(End::Lost),
+                Hangup::Full => return Err(ConnectionEnd::Lost),
             }
         }
         Ok(idle)
     }
 
     /// Sends queued replies. Returns whether any bytes were sent.
-    fn send(&mut self) -> Result<bool, End> {
+    fn send(&mut self) -> Result<bool, ConnectionEnd> {
         let mut moved = false;
         while self.writable && self.transmission.has_output() {
             let (pieces, total) = self.transmission.gather();
@@ -147,8 +147,8 @@ impl Connection {
                 Err(_) => match self.transmission.leaving() {
                     // After `NBD_CMD_DISC` the requests still execute, but the replies may be
                     // dropped.
-                    Some(End::Disconnected) => total,
-                    _ => return Err(End::Lost),
+                    Some(ConnectionEnd::Disconnected) => total,
+                    _ => return Err(ConnectionEnd::Lost),
                 },
             };
             if sent < total {
@@ -163,7 +163,7 @@ impl Connection {
 
     /// Reads once from the socket, unless backpressure applies, and submits every complete request.
     /// Returns whether it submitted a request or reached the end of the stream.
-    fn receive(&mut self) -> Result<bool, End> {
+    fn receive(&mut self) -> Result<bool, ConnectionEnd> {
         let mut moved = false;
         if self.transmission.is_full() {
             moved = self.transmission.take_requests(Instant::now())?;
@@ -171,7 +171,7 @@ impl Connection {
         if self.transmission.is_full() || self.transmission.leaving().is_some() || !self.readable {
             return Ok(moved);
         }
-        let mut room = self.transmission.room();
+        let mut room = self.transmission.read_buffers();
         let wanted: usize = room.iter().map(|target| target.len()).sum();
         let outcome = loop {
             match self.stream.read_vectored(&mut room) {
@@ -184,7 +184,7 @@ impl Connection {
             Ok(0) => return self.end_of_stream().map(|()| true),
             Ok(received) => received,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-            Err(_) => return Err(End::Lost),
+            Err(_) => return Err(ConnectionEnd::Lost),
         };
         if received < wanted {
             // A short read means that the socket is drained.
@@ -196,21 +196,21 @@ impl Connection {
     }
 
     /// Handles end of file. After a half-close, the requests already received are still answered.
-    fn end_of_stream(&mut self) -> Result<(), End> {
+    fn end_of_stream(&mut self) -> Result<(), ConnectionEnd> {
         if self.stream.hangup() == Hangup::Full {
-            return Err(End::Lost);
+            return Err(ConnectionEnd::Lost);
         }
         self.transmission.hang_up();
-        self.transmission.leave(End::Closed);
+        self.transmission.leave(ConnectionEnd::Closed);
         Ok(())
     }
 }
 
 /// Converts a readiness poll to a boolean. An I/O error ends the connection.
-fn ready(poll: Poll<io::Result<()>>) -> Result<bool, End> {
+fn ready(poll: Poll<io::Result<()>>) -> Result<bool, ConnectionEnd> {
     match poll {
         Poll::Ready(Ok(())) => Ok(true),
-        Poll::Ready(Err(_)) => Err(End::Lost),
+        Poll::Ready(Err(_)) => Err(ConnectionEnd::Lost),
         Poll::Pending => Ok(false),
     }
 }

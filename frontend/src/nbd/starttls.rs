@@ -1,8 +1,8 @@
 //! Which options may come before TLS, and when it begins ("TLS support", "NBD_OPT_STARTTLS").
 
 use super::{
-    answers::{acknowledge, refuse},
-    handshake::{HandshakeEnd, Step},
+    handshake::{HandshakeEnd, HandshakeStep},
+    option_replies::{acknowledge, refuse},
     proto::{option, option_reply as reply},
 };
 
@@ -31,7 +31,7 @@ impl Tls {
         data: &[u8],
         has_more: bool,
         out: &mut Vec<u8>,
-    ) -> Option<Step> {
+    ) -> Option<HandshakeStep> {
         let (error, why) = match (self, option) {
             (Self::Absent, option::STARTTLS) => (reply::ERR_UNSUP, "TLS is not offered here"),
             (Self::Begun, option::STARTTLS) => (reply::ERR_INVALID, "TLS is already in force"),
@@ -40,21 +40,21 @@ impl Tls {
             }
             // Anybody on the way may have put them there, to be taken for the client's words.
             (_, option::STARTTLS) if has_more => {
-                return Some(Step::End(HandshakeEnd::Violation(
+                return Some(HandshakeStep::End(HandshakeEnd::Violation(
                     "plaintext data after NBD_OPT_STARTTLS",
                 )));
             }
             (_, option::STARTTLS) => {
                 acknowledge(out, option);
-                return Some(Step::StartTls);
+                return Some(HandshakeStep::StartTls);
             }
             (Self::Required, option::EXPORT_NAME) => {
-                return Some(Step::End(HandshakeEnd::TlsRequired));
+                return Some(HandshakeStep::End(HandshakeEnd::TlsRequired));
             }
             (Self::Required, _) if option != option::ABORT => (reply::ERR_TLS_REQD, REQUIRED),
             _ => return None,
         };
         refuse(out, option, error, why);
-        Some(Step::Again)
+        Some(HandshakeStep::Again)
     }
 }

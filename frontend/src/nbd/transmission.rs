@@ -14,24 +14,26 @@
 //! [`InFlight`] limits the requests in flight. At the limit, the connection is no longer read
 //! ([`Transmission::is_full`]), so the backpressure affects only this client.
 
-mod course;
+mod directive;
 
 use super::{
     Negotiated,
     failure::{explain, refusal},
-    inflight::{Entry, InFlight, Tag},
+    inflight::{InFlight, InFlightEntry, Tag},
     proto::Errno,
     reply::{Echo, Encoder},
-    request::{Command, Rules, Verdict},
+    request::{Command, RequestValidator, RequestVerdict},
 };
-use crate::clients::{Closed, Connections, Filling, Inbox, Membership, Room};
+use crate::clients::{
+    CloseReason, ConnectionRegistration, Connections, PartialPayload, ReadBuffers, ReceiveBuffer,
+};
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Context as RequestContext, Op, Payload, Peer, Priority,
-    Reply, Request, Segments, Session,
+    BlockDevice, BlockError, Completion, Context as RequestContext, Op, Payload, PeerProbe,
+    Priority, Reply, Request, Segments, Session,
 };
 use holdfast_io::{
     Buf, BufPool,
-    net::{Outbox, Pieces},
+    net::{Outbox, WriteSlices},
 };
 use holdfast_types::RECORD_BYTES_MAX;
 use std::{
@@ -43,7 +45,7 @@ use std::{
 
 /// The reason why a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum End {
+pub enum ConnectionEnd {
     /// The client sent `NBD_CMD_DISC`. Every earlier request was executed.
     #[error("the client disconnected")]
     Disconnected,
@@ -55,15 +57,15 @@ pub enum End {
     #[error("the connection was lost")]
     Lost,
     /// The client's host stopped responding. Requests that had no LSN yet were dropped.
-    #[error("{}", Closed::Vanished)]
+    #[error("{}", CloseReason::Vanished)]
     Vanished,
     /// The client held memory that other connections were waiting for, and neither read its replies
     /// nor sent the rest of a request.
-    #[error("{}", Closed::Stalled)]
+    #[error("{}", CloseReason::Stalled)]
     Stalled,
     /// The session was closed, either by the volume or to fence it before another connection's
     /// write.
-    #[error("{}", Closed::ByVolume)]
+    #[error("{}", CloseReason::ByVolume)]
     SessionClosed,
     /// [`Connections::stop`] was called. The requests that had been accepted were executed.
     #[error("the server is stopping")]
@@ -76,32 +78,32 @@ pub enum End {
     Violation(&'static str),
 }
 
-impl From<Closed> for End {
-    fn from(closed: Closed) -> Self {
+impl From<CloseReason> for ConnectionEnd {
+    fn from(closed: CloseReason) -> Self {
         match closed {
-            Closed::Vanished => Self::Vanished,
-            Closed::Stalled => Self::Stalled,
-            Closed::ByVolume => Self::SessionClosed,
+            CloseReason::Vanished => Self::Vanished,
+            CloseReason::Stalled => Self::Stalled,
+            CloseReason::ByVolume => Self::SessionClosed,
         }
     }
 }
 
 /// A request whose payload has not arrived in full.
 #[derive(Debug)]
-enum Partial {
+enum PartialRequest {
     None,
     /// A write whose data is being received. A compare-and-write also has its expected data here.
-    Fill(Tag, Filling, Option<Segments>),
+    Fill(Tag, PartialPayload, Option<Segments>),
     /// A compare-and-write whose expected data is being received. The data to write follows.
-    Compare(Tag, Filling),
+    Compare(Tag, PartialPayload),
     /// A rejected request, with the number of payload bytes still to discard and the error to send
     /// afterwards.
     Drop(Tag, usize, Errno),
 }
 
-impl Partial {
+impl PartialRequest {
     /// The payload that is being received.
-    fn filling(&mut self) -> Option<&mut Filling> {
+    fn filling(&mut self) -> Option<&mut PartialPayload> {
         match self {
             Self::Fill(_, filling, _) | Self::Compare(_, filling) => Some(filling),
             Self::None | Self::Drop(..) => None,
@@ -111,7 +113,7 @@ impl Partial {
 
 /// The progress of receiving a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Carried {
+enum PayloadProgress {
     /// More payload bytes are expected.
     Missing,
     /// The payload is complete, or there is none. The next header can be parsed.
@@ -124,12 +126,12 @@ enum Carried {
 pub struct Transmission {
     session: Rc<Session>,
     device: Rc<dyn BlockDevice>,
-    membership: Membership,
+    membership: ConnectionRegistration,
     pool: BufPool,
-    rules: Rules,
+    rules: RequestValidator,
     encoder: Encoder,
-    inbox: Inbox,
-    partial: Partial,
+    inbox: ReceiveBuffer,
+    partial: PartialRequest,
     in_flight: InFlight,
     /// Replies waiting to be sent. Each is followed by its request's tag, which is released once
     /// the reply has been sent.
@@ -140,7 +142,7 @@ pub struct Transmission {
     zeroes: Range<usize>,
     /// Set once no more requests are accepted. The connection ends with this reason when all
     /// requests in flight have been answered.
-    leaving: Option<End>,
+    leaving: Option<ConnectionEnd>,
     /// A request is waiting in the receive buffer for admission.
     full: bool,
     /// The connection is switching to another device and submits no requests.
@@ -161,19 +163,19 @@ impl Transmission {
         negotiated: &Negotiated,
         device: Rc<dyn BlockDevice>,
         connections: &Connections,
-        peer: Rc<dyn Peer>,
+        peer: Rc<dyn PeerProbe>,
         pool: BufPool,
     ) -> Self {
         let session = device.open();
         let zeroes = Buf::zeroes(RECORD_BYTES_MAX);
-        let purse = connections.purse();
+        let memory_budget = connections.memory_budget();
         Self {
-            membership: connections.join(negotiated.arrival, peer, session.clone(), &purse),
-            rules: Rules::of(negotiated),
+            membership: connections.join(negotiated.arrival, peer, session.clone(), &memory_budget),
+            rules: RequestValidator::of(negotiated),
             encoder: Encoder::new(negotiated.mode),
-            inbox: Inbox::new(&negotiated.leftover),
-            partial: Partial::None,
-            in_flight: InFlight::new(purse),
+            inbox: ReceiveBuffer::new(&negotiated.leftover),
+            partial: PartialRequest::None,
+            in_flight: InFlight::new(memory_budget),
             outbox: Outbox::default(),
             scratch: Vec::new(),
             zeroes: zeroes.as_ptr() as usize..zeroes.as_ptr() as usize + zeroes.len(),
@@ -196,7 +198,7 @@ impl Transmission {
         &self.session
     }
 
-    pub(super) fn membership(&self) -> &Membership {
+    pub(super) fn membership(&self) -> &ConnectionRegistration {
         &self.membership
     }
 
@@ -209,28 +211,28 @@ impl Transmission {
 
     /// Returns `Ready` once the waiting request has been granted its memory.
     pub(super) fn poll_memory(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.in_flight.purse().poll(cx)
+        self.in_flight.memory_budget().poll(cx)
     }
 
     /// Records, before the task sleeps, whether it is waiting for the client. Stall detection uses
     /// this.
-    pub(super) fn rests(&self) {
-        let sends = !matches!(self.partial, Partial::None);
-        self.in_flight.purse().set_clients_turn(sends || self.has_output());
+    pub(super) fn prepare_to_sleep(&self) {
+        let sends = !matches!(self.partial, PartialRequest::None);
+        self.in_flight.memory_budget().set_clients_turn(sends || self.has_output());
     }
 
     /// Returns the reason why the connection accepts no more requests, if it is shutting down.
     #[must_use]
-    pub fn leaving(&self) -> Option<End> {
+    pub fn leaving(&self) -> Option<ConnectionEnd> {
         self.leaving
     }
 
     /// Returns the reason why the connection has ended, if it has. The caller must then close it.
     #[must_use]
-    pub fn ended(&self) -> Option<End> {
+    pub fn ended(&self) -> Option<ConnectionEnd> {
         match self.leaving {
             Some(end) if self.in_flight.is_empty() => Some(end),
-            _ => self.session.is_closed().then(|| self.membership.why_closed().into()),
+            _ => self.session.is_closed().then(|| self.membership.close_reason().into()),
         }
     }
 
@@ -241,14 +243,14 @@ impl Transmission {
     /// # Panics
     ///
     /// Panics if `is_full` is true or the connection is shutting down (`leaving`).
-    pub fn room(&mut self) -> Room<'_> {
+    pub fn read_buffers(&mut self) -> ReadBuffers<'_> {
         assert!(!self.is_full() && self.leaving.is_none(), "nothing is received now");
-        self.inbox.room(self.partial.filling())
+        self.inbox.read_buffers(self.partial.filling())
     }
 
     /// Records that `bytes` bytes were read into the buffers that `room` last returned.
     pub fn received(&mut self, bytes: usize) {
-        self.in_flight.purse().moved(bytes);
+        self.in_flight.memory_budget().moved(bytes);
         self.inbox.received(bytes, self.partial.filling());
     }
 
@@ -260,14 +262,14 @@ impl Transmission {
 
     /// Returns the slices for the next vectored write, in order, and their total length in bytes.
     #[must_use]
-    pub fn gather(&self) -> (Pieces<'_>, usize) {
+    pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         self.outbox.gather()
     }
 
     /// Records that the first `bytes` bytes returned by `gather` were sent.
     pub fn sent(&mut self, bytes: usize) {
         let in_flight = &mut self.in_flight;
-        in_flight.purse().moved(bytes);
+        in_flight.memory_budget().moved(bytes);
         self.outbox.advance(bytes, |tag| in_flight.release(tag));
     }
 
@@ -278,18 +280,20 @@ impl Transmission {
     }
 
     /// Stops accepting requests. A request with an incomplete payload is discarded without a reply.
-    pub fn leave(&mut self, end: End) {
+    pub fn leave(&mut self, end: ConnectionEnd) {
         if self.leaving.is_some() {
             return;
         }
         self.leaving = Some(end);
         self.full = false;
-        self.in_flight.purse().resign();
-        match std::mem::replace(&mut self.partial, Partial::None) {
-            Partial::Fill(tag, ..) | Partial::Compare(tag, _) | Partial::Drop(tag, ..) => {
+        self.in_flight.memory_budget().cancel_wait();
+        match std::mem::replace(&mut self.partial, PartialRequest::None) {
+            PartialRequest::Fill(tag, ..)
+            | PartialRequest::Compare(tag, _)
+            | PartialRequest::Drop(tag, ..) => {
                 self.in_flight.release(tag);
             }
-            Partial::None => {}
+            PartialRequest::None => {}
         }
     }
 
@@ -308,15 +312,15 @@ impl Transmission {
     ///
     /// # Errors
     ///
-    /// Returns `End::Violation` after a protocol violation. The rest of the stream cannot be
+    /// Returns `ConnectionEnd::Violation` after a protocol violation. The rest of the stream cannot be
     /// parsed.
-    pub fn take_requests(&mut self, now: Instant) -> Result<bool, End> {
+    pub fn take_requests(&mut self, now: Instant) -> Result<bool, ConnectionEnd> {
         let mut any = false;
         self.full = false;
         while self.leaving.is_none() && !self.paused {
             match self.take_payload(now) {
-                Carried::Missing => break,
-                Carried::On { submitted } => any |= submitted,
+                PayloadProgress::Missing => break,
+                PayloadProgress::On { submitted } => any |= submitted,
             }
             let unread = self.inbox.unread();
             let header_bytes = self.rules.header_bytes();
@@ -324,30 +328,30 @@ impl Transmission {
                 break;
             }
             let Some(header) = self.rules.parse(unread) else {
-                return Err(End::Violation("bad request magic"));
+                return Err(ConnectionEnd::Violation("bad request magic"));
             };
-            let verdict = self.rules.judge(&header);
+            let verdict = self.rules.validate(&header);
             let command = match verdict {
-                Verdict::Execute(command) => command,
-                Verdict::Refuse { .. } => Command::Nothing,
-                Verdict::Disconnect => {
+                RequestVerdict::Execute(command) => command,
+                RequestVerdict::Refuse { .. } => Command::Nothing,
+                RequestVerdict::Disconnect => {
                     self.inbox.consume(header_bytes);
-                    self.membership.writer().leave_in_order();
-                    self.leave(End::Disconnected);
+                    self.membership.writer().mark_clean_disconnect();
+                    self.leave(ConnectionEnd::Disconnected);
                     break;
                 }
-                Verdict::Violation(what) => return Err(End::Violation(what)),
+                RequestVerdict::Violation(what) => return Err(ConnectionEnd::Violation(what)),
             };
             let echo = Echo { cookie: header.cookie, offset: header.offset };
-            let Some(tag) = self.in_flight.admit(Entry { echo, command }) else {
+            let Some(tag) = self.in_flight.admit(InFlightEntry { echo, command }) else {
                 self.full = true;
                 break;
             };
             self.inbox.consume(header_bytes);
             match verdict {
-                Verdict::Refuse { error, payload_bytes: 0 } => self.refuse(tag, error),
-                Verdict::Refuse { error, payload_bytes } => {
-                    self.partial = Partial::Drop(tag, payload_bytes as usize, error);
+                RequestVerdict::Refuse { error, payload_bytes: 0 } => self.refuse(tag, error),
+                RequestVerdict::Refuse { error, payload_bytes } => {
+                    self.partial = PartialRequest::Drop(tag, payload_bytes as usize, error);
                 }
                 _ => any |= self.begin(tag, echo, command, now),
             }
@@ -356,26 +360,26 @@ impl Transmission {
     }
 
     /// Continues receiving the current payload, and submits its write once it is complete.
-    fn take_payload(&mut self, now: Instant) -> Carried {
-        match std::mem::replace(&mut self.partial, Partial::None) {
-            Partial::None => Carried::On { submitted: false },
-            Partial::Compare(tag, mut filling) => {
+    fn take_payload(&mut self, now: Instant) -> PayloadProgress {
+        match std::mem::replace(&mut self.partial, PartialRequest::None) {
+            PartialRequest::None => PayloadProgress::On { submitted: false },
+            PartialRequest::Compare(tag, mut filling) => {
                 self.inbox.fill(&mut filling);
                 if filling.missing() > 0 {
-                    self.partial = Partial::Compare(tag, filling);
-                    return Carried::Missing;
+                    self.partial = PartialRequest::Compare(tag, filling);
+                    return PayloadProgress::Missing;
                 }
                 let compare = filling.into_payload();
                 let offset = self.in_flight.get(tag).echo.offset;
-                let data = Filling::new(Payload::alloc(&self.pool, offset, compare.len));
-                self.partial = Partial::Fill(tag, data, Some(compare.into_segments()));
+                let data = PartialPayload::new(Payload::alloc(&self.pool, offset, compare.len));
+                self.partial = PartialRequest::Fill(tag, data, Some(compare.into_segments()));
                 self.take_payload(now)
             }
-            Partial::Fill(tag, mut filling, compare) => {
+            PartialRequest::Fill(tag, mut filling, compare) => {
                 self.inbox.fill(&mut filling);
                 if filling.missing() > 0 {
-                    self.partial = Partial::Fill(tag, filling, compare);
-                    return Carried::Missing;
+                    self.partial = PartialRequest::Fill(tag, filling, compare);
+                    return PayloadProgress::Missing;
                 }
                 let offset = self.in_flight.get(tag).echo.offset;
                 let data = filling.into_payload();
@@ -384,17 +388,17 @@ impl Transmission {
                     Some(compare) => Op::CompareAndWrite { offset, compare, data },
                 };
                 self.submit(tag, op, now);
-                Carried::On { submitted: true }
+                PayloadProgress::On { submitted: true }
             }
-            Partial::Drop(tag, missing, error) => {
+            PartialRequest::Drop(tag, missing, error) => {
                 let dropped = missing.min(self.inbox.unread().len());
                 self.inbox.consume(dropped);
                 if dropped < missing {
-                    self.partial = Partial::Drop(tag, missing - dropped, error);
-                    return Carried::Missing;
+                    self.partial = PartialRequest::Drop(tag, missing - dropped, error);
+                    return PayloadProgress::Missing;
                 }
                 self.refuse(tag, error);
-                Carried::On { submitted: false }
+                PayloadProgress::On { submitted: false }
             }
         }
     }
@@ -411,12 +415,12 @@ impl Transmission {
             }
             Command::Write { len } => {
                 let payload = Payload::alloc(&self.pool, offset, len as usize);
-                self.partial = Partial::Fill(tag, Filling::new(payload), None);
+                self.partial = PartialRequest::Fill(tag, PartialPayload::new(payload), None);
                 return false;
             }
             Command::CompareAndWrite { len } => {
                 let payload = Payload::alloc(&self.pool, offset, len as usize);
-                self.partial = Partial::Compare(tag, Filling::new(payload));
+                self.partial = PartialRequest::Compare(tag, PartialPayload::new(payload));
                 return false;
             }
             Command::Read { len, .. } => Op::Read { offset, len },
@@ -449,7 +453,7 @@ impl Transmission {
             }
             Op::Read { .. } | Op::Flush | Op::Identify(_) | Op::Status { .. } => {}
         }
-        let context = RequestContext { arrived: now, priority: Priority::Normal, patience: None };
+        let context = RequestContext { arrived: now, priority: Priority::Normal, io_timeout: None };
         self.asked += 1;
         self.device.submit(&self.session, Request { tag: u64::from(tag), context, op });
     }
@@ -460,7 +464,7 @@ impl Transmission {
             unreachable!("the device made up the tag {}", completion.tag);
         };
         self.asked -= 1;
-        let Entry { echo, command } = self.in_flight.get(tag);
+        let InFlightEntry { echo, command } = self.in_flight.get(tag);
         match (completion.result, command) {
             (Ok(Reply::Data(data)), Command::Read { len, unfragmented }) => {
                 self.reply_data(tag, echo, &data, len, unfragmented);
@@ -492,7 +496,7 @@ impl Transmission {
                 let bytes = self.encoder.error(echo, errno, message);
                 self.reply(tag, &bytes);
                 if matches!(command, Command::Identify(_)) && !self.by_node {
-                    self.leave(End::Unidentified);
+                    self.leave(ConnectionEnd::Unidentified);
                 }
             }
             (Ok(_), _) => unreachable!("the device answered another request than {command:?}"),

@@ -16,21 +16,21 @@ const DIFFERS: u32 = Errno::IlSeq as u32;
 
 /// The other side said something that cannot be an answer, or that it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Broken(pub &'static str);
+pub struct BrokenReply(pub &'static str);
 
 /// A chunk without its data.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Chunk {
+pub(super) struct ReplyChunk {
     /// Which request it answers.
     pub(super) cookie: u64,
     /// Whether that is all.
     pub(super) last: bool,
-    pub(super) what: What,
+    pub(super) kind: ChunkKind,
 }
 
 /// What a chunk says.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum ChunkKind {
     /// Nothing more.
     Done,
     /// So many bytes from `at` follow.
@@ -52,10 +52,10 @@ pub(super) enum What {
 }
 
 /// The chunk at the front of `bytes`, and how many of them it takes; `None` while some are missing.
-pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Chunk, usize)>, Broken> {
+pub(super) fn parse(bytes: &[u8]) -> Result<Option<(ReplyChunk, usize)>, BrokenReply> {
     let Some((header, rest)) = bytes.split_at_checked(HEADER_BYTES) else { return Ok(None) };
     if u32::from_be_bytes(field(header, 0)) != EXTENDED_REPLY_MAGIC {
-        return Err(Broken("the server sent a malformed reply"));
+        return Err(BrokenReply("the server sent a malformed reply"));
     }
     let flags = u16::from_be_bytes(field(header, 4));
     let kind = u16::from_be_bytes(field(header, 6));
@@ -63,32 +63,32 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Chunk, usize)>, Broken> {
     // Data is not a part of what is parsed here.
     let body_bytes = if kind == chunk::OFFSET_DATA { 8 } else { len };
     if body_bytes > BODY_BYTES_MAX || len < body_bytes {
-        return Err(Broken("the server sent a reply with an invalid length"));
+        return Err(BrokenReply("the server sent a reply with an invalid length"));
     }
     let Some((body, _)) = rest.split_at_checked(body_bytes as usize) else { return Ok(None) };
     let what = match kind {
-        chunk::NONE if len == 0 => What::Done,
+        chunk::NONE if len == 0 => ChunkKind::Done,
         chunk::OFFSET_DATA => {
             let data = u32::try_from(len - 8).ok().filter(|len| *len > 0);
-            let len = data.ok_or(Broken("the server sent data with an invalid length"))?;
-            What::Data { at: u64::from_be_bytes(field(body, 0)), len }
+            let len = data.ok_or(BrokenReply("the server sent data with an invalid length"))?;
+            ChunkKind::Data { at: u64::from_be_bytes(field(body, 0)), len }
         }
-        chunk::OFFSET_HOLE if len == 12 => What::Hole {
+        chunk::OFFSET_HOLE if len == 12 => ChunkKind::Hole {
             at: u64::from_be_bytes(field(body, 0)),
             len: u32::from_be_bytes(field(body, 8)),
         },
         chunk::BLOCK_STATUS_EXT if len >= 24 && (len - 8).is_multiple_of(16) => {
-            What::Status(body[8..].chunks_exact(16).map(extent).collect())
+            ChunkKind::Status(body[8..].chunks_exact(16).map(extent).collect())
         }
-        chunk::ERROR if len >= 6 => What::Failed(failure(u32::from_be_bytes(field(body, 0)))?),
+        chunk::ERROR if len >= 6 => ChunkKind::Failed(failure(u32::from_be_bytes(field(body, 0)))?),
         chunk::ERROR_OFFSET if len >= 14 && u32::from_be_bytes(field(body, 0)) == DIFFERS => {
-            What::Differs { at: u64::from_be_bytes(field(body, body.len() - 8)) }
+            ChunkKind::Differs { at: u64::from_be_bytes(field(body, body.len() - 8)) }
         }
-        _ => return Err(Broken("the server sent an unexpected reply type")),
+        _ => return Err(BrokenReply("the server sent an unexpected reply type")),
     };
     let cookie = u64::from_be_bytes(field(header, 8));
     let last = flags & chunk::FLAG_DONE != 0;
-    Ok(Some((Chunk { cookie, last, what }, HEADER_BYTES + body.len())))
+    Ok(Some((ReplyChunk { cookie, last, kind: what }, HEADER_BYTES + body.len())))
 }
 
 fn extent(bytes: &[u8]) -> Extent {
@@ -99,7 +99,7 @@ fn extent(bytes: &[u8]) -> Extent {
     }
 }
 
-fn failure(errno: u32) -> Result<BlockError, Broken> {
+fn failure(errno: u32) -> Result<BlockError, BrokenReply> {
     const PERM: u32 = Errno::Perm as u32;
     const INVAL: u32 = Errno::Inval as u32;
     const NO_SPC: u32 = Errno::NoSpc as u32;
@@ -111,7 +111,7 @@ fn failure(errno: u32) -> Result<BlockError, Broken> {
         INVAL => Ok(BlockError::Invalid),
         NO_SPC => Ok(BlockError::NoSpace),
         // It was not carried out; whoever serves next does.
-        SHUTDOWN => Err(Broken("the server no longer serves the volume")),
+        SHUTDOWN => Err(BrokenReply("the server no longer serves the volume")),
         _ => Ok(BlockError::Io),
     }
 }

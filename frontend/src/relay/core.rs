@@ -12,17 +12,17 @@
 //! sessions end with the connection on which the engine admitted them.
 
 use super::{
-    chunk::{Broken, Chunk, What, parse},
-    job::Job,
+    chunk::{BrokenReply, ChunkKind, ReplyChunk, parse},
+    job::RelayedOp,
 };
-use crate::clients::{Filling, Inbox, Room};
+use crate::clients::{PartialPayload, ReadBuffers, ReceiveBuffer};
 use holdfast_block::{
-    BlockError, Completion, Extent, Generations, Identity, Payload, Reply, Request, Segments,
-    Session,
+    BlockError, ClientIdentity, Completion, Extent, Payload, Reply, Request, Segments, Session,
+    SessionGenerations,
 };
 use holdfast_io::{
     Buf, BufPool,
-    net::{Outbox, Pieces},
+    net::{Outbox, WriteSlices},
 };
 use holdfast_types::{
     RECORD_BYTES_MAX,
@@ -42,14 +42,14 @@ type Slot = usize;
 const OWN_COOKIE: u64 = u64::MAX;
 
 /// A request without an answer.
-struct Flight {
+struct InFlightRequest {
     /// Counts requests.
     order: u64,
     session: Rc<Session>,
     tag: u64,
     arrived: Instant,
-    patience: Option<Duration>,
-    job: Job,
+    io_timeout: Option<Duration>,
+    job: RelayedOp,
     /// It is on its way, on the connection that there is.
     sent: bool,
     /// What has come of its answer.
@@ -59,52 +59,52 @@ struct Flight {
 }
 
 /// A change that has no answer.
-struct Change {
+struct PendingWrite {
     slot: Slot,
     order: u64,
     bytes: Range<u64>,
 }
 
 /// Data that has not arrived in full.
-struct Arriving {
+struct PartialReply {
     slot: Slot,
     last: bool,
-    filling: Filling,
+    filling: PartialPayload,
 }
 
 /// Requests and their answers as bytes, for whoever has the connection: a [`Relay`](super::Relay)'s task, or the
 /// simulator.
-pub struct Core {
+pub struct RelayCore {
     pool: BufPool,
     /// The relay's own identity, with the generation of its latest connection.
-    identity: Identity,
+    identity: ClientIdentity,
     /// The clients of the relay that have identified themselves.
-    clients: Generations,
-    flights: Vec<Option<Flight>>,
+    clients: SessionGenerations,
+    requests: Vec<Option<InFlightRequest>>,
     free: Vec<Slot>,
     orders: u64,
-    changes: Vec<Change>,
+    changes: Vec<PendingWrite>,
     /// What is to be sent, in the order in which it came.
     queue: VecDeque<Slot>,
-    connection: Option<Connection>,
+    connection: Option<RelayConnection>,
 }
 
 /// What ends with a connection.
-struct Connection {
+struct RelayConnection {
     outbox: Outbox,
-    inbox: Inbox,
-    arriving: Option<Arriving>,
+    inbox: ReceiveBuffer,
+    arriving: Option<PartialReply>,
     /// The engine has answered the relay's identity, so requests may be sent.
     admitted: bool,
 }
 
-impl Core {
-    pub(super) fn new(pool: BufPool, identity: Identity) -> Self {
+impl RelayCore {
+    pub(super) fn new(pool: BufPool, identity: ClientIdentity) -> Self {
         Self {
             pool,
             identity,
-            clients: Generations::default(),
-            flights: Vec::new(),
+            clients: SessionGenerations::default(),
+            requests: Vec::new(),
             free: Vec::new(),
             orders: 0,
             changes: Vec::new(),
@@ -116,29 +116,29 @@ impl Core {
     /// Takes a request on. How many there are, and their bytes, the sessions bound.
     pub(super) fn submit(&mut self, session: &Rc<Session>, request: Request) {
         let Request { tag, context, op } = request;
-        let Some(job) = Job::of(op) else {
+        let Some(job) = RelayedOp::of(op) else {
             return session.complete(Completion { tag, result: Ok(Reply::Done) });
         };
-        if let Job::Identify(identity) = job
+        if let RelayedOp::Identify(identity) = job
             && let Err(error) = self.clients.admit(identity, session)
         {
             return session.complete(Completion { tag, result: Err(error) });
         }
         let slot = self.free.pop().unwrap_or_else(|| {
-            self.flights.push(None);
-            self.flights.len() - 1
+            self.requests.push(None);
+            self.requests.len() - 1
         });
         let order = self.orders;
         self.orders += 1;
         if let Some(bytes) = job.changes() {
-            self.changes.push(Change { slot, order, bytes });
+            self.changes.push(PendingWrite { slot, order, bytes });
         }
-        self.flights[slot] = Some(Flight {
+        self.requests[slot] = Some(InFlightRequest {
             order,
             session: session.clone(),
             tag,
             arrived: context.arrived,
-            patience: context.patience,
+            io_timeout: context.io_timeout,
             job,
             sent: false,
             data: Segments::new(),
@@ -146,16 +146,16 @@ impl Core {
             extents: Vec::new(),
         });
         self.queue.push_back(slot);
-        self.pass_on();
+        self.forward();
     }
 
     /// There is a connection to the engine's node: everything without an answer goes there.
     pub fn connected(&mut self) {
         self.disconnected();
         self.identity.generation += 1;
-        let (mut outbox, inbox) = (Outbox::default(), Inbox::new(&[]));
-        outbox.push(&Job::Identify(self.identity).header(OWN_COOKIE));
-        self.connection = Some(Connection { outbox, inbox, arriving: None, admitted: false });
+        let (mut outbox, inbox) = (Outbox::default(), ReceiveBuffer::new(&[]));
+        outbox.push(&RelayedOp::Identify(self.identity).header(OWN_COOKIE));
+        self.connection = Some(RelayConnection { outbox, inbox, arriving: None, admitted: false });
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -176,11 +176,11 @@ impl Core {
             self.clients.close_all();
         }
         let (mut unanswered, mut ended) = (Vec::new(), Vec::new());
-        for (slot, flight) in self.flights.iter_mut().enumerate() {
+        for (slot, flight) in self.requests.iter_mut().enumerate() {
             let Some(flight) = flight else { continue };
             let result = match &flight.job {
                 _ if !flight.sent => None,
-                Job::CompareAndWrite { .. } => Some(Err(BlockError::Uncertain)),
+                RelayedOp::CompareAndWrite { .. } => Some(Err(BlockError::Uncertain)),
                 job if job.changes().is_some() && mutant::active(Mutant::RelayAnswersForEngine) => {
                     Some(Ok(Reply::Done))
                 }
@@ -204,10 +204,10 @@ impl Core {
 
     /// Gives up what its client does not wait for any longer, after the engine was `away` since then.
     pub(super) fn expire(&mut self, now: Instant, away: Instant) {
-        for slot in 0..self.flights.len() {
-            let Some(flight) = &self.flights[slot] else { continue };
+        for slot in 0..self.requests.len() {
+            let Some(flight) = &self.requests[slot] else { continue };
             let since = flight.arrived.max(away);
-            if flight.patience.is_some_and(|patience| now.duration_since(since) >= patience) {
+            if flight.io_timeout.is_some_and(|io_timeout| now.duration_since(since) >= io_timeout) {
                 self.answer(slot, Err(BlockError::TimedOut));
                 self.queue.retain(|waits| *waits != slot);
             }
@@ -217,18 +217,18 @@ impl Core {
     /// Whether every request has its answer.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.free.len() == self.flights.len()
+        self.free.len() == self.requests.len()
     }
 
-    fn flight(&mut self, slot: Slot) -> &mut Flight {
-        match &mut self.flights[slot] {
+    fn flight(&mut self, slot: Slot) -> &mut InFlightRequest {
+        match &mut self.requests[slot] {
             Some(flight) => flight,
             None => unreachable!("request {slot} is not under way"),
         }
     }
 
     /// Sends what can be sent.
-    fn pass_on(&mut self) {
+    fn forward(&mut self) {
         let Some(mut connection) = self.connection.take_if(|it| it.admitted) else { return };
         let mut at = 0;
         while let Some(&slot) = self.queue.get(at) {
@@ -252,8 +252,8 @@ impl Core {
     /// Returns whether an earlier write of the same bytes is unanswered. An identity waits for all
     /// earlier writes, because those of the client's previous generation may be among them.
     fn has_to_wait(&self, slot: Slot) -> bool {
-        let Some(flight) = &self.flights[slot] else { return false };
-        let everything = matches!(flight.job, Job::Identify(_)).then_some(0..u64::MAX);
+        let Some(flight) = &self.requests[slot] else { return false };
+        let everything = matches!(flight.job, RelayedOp::Identify(_)).then_some(0..u64::MAX);
         let Some(own) = flight.job.changes().or(everything) else { return false };
         self.changes.iter().any(|other| {
             let overlaps = other.bytes.start < own.end && own.start < other.bytes.end;
@@ -261,8 +261,8 @@ impl Core {
         })
     }
 
-    fn forget(&mut self, slot: Slot) -> Option<Flight> {
-        let flight = self.flights[slot].take()?;
+    fn forget(&mut self, slot: Slot) -> Option<InFlightRequest> {
+        let flight = self.requests[slot].take()?;
         self.free.push(slot);
         if let Some(at) = self.changes.iter().position(|change| change.slot == slot) {
             self.changes.swap_remove(at);
@@ -278,10 +278,10 @@ impl Core {
 
     /// What the next write should send, and how many bytes that is.
     #[must_use]
-    pub fn gather(&self) -> (Pieces<'_>, usize) {
+    pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         match &self.connection {
             Some(connection) => connection.outbox.gather(),
-            None => (Pieces::new(), 0),
+            None => (WriteSlices::new(), 0),
         }
     }
 
@@ -296,30 +296,30 @@ impl Core {
     ///
     /// # Panics
     /// If there is no connection.
-    pub fn room(&mut self) -> Room<'_> {
+    pub fn read_buffers(&mut self) -> ReadBuffers<'_> {
         let Some(connection) = &mut self.connection else {
             unreachable!("nothing comes without a connection")
         };
         let arriving = connection.arriving.as_mut().map(|arriving| &mut arriving.filling);
-        connection.inbox.room(arriving)
+        connection.inbox.read_buffers(arriving)
     }
 
     /// That many bytes were put there. Answers what they complete.
     ///
     /// # Errors
     /// The connection is of no more use.
-    pub fn received(&mut self, bytes: usize) -> Result<(), Broken> {
+    pub fn received(&mut self, bytes: usize) -> Result<(), BrokenReply> {
         let Some(mut connection) = self.connection.take() else { return Ok(()) };
         let arriving = connection.arriving.as_mut().map(|arriving| &mut arriving.filling);
         connection.inbox.received(bytes, arriving);
         let taken = self.take_replies(&mut connection);
         self.connection = Some(connection);
         // What waited for one of them can go.
-        self.pass_on();
+        self.forward();
         taken
     }
 
-    fn take_replies(&mut self, connection: &mut Connection) -> Result<(), Broken> {
+    fn take_replies(&mut self, connection: &mut RelayConnection) -> Result<(), BrokenReply> {
         loop {
             if let Some(mut arriving) = connection.arriving.take() {
                 connection.inbox.fill(&mut arriving.filling);
@@ -340,30 +340,30 @@ impl Core {
                 connection.admitted = true;
                 continue;
             }
-            let asked = |flight: &&Option<Flight>| flight.as_ref().is_some_and(|held| held.sent);
+            let asked =
+                |flight: &&Option<InFlightRequest>| flight.as_ref().is_some_and(|held| held.sent);
             let slot = usize::try_from(chunk.cookie).unwrap_or(usize::MAX);
-            if self.flights.get(slot).filter(asked).is_none() {
-                return Err(Broken("the server answered a request that was not sent"));
+            if self.requests.get(slot).filter(asked).is_none() {
+                return Err(BrokenReply("the server answered a request that was not sent"));
             }
-            match chunk.what {
+            match chunk.kind {
                 // An engine of version 0.2 does not know the command. This node still fences.
-                What::Failed(BlockError::Invalid)
-                    if matches!(self.flight(slot).job, Job::Identify(_)) => {}
-                What::Failed(error) => {
+                ChunkKind::Failed(BlockError::Invalid)
+                    if matches!(self.flight(slot).job, RelayedOp::Identify(_)) => {}
+                ChunkKind::Failed(error) => {
                     self.answer(slot, Err(error));
                     continue;
                 }
-                What::Differs { at } => {
-                    let at =
-                        self.flight(slot).job.place_of(at).ok_or(Broken(
-                            "the server reported a miscompare outside the request",
-                        ))?;
+                ChunkKind::Differs { at } => {
+                    let at = self.flight(slot).job.compare_offset_of(at).ok_or(BrokenReply(
+                        "the server reported a miscompare outside the request",
+                    ))?;
                     self.answer(slot, Err(BlockError::Miscompare { at }));
                     continue;
                 }
-                What::Done => {}
-                What::Status(extents) => self.flight(slot).extents = extents,
-                What::Hole { at, len } => {
+                ChunkKind::Done => {}
+                ChunkKind::Status(extents) => self.flight(slot).extents = extents,
+                ChunkKind::Hole { at, len } => {
                     self.expect(slot, at, len)?;
                     let mut left = len as usize;
                     while left > 0 {
@@ -372,10 +372,10 @@ impl Core {
                         left -= piece;
                     }
                 }
-                What::Data { at, len } => {
+                ChunkKind::Data { at, len } => {
                     self.expect(slot, at, len)?;
-                    let filling = Filling::new(Payload::alloc(&self.pool, at, len as usize));
-                    connection.arriving = Some(Arriving { slot, last: chunk.last, filling });
+                    let filling = PartialPayload::new(Payload::alloc(&self.pool, at, len as usize));
+                    connection.arriving = Some(PartialReply { slot, last: chunk.last, filling });
                     continue;
                 }
             }
@@ -386,36 +386,36 @@ impl Core {
     }
 
     /// Data comes in address order, each byte once.
-    fn expect(&mut self, slot: Slot, at: u64, len: u32) -> Result<(), Broken> {
+    fn expect(&mut self, slot: Slot, at: u64, len: u32) -> Result<(), BrokenReply> {
         let flight = self.flight(slot);
-        let Job::Read { offset, len: wanted } = flight.job else {
-            return Err(Broken("the server sent data that was not requested"));
+        let RelayedOp::Read { offset, len: wanted } = flight.job else {
+            return Err(BrokenReply("the server sent data that was not requested"));
         };
         if at != offset + u64::from(flight.data_bytes) || len > wanted - flight.data_bytes {
-            return Err(Broken("the server sent data that does not match the request"));
+            return Err(BrokenReply("the server sent data that does not match the request"));
         }
         flight.data_bytes += len;
         Ok(())
     }
 
     /// The last chunk of an answer has come.
-    fn finish(&mut self, slot: Slot) -> Result<(), Broken> {
+    fn finish(&mut self, slot: Slot) -> Result<(), BrokenReply> {
         let flight = self.flight(slot);
         let reply = match &flight.job {
-            Job::Read { len, .. } if flight.data_bytes == *len => {
+            RelayedOp::Read { len, .. } if flight.data_bytes == *len => {
                 Reply::Data(std::mem::take(&mut flight.data))
             }
-            Job::Status { .. } if !flight.extents.is_empty() => {
+            RelayedOp::Status { .. } if !flight.extents.is_empty() => {
                 Reply::Status(std::mem::take(&mut flight.extents))
             }
-            Job::Read { .. } | Job::Status { .. } => {
-                return Err(Broken("the server's reply is incomplete"));
+            RelayedOp::Read { .. } | RelayedOp::Status { .. } => {
+                return Err(BrokenReply("the server's reply is incomplete"));
             }
-            Job::Write { .. }
-            | Job::Identify(_)
-            | Job::CompareAndWrite { .. }
-            | Job::Discard { .. }
-            | Job::WriteZeroes { .. } => Reply::Done,
+            RelayedOp::Write { .. }
+            | RelayedOp::Identify(_)
+            | RelayedOp::CompareAndWrite { .. }
+            | RelayedOp::Discard { .. }
+            | RelayedOp::WriteZeroes { .. } => Reply::Done,
         };
         self.answer(slot, Ok(reply));
         Ok(())
@@ -424,12 +424,12 @@ impl Core {
 
 /// Checks the reply to the relay's own identity. A node of version 0.2 does not know the command,
 /// and is used without fencing.
-fn check_admission(chunk: &Chunk) -> Result<(), Broken> {
-    match chunk.what {
+fn check_admission(chunk: &ReplyChunk) -> Result<(), BrokenReply> {
+    match chunk.kind {
         _ if chunk.cookie != OWN_COOKIE || !chunk.last => {
-            Err(Broken("the server answered a request that was not sent"))
+            Err(BrokenReply("the server answered a request that was not sent"))
         }
-        What::Done | What::Failed(BlockError::Invalid) => Ok(()),
-        _ => Err(Broken("the engine did not admit the connection")),
+        ChunkKind::Done | ChunkKind::Failed(BlockError::Invalid) => Ok(()),
+        _ => Err(BrokenReply("the engine did not admit the connection")),
     }
 }

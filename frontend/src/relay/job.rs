@@ -1,13 +1,13 @@
 //! What is asked of the engine's node, as NBD writes it ("Request message", extended form).
 
 use crate::nbd::proto::{EXTENDED_REQUEST_BYTES, EXTENDED_REQUEST_MAGIC, command, command_flag};
-use holdfast_block::{Identity, Op, Segments};
+use holdfast_block::{ClientIdentity, Op, Segments};
 use holdfast_io::Buf;
 use std::ops::Range;
 
 /// A request.
 #[derive(Debug)]
-pub(super) enum Job {
+pub(super) enum RelayedOp {
     Read {
         offset: u64,
         len: u32,
@@ -38,10 +38,10 @@ pub(super) enum Job {
         len: u64,
         one: bool,
     },
-    Identify(Identity),
+    Identify(ClientIdentity),
 }
 
-impl Job {
+impl RelayedOp {
     /// `None` for a flush: every write that has completed is durable, so that nobody needs to be asked.
     pub(super) fn of(op: Op) -> Option<Self> {
         Some(match op {
@@ -89,7 +89,7 @@ impl Job {
     }
 
     /// Where in what it compares the volume's byte `at` is.
-    pub(super) fn place_of(&self, at: u64) -> Option<u32> {
+    pub(super) fn compare_offset_of(&self, at: u64) -> Option<u32> {
         let Self::CompareAndWrite { offset, len, .. } = self else { return None };
         let place = u32::try_from(at.checked_sub(*offset)?).ok()?;
         (place < *len).then_some(place)
@@ -114,7 +114,7 @@ impl Job {
                 let flags = if one { command_flag::REQ_ONE } else { 0 };
                 (command::BLOCK_STATUS, flags, offset, len)
             }
-            Self::Identify(Identity { client, generation }) => {
+            Self::Identify(ClientIdentity { client, generation }) => {
                 (command::IDENTIFY, 0, client, generation)
             }
         };

@@ -3,7 +3,7 @@
 //! To clients it is a device like any other; to the engine's node it is a client that speaks NBD with
 //! extended headers, so that requests, their bounds and their answers are what they are everywhere. While
 //! there is no engine to be reached, requests wait; when there is one again, wherever it is, they go there
-//! ([`Core`]).
+//! ([`RelayCore`]).
 
 mod chunk;
 mod core;
@@ -11,8 +11,8 @@ mod job;
 #[cfg(test)]
 mod tests;
 
-pub use self::{chunk::Broken, core::Core};
-use holdfast_block::{BlockDevice, Geometry, Identity, Request, Session, SessionId};
+pub use self::{chunk::BrokenReply, core::RelayCore};
+use holdfast_block::{BlockDevice, ClientIdentity, Geometry, Request, Session, SessionId};
 use holdfast_io::{BufPool, net::Stream};
 use std::{
     cell::{Cell, RefCell},
@@ -40,12 +40,12 @@ const RETRY_FIRST: Duration = Duration::from_millis(5);
 /// The longest: what waits goes on soon after there is an engine.
 const RETRY_MAX: Duration = Duration::from_millis(200);
 /// Rounds of sending and reading before other tasks of the shard get their turn.
-const ROUNDS_MAX: usize = 4;
+const ITERATIONS_MAX: usize = 4;
 
 /// A block device that forwards requests to an engine on another node. It serves requests once
 /// [`Self::run`] is running.
 pub struct Relay {
-    core: RefCell<Core>,
+    core: RefCell<RelayCore>,
     geometry: RefCell<Geometry>,
     last_session: Cell<u64>,
     /// Of the task that has the connection.
@@ -61,9 +61,9 @@ impl Relay {
     /// Creates a relay without a connection. Its connections use the generations after that of
     /// `identity`.
     #[must_use]
-    pub fn new(pool: BufPool, geometry: Geometry, identity: Identity) -> Rc<Self> {
+    pub fn new(pool: BufPool, geometry: Geometry, identity: ClientIdentity) -> Rc<Self> {
         Rc::new(Self {
-            core: RefCell::new(Core::new(pool, identity)),
+            core: RefCell::new(RelayCore::new(pool, identity)),
             geometry: RefCell::new(geometry),
             last_session: Cell::new(0),
             task: RefCell::default(),
@@ -75,7 +75,7 @@ impl Relay {
 
     /// For whoever drives it without [`Self::run`].
     #[must_use]
-    pub fn core(&self) -> &RefCell<Core> {
+    pub fn core(&self) -> &RefCell<RelayCore> {
         &self.core
     }
 
@@ -134,7 +134,7 @@ impl Relay {
                     why = self.has_moved() => Err(why),
                 }
             };
-            let (why, admitted) = match self.patiently(connected).await {
+            let (why, admitted) = match self.wait_with_timeouts(connected).await {
                 Ok(stream) => {
                     self.core.borrow_mut().connected();
                     let why = tokio::select! {
@@ -155,14 +155,14 @@ impl Relay {
                 pause = RETRY_FIRST;
                 self.away.set(Instant::now());
             } else if !self.moved.get() {
-                self.patiently(sleep(pause)).await;
+                self.wait_with_timeouts(sleep(pause)).await;
                 pause = (pause * 2).min(RETRY_MAX);
             }
         }
     }
 
     /// Waits for something while there is no connection.
-    async fn patiently<T>(&self, what: impl Future<Output = T>) -> T {
+    async fn wait_with_timeouts<T>(&self, what: impl Future<Output = T>) -> T {
         tokio::select! {
             done = what => done,
             never = self.expire_until_admitted() => match never {},
@@ -189,7 +189,7 @@ impl Relay {
                 Some(task) => task.clone_from(cx.waker()),
                 none => *none = Some(cx.waker().clone()),
             }
-            match self.rounds(cx, stream, (&mut readable, &mut writable)) {
+            match self.run_io_loop(cx, stream, (&mut readable, &mut writable)) {
                 Ok(()) => Poll::Pending,
                 Err(error) => Poll::Ready(error.to_string()),
             }
@@ -198,13 +198,13 @@ impl Relay {
     }
 
     /// Does what can be done; a wake-up will come.
-    fn rounds(
+    fn run_io_loop(
         &self,
         cx: &mut Context<'_>,
         stream: &Stream,
         (readable, writable): (&mut bool, &mut bool),
     ) -> io::Result<()> {
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..ITERATIONS_MAX {
             let sent = self.send(stream, writable)?;
             let received = self.receive(stream, readable)?;
             if sent || received {
@@ -248,7 +248,7 @@ impl Relay {
             return Ok(false);
         }
         let mut core = self.core.borrow_mut();
-        let mut room = core.room();
+        let mut room = core.read_buffers();
         let wanted: usize = room.iter().map(|target| target.len()).sum();
         let received = unless_blocked(|| stream.read_vectored(&mut room))?;
         drop(room);

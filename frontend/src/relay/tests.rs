@@ -1,14 +1,14 @@
 //! A relay's core against the server that it talks to in earnest, over a connection that breaks.
 
-use super::core::Core;
+use super::core::RelayCore;
 use crate::nbd::{
     Connections, Contexts, Mode, Negotiated, Transmission,
     proto::{Errno, command},
     reply::{Echo, Encoder},
 };
 use holdfast_block::{
-    Arrival, BlockDevice, BlockError, Completion, Context, Extent, Geometry, Identity, Op, Payload,
-    Peer, Priority, Reply, Request, Session, SessionId,
+    ArrivalOrder, BlockDevice, BlockError, ClientIdentity, Completion, Context, Extent, Geometry,
+    Op, Payload, PeerProbe, Priority, Reply, Request, Session, SessionId,
 };
 use holdfast_io::{BufPool, net::Hangup};
 use rand::{Rng, SeedableRng};
@@ -36,7 +36,7 @@ fn geometry() -> Geometry {
 
 struct Here;
 
-impl Peer for Here {
+impl PeerProbe for Here {
     fn hangup(&self) -> Hangup {
         Hangup::No
     }
@@ -135,7 +135,7 @@ struct Asked {
 struct World {
     rng: ChaCha8Rng,
     now: u64,
-    core: Core,
+    core: RelayCore,
     device: Rc<Device>,
     pool: BufPool,
     server: Option<Transmission>,
@@ -166,7 +166,7 @@ impl World {
         Self {
             rng: ChaCha8Rng::seed_from_u64(seed),
             now: 1,
-            core: Core::new(pool.clone(), Identity::random()),
+            core: RelayCore::new(pool.clone(), ClientIdentity::random()),
             device,
             pool,
             server: None,
@@ -190,7 +190,7 @@ impl World {
             mode: Mode::Extended,
             contexts: Contexts { allocation: true },
             by_node: true,
-            arrival: Arrival::next(),
+            arrival: ArrivalOrder::next(),
             leftover: Vec::new(),
         };
         let (connections, pool) = (Connections::new(), self.pool.clone());
@@ -241,7 +241,7 @@ impl World {
         };
         self.asked.insert(self.tags, Asked { at: self.now, block, blocks, value, compared });
         let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, patience: None };
+            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
         self.core.submit(&self.session, Request { tag: self.tags, context, op });
     }
 
@@ -262,11 +262,11 @@ impl World {
         server.sent(sent);
         server.take_requests(Instant::now()).unwrap();
         if !server.is_full() {
-            let taken = put(&mut server.room(), &mut self.there);
+            let taken = put(&mut server.read_buffers(), &mut self.there);
             server.received(taken);
             server.take_requests(Instant::now()).unwrap();
         }
-        let taken = put(&mut self.core.room(), &mut self.back);
+        let taken = put(&mut self.core.read_buffers(), &mut self.back);
         self.core.received(taken).unwrap();
     }
 
@@ -384,11 +384,11 @@ fn connections_come_and_go_and_clients_do_not_notice() {
 
 #[test]
 fn who_does_not_wait_for_ever_gets_an_error() {
-    let mut core = Core::new(BufPool::new(0), Identity::random());
+    let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let session = Rc::new(Session::new(SessionId(1)));
     let (began, second) = (Instant::now(), Duration::from_secs(1));
-    for (tag, patience) in [(1, None), (2, Some(second)), (3, Some(3 * second))] {
-        let context = Context { arrived: began, priority: Priority::Normal, patience };
+    for (tag, max_wait) in [(1, None), (2, Some(second)), (3, Some(3 * second))] {
+        let context = Context { arrived: began, priority: Priority::Normal, io_timeout: max_wait };
         core.submit(&session, Request { tag, context, op: Op::Read { offset: 0, len: 4096 } });
     }
     core.expire(began + 2 * second, began);
@@ -404,11 +404,11 @@ fn who_does_not_wait_for_ever_gets_an_error() {
 
 #[test]
 fn a_client_that_has_left_gets_nothing_done() {
-    let mut core = Core::new(BufPool::new(0), Identity::random());
+    let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let sessions = [1, 2].map(|id| Rc::new(Session::new(SessionId(id))));
     for session in &sessions {
         let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, patience: None };
+            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
         let op = Op::Discard { offset: 0, len: 4096 };
         core.submit(session, Request { tag: 1, context, op });
     }
@@ -418,7 +418,7 @@ fn a_client_that_has_left_gets_nothing_done() {
 }
 
 /// Takes the one request that the relay has to send, and answers it.
-fn answer(core: &mut Core, error: Option<Errno>) -> u16 {
+fn answer(core: &mut RelayCore, error: Option<Errno>) -> u16 {
     let (pieces, total) = core.gather();
     let header: Vec<u8> = pieces.iter().flat_map(|piece| piece.to_vec()).collect();
     drop(pieces);
@@ -430,13 +430,13 @@ fn answer(core: &mut Core, error: Option<Errno>) -> u16 {
         None => encoder.done(echo).to_vec(),
         Some(errno) => encoder.error(echo, errno, "").to_vec(),
     };
-    let taken = put(&mut core.room(), &mut reply);
+    let taken = put(&mut core.read_buffers(), &mut reply);
     core.received(taken).unwrap();
     u16::from_be_bytes([header[6], header[7]])
 }
 
 /// Connects the relay, and answers its identity.
-fn admit(core: &mut Core, error: Option<Errno>) {
+fn admit(core: &mut RelayCore, error: Option<Errno>) {
     core.connected();
     assert_eq!(answer(core, error), command::IDENTIFY);
 }
@@ -445,12 +445,12 @@ fn admit(core: &mut Core, error: Option<Errno>) {
 fn a_new_generation_waits_for_older_writes_and_ends_with_the_connection_to_the_engine() {
     // An engine of version 0.2 answers EINVAL.
     for error in [None, Some(Errno::Inval)] {
-        let mut core = Core::new(BufPool::new(0), Identity::random());
+        let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
         let [old, new, anonymous] = [1, 2, 3].map(|id| Rc::new(Session::new(SessionId(id))));
         let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, patience: None };
+            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
         let request = |op| Request { tag: 1, context, op };
-        let identify = |generation| request(Op::Identify(Identity { client: 7, generation }));
+        let identify = |generation| request(Op::Identify(ClientIdentity { client: 7, generation }));
         admit(&mut core, error);
         core.submit(&old, identify(1));
         assert_eq!(answer(&mut core, error), command::IDENTIFY);

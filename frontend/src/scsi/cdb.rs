@@ -16,7 +16,7 @@ pub(super) struct Blocks {
 
 /// What a verification compares with the medium (SBC-3, 5.32: `BYTCHK`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(super) enum ByteCheck {
     /// Nothing: the blocks only have to be readable.
     Medium,
     /// As much data as there are blocks.
@@ -27,7 +27,7 @@ pub(super) enum Check {
 
 /// How a WRITE SAME writes (SBC-3, 5.45).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Same {
+pub(super) struct WriteSameFlags {
     /// Blocks of zeroes may be deallocated.
     pub(super) unmap: bool,
     /// No data comes: they are zeroes.
@@ -36,7 +36,7 @@ pub(super) struct Same {
 
 /// Which values of mode pages are asked for (SPC-4, table 158: `PC`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Values {
+pub(super) enum PageControl {
     Current,
     Changeable,
     Default,
@@ -44,7 +44,7 @@ pub(super) enum Values {
 
 /// Which commands a report is about (SPC-4, 6.35: `REPORTING OPTIONS`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Which {
+pub(super) enum ReportingOptions {
     All,
     /// One without service actions.
     Opcode(u8),
@@ -73,7 +73,7 @@ pub(super) enum Cdb {
     ModeSense {
         long: bool,
         descriptor: bool,
-        values: Values,
+        values: PageControl,
         page: u8,
         subpage: u8,
         alloc: u32,
@@ -114,11 +114,11 @@ pub(super) enum Cdb {
     },
     Read(Blocks),
     Write(Blocks),
-    WriteAndVerify(Blocks, Check),
-    Verify(Blocks, Check),
+    WriteAndVerify(Blocks, ByteCheck),
+    Verify(Blocks, ByteCheck),
     OrWrite(Blocks),
     CompareAndWrite(Blocks),
-    WriteSame(Blocks, Same),
+    WriteSame(Blocks, WriteSameFlags),
     Unmap {
         list: u32,
     },
@@ -129,7 +129,7 @@ pub(super) enum Cdb {
         alloc: u32,
     },
     SupportedOpcodes {
-        which: Which,
+        which: ReportingOptions,
         timeouts: bool,
         alloc: u32,
     },
@@ -173,11 +173,11 @@ fn unprotected(cdb: &[u8]) -> Result<Blocks, Sense> {
     if cdb.len() > 6 && cdb[1] & 0xe0 != 0 { Err(Sense::cdb(1)) } else { Ok(blocks(cdb)) }
 }
 
-fn check(cdb: &[u8]) -> Result<Check, Sense> {
+fn check(cdb: &[u8]) -> Result<ByteCheck, Sense> {
     match cdb[1] & 0x06 {
-        0x00 => Ok(Check::Medium),
-        0x02 => Ok(Check::All),
-        0x06 => Ok(Check::One),
+        0x00 => Ok(ByteCheck::Medium),
+        0x02 => Ok(ByteCheck::All),
+        0x06 => Ok(ByteCheck::One),
         _ => Err(Sense::cdb(1)),
     }
 }
@@ -197,7 +197,7 @@ pub(super) fn decode(cdb: &[u8]) -> Result<Cdb, Sense> {
         }
         op::WRITE_AND_VERIFY_10 | op::WRITE_AND_VERIFY_12 | op::WRITE_AND_VERIFY_16 => {
             match check(cdb)? {
-                Check::One => Err(Sense::cdb(1)),
+                ByteCheck::One => Err(Sense::cdb(1)),
                 check => unprotected(cdb).map(|blocks| Cdb::WriteAndVerify(blocks, check)),
             }
         }
@@ -228,7 +228,7 @@ fn same(cdb: &[u8]) -> Result<Cdb, Sense> {
     if cdb[1] & 0x16 != 0 {
         return Err(Sense::cdb(1));
     }
-    Ok(Cdb::WriteSame(blocks, Same { unmap, no_data }))
+    Ok(Cdb::WriteSame(blocks, WriteSameFlags { unmap, no_data }))
 }
 
 /// Commands that do not move the volume's data.
@@ -249,9 +249,9 @@ fn control(cdb: &[u8]) -> Result<Cdb, Sense> {
         op::MODE_SENSE_6 | op::MODE_SENSE_10 => {
             let long = cdb[0] == op::MODE_SENSE_10;
             let values = match cdb[2] >> 6 {
-                0 => Values::Current,
-                1 => Values::Changeable,
-                2 => Values::Default,
+                0 => PageControl::Current,
+                1 => PageControl::Changeable,
+                2 => PageControl::Default,
                 // Nothing is saved.
                 _ => return Err(Sense::cdb(2)),
             };
@@ -306,10 +306,10 @@ fn maintenance(cdb: &[u8]) -> Result<Cdb, Sense> {
         op::REPORT_SUPPORTED_OPCODES => {
             let (opcode, action) = (cdb[3], u16_at(cdb, 4) as u16);
             let which = match cdb[2] & 0x07 {
-                0 => Which::All,
-                1 => Which::Opcode(opcode),
-                2 => Which::Action(opcode, action),
-                3 => Which::Either(opcode, action),
+                0 => ReportingOptions::All,
+                1 => ReportingOptions::Opcode(opcode),
+                2 => ReportingOptions::Action(opcode, action),
+                3 => ReportingOptions::Either(opcode, action),
                 _ => return Err(Sense::cdb(2)),
             };
             Ok(Cdb::SupportedOpcodes { which, timeouts: cdb[2] & 0x80 != 0, alloc })

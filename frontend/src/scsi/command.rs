@@ -38,7 +38,7 @@ pub enum Attribute {
 
 /// The data that the initiator is prepared for, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedTransfer {
     /// The initiator expects no data transfer.
     Nothing,
     /// It has so much to send.
@@ -47,7 +47,7 @@ pub enum Expected {
     In(u32),
 }
 
-impl Expected {
+impl ExpectedTransfer {
     /// Bytes that the initiator has for the command.
     #[must_use]
     pub fn out_bytes(self) -> u32 {
@@ -71,5 +71,5 @@ pub struct Command<'a> {
     /// The task attribute, which determines its order.
     pub attribute: Attribute,
     /// The data that the initiator expects to move.
-    pub expected: Expected,
+    pub expected: ExpectedTransfer,
 }

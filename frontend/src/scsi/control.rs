@@ -1,27 +1,27 @@
 //! Commands that are answered at once, without the device.
 
-use super::{cdb::Cdb, inquiry, mode, report, seat::Seat, sense::Sense, unit::Unit};
+use super::{cdb::Cdb, inquiry, mode, nexus_state::NexusState, report, sense::Sense, unit::Unit};
 use holdfast_block::Geometry;
 use std::rc::Rc;
 
 /// Parameter data, and how much of it there is room for.
 pub(super) type Data = (Vec<u8>, u32);
 
-/// Carries a command out that came from `seat`, with the parameter list that it wanted. `is_unit`
+/// Carries a command out that came from `state`, with the parameter list that it wanted. `is_unit`
 /// says whether it is for the logical unit that there is.
-pub(super) fn carry_out(
+pub(super) fn execute(
     cdb: Cdb,
     list: &[u8],
     is_unit: bool,
     unit: &Unit,
-    seat: &Rc<Seat>,
+    state: &Rc<NexusState>,
     geometry: &Geometry,
 ) -> Result<Data, Sense> {
     let nothing = || Ok((Vec::new(), 0));
     match cdb {
         Cdb::RequestSense { alloc } => {
             let sense = match is_unit {
-                true => seat.attention().map_or_else(Sense::none, |sense| sense.to_bytes()),
+                true => state.attention().map_or_else(Sense::none, |sense| sense.to_bytes()),
                 false => Sense::WRONG_LUN.to_bytes(),
             };
             Ok((sense.to_vec(), alloc))
@@ -36,27 +36,27 @@ pub(super) fn carry_out(
         }
         Cdb::ReportLuns { select, alloc } => Ok((report::luns(select)?, alloc)),
         Cdb::ModeSense { long, descriptor, values, page, subpage, alloc } => {
-            let ask = mode::Ask { long, descriptor, values, page, subpage };
+            let ask = mode::ModeSenseRequest { long, descriptor, values, page, subpage };
             Ok((mode::sense(ask, geometry, unit.is_protected())?, alloc))
         }
         Cdb::ModeSelect { long, .. } => {
             if let Some(is_protected) = mode::select(list, long, unit.is_protected())? {
-                unit.protect(seat, is_protected);
+                unit.protect(state, is_protected);
             }
             nothing()
         }
         // It would not hold there; persistent reservations do.
         Cdb::Reserve if unit.has_other_paths() => Err(Sense::INVALID_OPCODE),
         Cdb::Reserve | Cdb::Release => {
-            unit.reserve(seat, cdb == Cdb::Reserve);
+            unit.reserve(state, cdb == Cdb::Reserve);
             nothing()
         }
         Cdb::StartStop { load } => {
-            load.map_or(Ok(()), |loads| unit.load(seat, loads))?;
+            load.map_or(Ok(()), |loads| unit.load(state, loads))?;
             nothing()
         }
         Cdb::PreventRemoval(prevents) => {
-            seat.prevents_removal.set(prevents);
+            state.prevents_removal.set(prevents);
             nothing()
         }
         Cdb::ReadCapacity10 => Ok((report::capacity10(geometry), u32::MAX)),

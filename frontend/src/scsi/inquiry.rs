@@ -1,6 +1,6 @@
 //! What the logical unit says about itself (SPC-4, 6.6 and 7.8; SBC-3, 6.6).
 
-use super::{nexus::TRANSFER_BYTES_MAX, unit::Identity, work::SAME_BYTES_MAX};
+use super::{multi_step::SAME_BYTES_MAX, nexus::TRANSFER_BYTES_MAX, unit::UnitIdentity};
 use holdfast_block::Geometry;
 
 const VENDOR: &[u8; 8] = b"HOLDFAST";
@@ -19,7 +19,7 @@ pub(super) const COMPARE_BLOCKS_MAX: u8 = u8::MAX;
 pub(super) const UNMAP_RANGES_MAX: u32 = 256;
 
 /// Standard INQUIRY data (SPC-4, 6.6.2).
-pub(super) fn standard(identity: &Identity, is_unit: bool) -> Vec<u8> {
+pub(super) fn standard(identity: &UnitIdentity, is_unit: bool) -> Vec<u8> {
     let mut data = vec![0; 96];
     data[0] = if is_unit { 0 } else { NO_UNIT };
     data[1] = if identity.removable { 0x80 } else { 0 };
@@ -43,7 +43,7 @@ pub(super) fn standard(identity: &Identity, is_unit: bool) -> Vec<u8> {
 }
 
 /// A page of vital product data (SPC-4, 7.8); `None` if there is no such page.
-pub(super) fn page(page: u8, identity: &Identity, geometry: &Geometry) -> Option<Vec<u8>> {
+pub(super) fn page(page: u8, identity: &UnitIdentity, geometry: &Geometry) -> Option<Vec<u8>> {
     let body = match page {
         0x00 => PAGES.to_vec(),
         0x80 => identity.volume.to_string().into_bytes(),
@@ -96,33 +96,33 @@ fn limits(geometry: &Geometry) -> Vec<u8> {
 /// What a designator names (SPC-4, table 590).
 #[derive(Clone, Copy)]
 #[repr(u8)]
-enum Of {
+enum Association {
     Unit = 0x00,
     Port = 0x10,
     Target = 0x20,
 }
 
 /// Names of the logical unit, the port that was asked, and the target (SPC-4, 7.8.6).
-fn designators(identity: &Identity) -> Vec<u8> {
+fn designators(identity: &UnitIdentity) -> Vec<u8> {
     const BINARY: u8 = 1;
     const ASCII: u8 = 2;
     const UTF_8: u8 = 3;
     let mut body = Vec::new();
-    let mut add = |set: u8, of: Of, kind: u8, name: &[u8]| {
+    let mut add = |set: u8, of: Association, kind: u8, name: &[u8]| {
         // Ports and targets are those of iSCSI (`PIV`).
-        let (protocol, valid) = if let Of::Unit = of { (0, 0) } else { (0x50, 0x80) };
+        let (protocol, valid) = if let Association::Unit = of { (0, 0) } else { (0x50, 0x80) };
         body.extend([protocol | set, valid | of as u8 | kind, 0, name.len() as u8]);
         body.extend(name);
     };
-    add(BINARY, Of::Unit, 3, &naa(identity).to_be_bytes());
+    add(BINARY, Association::Unit, 3, &naa(identity).to_be_bytes());
     let vendor = [VENDOR.as_slice(), identity.volume.to_string().as_bytes()].concat();
-    add(ASCII, Of::Unit, 1, &vendor);
+    add(ASCII, Association::Unit, 1, &vendor);
     let [high, low] = identity.port.to_be_bytes();
-    add(BINARY, Of::Port, 4, &[0, 0, high, low]);
-    add(BINARY, Of::Port, 5, &[0, 0, high, low]);
+    add(BINARY, Association::Port, 4, &[0, 0, high, low]);
+    add(BINARY, Association::Port, 5, &[0, 0, high, low]);
     let port = format!("{},t,0x{:04x}", identity.target, identity.port);
-    add(UTF_8, Of::Port, 8, &terminated(&port));
-    add(UTF_8, Of::Target, 8, &terminated(&identity.target));
+    add(UTF_8, Association::Port, 8, &terminated(&port));
+    add(UTF_8, Association::Target, 8, &terminated(&identity.target));
     body
 }
 
@@ -136,7 +136,7 @@ fn terminated(name: &str) -> Vec<u8> {
 }
 
 /// A locally assigned identifier (SPC-4, 7.8.6.6.3): sixty bits of the volume's random id.
-fn naa(identity: &Identity) -> u64 {
+fn naa(identity: &UnitIdentity) -> u64 {
     const LOCALLY_ASSIGNED: u64 = 3 << 60;
     let id = u128::from_be_bytes(identity.volume.to_bytes());
     LOCALLY_ASSIGNED | (((id >> 64) as u64 ^ id as u64) & (u64::MAX >> 4))

@@ -15,15 +15,15 @@ const GROWTH_BYTES_MAX: u64 = 2 << 20;
 
 /// A cache of byte ranges known to be mapped, valid until the next discard.
 #[derive(Debug, Default)]
-pub(super) struct Mapped {
+pub(super) struct MappedCache {
     /// The device's count at which all this is true.
     discards: Option<u64>,
     /// By their first bytes. No two touch.
-    runs: BTreeMap<u64, Run>,
+    runs: BTreeMap<u64, MappedRun>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Run {
+struct MappedRun {
     end: u64,
     /// At the last look.
     ends_at_hole: bool,
@@ -31,7 +31,7 @@ struct Run {
 
 /// A question under way.
 #[derive(Clone, Debug)]
-pub(super) struct Look {
+pub(super) struct StatusQuery {
     /// From here up to `asked`, all was mapped when it came.
     from: u64,
     /// What the device is asked; never empty.
@@ -39,7 +39,7 @@ pub(super) struct Look {
     discards: Option<u64>,
 }
 
-impl Mapped {
+impl MappedCache {
     /// For a question about `bytes` from byte `from` on. `last` is the unit's last block.
     pub(super) fn look(
         &mut self,
@@ -47,7 +47,7 @@ impl Mapped {
         bytes: u64,
         last: Range<u64>,
         discards: Option<u64>,
-    ) -> Look {
+    ) -> StatusQuery {
         self.follow(discards);
         let (start, bytes) = match self.run_at(from) {
             None => (from, bytes),
@@ -58,13 +58,13 @@ impl Mapped {
         };
         // The device is always asked: one that has lost its volume must not be answered for.
         let start = start.min(last.start);
-        Look { from, asked: start..last.end.min(start + bytes), discards }
+        StatusQuery { from, asked: start..last.end.min(start + bytes), discards }
     }
 
     /// The answer to the question, from that of the device.
     pub(super) fn answer(
         &mut self,
-        look: &Look,
+        look: &StatusQuery,
         mut extents: Vec<Extent>,
         discards: Option<u64>,
     ) -> Vec<Extent> {
@@ -76,7 +76,8 @@ impl Mapped {
             _ => return extents,
         }
         if discards.is_some() && discards == look.discards {
-            let run = Run { end: look.from + extents[0].len, ends_at_hole: extents.len() > 1 };
+            let run =
+                MappedRun { end: look.from + extents[0].len, ends_at_hole: extents.len() > 1 };
             let end = self.learn(look.from, run);
             if let [only] = &mut extents[..] {
                 only.len = end - look.from;
@@ -92,13 +93,13 @@ impl Mapped {
     }
 
     /// The run that has this byte, or ends before it.
-    fn run_at(&self, at: u64) -> Option<(u64, Run)> {
+    fn run_at(&self, at: u64) -> Option<(u64, MappedRun)> {
         let (start, run) = self.runs.range(..=at).next_back()?;
         (at <= run.end).then_some((*start, *run))
     }
 
     /// Joins it with those that it touches; returns where that ends.
-    fn learn(&mut self, start: u64, mut new: Run) -> u64 {
+    fn learn(&mut self, start: u64, mut new: MappedRun) -> u64 {
         let start = self.run_at(start).map_or(start, |(start, _)| start);
         for (_, old) in self.runs.extract_if(start..=new.end, |_, _| true) {
             if old.end > new.end {
@@ -122,13 +123,13 @@ mod tests {
     struct Rig {
         blocks: Vec<bool>,
         discards: Option<u64>,
-        mapped: Mapped,
+        mapped: MappedCache,
         random: u64,
     }
 
     impl Rig {
         fn full(blocks: usize, discards: Option<u64>) -> Self {
-            Self { blocks: vec![true; blocks], discards, mapped: Mapped::default(), random: 1 }
+            Self { blocks: vec![true; blocks], discards, mapped: MappedCache::default(), random: 1 }
         }
 
         fn any(&mut self) -> usize {

@@ -16,45 +16,47 @@
 //! - **Commands** begin in the order in which the initiator sent them (by CmdSN). [`Nexus::begin`]
 //!   decodes and checks, and says what the command wants from the initiator. What is not wanted has to
 //!   be dropped if it comes all the same. [`Nexus::run`] is called once for each, as soon as that data is there;
-//!   until then, and while the transport has no memory for [`Begun::holds_bytes`], nothing happens.
-//! - **Data from the initiator** goes into the [`Payload`](holdfast_block::Payload) that [`Wanted::alloc`] makes, in order from its
+//!   until then, and while the transport has no memory for [`CommandRequirements::holds_bytes`], nothing happens.
+//! - **Data from the initiator** goes into the [`Payload`](holdfast_block::Payload) that [`DataOutRange::alloc`] makes, in order from its
 //!   first byte ([`Payload::parts_mut`](holdfast_block::Payload::parts_mut)). The same buffers go to the device.
 //! - **Data for the initiator** comes as [`Segments`](holdfast_block::Segments), cut to what it expects; the residual is worked out.
 //! - **Task management** is [`Nexus::manage`]. The response comes when nothing that was aborted can still
-//!   take effect. Aborted commands end as [`Ending::Aborted`]: no status is sent.
+//!   take effect. Aborted commands end as [`TaskOutcome::Aborted`]: no status is sent.
 //! - **Unit attentions** are kept for each nexus and reported as its next command's sense data.
 //!   The device server has no other news of its own, so that it asks for no asynchronous event.
-//! - **Persistent reservations** hold on every node, so somebody else decides about them ([`Registry`]) and
+//! - **Persistent reservations** hold on every node, so somebody else decides about them ([`ReservationRegistry`]) and
 //!   tells the unit ([`Unit::set_reservations`]). What commands may do is read from that.
 //! - **The loss of a nexus** is dropping it: what the device has not sequenced is dropped, and what
 //!   the standard clears with the nexus is cleared. Registrations and persistent reservations stay.
 //! - **A device that is replaced** while its initiators stay: call `run` for nothing more, wait until
-//!   [`Nexus::is_idle`], then [`Nexus::go_on_with`].
+//!   [`Nexus::is_idle`], then [`Nexus::switch_device`].
 //!
 //! Sections named in this module are those of SPC-4 (INCITS 513), SBC-3 (INCITS 514) and SAM-5 (INCITS 515).
 
-mod answer;
 mod cdb;
 mod command;
 mod control;
-mod demand;
 mod inquiry;
 mod mapped;
 mod mode;
+mod multi_step;
+mod needs;
 mod nexus;
+mod nexus_state;
 mod opcodes;
 mod report;
 mod reserve;
+mod response;
 mod scan;
-mod seat;
 mod sense;
 mod tasks;
 mod unit;
-mod work;
 
-pub use answer::{Answer, Ending, Event, Function, FunctionId, Residual, Response};
-pub use command::{Attribute, Command, Expected, Lun, TASKS_MAX, Tag};
-pub use nexus::{Begun, Nexus, TRANSFER_BYTES_MAX, Wanted};
-pub use reserve::{Decided, Registry, Undecided};
+pub use command::{Attribute, Command, ExpectedTransfer, Lun, TASKS_MAX, Tag};
+pub use nexus::{CommandRequirements, DataOutRange, Nexus, TRANSFER_BYTES_MAX};
+pub use reserve::{DecisionCallback, DecisionError, ReservationRegistry};
+pub use response::{
+    CommandResponse, Function, FunctionId, FunctionResponse, NexusEvent, Residual, TaskOutcome,
+};
 pub use sense::{SENSE_BYTES, Sense, Status};
-pub use unit::{Identity, Initiator, Path, Unit};
+pub use unit::{Initiator, Path, Unit, UnitIdentity};

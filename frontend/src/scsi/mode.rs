@@ -2,7 +2,7 @@
 //! the control mode page. Nothing is saved.
 
 use super::{
-    cdb::{Values, field},
+    cdb::{PageControl, field},
     sense::Sense,
 };
 use holdfast_block::Geometry;
@@ -29,13 +29,13 @@ const EXCEPTIONS: [u8; 12] = [0x1c, 0x0a, 0x08, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 const PAGES: [&[u8]; 4] = [&RECOVERY, &CACHING, &CONTROLS, &EXCEPTIONS];
 
-fn values(page: &[u8], values: Values, is_protected: bool) -> Vec<u8> {
+fn values(page: &[u8], values: PageControl, is_protected: bool) -> Vec<u8> {
     let mut page = page.to_vec();
-    if values == Values::Changeable {
+    if values == PageControl::Changeable {
         page[2..].fill(0);
     }
     if page[0] == CONTROL
-        && (values == Values::Changeable || is_protected && values == Values::Current)
+        && (values == PageControl::Changeable || is_protected && values == PageControl::Current)
     {
         page[4] |= SWP;
     }
@@ -44,16 +44,20 @@ fn values(page: &[u8], values: Values, is_protected: bool) -> Vec<u8> {
 
 /// What a MODE SENSE asks for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ask {
+pub(super) struct ModeSenseRequest {
     pub(super) long: bool,
     pub(super) descriptor: bool,
-    pub(super) values: Values,
+    pub(super) values: PageControl,
     pub(super) page: u8,
     pub(super) subpage: u8,
 }
 
 /// The answer to a MODE SENSE (6 or 10).
-pub(super) fn sense(ask: Ask, geometry: &Geometry, is_protected: bool) -> Result<Vec<u8>, Sense> {
+pub(super) fn sense(
+    ask: ModeSenseRequest,
+    geometry: &Geometry,
+    is_protected: bool,
+) -> Result<Vec<u8>, Sense> {
     if ask.subpage != 0 && ask.subpage != ALL_SUBPAGES {
         return Err(Sense::cdb(3));
     }
@@ -113,8 +117,8 @@ pub(super) fn select(list: &[u8], long: bool, is_protected: bool) -> Result<Opti
             return Err(Sense::list(at as u16));
         };
         let Some(page) = page.get(..known.len()) else { return Err(Sense::LIST_LENGTH) };
-        let now = values(known, Values::Current, is_protected);
-        let changeable = values(known, Values::Changeable, is_protected);
+        let now = values(known, PageControl::Current, is_protected);
+        let changeable = values(known, PageControl::Changeable, is_protected);
         for (byte, new) in page.iter().enumerate() {
             // The first two are the page's name and length, which cannot change.
             let may_change = if byte < 2 { 0 } else { changeable[byte] };

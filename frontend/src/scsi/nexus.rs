@@ -3,24 +3,24 @@
 mod start;
 
 use super::{
-    Answer, Attribute, Command, Ending, Event, Function, FunctionId, Initiator, Lun, Residual,
-    Response, Sense, Status, Tag, Unit,
-    answer::{cut, explain},
+    Attribute, Command, CommandResponse, Function, FunctionId, FunctionResponse, Initiator, Lun,
+    NexusEvent, Residual, Sense, Status, Tag, TaskOutcome, Unit,
     cdb::{self, Cdb},
-    demand::{Demand, Misfit, demand},
-    mapped::Mapped,
-    reserve::{self, Undecided},
-    scan::Scan,
-    seat::{Clearing, Decision, Seat},
-    tasks::{Aborted, Refusal, Stage, Task, Tasks},
-    work::copied,
+    mapped::MappedCache,
+    multi_step::copied,
+    needs::{CommandNeeds, RejectedCommand, demand},
+    nexus_state::{Decision, NexusState, PendingFunction},
+    reserve::{self, DecisionError},
+    response::{cut, explain},
+    scan::StatusLookahead,
+    tasks::{Aborted, CommandRefusal, Task, TaskStage, Tasks},
 };
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Context as RequestContext, Geometry, Op, Payload,
     Priority, Reply, Request, Segments, Session,
 };
 use holdfast_io::BufPool;
-use holdfast_types::reservations::Change;
+use holdfast_types::reservations::ReservationChange;
 use std::{
     collections::VecDeque,
     rc::{Rc, Weak},
@@ -36,9 +36,9 @@ const CAPACITY_CHANGED: Sense = Sense::attention(0x2a09);
 
 /// What a command needs before it can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Begun {
+pub struct CommandRequirements {
     /// Data that it wants from the initiator. Whatever else the initiator sends for it is to be dropped.
-    pub wants: Option<Wanted>,
+    pub wants: Option<DataOutRange>,
     /// Bytes of memory that it takes until the initiator has its answer, the wanted data included.
     pub holds_bytes: usize,
     /// It may change the volume: what has to be done before each write is to be done before it runs
@@ -48,14 +48,14 @@ pub struct Begun {
 
 /// Data that a command wants from the initiator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct DataOutRange {
     /// The volume's byte that the first one is for, as far as that matters.
     offset: u64,
     /// Bytes, from the first that the initiator has for the command. Not zero.
     pub len: u32,
 }
 
-impl Wanted {
+impl DataOutRange {
     /// The buffers that the data goes into.
     #[must_use]
     pub fn alloc(&self, pool: &BufPool) -> Payload {
@@ -66,36 +66,36 @@ impl Wanted {
 /// The session of an initiator with a logical unit (an I_T_L nexus). Dropping it is its loss.
 pub struct Nexus {
     unit: Rc<Unit>,
-    seat: Rc<Seat>,
+    state: Rc<NexusState>,
     device: Rc<dyn BlockDevice>,
     session: Rc<Session>,
     tasks: Tasks,
     /// Ends that have not been taken.
-    events: VecDeque<Event>,
+    events: VecDeque<NexusEvent>,
     /// Functions that are not over.
-    managing: Vec<(FunctionId, Weak<Clearing>)>,
+    managing: Vec<(FunctionId, Weak<PendingFunction>)>,
     /// The volume's size when the initiator last asked for something.
     size_bytes: u64,
     /// See [`Nexus::restrict_to_reads`].
     only_reads: bool,
-    scan: Scan,
-    mapped: Mapped,
+    scan: StatusLookahead,
+    mapped: MappedCache,
 }
 
 impl Nexus {
-    pub(super) fn new(unit: Rc<Unit>, seat: Rc<Seat>, device: Rc<dyn BlockDevice>) -> Self {
-        let session = seat.session.borrow().clone();
+    pub(super) fn new(unit: Rc<Unit>, state: Rc<NexusState>, device: Rc<dyn BlockDevice>) -> Self {
+        let session = state.session.borrow().clone();
         Self {
             size_bytes: device.geometry().size_bytes,
             only_reads: false,
             tasks: Tasks::default(),
             events: VecDeque::new(),
             managing: Vec::new(),
-            scan: Scan::default(),
-            mapped: Mapped::default(),
+            scan: StatusLookahead::default(),
+            mapped: MappedCache::default(),
             session,
             unit,
-            seat,
+            state,
             device,
         }
     }
@@ -122,33 +122,33 @@ impl Nexus {
     /// Whose session it is.
     #[must_use]
     pub fn initiator(&self) -> &Initiator {
-        &self.seat.initiator
+        &self.state.initiator
     }
 
     /// Whether the device has nothing of this nexus, and gets nothing unless another command runs.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.seat.asked.get() == 0
+        self.state.asked.get() == 0
     }
 
     /// Goes on with another device, in a session of its own.
     ///
     /// # Panics
     /// If it is not idle.
-    pub fn go_on_with(&mut self, device: Rc<dyn BlockDevice>) {
+    pub fn switch_device(&mut self, device: Rc<dyn BlockDevice>) {
         assert!(self.is_idle(), "the device still has requests");
         self.session = device.open();
-        *self.seat.session.borrow_mut() = self.session.clone();
+        *self.state.session.borrow_mut() = self.session.clone();
         self.device = device;
-        self.mapped = Mapped::default();
+        self.mapped = MappedCache::default();
     }
 
     /// A command has come.
     ///
     /// # Panics
     /// If the tag is in use, or not below [`TASKS_MAX`](super::TASKS_MAX).
-    pub fn begin(&mut self, tag: Tag, command: &Command<'_>) -> Begun {
-        self.obey();
+    pub fn begin(&mut self, tag: Tag, command: &Command<'_>) -> CommandRequirements {
+        self.apply_remote_aborts();
         let (checked, full) = match self.check(command) {
             Ok(demand) => (Ok(demand), demand.full),
             Err((refusal, full)) => (Err(refusal), full),
@@ -162,22 +162,22 @@ impl Nexus {
                 full,
                 attribute: command.attribute,
                 order: 0,
-                stage: Stage::Begun,
+                stage: TaskStage::Begun,
                 asked: false,
                 aborted: None,
                 work: None,
             },
         );
-        let Ok(Demand { cdb, wants, offset, holds, .. }) = checked else {
-            return Begun { wants: None, holds_bytes: 0, writes: false };
+        let Ok(CommandNeeds { cdb, wants, offset, holds, .. }) = checked else {
+            return CommandRequirements { wants: None, holds_bytes: 0, writes: false };
         };
-        let wants = (wants > 0).then_some(Wanted { offset, len: wants });
-        Begun { wants, holds_bytes: holds, writes: cdb.writes() }
+        let wants = (wants > 0).then_some(DataOutRange { offset, len: wants });
+        CommandRequirements { wants, holds_bytes: holds, writes: cdb.writes() }
     }
 
     /// The command, or why it is refused and what it would have moved.
-    fn check(&mut self, command: &Command<'_>) -> Result<Demand, (Refusal, u32)> {
-        let refuse = |sense: Sense| (Refusal::Sense(sense), 0);
+    fn check(&mut self, command: &Command<'_>) -> Result<CommandNeeds, (CommandRefusal, u32)> {
+        let refuse = |sense: Sense| (CommandRefusal::Sense(sense), 0);
         if command.attribute == Attribute::Aca {
             return Err(refuse(Sense::INVALID_MESSAGE));
         }
@@ -192,25 +192,25 @@ impl Nexus {
                 return Err(refuse(Sense::WRONG_LUN));
             }
             if std::mem::replace(&mut self.size_bytes, geometry.size_bytes) != geometry.size_bytes {
-                self.seat.tell(CAPACITY_CHANGED);
+                self.state.raise_attention(CAPACITY_CHANGED);
             }
-            if let Some(attention) = self.seat.attention() {
+            if let Some(attention) = self.state.attention() {
                 return Err(refuse(attention));
             }
         }
         let cdb = decoded.map_err(refuse)?;
-        if self.unit.is_reserved_against(&self.seat)
+        if self.unit.is_reserved_against(&self.state)
             && !asks_who
             && !matches!(cdb, Cdb::Release | Cdb::PreventRemoval(false))
         {
-            return Err((Refusal::Conflict, 0));
+            return Err((CommandRefusal::Conflict, 0));
         }
         // The old way to reserve does not go together with the new one (SPC-2, 5.5.1).
         if matches!(cdb, Cdb::Reserve | Cdb::Release) && self.unit.has_registrants() {
-            return Err((Refusal::Conflict, 0));
+            return Err((CommandRefusal::Conflict, 0));
         }
-        if !self.seat.may(cdb.right()) {
-            return Err((Refusal::Doubt(cdb.right()), 0));
+        if !self.state.may(cdb.right()) {
+            return Err((CommandRefusal::UnconfirmedConflict(cdb.right()), 0));
         }
         if cdb.needs_medium() && self.unit.is_ejected() {
             return Err(refuse(Sense::NO_MEDIUM));
@@ -223,7 +223,7 @@ impl Nexus {
             return Err(refuse(Sense::SOFTWARE_WRITE_PROTECTED));
         }
         demand(cdb, command.expected, &geometry)
-            .map_err(|Misfit { sense, full }| (Refusal::Sense(sense), full))
+            .map_err(|RejectedCommand { sense, full }| (CommandRefusal::Sense(sense), full))
     }
 
     /// What the command wants is there: carries it out. A task that was aborted meanwhile is none any more.
@@ -231,7 +231,7 @@ impl Nexus {
     /// # Panics
     /// If a command runs without the data that it wanted.
     pub fn run(&mut self, tag: Tag, mut data: Option<Payload>, now: Instant) {
-        self.obey();
+        self.apply_remote_aborts();
         if self.tasks.get(tag).is_some() && self.tasks.admit(tag, &mut data, now) {
             self.start(tag, data, now);
             self.resume();
@@ -246,19 +246,19 @@ impl Nexus {
     }
 
     /// Has the volume's reservations changed, or only made sure that they are the latest.
-    fn decide(&mut self, tag: Tag, change: Option<Change>) {
+    fn decide(&mut self, tag: Tag, change: Option<ReservationChange>) {
         let Some(task) = self.tasks.get(tag) else { return };
         let Some(registry) = self.unit.registry() else {
-            return self.refuse(tag, Refusal::Busy);
+            return self.refuse(tag, CommandRefusal::Busy);
         };
         task.asked = true;
-        let (order, seat, changes) = (task.order, self.seat.clone(), u32::from(change.is_some()));
-        seat.changes.set(seat.changes.get() + changes);
+        let (order, state, changes) = (task.order, self.state.clone(), u32::from(change.is_some()));
+        state.changes.set(state.changes.get() + changes);
         let done = Box::new(move |result| {
-            seat.changes.set(seat.changes.get() - changes);
-            seat.decided(Decision { tag, order, result });
+            state.changes.set(state.changes.get() - changes);
+            state.decided(Decision { tag, order, result });
         });
-        registry.decide(self.seat.claimant.clone(), change, done);
+        registry.decide(self.state.claimant.clone(), change, done);
     }
 
     fn decided(&mut self, Decision { tag, order, result }: Decision) {
@@ -268,16 +268,18 @@ impl Nexus {
             return self.end_aborted(tag);
         }
         let refusal = match (task.cdb, result) {
-            (Err(Refusal::Doubt(right)), _) if self.seat.may(right) => Refusal::Busy,
-            (Err(Refusal::Doubt(_)), _) => Refusal::Conflict,
+            (Err(CommandRefusal::UnconfirmedConflict(right)), _) if self.state.may(right) => {
+                CommandRefusal::Busy
+            }
+            (Err(CommandRefusal::UnconfirmedConflict(_)), _) => CommandRefusal::Conflict,
             (Ok(Cdb::ReserveIn { action, alloc }), Ok(())) => {
                 let data = reserve::report(action, &self.unit.reservations());
                 return self.report(tag, &data, alloc);
             }
             (_, Ok(())) => return self.good(tag, Segments::new()),
-            (_, Err(Undecided::Unavailable)) => Refusal::Busy,
-            (_, Err(Undecided::Refused(refused))) => {
-                reserve::explain(refused).map_or(Refusal::Conflict, Refusal::Sense)
+            (_, Err(DecisionError::Unavailable)) => CommandRefusal::Busy,
+            (_, Err(DecisionError::Refused(refused))) => {
+                reserve::explain(refused).map_or(CommandRefusal::Conflict, CommandRefusal::Sense)
             }
         };
         self.refuse(tag, refusal);
@@ -287,14 +289,14 @@ impl Nexus {
         if let Some(task) = self.tasks.get(tag) {
             task.asked = true;
         }
-        self.seat.asked.set(self.seat.asked.get() + 1);
-        let context = RequestContext { arrived: now, priority: Priority::Normal, patience: None };
+        self.state.asked.set(self.state.asked.get() + 1);
+        let context = RequestContext { arrived: now, priority: Priority::Normal, io_timeout: None };
         self.device.submit(&self.session, Request { tag: u64::from(tag.0), context, op });
     }
 
     /// A request of a task management function. Its end comes as an event.
     pub fn manage(&mut self, id: FunctionId, function: Function) {
-        self.obey();
+        self.apply_remote_aborts();
         let (lun, only) = match function {
             Function::AbortTask(tag) => (Lun::ZERO, Some(tag)),
             Function::AbortTaskSet(lun) | Function::ClearTaskSet(lun) | Function::LunReset(lun) => {
@@ -303,41 +305,41 @@ impl Nexus {
             Function::TargetReset => (Lun::ZERO, None),
         };
         let refused = match only {
-            _ if !lun.is_zero() => Some(Response::NoLun),
-            Some(tag) if self.tasks.get(tag).is_none() => Some(Response::NoTask),
+            _ if !lun.is_zero() => Some(FunctionResponse::NoLun),
+            Some(tag) if self.tasks.get(tag).is_none() => Some(FunctionResponse::NoTask),
             _ => None,
         };
         if let Some(response) = refused {
-            return self.events.push_back(Event::Managed { id, response });
+            return self.events.push_back(NexusEvent::Managed { id, response });
         }
-        let clearing = Rc::new(Clearing(self.seat.clone()));
+        let clearing = Rc::new(PendingFunction(self.state.clone()));
         self.managing.push((id, Rc::downgrade(&clearing)));
         match only {
             Some(tag) => self.abort(tag, &clearing, false),
             None => self.abort_all(&clearing, false),
         }
         if matches!(function, Function::LunReset(_) | Function::TargetReset) {
-            self.unit.reset(&self.seat, &clearing);
+            self.unit.reset(&self.state, &clearing);
         }
     }
 
     /// Does what other nexuses' functions ask for.
-    fn obey(&mut self) {
-        if self.seat.clearings.borrow().is_empty() {
+    fn apply_remote_aborts(&mut self) {
+        if self.state.clearings.borrow().is_empty() {
             return;
         }
-        for clearing in self.seat.clearings.take() {
+        for clearing in self.state.clearings.take() {
             self.abort_all(&clearing, true);
         }
     }
 
-    fn abort_all(&mut self, clearing: &Rc<Clearing>, by_other: bool) {
+    fn abort_all(&mut self, clearing: &Rc<PendingFunction>, by_other: bool) {
         let tags: Vec<Tag> = self.tasks.tags().collect();
         tags.into_iter().for_each(|tag| self.abort(tag, clearing, by_other));
     }
 
     /// Ends a task. What the device has of it cannot be called back, and is waited for.
-    fn abort(&mut self, tag: Tag, clearing: &Rc<Clearing>, by_other: bool) {
+    fn abort(&mut self, tag: Tag, clearing: &Rc<PendingFunction>, by_other: bool) {
         let Some(task) = self.tasks.get(tag) else { return };
         let aborted = task.aborted.get_or_insert(Box::new(Aborted { by: Vec::new(), by_other }));
         aborted.by.push(clearing.clone());
@@ -350,31 +352,31 @@ impl Nexus {
     fn end_aborted(&mut self, tag: Tag) {
         let Some(task) = self.tasks.remove(tag) else { return };
         let ending = match task.aborted {
-            Some(aborted) if aborted.by_other => Ending::Answered(Answer {
+            Some(aborted) if aborted.by_other => TaskOutcome::Answered(CommandResponse {
                 status: Status::TaskAborted,
                 sense: None,
                 data: Segments::new(),
                 residual: Residual::None,
             }),
-            _ => Ending::Aborted,
+            _ => TaskOutcome::Aborted,
         };
-        self.events.push_back(Event::Ended { tag, ending });
+        self.events.push_back(NexusEvent::Ended { tag, ending });
     }
 
     /// Ready when there may be an event, or the session is closed.
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.seat.wakes(cx);
-        let is_over = |(_, clearing): &(_, Weak<Clearing>)| clearing.strong_count() == 0;
+        self.state.wakes(cx);
+        let is_over = |(_, clearing): &(_, Weak<PendingFunction>)| clearing.strong_count() == 0;
         let waits = self.events.is_empty()
-            && self.seat.clearings.borrow().is_empty()
-            && self.seat.decisions.borrow().is_empty()
+            && self.state.clearings.borrow().is_empty()
+            && self.state.decisions.borrow().is_empty()
             && !self.managing.iter().any(is_over);
         if waits { self.session.poll_ready(cx) } else { Poll::Ready(()) }
     }
 
     /// What has ended, one after the other.
-    pub fn next_event(&mut self) -> Option<Event> {
-        self.obey();
+    pub fn next_event(&mut self) -> Option<NexusEvent> {
+        self.apply_remote_aborts();
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Some(event);
@@ -382,9 +384,9 @@ impl Nexus {
             let over = self.managing.iter().position(|(_, clearing)| clearing.strong_count() == 0);
             if let Some(at) = over {
                 let (id, _) = self.managing.remove(at);
-                return Some(Event::Managed { id, response: Response::Complete });
+                return Some(NexusEvent::Managed { id, response: FunctionResponse::Complete });
             }
-            let decision = self.seat.decisions.borrow_mut().pop();
+            let decision = self.state.decisions.borrow_mut().pop();
             match decision {
                 Some(decision) => self.decided(decision),
                 None => {
@@ -397,7 +399,7 @@ impl Nexus {
     }
 
     fn completed(&mut self, Completion { tag, result }: Completion) {
-        self.seat.asked.set(self.seat.asked.get() - 1);
+        self.state.asked.set(self.state.asked.get() - 1);
         let Some((tag, task)) =
             u16::try_from(tag).ok().and_then(|tag| Some((Tag(tag), self.tasks.get(Tag(tag))?)))
         else {
@@ -408,7 +410,7 @@ impl Nexus {
             return self.end_aborted(tag);
         }
         if let Some(work) = &mut task.work {
-            let step = work.go_on(result);
+            let step = work.advance(result);
             return self.step(tag, step, Instant::now());
         }
         match result {
@@ -436,7 +438,7 @@ impl Nexus {
         let Some(task) = self.tasks.remove(tag) else { return };
         cut(&mut data, task.expected.in_bytes() as usize);
         let residual = Residual::of(task.expected, task.full);
-        self.answer(tag, Answer { status: Status::Good, sense: None, data, residual });
+        self.answer(tag, CommandResponse { status: Status::Good, sense: None, data, residual });
     }
 
     /// The device could not do it.
@@ -446,28 +448,30 @@ impl Nexus {
     }
 
     /// Ends a task that was not carried out.
-    fn refuse(&mut self, tag: Tag, refusal: Refusal) {
+    fn refuse(&mut self, tag: Tag, refusal: CommandRefusal) {
         let Some(task) = self.tasks.remove(tag) else { return };
         let (status, sense) = match refusal {
-            Refusal::Sense(sense) => (Status::CheckCondition, Some(sense)),
-            Refusal::Conflict | Refusal::Doubt(_) => (Status::ReservationConflict, None),
-            Refusal::Busy => (Status::Busy, None),
+            CommandRefusal::Sense(sense) => (Status::CheckCondition, Some(sense)),
+            CommandRefusal::Conflict | CommandRefusal::UnconfirmedConflict(_) => {
+                (Status::ReservationConflict, None)
+            }
+            CommandRefusal::Busy => (Status::Busy, None),
         };
         // Nothing was moved to the initiator.
         let full = if task.expected.in_bytes() > 0 { 0 } else { task.full };
         let residual = Residual::of(task.expected, full);
-        self.answer(tag, Answer { status, sense, data: Segments::new(), residual });
+        self.answer(tag, CommandResponse { status, sense, data: Segments::new(), residual });
     }
 
-    fn answer(&mut self, tag: Tag, answer: Answer) {
-        self.events.push_back(Event::Ended { tag, ending: Ending::Answered(answer) });
+    fn answer(&mut self, tag: Tag, answer: CommandResponse) {
+        self.events.push_back(NexusEvent::Ended { tag, ending: TaskOutcome::Answered(answer) });
     }
 }
 
 impl Drop for Nexus {
     fn drop(&mut self) {
         self.session.close();
-        self.seat.clearings.take();
-        self.unit.leave(&self.seat);
+        self.state.clearings.take();
+        self.unit.leave(&self.state);
     }
 }

@@ -55,7 +55,7 @@ pub(super) const REPORT_SUPPORTED_FUNCTIONS: u8 = 0x0d;
 
 /// A command.
 #[derive(Debug)]
-pub(super) struct Row {
+pub(super) struct OpcodeEntry {
     /// In the low five bits of the second byte, for operation codes that have some.
     pub(super) action: Option<u8>,
     /// CDB usage data (SPC-4, 6.35.3): the operation code, then a one for each bit that means
@@ -63,12 +63,12 @@ pub(super) struct Row {
     pub(super) usage: &'static [u8],
 }
 
-const fn row(usage: &'static [u8]) -> Row {
-    Row { action: None, usage }
+const fn row(usage: &'static [u8]) -> OpcodeEntry {
+    OpcodeEntry { action: None, usage }
 }
 
-const fn action(action: u8, usage: &'static [u8]) -> Row {
-    Row { action: Some(action), usage }
+const fn action(action: u8, usage: &'static [u8]) -> OpcodeEntry {
+    OpcodeEntry { action: Some(action), usage }
 }
 
 const FF: u8 = 0xff;
@@ -96,7 +96,7 @@ const RESERVE_IN: &[u8] = &[PERSISTENT_RESERVE_IN, 0x1f, 0, 0, 0, 0, 0, FF, FF, 
 const RESERVE_OUT: &[u8] = &[PERSISTENT_RESERVE_OUT, 0x1f, FF, 0, 0, FF, FF, FF, FF, 0x04];
 
 /// By operation code and service action.
-pub(super) static ROWS: &[Row] = &[
+pub(super) static ROWS: &[OpcodeEntry] = &[
     row(&[TEST_UNIT_READY, 0, 0, 0, 0, 0x04]),
     row(&[REQUEST_SENSE, 0x01, 0, 0, FF, 0x04]),
     row(&[READ_6, 0x1f, FF, FF, FF, 0x04]),
@@ -166,7 +166,7 @@ pub(super) static ROWS: &[Row] = &[
 ];
 
 /// The row of the command that a descriptor block names.
-pub(super) fn find(cdb: &[u8]) -> Result<&'static Row, Sense> {
+pub(super) fn find(cdb: &[u8]) -> Result<&'static OpcodeEntry, Sense> {
     let Some(opcode) = cdb.first() else { return Err(Sense::INVALID_OPCODE) };
     let mut unknown = Sense::INVALID_OPCODE;
     for row in ROWS.iter().filter(|row| row.usage[0] == *opcode) {

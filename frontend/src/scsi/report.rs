@@ -1,8 +1,8 @@
 //! Parameter data of the commands that ask what there is: capacity, commands, ports.
 
 use super::{
-    cdb::Which,
-    opcodes::{self, Row},
+    cdb::ReportingOptions,
+    opcodes::{self, OpcodeEntry},
     sense::Sense,
     unit::Path,
 };
@@ -102,21 +102,25 @@ pub(super) fn port_groups(paths: &[Path], extended: bool) -> Vec<u8> {
 const TIMEOUTS: [u8; 12] = [0, 0x0a, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// REPORT SUPPORTED OPERATION CODES (SPC-4, 6.35).
-pub(super) fn opcodes(which: Which, timeouts: bool) -> Result<Vec<u8>, Sense> {
+pub(super) fn opcodes(which: ReportingOptions, timeouts: bool) -> Result<Vec<u8>, Sense> {
     let (opcode, action) = match which {
-        Which::All => return Ok(all_opcodes(timeouts)),
-        Which::Opcode(opcode) => (opcode, 0),
-        Which::Action(opcode, action) | Which::Either(opcode, action) => (opcode, action),
+        ReportingOptions::All => return Ok(all_opcodes(timeouts)),
+        ReportingOptions::Opcode(opcode) => (opcode, 0),
+        ReportingOptions::Action(opcode, action) | ReportingOptions::Either(opcode, action) => {
+            (opcode, action)
+        }
     };
     let mut rows = opcodes::ROWS.iter().filter(|row| row.usage[0] == opcode).peekable();
     let has_actions = rows.peek().is_some_and(|row| row.action.is_some());
     match which {
-        Which::Opcode(_) if has_actions => return Err(Sense::cdb(2)),
-        Which::Action(..) if rows.peek().is_some() && !has_actions => return Err(Sense::cdb(2)),
+        ReportingOptions::Opcode(_) if has_actions => return Err(Sense::cdb(2)),
+        ReportingOptions::Action(..) if rows.peek().is_some() && !has_actions => {
+            return Err(Sense::cdb(2));
+        }
         _ => {}
     }
     let known = rows.find(|row| row.action.is_none_or(|known| u16::from(known) == action));
-    let Some(Row { usage, .. }) = known else {
+    let Some(OpcodeEntry { usage, .. }) = known else {
         // Not supported.
         return Ok(vec![0, 0x01, 0, 0]);
     };
@@ -131,7 +135,7 @@ pub(super) fn opcodes(which: Which, timeouts: bool) -> Result<Vec<u8>, Sense> {
 
 fn all_opcodes(timeouts: bool) -> Vec<u8> {
     let mut data = vec![0; 4];
-    for Row { action, usage } in opcodes::ROWS {
+    for OpcodeEntry { action, usage } in opcodes::ROWS {
         let given = if timeouts { 0x02 } else { 0 };
         let flags = given | u8::from(action.is_some());
         data.extend([usage[0], 0, 0, action.unwrap_or(0), 0, flags, 0, usage.len() as u8]);

@@ -1,25 +1,27 @@
 //! Persistent reservations as commands say and ask them (SPC-4, 6.15 and 6.16).
 
 use super::{cdb::field, sense::Sense};
-use holdfast_types::reservations::{Change, Claimant, Kind, Refused, Reservations};
+use holdfast_types::reservations::{
+    InitiatorNexus, ReservationChange, ReservationError, ReservationType, Reservations,
+};
 
 /// Where the reservations of a volume are decided: they hold on every node that serves it.
-pub trait Registry {
+pub trait ReservationRegistry {
     /// Has a change decided that an initiator asks for; with `None`, only makes sure that the unit knows
     /// the latest. When `done` is called, on this thread and once, the unit has been told of the outcome
     /// ([`Unit::set_reservations`](super::Unit::set_reservations)), and whoever lost a right by it can use it on no
     /// node any more, not even with what was sent before.
-    fn decide(&self, by: Claimant, change: Option<Change>, done: Decided);
+    fn decide(&self, by: InitiatorNexus, change: Option<ReservationChange>, done: DecisionCallback);
 }
 
 /// What is called with a decision.
-pub type Decided = Box<dyn FnOnce(Result<(), Undecided>)>;
+pub type DecisionCallback = Box<dyn FnOnce(Result<(), DecisionError>)>;
 
 /// Why nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Undecided {
+pub enum DecisionError {
     /// It is not allowed.
-    Refused(Refused),
+    Refused(ReservationError),
     /// Nobody can decide now. It may still come to pass.
     Unavailable,
 }
@@ -32,7 +34,12 @@ const ALL_PORTS: u8 = 0x04;
 const PERSISTS: u8 = 0x01;
 
 /// What a PERSISTENT RESERVE OUT asks for. `ports` are all that the volume has.
-pub(super) fn change(action: u8, kind: u8, list: &[u8], ports: &[u16]) -> Result<Change, Sense> {
+pub(super) fn change(
+    action: u8,
+    kind: u8,
+    list: &[u8],
+    ports: &[u16],
+) -> Result<ReservationChange, Sense> {
     if list.len() != LIST_BYTES {
         return Err(Sense::LIST_LENGTH);
     }
@@ -40,31 +47,36 @@ pub(super) fn change(action: u8, kind: u8, list: &[u8], ports: &[u16]) -> Result
     let other = u64::from_be_bytes(field(list, 8));
     let flags = list[20];
     // The scope is always the logical unit.
-    let kind =
-        || if kind < 0x10 { Kind::of_code(kind).ok_or(Sense::cdb(2)) } else { Err(Sense::cdb(2)) };
+    let kind = || {
+        if kind < 0x10 {
+            ReservationType::of_code(kind).ok_or(Sense::cdb(2))
+        } else {
+            Err(Sense::cdb(2))
+        }
+    };
     Ok(match action {
         0 | 6 if flags & OTHER_INITIATORS != 0 => return Err(Sense::list(20)),
-        0 | 6 => Change::Register {
+        0 | 6 => ReservationChange::Register {
             key: (action == 0).then_some(key),
             new: other,
             ports: if flags & ALL_PORTS != 0 { ports.to_vec() } else { Vec::new() },
             persists: flags & PERSISTS != 0,
         },
-        1 => Change::Reserve { key, kind: kind()? },
-        2 => Change::Release { key, kind: kind()? },
-        3 => Change::Clear { key },
+        1 => ReservationChange::Reserve { key, kind: kind()? },
+        2 => ReservationChange::Release { key, kind: kind()? },
+        3 => ReservationChange::Clear { key },
         // What a preempted initiator has under way ends with its registration: both actions are one.
-        _ => Change::Preempt { key, victim: other, kind: kind()? },
+        _ => ReservationChange::Preempt { key, victim: other, kind: kind()? },
     })
 }
 
 /// How a change is refused, unless somebody else's reservation is the reason.
-pub(super) fn explain(refused: Refused) -> Option<Sense> {
+pub(super) fn explain(refused: ReservationError) -> Option<Sense> {
     match refused {
-        Refused::Conflict => None,
-        Refused::OtherKind => Some(Sense::OTHER_RESERVATION),
-        Refused::NoVictim => Some(Sense::list(8)),
-        Refused::Full => Some(Sense::NO_ROOM_FOR_REGISTRATIONS),
+        ReservationError::Conflict => None,
+        ReservationError::OtherKind => Some(Sense::OTHER_RESERVATION),
+        ReservationError::NoVictim => Some(Sense::list(8)),
+        ReservationError::Full => Some(Sense::NO_ROOM_FOR_REGISTRATIONS),
     }
 }
 
@@ -99,7 +111,7 @@ fn capabilities(table: &Reservations) -> Vec<u8> {
 fn full_status(table: &Reservations) -> Vec<u8> {
     let mut body = Vec::new();
     for known in &table.registrants {
-        let Claimant { initiator, isid, port } = &known.claimant;
+        let InitiatorNexus { initiator, isid, port } = &known.claimant;
         let holds = table.holds(&known.claimant);
         let kind = table.held.as_ref().filter(|_| holds).map_or(0, |held| held.kind.code());
         body.extend(known.key.to_be_bytes());

@@ -14,7 +14,7 @@ const BYTES_MAX: u64 = 128 << 20;
 
 /// What one initiator has asked for.
 #[derive(Debug, Default)]
-pub(super) struct Scan {
+pub(super) struct StatusLookahead {
     bytes: u64,
     /// Of its last read.
     read_bytes: Option<u64>,
@@ -22,7 +22,7 @@ pub(super) struct Scan {
     ends: [u64; 2],
 }
 
-impl Scan {
+impl StatusLookahead {
     /// Bytes that a question from that block on looks at.
     pub(super) fn ahead(&mut self, lba: u64) -> u64 {
         let goes_on = self.ends.contains(&lba) && lba > 0;
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn who_reads_little_gets_short_answers() {
-        let mut scan = Scan::default();
+        let mut scan = StatusLookahead::default();
         for (read, ahead) in [(4096, BYTES_LEAST), (64 << 10, 256 << 10), (8 << 20, FIRST_BYTES)] {
             scan.reads(read);
             assert_eq!(scan.ahead(900), ahead);
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn who_goes_through_the_unit_gets_longer_and_longer_answers() {
-        let mut scan = Scan::default();
+        let mut scan = StatusLookahead::default();
         assert_eq!(scan.ahead(0), FIRST_BYTES);
         scan.answered(0, [100, 1948].into_iter());
         assert_eq!(scan.ahead(100), 4 * FIRST_BYTES);

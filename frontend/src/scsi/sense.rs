@@ -24,7 +24,7 @@ pub enum Status {
 /// Sense keys (SPC-4, table 48).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Key {
+pub(super) enum SenseKey {
     NotReady = 0x2,
     MediumError = 0x3,
     HardwareError = 0x4,
@@ -47,7 +47,7 @@ enum Field {
 /// Why a command did not end well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sense {
-    key: Key,
+    key: SenseKey,
     /// Additional sense code and its qualifier.
     code: u16,
     /// The byte of the data that differs, where something was compared.
@@ -56,50 +56,50 @@ pub struct Sense {
 }
 
 impl Sense {
-    const fn new(key: Key, code: u16) -> Self {
+    const fn new(key: SenseKey, code: u16) -> Self {
         Self { key, code, information: None, field: None }
     }
 
     // Additional sense codes: SPC-4, annex F.
-    pub(super) const NO_MEDIUM: Self = Self::new(Key::NotReady, 0x3a00);
-    pub(super) const BECOMING_READY: Self = Self::new(Key::NotReady, 0x0401);
-    pub(super) const READ_ERROR: Self = Self::new(Key::MediumError, 0x1100);
-    pub(super) const WRITE_ERROR: Self = Self::new(Key::MediumError, 0x0c00);
-    pub(super) const TARGET_FAILURE: Self = Self::new(Key::HardwareError, 0x4400);
-    pub(super) const INVALID_OPCODE: Self = Self::new(Key::IllegalRequest, 0x2000);
-    pub(super) const LBA_OUT_OF_RANGE: Self = Self::new(Key::IllegalRequest, 0x2100);
-    pub(super) const WRONG_LUN: Self = Self::new(Key::IllegalRequest, 0x2500);
-    pub(super) const LIST_LENGTH: Self = Self::new(Key::IllegalRequest, 0x1a00);
-    pub(super) const INFORMATION_UNIT: Self = Self::new(Key::IllegalRequest, 0x0e03);
-    pub(super) const REMOVAL_PREVENTED: Self = Self::new(Key::IllegalRequest, 0x5302);
-    pub(super) const OTHER_RESERVATION: Self = Self::new(Key::IllegalRequest, 0x2604);
-    pub(super) const NO_ROOM_FOR_REGISTRATIONS: Self = Self::new(Key::IllegalRequest, 0x5504);
-    pub(super) const WRITE_PROTECTED: Self = Self::new(Key::DataProtect, 0x2700);
-    pub(super) const SOFTWARE_WRITE_PROTECTED: Self = Self::new(Key::DataProtect, 0x2702);
-    pub(super) const SPACE_ALLOCATION: Self = Self::new(Key::DataProtect, 0x2707);
-    pub(super) const INVALID_MESSAGE: Self = Self::new(Key::AbortedCommand, 0x4900);
-    pub(super) const CLEARED_BY_SERVER: Self = Self::new(Key::AbortedCommand, 0x2f02);
+    pub(super) const NO_MEDIUM: Self = Self::new(SenseKey::NotReady, 0x3a00);
+    pub(super) const BECOMING_READY: Self = Self::new(SenseKey::NotReady, 0x0401);
+    pub(super) const READ_ERROR: Self = Self::new(SenseKey::MediumError, 0x1100);
+    pub(super) const WRITE_ERROR: Self = Self::new(SenseKey::MediumError, 0x0c00);
+    pub(super) const TARGET_FAILURE: Self = Self::new(SenseKey::HardwareError, 0x4400);
+    pub(super) const INVALID_OPCODE: Self = Self::new(SenseKey::IllegalRequest, 0x2000);
+    pub(super) const LBA_OUT_OF_RANGE: Self = Self::new(SenseKey::IllegalRequest, 0x2100);
+    pub(super) const WRONG_LUN: Self = Self::new(SenseKey::IllegalRequest, 0x2500);
+    pub(super) const LIST_LENGTH: Self = Self::new(SenseKey::IllegalRequest, 0x1a00);
+    pub(super) const INFORMATION_UNIT: Self = Self::new(SenseKey::IllegalRequest, 0x0e03);
+    pub(super) const REMOVAL_PREVENTED: Self = Self::new(SenseKey::IllegalRequest, 0x5302);
+    pub(super) const OTHER_RESERVATION: Self = Self::new(SenseKey::IllegalRequest, 0x2604);
+    pub(super) const NO_ROOM_FOR_REGISTRATIONS: Self = Self::new(SenseKey::IllegalRequest, 0x5504);
+    pub(super) const WRITE_PROTECTED: Self = Self::new(SenseKey::DataProtect, 0x2700);
+    pub(super) const SOFTWARE_WRITE_PROTECTED: Self = Self::new(SenseKey::DataProtect, 0x2702);
+    pub(super) const SPACE_ALLOCATION: Self = Self::new(SenseKey::DataProtect, 0x2707);
+    pub(super) const INVALID_MESSAGE: Self = Self::new(SenseKey::AbortedCommand, 0x4900);
+    pub(super) const CLEARED_BY_SERVER: Self = Self::new(SenseKey::AbortedCommand, 0x2f02);
 
     /// A unit attention with this additional sense code.
     pub(super) const fn attention(code: u16) -> Self {
-        Self::new(Key::UnitAttention, code)
+        Self::new(SenseKey::UnitAttention, code)
     }
 
     /// INVALID FIELD IN CDB, at this byte.
     pub(super) const fn cdb(byte: u16) -> Self {
         let field = Some(Field::Cdb(byte));
-        Self { field, ..Self::new(Key::IllegalRequest, 0x2400) }
+        Self { field, ..Self::new(SenseKey::IllegalRequest, 0x2400) }
     }
 
     /// INVALID FIELD IN PARAMETER LIST, at this byte.
     pub(super) const fn list(byte: u16) -> Self {
         let field = Some(Field::List(byte));
-        Self { field, ..Self::new(Key::IllegalRequest, 0x2600) }
+        Self { field, ..Self::new(SenseKey::IllegalRequest, 0x2600) }
     }
 
     /// MISCOMPARE DURING VERIFY OPERATION, at this byte of the data (SBC-3, 5.2).
     pub(super) const fn miscompare(at: u32) -> Self {
-        Self { information: Some(at), ..Self::new(Key::Miscompare, 0x1d00) }
+        Self { information: Some(at), ..Self::new(SenseKey::Miscompare, 0x1d00) }
     }
 
     /// The additional sense code, and its qualifier.

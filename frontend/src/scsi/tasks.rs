@@ -1,25 +1,25 @@
 //! The tasks of a nexus, which are a task set of their own (SAM-5, 8): what may run, and what waits.
 
 use super::{
-    Attribute, Expected, TASKS_MAX, Tag, cdb::Cdb, demand::Right, seat::Clearing, sense::Sense,
-    work::Work,
+    Attribute, ExpectedTransfer, TASKS_MAX, Tag, cdb::Cdb, multi_step::MultiStepCommand,
+    needs::RequiredAccess, nexus_state::PendingFunction, sense::Sense,
 };
 use holdfast_block::Payload;
 use std::{rc::Rc, time::Instant};
 
 /// Why a command is not carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum CommandRefusal {
     Sense(Sense),
     /// Somebody else has reserved what it needs.
     Conflict,
     /// The same, as far as is known here.
-    Doubt(Right),
+    UnconfirmedConflict(RequiredAccess),
     /// It may be tried again.
     Busy,
 }
 
-impl From<Sense> for Refusal {
+impl From<Sense> for CommandRefusal {
     fn from(sense: Sense) -> Self {
         Self::Sense(sense)
     }
@@ -27,7 +27,7 @@ impl From<Sense> for Refusal {
 
 /// How far a task has come.
 #[derive(Debug)]
-pub(super) enum Stage {
+pub(super) enum TaskStage {
     /// The transport gathers what it wants.
     Begun,
     /// Tasks before it have to end first.
@@ -39,28 +39,28 @@ pub(super) enum Stage {
 #[derive(Debug)]
 pub(super) struct Aborted {
     /// They wait for its end.
-    pub(super) by: Vec<Rc<Clearing>>,
+    pub(super) by: Vec<Rc<PendingFunction>>,
     /// Another nexus did: the initiator hears of it.
     pub(super) by_other: bool,
 }
 
 /// A task under way.
 pub(super) struct Task {
-    pub(super) cdb: Result<Cdb, Refusal>,
+    pub(super) cdb: Result<Cdb, CommandRefusal>,
     /// For the logical unit that there is.
     pub(super) is_unit: bool,
-    pub(super) expected: Expected,
+    pub(super) expected: ExpectedTransfer,
     /// Bytes that it moves, as far as the initiator expects them.
     pub(super) full: u32,
     pub(super) attribute: Attribute,
     /// Counts tasks.
     pub(super) order: u64,
-    pub(super) stage: Stage,
+    pub(super) stage: TaskStage,
     /// The device has a request of it.
     pub(super) asked: bool,
     pub(super) aborted: Option<Box<Aborted>>,
     /// What is left to do.
-    pub(super) work: Option<Box<Work>>,
+    pub(super) work: Option<Box<MultiStepCommand>>,
 }
 
 /// The tasks, by tag.
@@ -97,7 +97,7 @@ impl Tasks {
     pub(super) fn remove(&mut self, tag: Tag) -> Option<Task> {
         let task = self.tasks.get_mut(usize::from(tag.0))?.take()?;
         self.special -= usize::from(task.attribute != Attribute::Simple);
-        self.waiting -= usize::from(matches!(task.stage, Stage::Waits(..)));
+        self.waiting -= usize::from(matches!(task.stage, TaskStage::Waits(..)));
         Some(task)
     }
 
@@ -110,13 +110,13 @@ impl Tasks {
     pub(super) fn admit(&mut self, tag: Tag, data: &mut Option<Payload>, now: Instant) -> bool {
         if self.special > 0 && !self.is_next(tag) {
             if let Some(task) = self.get(tag) {
-                task.stage = Stage::Waits(data.take(), now);
+                task.stage = TaskStage::Waits(data.take(), now);
                 self.waiting += 1;
             }
             return false;
         }
         if let Some(task) = self.get(tag) {
-            task.stage = Stage::Runs;
+            task.stage = TaskStage::Runs;
         }
         true
     }
@@ -128,13 +128,13 @@ impl Tasks {
         }
         let waits = |tag: &Tag| {
             let task = self.tasks[usize::from(tag.0)].as_ref();
-            task.is_some_and(|task| matches!(task.stage, Stage::Waits(..)))
+            task.is_some_and(|task| matches!(task.stage, TaskStage::Waits(..)))
         };
         let tag = self.tags().filter(waits).find(|tag| self.is_next(*tag))?;
         self.waiting -= 1;
-        match std::mem::replace(&mut self.get(tag)?.stage, Stage::Runs) {
-            Stage::Waits(data, now) => Some((tag, data, now)),
-            Stage::Begun | Stage::Runs => None,
+        match std::mem::replace(&mut self.get(tag)?.stage, TaskStage::Runs) {
+            TaskStage::Waits(data, now) => Some((tag, data, now)),
+            TaskStage::Begun | TaskStage::Runs => None,
         }
     }
 

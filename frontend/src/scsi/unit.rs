@@ -2,8 +2,8 @@
 
 use super::{
     Nexus,
-    reserve::Registry,
-    seat::{Clearing, Seat},
+    nexus_state::{NexusState, PendingFunction},
+    reserve::ReservationRegistry,
     sense::Sense,
 };
 use holdfast_block::BlockDevice;
@@ -26,7 +26,7 @@ const RESET: Sense = Sense::attention(0x2903);
 
 /// What tells one logical unit from all others, on every node and after every restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct UnitIdentity {
     /// The volume. Its id becomes the designators.
     pub volume: VolumeId,
     /// The name of the target that it is in (iSCSI: the IQN).
@@ -50,7 +50,7 @@ pub struct Initiator {
 /// A way to the logical unit: the port of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// Its relative port identifier, as in [`Identity::port`].
+    /// Its relative port identifier, as in [`UnitIdentity::port`].
     pub port: u16,
     /// The volume's engine is on that node; others pass on what they are asked.
     pub optimized: bool,
@@ -58,28 +58,28 @@ pub struct Path {
 
 /// A logical unit: one for each volume that a shard serves.
 pub struct Unit {
-    pub(super) identity: Identity,
+    pub(super) identity: UnitIdentity,
     pub(super) pool: BufPool,
-    seats: RefCell<Vec<Rc<Seat>>>,
+    nexuses: RefCell<Vec<Rc<NexusState>>>,
     paths: RefCell<Vec<Path>>,
     ejected: Cell<bool>,
     /// An initiator has asked for that (`SWP` of the control mode page).
     protected: Cell<bool>,
     /// Who has reserved it as a whole, in the old way.
-    reserved_by: RefCell<Option<Rc<Seat>>>,
+    reserved_by: RefCell<Option<Rc<NexusState>>>,
     reservations: RefCell<Arc<Reservations>>,
-    registry: RefCell<Option<Rc<dyn Registry>>>,
+    registry: RefCell<Option<Rc<dyn ReservationRegistry>>>,
 }
 
 impl Unit {
     /// The volume's logical unit, without a nexus. Data for initiators comes from the pool.
     #[must_use]
-    pub fn new(identity: Identity, pool: BufPool) -> Rc<Self> {
+    pub fn new(identity: UnitIdentity, pool: BufPool) -> Rc<Self> {
         let paths = vec![Path { port: identity.port, optimized: true }];
         Rc::new(Self {
             identity,
             pool,
-            seats: RefCell::default(),
+            nexuses: RefCell::default(),
             paths: RefCell::new(paths),
             ejected: Cell::new(false),
             protected: Cell::new(false),
@@ -93,9 +93,9 @@ impl Unit {
     #[must_use]
     pub fn connect(self: &Rc<Self>, initiator: Initiator, device: Rc<dyn BlockDevice>) -> Nexus {
         let (port, table) = (self.identity.port, self.reservations());
-        let seat = Rc::new(Seat::new(initiator, port, device.open(), &table));
-        self.seats.borrow_mut().push(seat.clone());
-        Nexus::new(self.clone(), seat, device)
+        let state = Rc::new(NexusState::new(initiator, port, device.open(), &table));
+        self.nexuses.borrow_mut().push(state.clone());
+        Nexus::new(self.clone(), state, device)
     }
 
     /// The ports of all nodes that serve the volume, this one's included. Initiators hear of it
@@ -103,17 +103,17 @@ impl Unit {
     pub fn set_paths(&self, paths: Vec<Path>) {
         if *self.paths.borrow() != paths {
             *self.paths.borrow_mut() = paths;
-            self.tell(PATHS_CHANGED, None);
+            self.raise_attention(PATHS_CHANGED, None);
         }
     }
 
     /// Who decides about persistent reservations. Until this is said, nobody does, and initiators that ask
     /// for some are told to try again later.
-    pub fn set_registry(&self, registry: Rc<dyn Registry>) {
+    pub fn set_registry(&self, registry: Rc<dyn ReservationRegistry>) {
         *self.registry.borrow_mut() = Some(registry);
     }
 
-    pub(super) fn registry(&self) -> Option<Rc<dyn Registry>> {
+    pub(super) fn registry(&self) -> Option<Rc<dyn ReservationRegistry>> {
         self.registry.borrow().clone()
     }
 
@@ -122,7 +122,7 @@ impl Unit {
     pub fn set_reservations(&self, table: Arc<Reservations>) {
         let old = self.reservations.replace(table.clone());
         if *old != *table {
-            self.seats.borrow().iter().for_each(|seat| seat.judge(&old, &table));
+            self.nexuses.borrow().iter().for_each(|state| state.judge(&old, &table));
         }
     }
 
@@ -146,10 +146,10 @@ impl Unit {
     }
 
     /// Tells every nexus, with its next command; all but one if it is given.
-    pub(super) fn tell(&self, attention: Sense, but: Option<&Rc<Seat>>) {
-        for seat in self.seats.borrow().iter() {
-            if but.is_none_or(|but| !Rc::ptr_eq(seat, but)) {
-                seat.tell(attention);
+    pub(super) fn raise_attention(&self, attention: Sense, but: Option<&Rc<NexusState>>) {
+        for state in self.nexuses.borrow().iter() {
+            if but.is_none_or(|but| !Rc::ptr_eq(state, but)) {
+                state.raise_attention(attention);
             }
         }
     }
@@ -159,17 +159,17 @@ impl Unit {
     }
 
     /// Loads or ejects the medium. Any nexus can prevent that (SBC-3, 5.25).
-    pub(super) fn load(&self, by: &Rc<Seat>, loads: bool) -> Result<(), Sense> {
+    pub(super) fn load(&self, by: &Rc<NexusState>, loads: bool) -> Result<(), Sense> {
         if !self.identity.removable {
             return Err(Sense::cdb(4));
         }
-        let is_prevented = self.seats.borrow().iter().any(|seat| seat.prevents_removal.get());
+        let is_prevented = self.nexuses.borrow().iter().any(|state| state.prevents_removal.get());
         // What other nodes serve cannot be taken out here.
         if is_prevented || !loads && self.has_other_paths() {
             return Err(Sense::REMOVAL_PREVENTED);
         }
         if self.ejected.replace(!loads) && loads {
-            self.tell(MEDIUM_CHANGED, Some(by));
+            self.raise_attention(MEDIUM_CHANGED, Some(by));
         }
         Ok(())
     }
@@ -178,39 +178,39 @@ impl Unit {
         self.protected.get()
     }
 
-    pub(super) fn protect(&self, by: &Rc<Seat>, is_protected: bool) {
+    pub(super) fn protect(&self, by: &Rc<NexusState>, is_protected: bool) {
         if self.protected.replace(is_protected) != is_protected {
-            self.tell(MODE_CHANGED, Some(by));
+            self.raise_attention(MODE_CHANGED, Some(by));
         }
     }
 
     /// Whether another nexus has reserved the unit (SPC-2, 5.5.1).
-    pub(super) fn is_reserved_against(&self, seat: &Rc<Seat>) -> bool {
-        self.reserved_by.borrow().as_ref().is_some_and(|holder| !Rc::ptr_eq(holder, seat))
+    pub(super) fn is_reserved_against(&self, state: &Rc<NexusState>) -> bool {
+        self.reserved_by.borrow().as_ref().is_some_and(|holder| !Rc::ptr_eq(holder, state))
     }
 
     /// Reserves the unit, or releases it; what another nexus has reserved stays.
-    pub(super) fn reserve(&self, seat: &Rc<Seat>, reserves: bool) {
-        if !self.is_reserved_against(seat) {
-            *self.reserved_by.borrow_mut() = reserves.then(|| seat.clone());
+    pub(super) fn reserve(&self, state: &Rc<NexusState>, reserves: bool) {
+        if !self.is_reserved_against(state) {
+            *self.reserved_by.borrow_mut() = reserves.then(|| state.clone());
         }
     }
 
     /// Everything is as after a start; `clearing` ends when no task is left.
-    pub(super) fn reset(&self, by: &Rc<Seat>, clearing: &Rc<Clearing>) {
+    pub(super) fn reset(&self, by: &Rc<NexusState>, clearing: &Rc<PendingFunction>) {
         self.protected.set(false);
         *self.reserved_by.borrow_mut() = None;
-        for seat in self.seats.borrow().iter() {
-            seat.prevents_removal.set(false);
-            if !Rc::ptr_eq(seat, by) {
-                seat.clear(clearing.clone());
+        for state in self.nexuses.borrow().iter() {
+            state.prevents_removal.set(false);
+            if !Rc::ptr_eq(state, by) {
+                state.clear(clearing.clone());
             }
         }
-        self.tell(RESET, None);
+        self.raise_attention(RESET, None);
     }
 
-    pub(super) fn leave(&self, seat: &Rc<Seat>) {
-        self.reserve(seat, false);
-        self.seats.borrow_mut().retain(|other| !Rc::ptr_eq(other, seat));
+    pub(super) fn leave(&self, state: &Rc<NexusState>) {
+        self.reserve(state, false);
+        self.nexuses.borrow_mut().retain(|other| !Rc::ptr_eq(other, state));
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::{
     initiator::{GOOD, Initiator, write_10},
-    server::{PATIENCE, Server, eventually},
+    server::{MAX_WAIT, Server, eventually},
 };
 use holdfast_frontend::iscsi::{
-    End,
-    pdu::{Header, NO_TAG, Serial, at, flag, request, response},
+    SessionEnd,
+    pdu::{NO_TAG, PduHeader, SerialNumber, at, flag, request, response},
 };
 
 const WRITE: u8 = flag::FINAL | flag::WRITE;
@@ -115,7 +115,7 @@ fn as_many_commands_as_the_window_lets_in_are_answered() {
     for _ in 0..room {
         let unit = initiator.receive();
         assert_eq!(unit.status(), GOOD);
-        opened = Serial(unit.header.u32(at::MAX_CMD_SN));
+        opened = SerialNumber(unit.header.u32(at::MAX_CMD_SN));
     }
     assert_eq!(opened.since(last), Some(room));
 }
@@ -171,7 +171,7 @@ fn data_that_was_changed_on_its_way_ends_its_command() {
     let write = initiator.command(&write_10(0, 1), WRITE, 512);
     initiator.send(write, &[]);
     let asked = initiator.receive().header;
-    let header = Header::new(request::DATA_OUT, flag::FINAL)
+    let header = PduHeader::new(request::DATA_OUT, flag::FINAL)
         .with_u32(at::TASK_TAG, write.task_tag())
         .with_u32(at::SECOND_TAG, asked.u32(at::SECOND_TAG))
         .with_data_bytes(512);
@@ -187,7 +187,7 @@ fn data_that_was_changed_on_its_way_ends_its_command() {
     // A header that cannot be trusted is the end.
     unit[4] ^= 1;
     initiator.send_bytes(&unit);
-    assert!(matches!(server.ends(1)[0], End::Violation(_)));
+    assert!(matches!(server.ends(1)[0], SessionEnd::Violation(_)));
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn pings_come_back_and_a_logout_ends_the_session() {
     initiator.send(logout, &[]);
     assert_eq!(initiator.receive().header.opcode(), response::LOGOUT);
     initiator.is_closed();
-    assert_eq!(server.ends(1), [End::LoggedOut]);
+    assert_eq!(server.ends(1), [SessionEnd::LoggedOut]);
 }
 
 #[test]
@@ -230,8 +230,8 @@ fn who_stays_when_the_server_stops_is_asked_to_go() {
     let event = stays.receive();
     assert_eq!((event.header.opcode(), event.header.u8(36)), (response::ASYNC, 3));
     stays.is_closed();
-    assert_eq!(server.ends(2), [End::LoggedOut, End::Stopped]);
-    assert!(PATIENCE > holdfast_frontend::iscsi::LOGOUT_WAIT);
+    assert_eq!(server.ends(2), [SessionEnd::LoggedOut, SessionEnd::Stopped]);
+    assert!(MAX_WAIT > holdfast_frontend::iscsi::LOGOUT_WAIT);
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn another_device_takes_over_while_initiators_stay() {
     // The old one ends its sessions.
     server.on_shard(|device, door| {
         device.sessions.borrow().iter().for_each(|session| session.close());
-        door.connections.go_on(device.clone());
+        door.connections.resume_with(device.clone());
     });
     assert_eq!(initiator.receive().status(), GOOD);
     assert_eq!(server.log(), [("write", 0), ("write", 4096)]);

@@ -1,9 +1,11 @@
 //! An initiator that says exactly what a test wants.
 
-use crate::server::{PATIENCE, Server, TARGET};
+use crate::server::{MAX_WAIT, Server, TARGET};
 use holdfast_frontend::iscsi::{
-    pdu::{BHS_BYTES, Header, NO_TAG, Serial, at, digest, flag, padding, request, response},
-    text::{Text, pairs},
+    pdu::{
+        BHS_BYTES, NO_TAG, PduHeader, SerialNumber, at, digest, flag, padding, request, response,
+    },
+    text::{TextPairs, pairs},
 };
 use std::{
     io::{ErrorKind, Read, Write},
@@ -13,7 +15,7 @@ use std::{
 /// A unit of the target.
 #[derive(Debug)]
 pub struct Unit {
-    pub header: Header,
+    pub header: PduHeader,
     pub data: Vec<u8>,
 }
 
@@ -36,7 +38,7 @@ impl Unit {
 
 pub struct Initiator {
     stream: TcpStream,
-    pub cmd_sn: Serial,
+    pub cmd_sn: SerialNumber,
     task: u32,
     pub digests: bool,
     pub isid: [u8; 6],
@@ -50,10 +52,10 @@ pub const OPERATIONAL_TO_FULL: u8 = 0x87;
 impl Initiator {
     pub fn connect(server: &Server) -> Self {
         let stream = TcpStream::connect(server.address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
         stream.set_nodelay(true).unwrap();
         let isid = [0x80, 0, 0, 1, 0, 0];
-        Self { stream, cmd_sn: Serial(u32::MAX - 1), task: 100, digests: false, isid }
+        Self { stream, cmd_sn: SerialNumber(u32::MAX - 1), task: 100, digests: false, isid }
     }
 
     /// With a session, and past the unit attention that it begins with.
@@ -75,16 +77,16 @@ impl Initiator {
     }
 
     pub fn say_login(&mut self, flags: u8, keys: &[(&str, &str)]) -> Unit {
-        let mut text = Text::default();
+        let mut text = TextPairs::default();
         keys.iter().for_each(|(key, value)| text.push(key, value));
-        let header = Header::new(request::LOGIN | 0x40, flags)
+        let header = PduHeader::new(request::LOGIN | 0x40, flags)
             .with(at::ISID, self.isid)
             .with_u32(at::CMD_SN, self.cmd_sn.0);
         self.send(header, text.bytes());
         self.receive()
     }
 
-    pub fn send(&mut self, header: Header, data: &[u8]) {
+    pub fn send(&mut self, header: PduHeader, data: &[u8]) {
         let header = header.with_data_bytes(data.len());
         let mut bytes = header.bytes().to_vec();
         if self.digests {
@@ -107,7 +109,7 @@ impl Initiator {
     pub fn receive(&mut self) -> Unit {
         let mut header = [0; BHS_BYTES];
         self.stream.read_exact(&mut header).unwrap();
-        let header = Header::parse(&header).unwrap();
+        let header = PduHeader::parse(&header).unwrap();
         let mut word = [0; 4];
         if self.digests {
             self.stream.read_exact(&mut word).unwrap();
@@ -129,7 +131,7 @@ impl Initiator {
         self.stream.set_read_timeout(Some(std::time::Duration::from_millis(100))).unwrap();
         let kind = self.stream.read(&mut [0]).map_err(|error| error.kind());
         assert_eq!(kind.unwrap_err(), ErrorKind::WouldBlock);
-        self.stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        self.stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
     }
 
     /// The target has closed the connection, maybe after some last words.
@@ -140,9 +142,9 @@ impl Initiator {
     }
 
     /// A command with the next number: its header before it is sent.
-    pub fn command(&mut self, cdb: &[u8], flags: u8, expected: usize) -> Header {
+    pub fn command(&mut self, cdb: &[u8], flags: u8, expected: usize) -> PduHeader {
         self.task += 1;
-        let header = Header::new(request::COMMAND, flags)
+        let header = PduHeader::new(request::COMMAND, flags)
             .with_u32(at::TASK_TAG, self.task)
             .with_u32(at::SECOND_TAG, expected as u32)
             .with_u32(at::CMD_SN, self.cmd_sn.0)
@@ -181,7 +183,7 @@ impl Initiator {
 
     /// Data for a request for some, or unasked.
     pub fn data_out(&mut self, task: u32, tag: u32, number: u32, at: u32, data: &[u8], last: bool) {
-        let header = Header::new(request::DATA_OUT, if last { flag::FINAL } else { 0 })
+        let header = PduHeader::new(request::DATA_OUT, if last { flag::FINAL } else { 0 })
             .with_u32(at::TASK_TAG, task)
             .with_u32(at::SECOND_TAG, tag)
             .with_u32(at::DATA_SN, number)
@@ -190,16 +192,16 @@ impl Initiator {
     }
 
     /// The last number that a command may have now.
-    pub fn receive_window(&mut self) -> Serial {
+    pub fn receive_window(&mut self) -> SerialNumber {
         let ping = self.at_once(request::NOP_OUT, 0);
         self.send(ping, &[]);
-        Serial(self.receive().header.u32(at::MAX_CMD_SN))
+        SerialNumber(self.receive().header.u32(at::MAX_CMD_SN))
     }
 
     /// A request that is to be carried out at once.
-    pub fn at_once(&mut self, opcode: u8, flags: u8) -> Header {
+    pub fn at_once(&mut self, opcode: u8, flags: u8) -> PduHeader {
         self.task += 1;
-        Header::new(opcode | 0x40, flag::FINAL | flags)
+        PduHeader::new(opcode | 0x40, flag::FINAL | flags)
             .with_u32(at::TASK_TAG, self.task)
             .with_u32(at::SECOND_TAG, NO_TAG)
             .with_u32(at::CMD_SN, self.cmd_sn.0)

@@ -5,8 +5,8 @@ use crate::{
     server::{Server, TARGET},
 };
 use holdfast_frontend::iscsi::{
-    End, Failure, LoginEnd,
-    pdu::{Header, at, flag, request, response},
+    LoginEnd, LoginFailure, SessionEnd,
+    pdu::{PduHeader, at, flag, request, response},
 };
 
 const ME: (&str, &str) = ("InitiatorName", "iqn.x:me");
@@ -74,7 +74,7 @@ fn who_asks_for_a_volume_of_another_node_is_sent_there() {
     assert_eq!(answer.header.u16(at::STATUS_CLASS), 0x0101);
     assert_eq!(answer.value("TargetAddress"), "192.0.2.1:3260");
     let LoginEnd::Refused { refusal, .. } = server.refusal() else { panic!("it was let in") };
-    assert_eq!(refusal.failure, Failure::Moved);
+    assert_eq!(refusal.failure, LoginFailure::Moved);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn who_logs_in_again_takes_the_place_of_its_old_session() {
     old.send(write, &[1; 512]);
     crate::server::eventually("the write", || !server.log().is_empty());
     let mut new = Initiator::logged_in(&server, &[]);
-    assert_eq!(server.ends(1), [End::Replaced]);
+    assert_eq!(server.ends(1), [SessionEnd::Replaced]);
     old.is_closed();
     // What the old one had under way has no effect any more.
     server.hold(false);
@@ -146,7 +146,7 @@ fn garbage_costs_its_own_connection_only() {
         let mut after = Initiator::connect(&server);
         after.isid[4] = 1;
         after.log_in(&[]);
-        let long = Header::new(seed as u8, bytes[7]).with_data_bytes(100 + seed as usize * 3000);
+        let long = PduHeader::new(seed as u8, bytes[7]).with_data_bytes(100 + seed as usize * 3000);
         after.send_bytes(long.bytes());
         after.send_bytes(&bytes);
     }

@@ -5,15 +5,15 @@ use holdfast_block::{BlockDevice, Geometry};
 use holdfast_frontend::{
     Export, Exports,
     iscsi::{
-        Credentials, Door, End, LoginEnd, Negotiated, Portal, Sessions, Target, Targets, negotiate,
-        serve,
+        Credentials, LoginEnd, NegotiatedSession, Portal, SessionEnd, Sessions, Target,
+        TargetContext, Targets, negotiate, serve,
     },
     nbd::Connections,
-    scsi::{Identity, Unit},
+    scsi::{Unit, UnitIdentity},
 };
 use holdfast_io::{
     BufPool,
-    net::{Detached, Stream},
+    net::{DetachedStream, Stream},
 };
 use holdfast_types::VolumeId;
 use std::{
@@ -29,7 +29,7 @@ use std::{
 use tokio::{net::TcpListener, runtime, sync::mpsc, task::LocalSet};
 
 /// No step of a test takes longer.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const MAX_WAIT: Duration = Duration::from_secs(20);
 
 pub const SIZE: u64 = 256 << 20;
 pub const TARGET: &str = "iqn.2025-12.internal.holdfast:test:demo";
@@ -80,10 +80,10 @@ impl Targets for One {
     }
 }
 
-type Job = Box<dyn FnOnce(&Rc<MemoryDevice>, &Door) + Send>;
+type Job = Box<dyn FnOnce(&Rc<MemoryDevice>, &TargetContext) + Send>;
 
 enum Event {
-    Client(Detached, Box<Negotiated>),
+    Client(DetachedStream, Box<NegotiatedSession>),
     Job(Job),
     Stop,
 }
@@ -91,7 +91,7 @@ enum Event {
 pub struct Server {
     pub address: SocketAddr,
     events: mpsc::UnboundedSender<Event>,
-    ends: Arc<Mutex<Vec<End>>>,
+    ends: Arc<Mutex<Vec<SessionEnd>>>,
     refusals: Arc<Mutex<Vec<LoginEnd>>>,
     shard: Option<JoinHandle<()>>,
     _control: runtime::Runtime,
@@ -141,12 +141,12 @@ impl Server {
     /// Runs `job` on the shard and returns what it returns.
     pub fn on_shard<R: Send + 'static>(
         &self,
-        job: impl FnOnce(&Rc<MemoryDevice>, &Door) -> R + Send + 'static,
+        job: impl FnOnce(&Rc<MemoryDevice>, &TargetContext) -> R + Send + 'static,
     ) -> R {
         let (tell, told) = sync_channel(1);
         let job: Job = Box::new(move |device, door| tell.send(job(device, door)).unwrap());
         assert!(self.events.send(Event::Job(job)).is_ok());
-        match told.recv_timeout(PATIENCE) {
+        match told.recv_timeout(MAX_WAIT) {
             Ok(result) => result,
             Err(RecvTimeoutError::Timeout) => panic!("the shard does not answer"),
             Err(RecvTimeoutError::Disconnected) => panic!("the shard died"),
@@ -166,7 +166,7 @@ impl Server {
     }
 
     /// Waits until `count` sessions have ended; how, in order.
-    pub fn ends(&self, count: usize) -> Vec<End> {
+    pub fn ends(&self, count: usize) -> Vec<SessionEnd> {
         eventually("the ends", || self.ends.lock().unwrap().len() >= count);
         self.ends.lock().unwrap().clone()
     }
@@ -189,25 +189,25 @@ impl Drop for Server {
 }
 
 pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + MAX_WAIT;
     while !is_so() {
-        assert!(Instant::now() < end, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < end, "{what}: not within {MAX_WAIT:?}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
 
-fn shard(mut queue: mpsc::UnboundedReceiver<Event>, ends: Arc<Mutex<Vec<End>>>) {
+fn shard(mut queue: mpsc::UnboundedReceiver<Event>, ends: Arc<Mutex<Vec<SessionEnd>>>) {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async move {
         let pool = BufPool::new(8 << 20);
         let device = Rc::new(MemoryDevice::new(geometry(), pool.clone()));
-        let identity = Identity {
+        let identity = UnitIdentity {
             volume: VolumeId::from_u128(7),
             target: TARGET.to_owned(),
             port: 7,
             removable: false,
         };
-        let door = Door {
+        let door = TargetContext {
             unit: Unit::new(identity, pool.clone()),
             device: device.clone() as Rc<dyn BlockDevice>,
             connections: Connections::new(),

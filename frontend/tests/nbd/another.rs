@@ -1,7 +1,7 @@
 //! Connections go on with another device, and clients do not notice.
 
 use crate::{client::*, device::MemoryDevice, server::*};
-use holdfast_frontend::nbd::End;
+use holdfast_frontend::nbd::ConnectionEnd;
 use holdfast_io::BufPool;
 use std::{rc::Rc, time::Duration};
 
@@ -11,8 +11,8 @@ fn change(server: &Server) {
         connections.pause();
         let connections = connections.clone();
         tokio::task::spawn_local(async move {
-            connections.rest().await;
-            connections.go_on(Rc::new(MemoryDevice::new(geometry(), BufPool::new(0))));
+            connections.quiesced().await;
+            connections.resume_with(Rc::new(MemoryDevice::new(geometry(), BufPool::new(0))));
         });
     });
 }
@@ -57,8 +57,8 @@ fn a_client_can_leave_while_its_device_changes() {
     server.on_shard(|_, connections| connections.pause());
     drop(client);
     std::thread::sleep(Duration::from_millis(20));
-    server.on_shard(|device, connections| connections.go_on(device.clone()));
-    assert!(matches!(server.ends(1)[..], [End::Closed | End::Lost]));
+    server.on_shard(|device, connections| connections.resume_with(device.clone()));
+    assert!(matches!(server.ends(1)[..], [ConnectionEnd::Closed | ConnectionEnd::Lost]));
     let mut client = Client::open(&server, Mode::Structured, false);
     assert!(client.read(0, 4096) == pattern(1, 4096));
 }

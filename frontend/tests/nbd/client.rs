@@ -1,7 +1,7 @@
 //! A client of the protocol that hides nothing: it says exactly what a test
 //! wants, and returns what came back.
 
-use crate::server::{PATIENCE, Server};
+use crate::server::{MAX_WAIT, Server};
 use std::{
     collections::HashMap,
     io::{ErrorKind, Read, Write},
@@ -80,13 +80,13 @@ impl Client {
         let socket = if tcp {
             let stream = TcpStream::connect(server.tcp).unwrap();
             stream.set_nodelay(true).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
-            stream.set_write_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
+            stream.set_write_timeout(Some(MAX_WAIT)).unwrap();
             Socket::Tcp(stream)
         } else {
             let stream = UnixStream::connect(&server.path).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
-            stream.set_write_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
+            stream.set_write_timeout(Some(MAX_WAIT)).unwrap();
             Socket::Unix(stream)
         };
         Self {

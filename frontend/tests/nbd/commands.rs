@@ -2,7 +2,7 @@
 
 use crate::{client::*, server::*};
 use holdfast_block::BlockError;
-use holdfast_frontend::nbd::Limits;
+use holdfast_frontend::nbd::HandshakeLimits;
 
 /// Every format over unix, and once over TCP.
 fn everywhere(test: impl Fn(&Server, &mut Client, Mode)) {
@@ -12,7 +12,7 @@ fn everywhere(test: impl Fn(&Server, &mut Client, Mode)) {
         test(&server, &mut client, mode);
         client.begin(DISC, 0, 0, 0);
         assert!(client.is_closed());
-        assert_eq!(server.ends(1), [holdfast_frontend::nbd::End::Disconnected]);
+        assert_eq!(server.ends(1), [holdfast_frontend::nbd::ConnectionEnd::Disconnected]);
     }
 }
 
@@ -227,7 +227,7 @@ fn extended_payloads_that_nobody_asked_for_are_consumed() {
 fn a_read_only_export_permits_reading() {
     for mode in MODES {
         let geometry = holdfast_block::Geometry { read_only: true, ..geometry() };
-        let server = Server::with(geometry, Limits::default());
+        let server = Server::with(geometry, HandshakeLimits::default());
         let mut client = Client::open(&server, mode, false);
         assert_eq!(client.write(0, &[1; 512]), EPERM);
         assert_eq!(client.call(TRIM, 0, 0, 512).error, EPERM);
@@ -240,7 +240,7 @@ fn a_read_only_export_permits_reading() {
 #[test]
 fn blocks_of_4096_are_enforced() {
     let geometry = holdfast_block::Geometry { logical_block_bytes: 4096, ..geometry() };
-    let server = Server::with(geometry, Limits::default());
+    let server = Server::with(geometry, HandshakeLimits::default());
     let mut client = Client::open(&server, Mode::Structured, false);
     assert_eq!(client.write(512, &[1; 4096]), EINVAL);
     assert_eq!(client.write(0, &[1; 512]), EINVAL);

@@ -1,7 +1,9 @@
 //! How connections end, and what becomes of what was under way.
 
 use crate::{client::*, server::*};
-use holdfast_frontend::nbd::{End, HandshakeEnd, IN_FLIGHT_REQUESTS_MAX, Limits};
+use holdfast_frontend::nbd::{
+    ConnectionEnd, HandshakeEnd, HandshakeLimits, IN_FLIGHT_REQUESTS_MAX,
+};
 use std::{
     sync::{
         Arc,
@@ -26,7 +28,7 @@ fn disconnecting_waits_for_what_is_under_way() {
         assert_eq!(client.finish(write).error, 0);
         assert_eq!(client.finish(read).error, 0);
         assert!(client.is_closed());
-        assert_eq!(server.ends(1), [End::Disconnected]);
+        assert_eq!(server.ends(1), [ConnectionEnd::Disconnected]);
         assert_eq!(server.log().len(), 2);
     }
 }
@@ -46,7 +48,7 @@ fn disconnecting_and_going_away_still_carries_out_what_was_asked() {
         std::thread::sleep(Duration::from_millis(20));
         server.hold(false);
         server.release_all();
-        assert_eq!(server.ends(1), [End::Disconnected]);
+        assert_eq!(server.ends(1), [ConnectionEnd::Disconnected]);
         assert_eq!(server.on_shard(|device, _| device.dropped.get()), 0);
         let mut client = Client::open(&server, Mode::Structured, tcp);
         assert!(client.read(9 * 4096, 4096) == pattern(9, 4096));
@@ -68,7 +70,7 @@ fn a_client_that_closes_its_side_gets_its_replies() {
         server.release_all();
         assert_eq!(client.finish(write).error, 0);
         assert!(client.is_closed());
-        assert_eq!(server.ends(1), [End::Closed]);
+        assert_eq!(server.ends(1), [ConnectionEnd::Closed]);
     }
 }
 
@@ -80,7 +82,7 @@ fn a_lost_connection_drops_what_is_not_yet_sequenced() {
     client.begin_write(0, 0, &pattern(1, 4096));
     server.settles_at(1);
     drop(client);
-    assert_eq!(server.ends(1), [End::Lost]);
+    assert_eq!(server.ends(1), [ConnectionEnd::Lost]);
     server.hold(false);
     server.release_all();
     assert_eq!(server.on_shard(|device, _| device.dropped.get()), 1);
@@ -96,7 +98,7 @@ fn a_lost_connection_is_noticed_while_its_requests_are_not_read() {
     }
     server.settles_at(IN_FLIGHT_REQUESTS_MAX);
     drop(client);
-    assert_eq!(server.ends(1), [End::Lost]);
+    assert_eq!(server.ends(1), [ConnectionEnd::Lost]);
     server.release_all();
     let dropped = server.on_shard(|device, _| device.dropped.get());
     assert_eq!(dropped, IN_FLIGHT_REQUESTS_MAX);
@@ -111,7 +113,7 @@ fn a_session_that_the_volume_closes_ends_its_connection() {
     server.settles_at(1);
     server.on_shard(|device, _| device.sessions.borrow()[0].close());
     assert!(client.is_closed());
-    assert_eq!(server.ends(1), [End::SessionClosed]);
+    assert_eq!(server.ends(1), [ConnectionEnd::SessionClosed]);
 }
 
 #[test]
@@ -139,7 +141,7 @@ fn stopping_answers_what_was_read_and_closes() {
     server.release_all();
     assert_eq!(busy.finish(write).error, 0);
     assert!(busy.is_closed());
-    assert_eq!(server.ends(2), [End::Stopped, End::Stopped]);
+    assert_eq!(server.ends(2), [ConnectionEnd::Stopped, ConnectionEnd::Stopped]);
     eventually("idleness", || all_gone.load(Ordering::SeqCst));
     assert!(server.on_shard(|_, connections| connections.is_empty()));
     // One that comes later is turned away at once.
@@ -157,20 +159,21 @@ fn what_cannot_be_followed_ends_the_connection() {
         let mut client = Client::open(&server, mode, false);
         client.begin(WRITE, 0, 0, (32 << 20) + 512);
         assert!(client.is_closed());
-        assert!(server.ends(2).iter().all(|end| matches!(end, End::Violation(_))));
+        assert!(server.ends(2).iter().all(|end| matches!(end, ConnectionEnd::Violation(_))));
     }
 }
 
 #[test]
 fn handshakes_end_in_time_and_in_order() {
-    let hasty = Limits { handshake_timeout: Duration::from_millis(50), options_max: 3 };
+    let hasty = HandshakeLimits { handshake_timeout: Duration::from_millis(50), options_max: 3 };
     let server = Server::with(geometry(), hasty);
     let mut client = Client::connect(&server, false);
     client.receive(18);
     assert!(client.is_closed());
     assert!(matches!(server.refusal(), HandshakeEnd::TimedOut));
 
-    let server = Server::with(geometry(), Limits { options_max: 3, ..Limits::default() });
+    let server =
+        Server::with(geometry(), HandshakeLimits { options_max: 3, ..HandshakeLimits::default() });
     let mut client = Client::connect(&server, true);
     client.greet();
     for _ in 0..3 {
@@ -220,7 +223,7 @@ fn late_writes(new_has_written: bool) {
         std::thread::sleep(Duration::from_millis(100));
     }
     let newer = new.begin_write(0, 0, &pattern(8, 512));
-    assert_eq!(server.ends(1), [End::SessionClosed]);
+    assert_eq!(server.ends(1), [ConnectionEnd::SessionClosed]);
     server.hold(false);
     server.release_all();
     assert_eq!(new.finish(newer).error, 0);

@@ -2,10 +2,10 @@
 //! not take effect behind a newer connection's writes.
 
 use crate::{device::MemoryDevice, server::geometry};
-use holdfast_block::Peer;
+use holdfast_block::PeerProbe;
 use holdfast_frontend::{
     Export, Exports,
-    nbd::{Connections, End, Negotiated, Negotiation, Progress, Transmission},
+    nbd::{ConnectionEnd, Connections, HandshakeProgress, Negotiated, Negotiation, Transmission},
 };
 use holdfast_io::{BufPool, net::Hangup};
 use std::{cell::Cell, io::Read, rc::Rc, time::Instant};
@@ -20,7 +20,7 @@ impl Exports for One {
 
 struct Far(Cell<Hangup>);
 
-impl Peer for Far {
+impl PeerProbe for Far {
     fn hangup(&self) -> Hangup {
         self.0.get()
     }
@@ -33,7 +33,7 @@ fn shake_hands() -> Negotiated {
     loop {
         match negotiation.step(&One) {
             None => {}
-            Some(Progress::Done(negotiated)) => return negotiated,
+            Some(HandshakeProgress::Done(negotiated)) => return negotiated,
             other => panic!("{other:?}"),
         }
     }
@@ -70,7 +70,7 @@ fn write(transmission: &mut Transmission) {
     bytes.extend(0u64.to_be_bytes());
     bytes.extend(512u32.to_be_bytes());
     bytes.extend([7; 512]);
-    let received = (&bytes[..]).read_vectored(&mut transmission.room()).unwrap();
+    let received = (&bytes[..]).read_vectored(&mut transmission.read_buffers()).unwrap();
     assert_eq!(received, bytes.len());
     transmission.received(received);
     transmission.take_requests(Instant::now()).unwrap();
@@ -85,7 +85,7 @@ fn one_that_waited_and_was_given_up_comes_after_no_newer_ones_write() {
         let mut newer = clients.join(&newer, Hangup::No);
         write(&mut newer);
         let older = clients.join(&older, hangup);
-        assert_eq!(older.ended(), Some(End::SessionClosed));
+        assert_eq!(older.ended(), Some(ConnectionEnd::SessionClosed));
         assert_eq!((clients.writes(), newer.ended()), (1, None));
     }
 }
@@ -115,5 +115,5 @@ fn also_when_the_newer_one_is_gone_by_now() {
     let mut newer = clients.join(&newer, Hangup::No);
     write(&mut newer);
     drop(newer);
-    assert_eq!(clients.join(&older, Hangup::Half).ended(), Some(End::SessionClosed));
+    assert_eq!(clients.join(&older, Hangup::Half).ended(), Some(ConnectionEnd::SessionClosed));
 }

@@ -5,11 +5,14 @@ use crate::{device::MemoryDevice, tls::Guard};
 use holdfast_block::{BlockDevice, Geometry};
 use holdfast_frontend::{
     Export, Exports,
-    nbd::{Connections, End, HandshakeEnd, Limits, Negotiated, StartTls, negotiate_tls, serve},
+    nbd::{
+        ConnectionEnd, Connections, HandshakeEnd, HandshakeLimits, Negotiated, StartTls,
+        negotiate_tls, serve,
+    },
 };
 use holdfast_io::{
     BufPool,
-    net::{Detached, Stream},
+    net::{DetachedStream, Stream},
 };
 use std::{
     net::SocketAddr,
@@ -30,7 +33,7 @@ use tokio::{
 };
 
 /// No step of a test takes longer.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const MAX_WAIT: Duration = Duration::from_secs(20);
 
 pub const SIZE: u64 = 256 << 20;
 
@@ -55,7 +58,7 @@ impl Exports for One {
 type Job = Box<dyn FnOnce(&Rc<MemoryDevice>, &Connections) + Send>;
 
 enum Event {
-    Client(Detached, Negotiated),
+    Client(DetachedStream, Negotiated),
     Job(Job),
     Stop,
 }
@@ -64,7 +67,7 @@ pub struct Server {
     pub path: PathBuf,
     pub tcp: SocketAddr,
     events: mpsc::UnboundedSender<Event>,
-    ends: Arc<Mutex<Vec<End>>>,
+    ends: Arc<Mutex<Vec<ConnectionEnd>>>,
     refusals: Arc<Mutex<Vec<HandshakeEnd>>>,
     shard: Option<JoinHandle<()>>,
     _control: runtime::Runtime,
@@ -73,14 +76,14 @@ pub struct Server {
 
 impl Server {
     pub fn start() -> Self {
-        Self::with(geometry(), Limits::default())
+        Self::with(geometry(), HandshakeLimits::default())
     }
 
-    pub fn with(geometry: Geometry, limits: Limits) -> Self {
+    pub fn with(geometry: Geometry, limits: HandshakeLimits) -> Self {
         Self::guarded(geometry, limits, None)
     }
 
-    pub fn guarded(geometry: Geometry, limits: Limits, guard: Option<Guard>) -> Self {
+    pub fn guarded(geometry: Geometry, limits: HandshakeLimits, guard: Option<Guard>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("nbd.sock");
         let (events, queue) = mpsc::unbounded_channel();
@@ -143,7 +146,7 @@ impl Server {
             tell.send(job(device, connections)).unwrap();
         });
         assert!(self.events.send(Event::Job(job)).is_ok());
-        match told.recv_timeout(PATIENCE) {
+        match told.recv_timeout(MAX_WAIT) {
             Ok(result) => result,
             Err(RecvTimeoutError::Timeout) => panic!("the shard does not answer"),
             Err(RecvTimeoutError::Disconnected) => panic!("the shard died"),
@@ -176,7 +179,7 @@ impl Server {
     }
 
     /// Waits until `count` transmissions have ended; how, in order.
-    pub fn ends(&self, count: usize) -> Vec<End> {
+    pub fn ends(&self, count: usize) -> Vec<ConnectionEnd> {
         eventually("the ends", || self.ends.lock().unwrap().len() >= count);
         self.ends.lock().unwrap().clone()
     }
@@ -207,9 +210,9 @@ impl Drop for Server {
 }
 
 pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + MAX_WAIT;
     while !is_so() {
-        assert!(Instant::now() < end, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < end, "{what}: not within {MAX_WAIT:?}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -217,7 +220,7 @@ pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
 fn shard(
     geometry: Geometry,
     mut queue: mpsc::UnboundedReceiver<Event>,
-    ends: Arc<Mutex<Vec<End>>>,
+    ends: Arc<Mutex<Vec<ConnectionEnd>>>,
 ) {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async move {

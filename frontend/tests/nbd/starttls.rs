@@ -4,7 +4,7 @@ use crate::server::geometry;
 use holdfast_frontend::{
     Export, Exports,
     nbd::{
-        Contexts, HandshakeEnd, Mode, Negotiation, Progress, Tls,
+        Contexts, HandshakeEnd, HandshakeProgress, Mode, Negotiation, Tls,
         proto::{option::*, option_reply as reply},
     },
 };
@@ -42,7 +42,7 @@ impl Talk {
         talk
     }
 
-    fn say(&mut self, bytes: &[u8]) -> Progress {
+    fn say(&mut self, bytes: &[u8]) -> HandshakeProgress {
         self.0.sent();
         self.0.received(bytes);
         std::iter::repeat_with(|| self.0.step(&Two)).flatten().next().unwrap()
@@ -64,19 +64,19 @@ fn where_tls_is_required_nothing_is_told_before_it() {
         }
     }
     assert_eq!(talk.ask(STARTTLS, b"data"), reply::ERR_INVALID);
-    assert!(matches!(talk.say(&bytes(STARTTLS, &[])), Progress::StartTls));
+    assert!(matches!(talk.say(&bytes(STARTTLS, &[])), HandshakeProgress::StartTls));
     assert_eq!(talk.ask(STARTTLS, &[]), reply::ERR_INVALID);
-    assert!(matches!(talk.say(&bytes(EXPORT_NAME, b"demo")), Progress::Done(_)));
+    assert!(matches!(talk.say(&bytes(EXPORT_NAME, b"demo")), HandshakeProgress::Done(_)));
 
     assert_eq!(Talk::new(Tls::Required).ask(ABORT, &[]), reply::ACK);
     let end = Talk::new(Tls::Required).say(&bytes(EXPORT_NAME, b"demo"));
-    assert!(matches!(end, Progress::End(HandshakeEnd::TlsRequired)));
+    assert!(matches!(end, HandshakeProgress::End(HandshakeEnd::TlsRequired)));
 }
 
 #[test]
 fn a_client_without_fixed_newstyle_gets_no_tls_and_no_way_around_it() {
     let end = Talk(Negotiation::with_tls(100, Tls::Required)).say(&[0; 4]);
-    assert!(matches!(end, Progress::End(HandshakeEnd::TlsRequired)));
+    assert!(matches!(end, HandshakeProgress::End(HandshakeEnd::TlsRequired)));
     let mut talk = Talk(Negotiation::with_tls(100, Tls::Offered));
     talk.say(&[0; 4]);
     assert_eq!(talk.ask(STARTTLS, &[]), reply::ERR_UNSUP);
@@ -89,14 +89,14 @@ fn what_was_agreed_in_the_clear_is_forgotten() {
     let query = b"\0\0\0\x04demo\0\0\0\x01\0\0\0\x0fbase:allocation";
     assert_eq!(talk.ask(SET_META_CONTEXT, query), reply::META_CONTEXT);
     assert_eq!(talk.ask(STARTTLS, &[]), reply::ACK);
-    let Progress::Done(agreed) = talk.say(&bytes(GO, DEMO)) else { panic!() };
+    let HandshakeProgress::Done(agreed) = talk.say(&bytes(GO, DEMO)) else { panic!() };
     assert_eq!((agreed.mode, agreed.contexts), (Mode::Simple, Contexts::default()));
 }
 
 #[test]
 fn nothing_may_follow_starttls_in_the_clear() {
     let end = Talk::new(Tls::Required).say(&[bytes(STARTTLS, &[]), bytes(GO, DEMO)].concat());
-    assert!(matches!(end, Progress::End(HandshakeEnd::Violation(_))));
+    assert!(matches!(end, HandshakeProgress::End(HandshakeEnd::Violation(_))));
 }
 
 #[test]
@@ -110,6 +110,6 @@ fn without_a_permit_a_client_learns_not_even_whether_an_export_exists() {
             assert_eq!(&talk.0.output()[20..], b"not yours");
         }
         let end = talk.say(&bytes(EXPORT_NAME, name));
-        assert!(matches!(end, Progress::End(HandshakeEnd::Refused(_))));
+        assert!(matches!(end, HandshakeProgress::End(HandshakeEnd::Refused(_))));
     }
 }

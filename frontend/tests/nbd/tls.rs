@@ -4,7 +4,7 @@ use crate::{
     clients::{STRUCTURED, nbdsh, run},
     server::{Server, geometry},
 };
-use holdfast_frontend::nbd::{End, HandshakeEnd, Limits};
+use holdfast_frontend::nbd::{ConnectionEnd, HandshakeEnd, HandshakeLimits};
 use holdfast_io::net::tls::{nbd_server_config, provider};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{
@@ -50,7 +50,7 @@ fn secure() -> (Server, TempDir, TempDir) {
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let own = CertifiedKey::from_der(vec![certificate.der().clone()], key, &provider()).unwrap();
     let guard = Guard { config: nbd_server_config(verifier.build().unwrap(), own.into()), reader };
-    (Server::guarded(geometry(), Limits::default(), Some(guard)), writes, reads)
+    (Server::guarded(geometry(), HandshakeLimits::default(), Some(guard)), writes, reads)
 }
 
 fn libnbd(server: &Server, dir: &TempDir, script: &str) {
@@ -87,7 +87,7 @@ fails(errno.EPERM, h.zero, 4096, 0)
 assert h.pread(4096, 0) == b'x' * 4096
 assert h.pread(32 << 20, 4096) == b'y' * (32 << 20)";
     libnbd(&server, &reads, script);
-    assert_eq!(server.ends(2), [End::Disconnected, End::Disconnected]);
+    assert_eq!(server.ends(2), [ConnectionEnd::Disconnected, ConnectionEnd::Disconnected]);
 }
 
 /// With 1.2 it asks GnuTLS for what nbd-client asks for.

@@ -2,7 +2,7 @@
 
 use crate::initiator::{BLOCK, BLOCKS, Host, bytes, code, misplaced};
 use holdfast_block::BlockError;
-use holdfast_frontend::scsi::{Expected, Residual, Status};
+use holdfast_frontend::scsi::{ExpectedTransfer, Residual, Status};
 
 const LAST: u32 = BLOCKS as u32 - 1;
 
@@ -22,13 +22,13 @@ fn sixteen(opcode: u8, flags: u8, lba: u64, count: u32) -> [u8; 16] {
     cdb
 }
 
-fn out(blocks: usize) -> Expected {
-    Expected::Out((blocks * BLOCK) as u32)
+fn out(blocks: usize) -> ExpectedTransfer {
+    ExpectedTransfer::Out((blocks * BLOCK) as u32)
 }
 
 impl Host {
     fn read(&mut self, lba: u32, count: u16) -> Vec<u8> {
-        let expected = Expected::In(u32::from(count) * BLOCK as u32);
+        let expected = ExpectedTransfer::In(u32::from(count) * BLOCK as u32);
         bytes(&self.command(&ten(0x28, 0, lba, count), expected, &[]))
     }
 
@@ -52,12 +52,12 @@ fn every_form_of_read_and_write_means_the_same_blocks() {
     for (fill, (write, _)) in (1..).zip(&forms) {
         assert_eq!(host.command(write, out(2), &[fill; 2 * BLOCK]).status, Status::Good);
         for (_, read) in &forms {
-            let answer = host.command(read, Expected::In(2 * BLOCK as u32), &[]);
+            let answer = host.command(read, ExpectedTransfer::In(2 * BLOCK as u32), &[]);
             assert_eq!(bytes(&answer), [fill; 2 * BLOCK]);
         }
     }
     // Six bytes count up to 256.
-    let answer = host.command(&[0x08, 0, 0, 0, 0, 0], Expected::In(1 << 20), &[]);
+    let answer = host.command(&[0x08, 0, 0, 0, 0, 0], ExpectedTransfer::In(1 << 20), &[]);
     assert_eq!(bytes(&answer).len(), 256 * BLOCK);
 }
 
@@ -80,9 +80,9 @@ fn blocks_beyond_the_end_are_refused_also_if_there_are_none() {
 fn residuals_are_told_and_only_whole_blocks_are_written() {
     let mut host = Host::ready();
     host.write(4, &[1; 3 * BLOCK]);
-    let answer = host.command(&ten(0x28, 0, 4, 3), Expected::In(10 * BLOCK as u32), &[]);
+    let answer = host.command(&ten(0x28, 0, 4, 3), ExpectedTransfer::In(10 * BLOCK as u32), &[]);
     assert_eq!(answer.residual, Residual::Underflow(7 * BLOCK as u32));
-    let answer = host.command(&ten(0x28, 0, 4, 3), Expected::In(100), &[]);
+    let answer = host.command(&ten(0x28, 0, 4, 3), ExpectedTransfer::In(100), &[]);
     assert_eq!(answer.residual, Residual::Overflow(3 * BLOCK as u32 - 100));
     assert_eq!(bytes(&answer), [1; 100]);
     // The initiator has one block for two, or two for one, or a part of one, or nothing.
@@ -93,7 +93,7 @@ fn residuals_are_told_and_only_whole_blocks_are_written() {
         (0, 1, 0, Residual::Overflow(BLOCK as u32), Status::Good),
     ] {
         host.write(4, &[1; 3 * BLOCK]);
-        let expected = Expected::Out(has as u32);
+        let expected = ExpectedTransfer::Out(has as u32);
         let answer = host.command(&ten(0x2a, 0, 4, count), expected, &vec![2; has]);
         assert_eq!((answer.status, answer.residual), (status, residual), "{has} for {count}");
         let there = host.read(4, 3);
@@ -195,7 +195,7 @@ fn what_is_unmapped_reads_as_zeroes_and_is_told() {
     let mut host = Host::ready();
     let unmap = |host: &mut Host, list: &[u8]| {
         let cdb = ten(0x42, 0, 0, list.len() as u16);
-        host.command(&cdb, Expected::Out(list.len() as u32), list)
+        host.command(&cdb, ExpectedTransfer::Out(list.len() as u32), list)
     };
     host.write(0, &[1; 64 * BLOCK]);
     // Two that touch and a part of a block of the store.
@@ -210,7 +210,7 @@ fn what_is_unmapped_reads_as_zeroes_and_is_told() {
     assert_eq!(asked, 2);
 
     let status = sixteen(0x9e, 0x12, 4, 255);
-    let data = bytes(&host.command(&status, Expected::In(255), &[]));
+    let data = bytes(&host.command(&status, ExpectedTransfer::In(255), &[]));
     let extents: Vec<(u8, u8, u8)> = data[8..]
         .chunks_exact(16)
         .take(3)
@@ -233,7 +233,7 @@ fn failures_of_the_device_become_sense_data() {
         (BlockError::TimedOut, (0x04, 1), (0x04, 1)),
     ] {
         host.device.fail.set(Some(error));
-        assert_eq!(code(&host.command(&ten(0x28, 0, 0, 1), Expected::In(512), &[])), read);
+        assert_eq!(code(&host.command(&ten(0x28, 0, 0, 1), ExpectedTransfer::In(512), &[])), read);
         assert_eq!(code(&host.command(&ten(0x2a, 0, 0, 1), out(1), &[0; BLOCK])), write);
     }
 }

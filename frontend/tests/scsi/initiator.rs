@@ -3,8 +3,8 @@
 use crate::device::MemoryDevice;
 use holdfast_block::Geometry;
 use holdfast_frontend::scsi::{
-    Answer, Attribute, Command, Ending, Event, Expected, Identity, Initiator, Lun, Nexus, Status,
-    Tag, Unit,
+    Attribute, Command, CommandResponse, ExpectedTransfer, Initiator, Lun, Nexus, NexusEvent,
+    Status, Tag, TaskOutcome, Unit, UnitIdentity,
 };
 use holdfast_io::BufPool;
 use holdfast_types::VolumeId;
@@ -30,7 +30,7 @@ impl Host {
     /// An initiator that has heard of everything, at the port of another node.
     pub fn at(node: u16, name: &str) -> Self {
         let mut host = Self::through(node, name);
-        host.command(&[0; 6], Expected::Nothing, &[]);
+        host.command(&[0; 6], ExpectedTransfer::Nothing, &[]);
         host
     }
 
@@ -45,7 +45,7 @@ impl Host {
         };
         let device = Rc::new(MemoryDevice::new(geometry, pool.clone()));
         let volume = VolumeId::from_u128(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
-        let identity = Identity {
+        let identity = UnitIdentity {
             volume,
             target: "iqn.2026-01.io.test:v".to_owned(),
             port: node,
@@ -59,12 +59,17 @@ impl Host {
     /// One that has heard of everything.
     pub fn ready() -> Self {
         let mut host = Self::new();
-        host.command(&[0; 6], Expected::Nothing, &[]);
+        host.command(&[0; 6], ExpectedTransfer::Nothing, &[]);
         host
     }
 
     /// A command from its beginning to its answer.
-    pub fn command(&mut self, cdb: &[u8], expected: Expected, out: &[u8]) -> Answer {
+    pub fn command(
+        &mut self,
+        cdb: &[u8],
+        expected: ExpectedTransfer,
+        out: &[u8],
+    ) -> CommandResponse {
         command(&mut self.nexus, &self.pool, cdb, expected, out)
     }
 }
@@ -73,24 +78,24 @@ impl Host {
     /// Another initiator, that has heard of everything.
     pub fn connect(&self, name: &str) -> Nexus {
         let mut nexus = self.unit.connect(port(name), self.device.clone());
-        command(&mut nexus, &self.pool, &[0; 6], Expected::Nothing, &[]);
+        command(&mut nexus, &self.pool, &[0; 6], ExpectedTransfer::Nothing, &[]);
         nexus
     }
 
     /// A command that moves nothing: status and additional sense code.
     pub fn plain(&mut self, cdb: &[u8]) -> (Status, (u8, u8)) {
-        let answer = self.command(cdb, Expected::Nothing, &[]);
+        let answer = self.command(cdb, ExpectedTransfer::Nothing, &[]);
         (answer.status, answer.sense.map_or((0, 0), |sense| sense.code()))
     }
 }
 
 /// Additional sense code and qualifier.
-pub fn code(answer: &Answer) -> (u8, u8) {
+pub fn code(answer: &CommandResponse) -> (u8, u8) {
     answer.sense.expect("sense data").code()
 }
 
 /// The byte that differs.
-pub fn misplaced(answer: &Answer) -> u32 {
+pub fn misplaced(answer: &CommandResponse) -> u32 {
     let sense = answer.sense.unwrap().to_bytes();
     assert_eq!(sense[0], 0xf0, "the field is valid");
     u32::from_be_bytes(sense[3..7].try_into().unwrap())
@@ -102,7 +107,7 @@ pub fn port(name: &str) -> Initiator {
 }
 
 /// Begins and runs a command that wants no data.
-pub fn start(nexus: &mut Nexus, tag: Tag, cdb: &[u8], expected: Expected) {
+pub fn start(nexus: &mut Nexus, tag: Tag, cdb: &[u8], expected: ExpectedTransfer) {
     let command = Command { lun: Lun::ZERO, cdb, attribute: Attribute::Simple, expected };
     assert_eq!(nexus.begin(tag, &command).wants, None);
     nexus.run(tag, None, Instant::now());
@@ -112,20 +117,22 @@ pub fn command(
     nexus: &mut Nexus,
     pool: &BufPool,
     cdb: &[u8],
-    expected: Expected,
+    expected: ExpectedTransfer,
     out: &[u8],
-) -> Answer {
+) -> CommandResponse {
     let tag = Tag(3);
     send(nexus, pool, tag, cdb, expected, out);
     match nexus.next_event() {
-        Some(Event::Ended { tag: ended, ending: Ending::Answered(answer) }) if ended == tag => {
+        Some(NexusEvent::Ended { tag: ended, ending: TaskOutcome::Answered(answer) })
+            if ended == tag =>
+        {
             answer
         }
         other => panic!("{other:?}"),
     }
 }
 
-pub fn bytes(answer: &Answer) -> Vec<u8> {
+pub fn bytes(answer: &CommandResponse) -> Vec<u8> {
     answer.data.iter().flat_map(|piece| piece.iter().copied()).collect()
 }
 
@@ -135,7 +142,7 @@ pub fn send(
     pool: &BufPool,
     tag: Tag,
     cdb: &[u8],
-    expected: Expected,
+    expected: ExpectedTransfer,
     out: &[u8],
 ) {
     let command = Command { lun: Lun::ZERO, cdb, attribute: Attribute::Simple, expected };

@@ -2,10 +2,10 @@
 
 use crate::initiator::{BLOCK, Host, bytes, code, command, port, start};
 use holdfast_frontend::scsi::{
-    Answer, Decided, Ending, Event, Expected, Function, FunctionId, Nexus, Registry, Response,
-    Status, Tag, Undecided, Unit,
+    CommandResponse, DecisionCallback, DecisionError, ExpectedTransfer, Function, FunctionId,
+    FunctionResponse, Nexus, NexusEvent, ReservationRegistry, Status, Tag, TaskOutcome, Unit,
 };
-use holdfast_types::reservations::{Change, Claimant, Reservations};
+use holdfast_types::reservations::{InitiatorNexus, ReservationChange, Reservations};
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -17,7 +17,7 @@ use std::{
 struct Table {
     table: RefCell<Reservations>,
     units: RefCell<Vec<Rc<Unit>>>,
-    waiting: RefCell<Vec<(Claimant, Option<Change>, Decided)>>,
+    waiting: RefCell<Vec<(InitiatorNexus, Option<ReservationChange>, DecisionCallback)>>,
     waits: Cell<bool>,
 }
 
@@ -30,13 +30,18 @@ impl Table {
             };
             let now = Arc::new(self.table.borrow().clone());
             self.units.borrow().iter().for_each(|unit| unit.set_reservations(now.clone()));
-            done(result.map_err(Undecided::Refused));
+            done(result.map_err(DecisionError::Refused));
         }
     }
 }
 
-impl Registry for Table {
-    fn decide(&self, by: Claimant, change: Option<Change>, done: Decided) {
+impl ReservationRegistry for Table {
+    fn decide(
+        &self,
+        by: InitiatorNexus,
+        change: Option<ReservationChange>,
+        done: DecisionCallback,
+    ) {
         self.waiting.borrow_mut().push((by, change, done));
         if !self.waits.get() {
             self.go_on();
@@ -72,21 +77,25 @@ fn list(key: u64, other: u64, flags: u8) -> Vec<u8> {
 }
 
 impl Host {
-    fn reserve(&mut self, action: u8, kind: u8, key: u64, other: u64) -> Answer {
+    fn reserve(&mut self, action: u8, kind: u8, key: u64, other: u64) -> CommandResponse {
         let cdb = [0x5f, action, kind, 0, 0, 0, 0, 0, 24, 0];
-        self.command(&cdb, Expected::Out(24), &list(key, other, 0))
+        self.command(&cdb, ExpectedTransfer::Out(24), &list(key, other, 0))
     }
 
     fn report(&mut self, action: u8) -> Vec<u8> {
-        bytes(&self.command(&[0x5e, action, 0, 0, 0, 0, 0, 1, 0, 0], Expected::In(256), &[]))
+        bytes(&self.command(
+            &[0x5e, action, 0, 0, 0, 0, 0, 1, 0, 0],
+            ExpectedTransfer::In(256),
+            &[],
+        ))
     }
 
     fn writes(&mut self) -> Status {
-        self.command(&WRITE, Expected::Out(BLOCK as u32), &[1; BLOCK]).status
+        self.command(&WRITE, ExpectedTransfer::Out(BLOCK as u32), &[1; BLOCK]).status
     }
 
     fn reads(&mut self) -> Status {
-        self.command(&READ, Expected::In(BLOCK as u32), &[]).status
+        self.command(&READ, ExpectedTransfer::In(BLOCK as u32), &[]).status
     }
 }
 
@@ -143,7 +152,7 @@ fn what_another_node_has_just_decided_is_reported() {
 fn mistakes_in_requests_are_told() {
     let (mut one, _, _table) = cluster();
     let ask = |one: &mut Host, cdb: [u8; 10], list: &[u8]| {
-        code(&one.command(&cdb, Expected::Out(list.len() as u32), list))
+        code(&one.command(&cdb, ExpectedTransfer::Out(list.len() as u32), list))
     };
     assert_eq!(ask(&mut one, [0x5f, 0, 0, 0, 0, 0, 0, 0, 23, 0], &[0; 23]), (0x1a, 0));
     assert_eq!(ask(&mut one, [0x5f, 1, 2, 0, 0, 0, 0, 0, 24, 0], &[0; 24]), (0x24, 0));
@@ -163,16 +172,16 @@ fn who_is_preempted_hears_of_it_and_loses_what_is_under_way() {
         host.reserve(REGISTER, 0, 0, key);
     }
     let register = [0x5f, 0, 0, 0, 0, 0, 0, 0, 24, 0];
-    command(&mut idle, &two.pool, &register, Expected::Out(24), &list(0, 22, 0));
+    command(&mut idle, &two.pool, &register, ExpectedTransfer::Out(24), &list(0, 22, 0));
     two.reserve(RESERVE, 5, 22, 0);
     two.device.hold.set(true);
-    start(&mut two.nexus, Tag(1), &READ, Expected::In(BLOCK as u32));
+    start(&mut two.nexus, Tag(1), &READ, ExpectedTransfer::In(BLOCK as u32));
     assert_eq!(one.reserve(PREEMPT, 3, 11, 22).status, Status::Good);
     assert!(two.nexus.session().is_closed() && !idle.session().is_closed());
     two.device.hold.set(false);
-    let heard = command(&mut idle, &two.pool, &[0; 6], Expected::Nothing, &[]);
+    let heard = command(&mut idle, &two.pool, &[0; 6], ExpectedTransfer::Nothing, &[]);
     assert_eq!(code(&heard), (0x2a, 5));
-    let refused = command(&mut idle, &two.pool, &READ, Expected::In(BLOCK as u32), &[]);
+    let refused = command(&mut idle, &two.pool, &READ, ExpectedTransfer::In(BLOCK as u32), &[]);
     assert_eq!(refused.status, Status::ReservationConflict);
     assert_eq!(one.plain(&[0; 6]).0, Status::Good, "its own doing is no news");
 }
@@ -193,7 +202,7 @@ fn what_is_released_or_cleared_is_told_to_those_who_have_registered() {
 
 fn ended(nexus: &mut Nexus) -> Option<Status> {
     match nexus.next_event()? {
-        Event::Ended { ending: Ending::Answered(answer), .. } => Some(answer.status),
+        NexusEvent::Ended { ending: TaskOutcome::Answered(answer), .. } => Some(answer.status),
         other => panic!("{other:?}"),
     }
 }
@@ -208,7 +217,7 @@ fn a_conflict_is_certain_before_it_is_told() {
     one.reserve(RELEASE, 3, 11, 0);
     table.units.borrow_mut().push(here);
     table.waits.set(true);
-    start(&mut two.nexus, Tag(1), &READ, Expected::In(BLOCK as u32));
+    start(&mut two.nexus, Tag(1), &READ, ExpectedTransfer::In(BLOCK as u32));
     assert_eq!(ended(&mut two.nexus), None);
     table.go_on();
     assert_eq!(ended(&mut two.nexus), Some(Status::Busy));
@@ -225,17 +234,20 @@ fn a_request_that_nobody_decides_can_be_aborted() {
         &one.pool,
         Tag(1),
         &cdb,
-        Expected::Out(24),
+        ExpectedTransfer::Out(24),
         &list(0, 9, 0),
     );
     one.nexus.manage(FunctionId(1), Function::AbortTask(Tag(1)));
     assert!(one.nexus.next_event().is_none());
     table.go_on();
-    assert!(matches!(one.nexus.next_event(), Some(Event::Ended { ending: Ending::Aborted, .. })));
-    let complete = Some((FunctionId(1), Response::Complete));
+    assert!(matches!(
+        one.nexus.next_event(),
+        Some(NexusEvent::Ended { ending: TaskOutcome::Aborted, .. })
+    ));
+    let complete = Some((FunctionId(1), FunctionResponse::Complete));
     assert_eq!(
         one.nexus.next_event().map(|event| match event {
-            Event::Managed { id, response } => (id, response),
+            NexusEvent::Managed { id, response } => (id, response),
             other => panic!("{other:?}"),
         }),
         complete

@@ -2,36 +2,38 @@
 
 use crate::initiator::{BLOCK, Host, bytes, code, command, port, start};
 use holdfast_frontend::scsi::{
-    Answer, Attribute, Command, Ending, Event, Expected, Function, FunctionId, Lun, Nexus, Path,
-    Response, Status, Tag,
+    Attribute, Command, CommandResponse, ExpectedTransfer, Function, FunctionId, FunctionResponse,
+    Lun, Nexus, NexusEvent, Path, Status, Tag, TaskOutcome,
 };
 use std::time::Instant;
 
 const READY: [u8; 6] = [0; 6];
 const READ: [u8; 10] = [0x28, 0, 0, 0, 0, 0, 0, 0, 1, 0];
-const ONE: Expected = Expected::In(BLOCK as u32);
+const ONE: ExpectedTransfer = ExpectedTransfer::In(BLOCK as u32);
 
-fn ended(nexus: &mut Nexus) -> Option<(u16, Option<Answer>)> {
+fn ended(nexus: &mut Nexus) -> Option<(u16, Option<CommandResponse>)> {
     match nexus.next_event()? {
-        Event::Ended { tag, ending: Ending::Answered(answer) } => Some((tag.0, Some(answer))),
-        Event::Ended { tag, ending: Ending::Aborted } => Some((tag.0, None)),
-        Event::Managed { .. } => panic!("a function has ended"),
+        NexusEvent::Ended { tag, ending: TaskOutcome::Answered(answer) } => {
+            Some((tag.0, Some(answer)))
+        }
+        NexusEvent::Ended { tag, ending: TaskOutcome::Aborted } => Some((tag.0, None)),
+        NexusEvent::Managed { .. } => panic!("a function has ended"),
     }
 }
 
-fn managed(nexus: &mut Nexus) -> Option<(u32, Response)> {
+fn managed(nexus: &mut Nexus) -> Option<(u32, FunctionResponse)> {
     match nexus.next_event()? {
-        Event::Managed { id, response } => Some((id.0, response)),
-        Event::Ended { tag, .. } => panic!("task {tag:?} has ended"),
+        NexusEvent::Managed { id, response } => Some((id.0, response)),
+        NexusEvent::Ended { tag, .. } => panic!("task {tag:?} has ended"),
     }
 }
 
 #[test]
 fn a_new_nexus_hears_of_the_reset_first_and_then_is_ready() {
     let mut host = Host::new();
-    let first = host.command(&READY, Expected::Nothing, &[]);
+    let first = host.command(&READY, ExpectedTransfer::Nothing, &[]);
     assert_eq!((first.status, code(&first)), (Status::CheckCondition, (0x29, 0)));
-    assert_eq!(host.command(&READY, Expected::Nothing, &[]).status, Status::Good);
+    assert_eq!(host.command(&READY, ExpectedTransfer::Nothing, &[]).status, Status::Good);
 }
 
 #[test]
@@ -41,12 +43,12 @@ fn a_function_ends_when_the_device_has_nothing_of_what_it_aborted() {
     start(&mut host.nexus, Tag(1), &READ, ONE);
     start(&mut host.nexus, Tag(2), &READ, ONE);
     host.nexus.manage(FunctionId(8), Function::AbortTask(Tag(7)));
-    assert_eq!(managed(&mut host.nexus), Some((8, Response::NoTask)));
+    assert_eq!(managed(&mut host.nexus), Some((8, FunctionResponse::NoTask)));
     host.nexus.manage(FunctionId(9), Function::AbortTask(Tag(1)));
     assert!(host.nexus.next_event().is_none(), "the device still has the read");
     host.device.release(false);
     assert!(matches!(ended(&mut host.nexus), Some((1, None))));
-    assert_eq!(managed(&mut host.nexus), Some((9, Response::Complete)));
+    assert_eq!(managed(&mut host.nexus), Some((9, FunctionResponse::Complete)));
     host.device.release(false);
     assert!(matches!(ended(&mut host.nexus), Some((2, Some(_)))));
 }
@@ -58,7 +60,7 @@ fn a_reset_ends_the_tasks_of_all_nexuses_and_all_hear_of_it() {
     host.device.hold.set(true);
     start(&mut other, Tag(1), &READ, ONE);
     let write = [0x2a, 0, 0, 0, 0, 0, 0, 0, 1, 0];
-    let expected = Expected::Out(BLOCK as u32);
+    let expected = ExpectedTransfer::Out(BLOCK as u32);
     let begins = Command { lun: Lun::ZERO, cdb: &write, attribute: Attribute::Simple, expected };
     assert!(other.begin(Tag(2), &begins).wants.is_some());
     host.nexus.manage(FunctionId(9), Function::LunReset(Lun::ZERO));
@@ -68,20 +70,23 @@ fn a_reset_ends_the_tasks_of_all_nexuses_and_all_hear_of_it() {
     host.device.release(false);
     let (tag, answer) = ended(&mut other).unwrap();
     assert_eq!((tag, answer.unwrap().status), (1, Status::TaskAborted));
-    assert_eq!(managed(&mut host.nexus), Some((9, Response::Complete)));
+    assert_eq!(managed(&mut host.nexus), Some((9, FunctionResponse::Complete)));
     // Its data came too late.
     other.run(Tag(2), None, Instant::now());
     assert!(other.next_event().is_none());
 
     host.device.hold.set(false);
     for nexus in [&mut host.nexus, &mut other] {
-        let answer = command(nexus, &host.pool, &READY, Expected::Nothing, &[]);
+        let answer = command(nexus, &host.pool, &READY, ExpectedTransfer::Nothing, &[]);
         assert_eq!(code(&answer), (0x29, 0x03));
-        assert_eq!(command(nexus, &host.pool, &READY, Expected::Nothing, &[]).status, Status::Good);
+        assert_eq!(
+            command(nexus, &host.pool, &READY, ExpectedTransfer::Nothing, &[]).status,
+            Status::Good
+        );
     }
     let nowhere = Lun([0, 1, 0, 0, 0, 0, 0, 0]);
     host.nexus.manage(FunctionId(1), Function::LunReset(nowhere));
-    assert_eq!(managed(&mut host.nexus), Some((1, Response::NoLun)));
+    assert_eq!(managed(&mut host.nexus), Some((1, FunctionResponse::NoLun)));
 }
 
 #[test]
@@ -93,7 +98,7 @@ fn a_reset_does_not_wait_for_a_nexus_that_is_lost() {
     host.nexus.manage(FunctionId(9), Function::TargetReset);
     assert!(host.nexus.next_event().is_none());
     drop(other);
-    assert_eq!(managed(&mut host.nexus), Some((9, Response::Complete)));
+    assert_eq!(managed(&mut host.nexus), Some((9, FunctionResponse::Complete)));
 }
 
 #[test]
@@ -135,14 +140,14 @@ fn the_medium_is_ejected_unless_somebody_prevents_it() {
     let (eject, load) = ([0x1b, 0, 0, 0, 2, 0], [0x1b, 0, 0, 0, 3, 0]);
     let prevent = |on| [0x1e, 0, 0, 0, on, 0];
     assert_eq!(host.plain(&prevent(1)), (Status::Good, (0, 0)));
-    let answer = command(&mut other, &host.pool, &eject, Expected::Nothing, &[]);
+    let answer = command(&mut other, &host.pool, &eject, ExpectedTransfer::Nothing, &[]);
     assert_eq!(code(&answer), (0x53, 0x02));
     assert_eq!(host.plain(&READ), (Status::Good, (0, 0)));
     assert_eq!(host.plain(&prevent(0)), (Status::Good, (0, 0)));
-    command(&mut other, &host.pool, &eject, Expected::Nothing, &[]);
+    command(&mut other, &host.pool, &eject, ExpectedTransfer::Nothing, &[]);
     assert_eq!(host.plain(&READY), (Status::CheckCondition, (0x3a, 0)));
     assert_eq!(host.plain(&READ), (Status::CheckCondition, (0x3a, 0)));
-    command(&mut other, &host.pool, &load, Expected::Nothing, &[]);
+    command(&mut other, &host.pool, &load, ExpectedTransfer::Nothing, &[]);
     assert_eq!(host.plain(&READY), (Status::CheckCondition, (0x28, 0)));
     assert_eq!(host.plain(&READY), (Status::Good, (0, 0)));
 }
@@ -152,7 +157,8 @@ fn who_has_reserved_the_unit_keeps_others_out_until_it_is_lost() {
     let mut host = Host::ready();
     let mut other = host.connect("two");
     let (reserve, release) = ([0x16, 0, 0, 0, 0, 0], [0x17, 0, 0, 0, 0, 0]);
-    let mut ask = |cdb: &[u8]| command(&mut other, &host.pool, cdb, Expected::Nothing, &[]).status;
+    let mut ask =
+        |cdb: &[u8]| command(&mut other, &host.pool, cdb, ExpectedTransfer::Nothing, &[]).status;
     assert_eq!(ask(&reserve), Status::Good);
     assert_eq!(ask(&reserve), Status::Good);
     assert_eq!(host.plain(&reserve).0, Status::ReservationConflict);
@@ -166,7 +172,7 @@ fn who_has_reserved_the_unit_keeps_others_out_until_it_is_lost() {
 fn access_states_follow_the_engine() {
     let mut host = Host::ready();
     let groups = [0xa3, 0x0a, 0, 0, 0, 0, 0, 0, 0, 255, 0, 0];
-    let answer = host.command(&groups, Expected::In(255), &[]);
+    let answer = host.command(&groups, ExpectedTransfer::In(255), &[]);
     assert_eq!(bytes(&answer), [0, 0, 0, 12, 0, 3, 0, 1, 0, 2, 0, 1, 0, 0, 0, 1]);
     let paths = vec![Path { port: 1, optimized: false }, Path { port: 2, optimized: true }];
     host.unit.set_paths(paths.clone());
@@ -175,7 +181,7 @@ fn access_states_follow_the_engine() {
     // What would hold at one node alone is refused.
     assert_eq!(host.plain(&[0x16, 0, 0, 0, 0, 0]).1, (0x20, 0));
     assert_eq!(host.plain(&[0x1b, 0, 0, 0, 2, 0]).1, (0x53, 2));
-    let answer = host.command(&groups, Expected::In(255), &[]);
+    let answer = host.command(&groups, ExpectedTransfer::In(255), &[]);
     let data = bytes(&answer);
     assert_eq!((data.len(), data[4], data[16]), (28, 1, 0));
 }
@@ -186,7 +192,7 @@ fn what_is_wrong_about_a_unit_that_is_not_there() {
     let lun = Lun([0, 1, 0, 0, 0, 0, 0, 0]);
     let mut ask = |cdb: &[u8]| {
         let command =
-            Command { lun, cdb, attribute: Attribute::Simple, expected: Expected::In(255) };
+            Command { lun, cdb, attribute: Attribute::Simple, expected: ExpectedTransfer::In(255) };
         host.nexus.begin(Tag(0), &command);
         host.nexus.run(Tag(0), None, Instant::now());
         ended(&mut host.nexus).unwrap().1.unwrap()

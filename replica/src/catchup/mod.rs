@@ -1,13 +1,13 @@
 //! How a replica here becomes level with a complete one elsewhere.
 //!
 //! A [`Puller`] is one catch-up: sans-IO, it decides whom to connect to, what to ask, and
-//! what the shelf is to do with the answers; [`crate::Server`] carries that out.
+//! what the disk store is to do with the answers; [`crate::Server`] carries that out.
 //!
 //! ```text
 //!  Waiting ─▶ Connecting ─▶ Opening ─┬─────────────────────────────────▶ Recording ─▶ Finishing ─▶ Ended
 //!               ▲   ▲                └▶ Settling ─▶ Filling ─▶ Jumping ─────▲ │
 //!               │   └── Pausing ◀─ every source has failed, once more         │ the source's log moved on:
-//!               └────── Draining ◀─ a source failed while the shelf works       ▼ another, smaller pass
+//!               └────── Draining ◀─ a source failed while the disk store works       ▼ another, smaller pass
 //!                                                                          Opening
 //! ```
 //!
@@ -15,32 +15,35 @@
 //! taken as an engine's would be (*Recording*). Else this replica applies all it has
 //! (*Settling*), every slot that changed since is fetched (*Filling*), from several sources if these are many,
 //! and its log goes on where the first source's store ended when it was opened (*Jumping*). It ends when the source
-//! has no more and the shelf has all of it on stable storage.
+//! has no more and the disk store has all of it on stable storage.
 //!
 //! Whatever a source answers is input. What makes no sense makes it a failed source, and the next one
 //! is tried.
 
-mod filling;
-mod others;
+mod extra_sources;
 mod progress;
-mod recording;
+mod record_transfer;
+mod slot_scan;
+mod slot_transfer;
 mod state;
 #[cfg(test)]
 mod tests;
-mod walk;
 
-pub use progress::Progress;
-pub(crate) use state::State;
+pub use progress::CatchUpProgress;
+pub(crate) use state::CatchUpState;
 
-use filling::Slots;
+use extra_sources::ExtraSource;
 use holdfast_types::{BlockRange, Epoch, Generation, HistoryId, Lsn, VolumeId};
 use holdfast_wire::{
     Append, Record, Refusal,
-    catchup::{Answer, CatchUp, CatchUpError, Opened, Question, SlotCopy, Source},
+    catchup::{
+        CatchUp, CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource, SlotCopy,
+        SourceState,
+    },
 };
-use others::Other;
+use slot_scan::SlotScan;
+use slot_transfer::PendingSlots;
 use std::collections::VecDeque;
-use walk::Walk;
 
 /// A source that is not connected by then is given up; a peer on the same network takes
 /// milliseconds, one that is starting a second or two.
@@ -53,7 +56,7 @@ pub(crate) const QUESTION_MS: u64 = 30_000;
 pub(crate) const SETTLE_MS: u64 = 30_000;
 /// The sources are tried so often, one after the other, before the engine is told that
 /// there is none; it asks again with those that it knows then.
-pub(crate) const ROUNDS_MAX: u32 = 3;
+pub(crate) const SOURCE_PASSES_MAX: u32 = 3;
 /// Between two such rounds: long enough for a node to restart within all of them.
 pub(crate) const PAUSE_MS: u64 = 500;
 /// Passes over the slots in one catch-up. Each is as large as what was written during the one before,
@@ -65,7 +68,7 @@ const EMPTY_ANSWERS_MAX: u32 = 4;
 
 /// What is to become level.
 #[derive(Clone, Debug)]
-pub(crate) struct Job {
+pub(crate) struct CatchUpJob {
     pub(crate) volume: VolumeId,
     pub(crate) history: HistoryId,
     pub(crate) generation: Generation,
@@ -74,32 +77,32 @@ pub(crate) struct Job {
 
 /// A connection to a source. No two of a puller's have the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Lane(pub(crate) u32);
+pub(crate) struct SourceConnId(pub(crate) u32);
 
 /// What a puller wants done.
 #[derive(Debug)]
-pub(crate) enum Action {
+pub(crate) enum PullerAction {
     /// Open a connection. Answered by [`Puller::source_up`] or [`Puller::source_down`].
-    Connect(Lane, Source),
+    Connect(SourceConnId, CatchUpSource),
     /// Close it, or stop opening it.
-    Hangup(Lane),
+    Hangup(SourceConnId),
     /// Answered by [`Puller::answer`].
-    Ask(Lane, Question),
-    /// See [`ShelfCall`].
-    Shelf(ShelfCall),
+    Ask(SourceConnId, CatchUpRequest),
+    /// See [`DiskStoreCall`].
+    DiskStore(DiskStoreCall),
     /// That is all.
     Done(Result<Lsn, CatchUpError>),
 }
 
-/// What the shelf is to do.
+/// What the disk store is to do.
 #[derive(Debug)]
-pub(crate) enum ShelfCall {
+pub(crate) enum DiskStoreCall {
     /// Answered by [`Puller::settled_all`].
     SettleAll,
     /// Answered by [`Puller::filled`].
     Fill(Vec<SlotCopy>, Lsn),
     /// Answered by [`Puller::fill_done`].
-    FillDone(Opened),
+    FillDone(SourceState),
     /// Answered by [`Puller::reserved`].
     Reserve(BlockRange),
     /// Answered by [`Puller::acked`] or [`Puller::refused`].
@@ -109,16 +112,16 @@ pub(crate) enum ShelfCall {
 /// The state machine of one catch-up, which brings a local replica up to date from its peers.
 #[derive(Debug)]
 pub(crate) struct Puller {
-    job: Job,
-    state: State,
+    job: CatchUpJob,
+    state: CatchUpState,
     /// Connections so far.
     lanes: u32,
     /// The one to the first source; it alone is there in other states than *Filling*.
-    lane: Lane,
+    lane: SourceConnId,
     /// Which of the sources.
     source: usize,
     /// Rounds over all sources since something was gained.
-    rounds: u32,
+    source_passes: u32,
     passes: u32,
     /// Answers in a row that held no records, though the source has some.
     empty_answers: u32,
@@ -127,49 +130,49 @@ pub(crate) struct Puller {
     asked: bool,
     /// When the connection or the answer that is waited for is overdue, or the pause is over.
     deadline_ms: Option<u64>,
-    /// Calls that the shelf has yet to answer, appends not among them.
+    /// Calls that the disk store has yet to answer, appends not among them.
     calls: u32,
-    /// The last record that the shelf was given.
+    /// The last record that the disk store was given.
     last: Lsn,
     /// The last of them on stable storage; `None` before the first connection.
     durable: Option<Lsn>,
     /// Where the source stood when this pass began.
-    opened: Option<Opened>,
+    opened: Option<SourceState>,
     /// Everything up to here was here when this pass began.
     above: Lsn,
     /// Who shows which slots.
-    walk: Walk,
-    others: Vec<Other>,
+    walk: SlotScan,
+    others: Vec<ExtraSource>,
     /// In this pass.
     recruited: bool,
     /// Sources whose slots made no sense: they are not among the others again.
     barred: Vec<usize>,
-    /// Answers that wait for the shelf, one of each source at most.
-    held: VecDeque<Slots>,
-    /// Whose slots the shelf was given last.
+    /// Answers that wait for the disk store, one of each source at most.
+    held: VecDeque<PendingSlots>,
+    /// Whose slots the disk store was given last.
     filling_from: usize,
-    /// Records that the shelf has yet to be given, the epoch before the first, and up to
+    /// Records that the disk store has yet to be given, the epoch before the first, and up to
     /// where they are committed.
     records: VecDeque<Record>,
     prev_epoch: Epoch,
     commit: Lsn,
     /// Space was asked for, and is there, for the first of `records`.
     reserved: bool,
-    progress: Progress,
+    progress: CatchUpProgress,
     /// Why the last source failed.
     cause: String,
-    out: Vec<Action>,
+    out: Vec<PullerAction>,
 }
 
 impl Puller {
-    pub(crate) fn new(job: Job) -> Self {
+    pub(crate) fn new(job: CatchUpJob) -> Self {
         Self {
             job,
-            state: State::Waiting,
+            state: CatchUpState::Waiting,
             lanes: 0,
-            lane: Lane(0),
+            lane: SourceConnId(0),
             source: 0,
-            rounds: 0,
+            source_passes: 0,
             passes: 0,
             empty_answers: 0,
             connected: false,
@@ -180,7 +183,7 @@ impl Puller {
             durable: None,
             opened: None,
             above: Lsn::ZERO,
-            walk: Walk::default(),
+            walk: SlotScan::default(),
             others: Vec::new(),
             recruited: false,
             barred: Vec::new(),
@@ -190,17 +193,17 @@ impl Puller {
             prev_epoch: Epoch::ZERO,
             commit: Lsn::ZERO,
             reserved: false,
-            progress: Progress::default(),
+            progress: CatchUpProgress::default(),
             cause: String::new(),
             out: Vec::new(),
         }
     }
 
-    pub(crate) fn job(&self) -> &Job {
+    pub(crate) fn job(&self) -> &CatchUpJob {
         &self.job
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> CatchUpState {
         self.state
     }
 
@@ -209,12 +212,15 @@ impl Puller {
     }
 
     /// The source in use.
-    pub(crate) fn source(&self) -> Option<Source> {
-        let wants = !matches!(self.state, State::Waiting | State::Pausing | State::Ended);
+    pub(crate) fn source(&self) -> Option<CatchUpSource> {
+        let wants = !matches!(
+            self.state,
+            CatchUpState::Waiting | CatchUpState::Pausing | CatchUpState::Ended
+        );
         self.job.catch_up.sources.get(self.source).copied().filter(|_| wants)
     }
 
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> CatchUpProgress {
         self.progress
     }
 
@@ -223,12 +229,12 @@ impl Puller {
         self.durable.is_some_and(|durable| durable < self.last)
     }
 
-    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
+    pub(crate) fn take_actions(&mut self) -> Vec<PullerAction> {
         std::mem::take(&mut self.out)
     }
 
-    fn step(&mut self, to: State) {
-        if to != State::Filling {
+    fn step(&mut self, to: CatchUpState) {
+        if to != CatchUpState::Filling {
             self.disband();
         }
         self.state = self.state.step(to);
@@ -245,11 +251,11 @@ impl Puller {
 
     /// Connected; the replica's log ends at `last`, and is on stable storage up to `durable`:
     /// an earlier pull for the same engine may have left the rest on its way there.
-    pub(crate) fn source_up(&mut self, lane: Lane, last: Lsn, durable: Lsn, now_ms: u64) {
+    pub(crate) fn source_up(&mut self, lane: SourceConnId, last: Lsn, durable: Lsn, now_ms: u64) {
         if lane != self.lane {
             return self.other_up(lane, now_ms);
         }
-        if self.state != State::Connecting {
+        if self.state != CatchUpState::Connecting {
             return;
         }
         self.connected = true;
@@ -259,17 +265,17 @@ impl Puller {
     }
 
     /// Not connected, or not any more.
-    pub(crate) fn source_down(&mut self, lane: Lane, cause: &str, now_ms: u64) {
+    pub(crate) fn source_down(&mut self, lane: SourceConnId, cause: &str, now_ms: u64) {
         if lane != self.lane {
             return self.lose_other(lane, now_ms);
         }
-        if self.state == State::Connecting || std::mem::take(&mut self.connected) {
+        if self.state == CatchUpState::Connecting || std::mem::take(&mut self.connected) {
             self.lose_source(cause, now_ms);
         }
     }
 
     /// The source says something.
-    pub(crate) fn answer(&mut self, lane: Lane, answer: Answer, now_ms: u64) {
+    pub(crate) fn answer(&mut self, lane: SourceConnId, answer: CatchUpResponse, now_ms: u64) {
         if lane != self.lane {
             return self.other_answers(lane, answer, now_ms);
         }
@@ -281,12 +287,14 @@ impl Puller {
         }
         self.deadline_ms = None;
         match (self.state, answer) {
-            (_, Answer::Failed(cause)) => self.fail_source(&cause, now_ms),
-            (State::Opening, Answer::Opened(opened)) => self.source_opened(opened, now_ms),
-            (State::Filling, Answer::Slots { slots, next, applied }) => {
+            (_, CatchUpResponse::Failed(cause)) => self.fail_source(&cause, now_ms),
+            (CatchUpState::Opening, CatchUpResponse::Opened(opened)) => {
+                self.source_opened(opened, now_ms)
+            }
+            (CatchUpState::Filling, CatchUpResponse::Slots { slots, next, applied }) => {
                 self.slots_came(slots, next, applied, now_ms);
             }
-            (State::Recording, Answer::Records { records, prev_epoch, commit }) => {
+            (CatchUpState::Recording, CatchUpResponse::Records { records, prev_epoch, commit }) => {
                 self.take_records(records, prev_epoch, commit, now_ms);
             }
             _ => self.fail_source("the reply is for a different request", now_ms),
@@ -300,47 +308,47 @@ impl Puller {
             return;
         }
         match self.state {
-            State::Pausing => self.connect(now_ms),
+            CatchUpState::Pausing => self.connect(now_ms),
             // Its engine has to say what is committed, which it does when it calls again.
-            State::Settling | State::Draining => {
+            CatchUpState::Settling | CatchUpState::Draining => {
                 let cause = "the end of the replica's own log is not committed yet".to_owned();
                 self.end(Err(CatchUpError::NoSource(cause)));
             }
-            State::Connecting => self.fail_source("it could not be reached in time", now_ms),
+            CatchUpState::Connecting => self.fail_source("it could not be reached in time", now_ms),
             _ => self.fail_source("it did not answer in time", now_ms),
         }
     }
 
     fn connect(&mut self, now_ms: u64) {
-        self.step(State::Connecting);
+        self.step(CatchUpState::Connecting);
         self.deadline_ms = Some(now_ms + CONNECT_MS);
         self.lane = self.new_lane();
-        self.out.push(Action::Connect(self.lane, self.job.catch_up.sources[self.source]));
+        self.out.push(PullerAction::Connect(self.lane, self.job.catch_up.sources[self.source]));
     }
 
-    fn new_lane(&mut self) -> Lane {
+    fn new_lane(&mut self) -> SourceConnId {
         self.lanes += 1;
-        Lane(self.lanes)
+        SourceConnId(self.lanes)
     }
 
-    fn ask(&mut self, question: Question, now_ms: u64) {
+    fn ask(&mut self, question: CatchUpRequest, now_ms: u64) {
         self.asked = true;
         self.deadline_ms = Some(now_ms + QUESTION_MS);
-        self.out.push(Action::Ask(self.lane, question));
+        self.out.push(PullerAction::Ask(self.lane, question));
     }
 
-    fn call(&mut self, call: ShelfCall) {
+    fn call(&mut self, call: DiskStoreCall) {
         self.calls += 1;
-        self.out.push(Action::Shelf(call));
+        self.out.push(PullerAction::DiskStore(call));
     }
 
     fn open(&mut self, now_ms: u64) {
-        self.step(State::Opening);
+        self.step(CatchUpState::Opening);
         let (above, settle) = (self.last, self.job.catch_up.settle);
-        self.ask(Question::Open { above, settle }, now_ms);
+        self.ask(CatchUpRequest::Open { above, settle }, now_ms);
     }
 
-    fn source_opened(&mut self, opened: Opened, now_ms: u64) {
+    fn source_opened(&mut self, opened: SourceState, now_ms: u64) {
         if opened.applied <= self.last {
             return self.ask_records(now_ms);
         }
@@ -362,39 +370,39 @@ impl Puller {
         }
         self.progress.pass_begins(&opened);
         self.opened = Some(opened);
-        self.step(State::Settling);
+        self.step(CatchUpState::Settling);
         self.deadline_ms = Some(now_ms + SETTLE_MS);
-        self.call(ShelfCall::SettleAll);
+        self.call(DiskStoreCall::SettleAll);
     }
 
-    /// A shelf's call has ended; whether that is of use.
+    /// A disk store's call has ended; whether that is of use.
     fn returned(&mut self, now_ms: u64) -> bool {
         self.calls -= 1;
-        if self.state == State::Draining && self.calls == 0 {
+        if self.state == CatchUpState::Draining && self.calls == 0 {
             self.next_source(now_ms);
             return false;
         }
-        !matches!(self.state, State::Draining | State::Ended)
+        !matches!(self.state, CatchUpState::Draining | CatchUpState::Ended)
     }
 
-    /// The shelf has all up to here on stable storage.
+    /// The disk store has all up to here on stable storage.
     pub(crate) fn acked(&mut self, durable: Lsn) {
         if self.durable.is_some_and(|before| before < durable) {
             self.durable = Some(durable);
-            self.rounds = 0;
+            self.source_passes = 0;
         }
-        if self.state == State::Finishing {
+        if self.state == CatchUpState::Finishing {
             self.finish();
         }
     }
 
-    /// The shelf refused an append.
+    /// The disk store refused an append.
     pub(crate) fn refused(&mut self, refusal: Refusal, now_ms: u64) {
         match refusal {
             // It was the last source's. The next one is asked for what follows the end of the log
             // as it is then.
             Refusal::Mismatch { .. } | Refusal::Full
-                if matches!(self.state, State::Connecting | State::Pausing) => {}
+                if matches!(self.state, CatchUpState::Connecting | CatchUpState::Pausing) => {}
             Refusal::Mismatch { .. } | Refusal::Full => {
                 self.fail_source(&refusal.to_string(), now_ms);
             }
@@ -404,8 +412,8 @@ impl Puller {
 
     /// The source has no more.
     fn finish(&mut self) {
-        if self.state != State::Finishing {
-            self.step(State::Finishing);
+        if self.state != CatchUpState::Finishing {
+            self.step(CatchUpState::Finishing);
             self.hang_up();
             self.deadline_ms = None;
         }
@@ -417,12 +425,12 @@ impl Puller {
     fn hang_up(&mut self) {
         self.asked = false;
         if std::mem::take(&mut self.connected) {
-            self.out.push(Action::Hangup(self.lane));
+            self.out.push(PullerAction::Hangup(self.lane));
         }
     }
 
     fn fail_source(&mut self, cause: &str, now_ms: u64) {
-        self.connected |= self.state == State::Connecting;
+        self.connected |= self.state == CatchUpState::Connecting;
         self.hang_up();
         self.lose_source(cause, now_ms);
     }
@@ -432,15 +440,15 @@ impl Puller {
             return;
         }
         // What is applied is waited for no longer without a source than with one.
-        self.deadline_ms = self.deadline_ms.filter(|_| self.state == State::Settling);
+        self.deadline_ms = self.deadline_ms.filter(|_| self.state == CatchUpState::Settling);
         self.asked = false;
         cause.clone_into(&mut self.cause);
         self.held.clear();
         self.records.clear();
         self.reserved = false;
         if self.calls > 0 {
-            if self.state != State::Draining {
-                self.step(State::Draining);
+            if self.state != CatchUpState::Draining {
+                self.step(CatchUpState::Draining);
             }
         } else {
             self.next_source(now_ms);
@@ -452,19 +460,19 @@ impl Puller {
         if self.source < self.job.catch_up.sources.len() {
             return self.connect(now_ms);
         }
-        (self.source, self.rounds) = (0, self.rounds + 1);
-        if self.rounds == ROUNDS_MAX {
+        (self.source, self.source_passes) = (0, self.source_passes + 1);
+        if self.source_passes == SOURCE_PASSES_MAX {
             let cause = std::mem::take(&mut self.cause);
             return self.end(Err(CatchUpError::NoSource(cause)));
         }
-        self.step(State::Pausing);
+        self.step(CatchUpState::Pausing);
         self.deadline_ms = Some(now_ms + PAUSE_MS);
     }
 
     fn end(&mut self, result: Result<Lsn, CatchUpError>) {
         self.hang_up();
         self.deadline_ms = None;
-        self.step(State::Ended);
-        self.out.push(Action::Done(result));
+        self.step(CatchUpState::Ended);
+        self.out.push(PullerAction::Done(result));
     }
 }

@@ -1,11 +1,11 @@
 //! How far a catch-up is, for those who wait for its end.
 
 use holdfast_types::{BLOCK_BYTES, SLOT_BLOCKS};
-use holdfast_wire::catchup::{Opened, SlotCopy};
+use holdfast_wire::catchup::{SlotCopy, SourceState};
 
 /// What a catch-up has done so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct CatchUpProgress {
     /// When it began, on the clock that the server is told of; it may have waited for others before.
     pub began_ms: Option<u64>,
     /// Slots that came.
@@ -20,9 +20,9 @@ pub struct Progress {
     pub of: u64,
 }
 
-impl Progress {
+impl CatchUpProgress {
     /// The volume is gone through from its beginning, as far as it was not yet.
-    pub(super) fn pass_begins(&mut self, opened: &Opened) {
+    pub(super) fn pass_begins(&mut self, opened: &SourceState) {
         if !self.went_through() {
             (self.passed, self.of) = (0, opened.blocks.div_ceil(SLOT_BLOCKS as u64));
         }
@@ -33,7 +33,7 @@ impl Progress {
         self.slots += slots.len() as u64;
         let blocks: u64 = slots.iter().map(|slot| u64::from(slot.mask.count_ones())).sum();
         self.bytes += blocks * BLOCK_BYTES as u64;
-        // Not the last one yet: it is the shelf's to write what came.
+        // Not the last one yet: it is the disk store's to write what came.
         self.passed = self.passed.max(passed.min(self.of.saturating_sub(1)));
     }
 

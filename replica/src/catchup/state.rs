@@ -2,7 +2,7 @@
 
 /// See the picture in the parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum CatchUpState {
     /// Others of the disk come first.
     Waiting,
     /// To a source.
@@ -17,9 +17,9 @@ pub(crate) enum State {
     Jumping,
     /// Records are fetched.
     Recording,
-    /// The source has no more; the shelf has yet to make the last ones durable.
+    /// The source has no more; the disk store has yet to make the last ones durable.
     Finishing,
-    /// The source failed while the shelf has something in hand.
+    /// The source failed while the disk store has something in hand.
     Draining,
     /// Every source failed.
     Pausing,
@@ -28,8 +28,8 @@ pub(crate) enum State {
 }
 
 /// Every legal step.
-const STEPS: &[(State, State)] = {
-    use State::*;
+const STEPS: &[(CatchUpState, CatchUpState)] = {
+    use CatchUpState::*;
     &[
         (Waiting, Connecting),
         (Waiting, Ended),
@@ -74,7 +74,7 @@ const STEPS: &[(State, State)] = {
     ]
 };
 
-impl State {
+impl CatchUpState {
     /// # Panics
     /// If the table has no such step.
     pub(super) fn step(self, to: Self) -> Self {

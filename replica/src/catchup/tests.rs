@@ -1,12 +1,12 @@
 //! One pull, event by event: exactly what it wants done.
 
-use super::{walk::ANSWERS_ALONE, *};
-use crate::shelf::FillError;
+use super::{slot_scan::ANSWERS_ALONE, *};
+use crate::disk_store::FillError;
 use holdfast_types::{BlockNo, EpochSpan, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo};
 use holdfast_wire::{BlockCrcs, Credits, Record, RecordOp, StreamSession, catchup::SlotCopy};
 
-fn source(number: u128) -> Source {
-    Source { node: NodeId::from_u128(number), replica: ReplicaId::from_u128(number) }
+fn source(number: u128) -> CatchUpSource {
+    CatchUpSource { node: NodeId::from_u128(number), replica: ReplicaId::from_u128(number) }
 }
 
 /// A pull from so many sources, as of time 0, which has been started.
@@ -19,7 +19,7 @@ fn puller(sources: u128) -> Puller {
     };
     let volume = VolumeId::from_u128(1);
     let (history, generation) = (HistoryId::from_u128(2), Generation::new(4));
-    let mut puller = Puller::new(Job { volume, history, generation, catch_up });
+    let mut puller = Puller::new(CatchUpJob { volume, history, generation, catch_up });
     puller.start(0);
     puller
 }
@@ -27,16 +27,26 @@ fn puller(sources: u128) -> Puller {
 /// What it wants done, in short.
 fn wants(puller: &mut Puller) -> Vec<String> {
     let short = |action| match action {
-        Action::Connect(_, source) => format!("connect {}", source.node.to_bytes()[15]),
-        Action::Hangup(_) => "hang up".to_owned(),
-        Action::Ask(_, Question::Open { above, settle }) => format!("open {above} {settle}"),
-        Action::Ask(_, Question::Slots { from, above }) => format!("slots {from} {above}"),
-        Action::Ask(_, Question::Records { from }) => format!("records {from}"),
-        Action::Shelf(ShelfCall::SettleAll) => "settle".to_owned(),
-        Action::Shelf(ShelfCall::Fill(slots, applied)) => format!("fill {} {applied}", slots.len()),
-        Action::Shelf(ShelfCall::FillDone(opened)) => format!("done {}", opened.applied),
-        Action::Shelf(ShelfCall::Reserve(range)) => format!("reserve {}", range.count),
-        Action::Shelf(ShelfCall::Append(append)) => {
+        PullerAction::Connect(_, source) => format!("connect {}", source.node.to_bytes()[15]),
+        PullerAction::Hangup(_) => "hang up".to_owned(),
+        PullerAction::Ask(_, CatchUpRequest::Open { above, settle }) => {
+            format!("open {above} {settle}")
+        }
+        PullerAction::Ask(_, CatchUpRequest::Slots { from, above }) => {
+            format!("slots {from} {above}")
+        }
+        PullerAction::Ask(_, CatchUpRequest::Records { from }) => format!("records {from}"),
+        PullerAction::DiskStore(DiskStoreCall::SettleAll) => "settle".to_owned(),
+        PullerAction::DiskStore(DiskStoreCall::Fill(slots, applied)) => {
+            format!("fill {} {applied}", slots.len())
+        }
+        PullerAction::DiskStore(DiskStoreCall::FillDone(opened)) => {
+            format!("done {}", opened.applied)
+        }
+        PullerAction::DiskStore(DiskStoreCall::Reserve(range)) => {
+            format!("reserve {}", range.count)
+        }
+        PullerAction::DiskStore(DiskStoreCall::Append(append)) => {
             format!(
                 "append {} after {} commit {}",
                 append.records.len(),
@@ -44,24 +54,24 @@ fn wants(puller: &mut Puller) -> Vec<String> {
                 append.commit_lsn
             )
         }
-        Action::Done(Ok(last)) => format!("level {last}"),
-        Action::Done(Err(error)) => format!("failed: {error}"),
+        PullerAction::Done(Ok(last)) => format!("level {last}"),
+        PullerAction::Done(Err(error)) => format!("failed: {error}"),
     };
     puller.take_actions().into_iter().map(short).collect()
 }
 
-fn opened(applied: u64) -> Answer {
-    let opened = Opened {
+fn opened(applied: u64) -> CatchUpResponse {
+    let opened = SourceState {
         applied: Lsn::new(applied),
         applied_epoch: Epoch::new(1),
         epochs: Vec::new(),
         blocks: 100,
         commit: Lsn::new(20),
     };
-    Answer::Opened(opened)
+    CatchUpResponse::Opened(opened)
 }
 
-fn slots(numbers: &[u64], next: Option<u64>) -> Answer {
+fn slots(numbers: &[u64], next: Option<u64>) -> CatchUpResponse {
     let copy = |number: &u64| SlotCopy {
         slot: SlotNo::new(*number),
         lsn: Lsn::new(15),
@@ -70,17 +80,17 @@ fn slots(numbers: &[u64], next: Option<u64>) -> Answer {
         data: smallvec::SmallVec::new(),
     };
     let slots = numbers.iter().map(copy).collect();
-    Answer::Slots { slots, next: next.map(SlotNo::new), applied: Lsn::new(18) }
+    CatchUpResponse::Slots { slots, next: next.map(SlotNo::new), applied: Lsn::new(18) }
 }
 
-fn records(from: u64, count: u64, commit: u64) -> Answer {
+fn records(from: u64, count: u64, commit: u64) -> CatchUpResponse {
     let record = |lsn| Record {
         lsn: Lsn::new(lsn),
         epoch: Epoch::new(2),
         op: RecordOp::Discard { range: BlockRange::new(BlockNo::new(0), 1) },
     };
     let records = (from..from + count).map(record).collect();
-    Answer::Records { records, prev_epoch: Epoch::new(1), commit: Lsn::new(commit) }
+    CatchUpResponse::Records { records, prev_epoch: Epoch::new(1), commit: Lsn::new(commit) }
 }
 
 const PLENTY: Credits = Credits { slots: 1000, wal_bytes: 1 << 30 };
@@ -117,19 +127,19 @@ fn a_log_that_reaches_back_gives_records_until_there_are_no_more() {
 fn the_end_of_the_log_is_committed_where_the_source_has_applied_it() {
     let mut puller = puller(1);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
-    let Answer::Opened(mut ahead) = opened(15) else { unreachable!("it is one") };
+    let CatchUpResponse::Opened(mut ahead) = opened(15) else { unreachable!("it is one") };
     let span = |epoch, first| EpochSpan { epoch: Epoch::new(epoch), first: Lsn::new(first) };
     ahead.epochs = vec![span(1, 1), span(2, 9), span(3, 12)];
-    puller.answer(puller.lane, Answer::Opened(ahead), 2);
+    puller.answer(puller.lane, CatchUpResponse::Opened(ahead), 2);
     let actions = puller.take_actions();
     let committed = actions.iter().find_map(|action| match action {
-        Action::Shelf(ShelfCall::Append(append)) => {
+        PullerAction::DiskStore(DiskStoreCall::Append(append)) => {
             Some((append.prev_epoch.get(), append.prev_lsn.get(), append.commit_lsn.get()))
         }
         _ => None,
     });
     assert_eq!(committed, Some((2, 10, 10)), "no further, and only behind the same record");
-    assert!(matches!(actions.last(), Some(Action::Shelf(ShelfCall::SettleAll))));
+    assert!(matches!(actions.last(), Some(PullerAction::DiskStore(DiskStoreCall::SettleAll))));
 }
 
 #[test]
@@ -143,7 +153,7 @@ fn slots_come_in_when_the_replica_has_applied_all_and_one_answer_is_ahead() {
     puller.answer(puller.lane, slots(&[0, 3], Some(4)), 4);
     assert_eq!(wants(&mut puller), ["fill 2 18", "slots 4 10"]);
     puller.answer(puller.lane, slots(&[4], Some(9)), 5);
-    assert!(wants(&mut puller).is_empty(), "one is with the shelf, one waits: enough");
+    assert!(wants(&mut puller).is_empty(), "one is with the disk store, one waits: enough");
     puller.filled(Ok(()), 6);
     assert_eq!(wants(&mut puller), ["fill 1 18", "slots 9 10"]);
     puller.filled(Ok(()), 7);
@@ -206,7 +216,11 @@ fn space_is_asked_for_when_it_is_short() {
         },
     };
     let (prev_epoch, commit) = (Epoch::new(1), Lsn::new(11));
-    granted.answer(granted.lane, Answer::Records { records: vec![write], prev_epoch, commit }, 3);
+    granted.answer(
+        granted.lane,
+        CatchUpResponse::Records { records: vec![write], prev_epoch, commit },
+        3,
+    );
     let _ = wants(&mut granted);
     let short = Credits { slots: 1, wal_bytes: 1 << 30 };
     granted.offer(short, 4);
@@ -231,7 +245,7 @@ fn a_full_disk_is_the_end() {
 }
 
 /// Drives a pull of two sources to where `state` is, and forgets what it wanted.
-fn at(state: State) -> Puller {
+fn at(state: CatchUpState) -> Puller {
     let mut puller = puller(2);
     let steps: [&dyn Fn(&mut Puller); 6] = [
         &|puller| puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1),
@@ -261,33 +275,33 @@ fn at(state: State) -> Puller {
 
 #[test]
 fn answers_that_were_not_asked_for_or_make_no_sense_fail_the_source() {
-    let failed = |mut puller: Puller, answer: Answer| {
+    let failed = |mut puller: Puller, answer: CatchUpResponse| {
         let shown = format!("{:?} {answer:?}", puller.state());
         puller.answer(puller.lane, answer, 9);
         assert_eq!(wants(&mut puller), ["hang up", "connect 2"], "{shown}");
     };
-    for answer in [slots(&[], None), records(11, 1, 11), Answer::Failed("no".to_owned())] {
-        failed(at(State::Opening), answer);
+    for answer in [slots(&[], None), records(11, 1, 11), CatchUpResponse::Failed("no".to_owned())] {
+        failed(at(CatchUpState::Opening), answer);
     }
     let misplaced = [slots(&[3, 3], None), slots(&[4, 3], None), slots(&[3], Some(3))];
     for answer in misplaced.into_iter().chain([slots(&[], Some(0)), opened(15), records(11, 1, 11)])
     {
-        failed(at(State::Filling), answer);
+        failed(at(CatchUpState::Filling), answer);
     }
     let mut older = records(16, 2, 20);
-    if let Answer::Records { records, .. } = &mut older {
+    if let CatchUpResponse::Records { records, .. } = &mut older {
         records[1].epoch = Epoch::new(1);
     }
     let mut newer = records(16, 1, 20);
-    if let Answer::Records { records, .. } = &mut newer {
+    if let CatchUpResponse::Records { records, .. } = &mut newer {
         records[0].epoch = Epoch::new(6);
     }
     let misplaced = [records(15, 2, 20), records(17, 2, 20), older, newer];
     for answer in misplaced.into_iter().chain([opened(15), slots(&[], None)]) {
-        failed(at(State::Recording), answer);
+        failed(at(CatchUpState::Recording), answer);
     }
-    // While the shelf has something in hand, that is waited for.
-    let mut puller = at(State::Settling);
+    // While the disk store has something in hand, that is waited for.
+    let mut puller = at(CatchUpState::Settling);
     puller.answer(puller.lane, opened(15), 9);
     assert_eq!(wants(&mut puller), ["hang up"]);
     puller.answer(puller.lane, opened(15), 9);
@@ -297,7 +311,12 @@ fn answers_that_were_not_asked_for_or_make_no_sense_fail_the_source() {
 
 #[test]
 fn a_source_may_go_at_any_moment() {
-    let immediate = [State::Connecting, State::Opening, State::Filling, State::Recording];
+    let immediate = [
+        CatchUpState::Connecting,
+        CatchUpState::Opening,
+        CatchUpState::Filling,
+        CatchUpState::Recording,
+    ];
     for state in immediate {
         let mut puller = at(state);
         puller.source_down(puller.lane, "gone", 9);
@@ -307,35 +326,40 @@ fn a_source_may_go_at_any_moment() {
         puller.tick(10 + PAUSE_MS);
         assert_eq!(wants(&mut puller), ["connect 1"]);
     }
-    let mut settling = at(State::Settling);
+    let mut settling = at(CatchUpState::Settling);
     settling.source_down(settling.lane, "gone", 9);
     assert!(wants(&mut settling).is_empty());
     settling.settled_all(Err(Refusal::Full), 10);
     assert_eq!(wants(&mut settling), ["connect 2"]);
-    let mut jumping = at(State::Jumping);
+    let mut jumping = at(CatchUpState::Jumping);
     jumping.source_down(jumping.lane, "gone", 9);
     jumping.fill_done(Ok(()), 10);
     assert_eq!(wants(&mut jumping), ["connect 2"]);
     assert_eq!(jumping.last(), Lsn::new(15), "it has gone on there");
-    let mut finishing = at(State::Finishing);
+    let mut finishing = at(CatchUpState::Finishing);
     finishing.source_down(finishing.lane, "gone", 9);
     finishing.acked(Lsn::new(16));
     assert_eq!(wants(&mut finishing), ["level 16"]);
 }
 
 #[test]
-fn time_runs_out_for_connections_and_answers_but_not_for_the_shelf() {
-    for state in [State::Connecting, State::Opening, State::Filling, State::Recording] {
+fn time_runs_out_for_connections_and_answers_but_not_for_the_disk_store() {
+    for state in [
+        CatchUpState::Connecting,
+        CatchUpState::Opening,
+        CatchUpState::Filling,
+        CatchUpState::Recording,
+    ] {
         let mut puller = at(state);
         puller.tick(CONNECT_MS - 1);
         assert!(wants(&mut puller).is_empty());
         puller.tick(QUESTION_MS + 9);
         assert_eq!(wants(&mut puller), ["hang up", "connect 2"], "{state:?}");
     }
-    let mut settling = at(State::Settling);
+    let mut settling = at(CatchUpState::Settling);
     settling.tick(SETTLE_MS + 9);
     assert!(wants(&mut settling)[1].starts_with("failed: no usable catch-up source"));
-    for state in [State::Jumping, State::Finishing] {
+    for state in [CatchUpState::Jumping, CatchUpState::Finishing] {
         let mut puller = at(state);
         puller.tick(u64::MAX);
         assert!(wants(&mut puller).is_empty(), "{state:?}");
@@ -343,32 +367,32 @@ fn time_runs_out_for_connections_and_answers_but_not_for_the_shelf() {
 }
 
 #[test]
-fn refusals_of_the_shelf_end_it_unless_another_try_may_help() {
-    let mut puller = at(State::Finishing);
+fn refusals_of_the_disk_store_end_it_unless_another_try_may_help() {
+    let mut puller = at(CatchUpState::Finishing);
     puller.refused(Refusal::Full, 9);
     assert_eq!(wants(&mut puller), ["connect 2"]);
     let promised = Epoch::new(9);
-    let mut puller = at(State::Recording);
+    let mut puller = at(CatchUpState::Recording);
     puller.refused(Refusal::Fenced { promised }, 9);
     let expected = ["hang up", "failed: epoch 9 was promised to another engine"];
     assert_eq!(wants(&mut puller), expected);
-    let mut puller = at(State::Settling);
+    let mut puller = at(CatchUpState::Settling);
     puller.settled_all(Err(Refusal::Unknown), 9);
     assert_eq!(wants(&mut puller), ["hang up", "failed: no replica of this volume here"]);
-    let mut puller = at(State::Jumping);
+    let mut puller = at(CatchUpState::Jumping);
     puller.fill_done(Err(FillError::Malformed("no")), 9);
     assert_eq!(wants(&mut puller), ["hang up", "connect 2"]);
 }
 
 #[test]
 fn a_refusal_that_comes_late_is_not_the_next_sources() {
-    let mut puller = at(State::Recording);
+    let mut puller = at(CatchUpState::Recording);
     puller.source_down(puller.lane, "gone", 9);
     assert_eq!(wants(&mut puller), ["connect 2"]);
     puller.refused(Refusal::Full, 9);
     assert_eq!(wants(&mut puller), [""; 0], "it is being connected to");
     puller.source_down(puller.lane, "gone", 9);
-    assert_eq!(puller.state(), State::Pausing);
+    assert_eq!(puller.state(), CatchUpState::Pausing);
     puller.refused(Refusal::Full, 9);
     puller.tick(9 + PAUSE_MS);
     assert_eq!(wants(&mut puller), ["connect 1"]);
@@ -377,21 +401,21 @@ fn a_refusal_that_comes_late_is_not_the_next_sources() {
 #[test]
 fn what_was_gained_counts_and_rounds_without_gain_end_it() {
     let mut puller = puller(1);
-    for round in 1..ROUNDS_MAX {
+    for round in 1..SOURCE_PASSES_MAX {
         puller.source_down(puller.lane, "gone", 0);
-        assert_eq!(puller.state(), State::Pausing, "round {round}");
+        assert_eq!(puller.state(), CatchUpState::Pausing, "round {round}");
         puller.tick(PAUSE_MS);
     }
     let _ = wants(&mut puller);
     puller.source_down(puller.lane, "gone", 0);
     assert_eq!(wants(&mut puller), ["failed: no usable catch-up source: gone"]);
-    let mut puller = at(State::Recording);
-    for _ in 0..2 * ROUNDS_MAX {
+    let mut puller = at(CatchUpState::Recording);
+    for _ in 0..2 * SOURCE_PASSES_MAX {
         puller.source_down(puller.lane, "gone", 0);
         puller.acked(Lsn::new(20));
         puller.tick(PAUSE_MS);
     }
-    assert_eq!(puller.state(), State::Ended, "the same gain counts once");
+    assert_eq!(puller.state(), CatchUpState::Ended, "the same gain counts once");
 }
 
 #[test]
@@ -469,9 +493,9 @@ fn without_room_for_what_is_not_committed_the_engine_goes_on() {
 fn shared() -> Puller {
     let mut puller = puller(3);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
-    let Answer::Opened(mut large) = opened(15) else { unreachable!("it is one") };
+    let CatchUpResponse::Opened(mut large) = opened(15) else { unreachable!("it is one") };
     large.blocks = 100 * SLOT_BLOCKS as u64;
-    puller.answer(puller.lane, Answer::Opened(large), 2);
+    puller.answer(puller.lane, CatchUpResponse::Opened(large), 2);
     puller.settled_all(Ok(Lsn::new(10)), 3);
     for answer in 0..u64::from(ANSWERS_ALONE) {
         let _ = wants(&mut puller);
@@ -485,8 +509,8 @@ fn shared() -> Puller {
 }
 
 /// The connections to the second and the third source.
-const SECOND: Lane = Lane(2);
-const THIRD: Lane = Lane(3);
+const SECOND: SourceConnId = SourceConnId(2);
+const THIRD: SourceConnId = SourceConnId(3);
 
 #[test]
 fn several_sources_show_a_part_each() {
@@ -502,7 +526,7 @@ fn several_sources_show_a_part_each() {
     // What the first shows beyond its part is the second's to show.
     puller.answer(puller.lane, slots(&[4, 51, 52], Some(53)), 7);
     puller.answer(SECOND, slots(&[60], None), 7);
-    assert!(wants(&mut puller).is_empty(), "one answer of each waits for the shelf");
+    assert!(wants(&mut puller).is_empty(), "one answer of each waits for the disk store");
     puller.filled(Ok(()), 8);
     assert_eq!(wants(&mut puller), ["fill 2 18"], "nothing is left to ask for");
     puller.filled(Ok(()), 9);
@@ -548,7 +572,7 @@ fn another_source_that_goes_or_makes_no_sense_costs_its_part_alone() {
 }
 
 #[test]
-fn whose_slots_the_shelf_does_not_take_is_not_asked_for_a_part_again() {
+fn whose_slots_the_disk_store_does_not_take_is_not_asked_for_a_part_again() {
     let mut puller = shared();
     puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
     puller.answer(SECOND, opened(15), 6);

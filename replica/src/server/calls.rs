@@ -1,7 +1,7 @@
 //! Tracks outstanding calls to the disk stores, so that each answer reaches its requester.
 
-use super::{ConnId, Place};
-use crate::shelf::{Event, Tag};
+use super::{ConnId, ReplicaKey};
+use crate::disk_store::{Event, Tag};
 use holdfast_types::{BlockRange, VolumeId};
 use holdfast_wire::{StreamSession, StreamTag};
 use std::collections::HashMap;
@@ -11,7 +11,7 @@ const OURS: u64 = 1 << 63;
 
 /// The requester and purpose of an outstanding call.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Call {
+pub(super) enum PendingCall {
     Fence {
         conn: ConnId,
         session: StreamSession,
@@ -41,27 +41,27 @@ pub(super) enum Call {
     },
     /// A call by a local catch-up. `reserved` is the range for which it requests space, if any.
     Pull {
-        place: Place,
+        replica_key: ReplicaKey,
         number: u64,
         reserved: Option<BlockRange>,
     },
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Calls {
-    open: HashMap<Tag, Call>,
+pub(super) struct PendingCalls {
+    open: HashMap<Tag, PendingCall>,
     last: u64,
 }
 
-impl Calls {
-    pub(super) fn add(&mut self, call: Call) -> Tag {
+impl PendingCalls {
+    pub(super) fn add(&mut self, call: PendingCall) -> Tag {
         self.last += 1;
         let tag = Tag(OURS | self.last);
         self.open.insert(tag, call);
         tag
     }
 
-    pub(super) fn take(&mut self, tag: Tag) -> Option<Call> {
+    pub(super) fn take(&mut self, tag: Tag) -> Option<PendingCall> {
         self.open.remove(&tag)
     }
 }

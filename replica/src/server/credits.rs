@@ -9,8 +9,8 @@
 //! balance is outdated, and when the disk store reports more space. An engine that is out of
 //! credits sends nothing that would be acknowledged, so low balances are also reviewed on a timer.
 
-use super::{Conn, ConnId, Server};
-use crate::shelf::Shelf;
+use super::{AcceptedConn, ConnId, ReplicaServer};
+use crate::disk_store::DiskStore;
 use holdfast_types::{DISCARD_SLOTS_MAX, DiskId, SLOT_BLOCKS};
 use holdfast_wire::{Credits, FromReplica};
 
@@ -27,7 +27,7 @@ const LARGEST_BYTES: u64 = Credits::discard_wal_bytes(DISCARD_SLOTS_MAX * SLOT_B
 
 /// The credits last granted to one stream, and its remaining balance.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct StreamCredits {
     told: Credits,
     left: Credits,
     /// The time of the last update, or `None` if none has been sent.
@@ -36,7 +36,7 @@ pub(super) struct Line {
     wrote: Option<u64>,
 }
 
-impl Default for Line {
+impl Default for StreamCredits {
     fn default() -> Self {
         Self { told: Credits::NONE, left: Credits::NONE, said_ms: None, wrote: None }
     }
@@ -44,7 +44,7 @@ impl Default for Line {
 
 /// The credits lent out for one disk.
 #[derive(Debug, Default)]
-pub(super) struct Lending {
+pub(super) struct DiskCredits {
     slots: u64,
     /// Number of streams that have been granted credits.
     streams: u64,
@@ -55,7 +55,7 @@ pub(super) struct Lending {
     writers_before: u64,
 }
 
-impl Lending {
+impl DiskCredits {
     pub(super) fn slots(&self) -> u64 {
         self.slots
     }
@@ -71,12 +71,12 @@ impl Lending {
     }
 }
 
-impl Server {
+impl ReplicaServer {
     /// Deducts the cost of received records from a stream's balance.
     pub(super) fn spend(&mut self, conn: ConnId, cost: Credits, now_ms: u64) {
-        let Some(Conn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
+        let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
         let Some(lending) = self.disks.get_mut(&stream.disk) else { return };
-        let Line { left, wrote, .. } = &mut stream.line;
+        let StreamCredits { left, wrote, .. } = &mut stream.line;
         let slots = cost.slots.min(left.slots);
         left.slots -= slots;
         left.wal_bytes = left.wal_bytes.saturating_sub(cost.wal_bytes);
@@ -86,7 +86,7 @@ impl Server {
     }
 
     /// Reclaims the unused credits of a closed stream.
-    pub(super) fn call_in(&mut self, disk: DiskId, line: &Line) {
+    pub(super) fn call_in(&mut self, disk: DiskId, line: &StreamCredits) {
         if let Some(lending) = self.disks.get_mut(&disk) {
             lending.slots -= line.left.slots;
             lending.streams -= u64::from(line.said_ms.is_some());
@@ -95,29 +95,35 @@ impl Server {
 
     /// Sends a stream its credits if its balance is outdated, or unconditionally if `always` is
     /// set.
-    pub(super) fn say_credits(&mut self, conn: ConnId, shelf: &Shelf, now_ms: u64, always: bool) {
-        self.say_if(conn, shelf, now_ms, |line, now| always || line.is_outdated(now, now_ms));
+    pub(super) fn say_credits(
+        &mut self,
+        conn: ConnId,
+        disk_store: &DiskStore,
+        now_ms: u64,
+        always: bool,
+    ) {
+        self.say_if(conn, disk_store, now_ms, |line, now| always || line.is_outdated(now, now_ms));
     }
 
     /// Sends a stream its credits if its WAL allowance has grown by any amount.
-    pub(super) fn say_more(&mut self, conn: ConnId, shelf: &Shelf, now_ms: u64) {
-        self.say_if(conn, shelf, now_ms, |line, now| now.wal_bytes > line.left.wal_bytes);
+    pub(super) fn say_more(&mut self, conn: ConnId, disk_store: &DiskStore, now_ms: u64) {
+        self.say_if(conn, disk_store, now_ms, |line, now| now.wal_bytes > line.left.wal_bytes);
     }
 
     fn say_if(
         &mut self,
         conn: ConnId,
-        shelf: &Shelf,
+        disk_store: &DiskStore,
         now_ms: u64,
-        is_worth_it: impl FnOnce(&Line, Credits) -> bool,
+        is_worth_it: impl FnOnce(&StreamCredits, Credits) -> bool,
     ) {
-        let Some(Conn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
+        let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
         let Some(lending) = self.disks.get_mut(&stream.disk) else { return };
         let line = &mut stream.line;
         lending.turn(now_ms);
         let writers = lending.writers.max(lending.writers_before).max(1);
         let streams = lending.streams + u64::from(line.said_ms.is_none());
-        let all = shelf.credits_of(stream.volume);
+        let all = disk_store.credits_of(stream.volume);
         let free = all.slots.saturating_sub(lending.slots - line.left.slots);
         // What it has it keeps, if it is still there: it may be on its way already.
         let fair = SLOTS_LENT_MAX.min(free / 2).min(all.slots / (2 * streams));
@@ -135,7 +141,7 @@ impl Server {
     }
 }
 
-impl Line {
+impl StreamCredits {
     /// Lifts the rate limit for the next update, because the disk store may not report the new
     /// space again.
     pub(super) fn hurry(&mut self) {

@@ -2,18 +2,18 @@
 //! an older engine's stream, and a newer session of the same engine closes its older one. Any
 //! catch-up started for the old stream is aborted.
 
-use super::{Call, ConnId, Output, Server, stream::Phase};
-use crate::shelf::{Shelf, is_of};
+use super::{ConnId, PendingCall, ReplicaServer, ServerOutput, stream::FencePhase};
+use crate::disk_store::{DiskStore, is_of};
 use holdfast_types::{Epoch, NodeId, VolumeId};
 use holdfast_wire::{Fence, FromReplica, Promise, Refusal, StreamSession};
 
-impl Server {
+impl ReplicaServer {
     pub(super) fn fence(
         &mut self,
         conn: ConnId,
         fence: &Fence,
         session: StreamSession,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
         let Some(stream) = self.stream(conn) else { return };
@@ -22,24 +22,24 @@ impl Server {
             return self.violation(
                 conn,
                 "a fence request for another replica or node",
-                shelf,
+                disk_store,
                 now_ms,
             );
         }
         let before = (stream.epoch, stream.session);
-        if !stream.is(Phase::Greeted) && (fence.epoch, session) <= before {
+        if !stream.is(FencePhase::Greeted) && (fence.epoch, session) <= before {
             return self.violation(
                 conn,
                 "a fence request that is not newer than the previous one",
-                shelf,
+                disk_store,
                 now_ms,
             );
         }
-        let report = shelf.volume_report(volume).filter(|report| report.replica == replica);
+        let report = disk_store.volume_report(volume).filter(|report| report.replica == replica);
         let Some(report) = report else {
             return self.send(conn, FromReplica::Promised(Err(Refusal::Unknown)));
         };
-        let accepts = shelf.failure().is_none()
+        let accepts = disk_store.failure().is_none()
             && report.floored
             && report.encrypted == fence.encrypted
             && is_of(report.history, fence.history)
@@ -49,39 +49,39 @@ impl Server {
                 let refusal = Refusal::Fenced { promised: fence.epoch };
                 return self.send(conn, FromReplica::Promised(Err(refusal)));
             }
-            if !self.replace_owner(Some(conn), fence.epoch, session, volume, shelf, now_ms) {
+            if !self.replace_owner(Some(conn), fence.epoch, session, volume, disk_store, now_ms) {
                 return self.violation(
                     conn,
                     "a fence request on a stream that is older than the active one",
-                    shelf,
+                    disk_store,
                     now_ms,
                 );
             }
-            self.promise(volume, fence.epoch, from, shelf, now_ms);
+            self.promise(volume, fence.epoch, from, disk_store, now_ms);
             if report.promised < fence.epoch {
                 let promised = fence.epoch;
-                self.fenced.push(Output::EngineFenced { volume, promised });
+                self.fenced.push(ServerOutput::EngineFenced { volume, promised });
             }
-            self.owners.insert((shelf.disk_id(), volume), conn);
+            self.owners.insert((disk_store.disk_id(), volume), conn);
         }
-        let tag = self.calls.add(Call::Fence { conn, session });
+        let tag = self.calls.add(PendingCall::Fence { conn, session });
         if let Some(stream) = self.stream(conn) {
-            stream.step(Phase::Fencing);
+            stream.step(FencePhase::Fencing);
             (stream.epoch, stream.session) = (fence.epoch, session);
             // Asked on an older session: answers are no use to anyone.
             stream.asked.clear();
             stream.reads.clear();
             (stream.received, stream.blocks) = (report.last_lsn, report.blocks);
         }
-        shelf.fence(tag, fence);
+        disk_store.fence(tag, fence);
     }
 
     /// Closes the streams and catch-ups that a local engine's fence supersedes. Call this directly
-    /// before [`Shelf::fence`].
-    pub fn local_fence(&mut self, fence: &Fence, shelf: &mut Shelf, now_ms: u64) {
-        let disk = self.adopted(shelf);
-        let Some(report) = shelf.volume_report(fence.volume) else { return };
-        let accepts = shelf.failure().is_none()
+    /// before [`DiskStore::fence`].
+    pub fn local_fence(&mut self, fence: &Fence, disk_store: &mut DiskStore, now_ms: u64) {
+        let disk = self.adopted(disk_store);
+        let Some(report) = disk_store.volume_report(fence.volume) else { return };
+        let accepts = disk_store.failure().is_none()
             && report.floored
             && report.encrypted == fence.encrypted
             && is_of(report.history, fence.history)
@@ -91,37 +91,37 @@ impl Server {
             return;
         }
         let session = StreamSession::default();
-        self.replace_owner(None, fence.epoch, session, fence.volume, shelf, now_ms);
+        self.replace_owner(None, fence.epoch, session, fence.volume, disk_store, now_ms);
         self.owners.remove(&(disk, fence.volume));
-        self.promise(fence.volume, fence.epoch, self.node, shelf, now_ms);
+        self.promise(fence.volume, fence.epoch, self.node, disk_store, now_ms);
     }
 
     /// Ends all work for engines of the old history when this replica starts a new one at `epoch`.
-    /// Call this directly before [`Shelf::begin_history`]. Outstanding leases are left to the next
+    /// Call this directly before [`DiskStore::begin_history`]. Outstanding leases are left to the next
     /// engine's fence, since no new engine can serve before it.
     pub fn leave_history(
         &mut self,
         volume: VolumeId,
         epoch: Epoch,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let place = (self.adopted(shelf), volume);
-        let Some(report) = shelf.volume_report(volume) else { return };
+        let place = (self.adopted(disk_store), volume);
+        let Some(report) = disk_store.volume_report(volume) else { return };
         if report.promised > epoch {
             return;
         }
-        self.replace_owner(None, epoch, StreamSession(u64::MAX), volume, shelf, now_ms);
+        self.replace_owner(None, epoch, StreamSession(u64::MAX), volume, disk_store, now_ms);
         self.owners.remove(&place);
         self.abort_pull(place, now_ms);
-        shelf.unreserve_all(volume);
+        disk_store.unreserve_all(volume);
         if report.promised < epoch {
-            self.fenced.push(Output::EngineFenced { volume, promised: epoch });
+            self.fenced.push(ServerOutput::EngineFenced { volume, promised: epoch });
         }
     }
 
     /// Sets the upper bound on a suspect replica's lost promises, so that the volume no longer
-    /// blocks lease grants. Call this before [`Shelf::set_floor`]. Call it even if the disk store
+    /// blocks lease grants. Call this before [`DiskStore::set_floor`]. Call it even if the disk store
     /// cannot persist the bound, since the replica then makes no promises.
     pub fn floor(&mut self, volume: VolumeId, epoch: Epoch) {
         self.leases.floor(volume, epoch);
@@ -149,11 +149,11 @@ impl Server {
         volume: VolumeId,
         epoch: Epoch,
         to: NodeId,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        self.abort_pull((shelf.disk_id(), volume), now_ms);
-        shelf.unreserve_all(volume);
+        self.abort_pull((disk_store.disk_id(), volume), now_ms);
+        disk_store.unreserve_all(volume);
         self.leases.promise(now_ms, volume, epoch, to);
     }
 
@@ -165,10 +165,10 @@ impl Server {
         epoch: Epoch,
         session: StreamSession,
         volume: VolumeId,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        let owner = self.owners.get(&(shelf.disk_id(), volume)).copied();
+        let owner = self.owners.get(&(disk_store.disk_id(), volume)).copied();
         let Some(owner) = owner.filter(|owner| Some(*owner) != by) else { return true };
         let Some(old) = self.stream(owner) else { return true };
         if (old.epoch, old.session) >= (epoch, session) {
@@ -179,7 +179,7 @@ impl Server {
             let refused = FromReplica::Refused(old.session, Refusal::Fenced { promised: epoch });
             self.send(owner, refused);
         }
-        self.close_with(owner, "a newer stream has replaced this one", shelf, now_ms);
+        self.close_with(owner, "a newer stream has replaced this one", disk_store, now_ms);
         true
     }
 
@@ -189,30 +189,30 @@ impl Server {
         conn: ConnId,
         session: StreamSession,
         result: Result<Promise, Refusal>,
-        shelf: &Shelf,
+        disk_store: &DiskStore,
         now_ms: u64,
     ) {
         let Some(stream) = self.stream(conn) else { return };
-        if stream.session != session || !stream.is(Phase::Fencing) {
+        if stream.session != session || !stream.is(FencePhase::Fencing) {
             return;
         }
         let result = match result {
             Ok(mut promise) => {
-                stream.step(Phase::Promised);
+                stream.step(FencePhase::Promised);
                 let (volume, epoch, from) = (stream.volume, stream.epoch, stream.from);
                 // As of the moment of sending: it has become less since the fence came.
                 promise.lease_owed_ms = self.leases.owed_ms(now_ms, volume, epoch, from);
                 Ok(promise)
             }
             Err(refusal) => {
-                stream.step(Phase::Greeted);
+                stream.step(FencePhase::Greeted);
                 Err(refusal)
             }
         };
         let promised = result.is_ok();
         self.send(conn, FromReplica::Promised(result));
         if promised {
-            self.say_credits(conn, shelf, now_ms, true);
+            self.say_credits(conn, disk_store, now_ms, true);
         }
     }
 }

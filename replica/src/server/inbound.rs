@@ -1,14 +1,17 @@
 //! Opens and closes inbound connections, and routes disk store events to them.
 
-use super::{Call, Conn, ConnId, Output, Server, SourceConn, Stream, stream::Phase};
-use crate::shelf::{Event, Shelf};
+use super::{
+    AcceptedConn, ConnId, InboundStream, PendingCall, ReplicaServer, ServerOutput, SourceConn,
+    stream::FencePhase,
+};
+use crate::disk_store::{DiskStore, Event};
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{Ack, FromReplica, Refusal, StreamSession};
 
 /// Maximum number of inbound connections per shard: several for each of up to 4096 volumes.
 pub(super) const CONNS_MAX: usize = 16384;
 
-impl Server {
+impl ReplicaServer {
     /// Registers a replication stream from a remote engine. If this fails, the connection is not
     /// registered and the caller must close it.
     ///
@@ -20,11 +23,11 @@ impl Server {
         volume: VolumeId,
         replica: ReplicaId,
         from: NodeId,
-        shelf: &Shelf,
+        disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
-        self.may_open(volume, replica, shelf)?;
-        let stream = Stream::new(volume, replica, shelf.disk_id(), from);
-        self.add(conn, Conn::Stream(Box::new(stream)));
+        self.may_open(volume, replica, disk_store)?;
+        let stream = InboundStream::new(volume, replica, disk_store.disk_id(), from);
+        self.add(conn, AcceptedConn::Stream(Box::new(stream)));
         Ok(())
     }
 
@@ -39,22 +42,27 @@ impl Server {
         volume: VolumeId,
         replica: ReplicaId,
         from: NodeId,
-        shelf: &Shelf,
+        disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
-        self.may_open(volume, replica, shelf)?;
-        let disk = shelf.disk_id();
+        self.may_open(volume, replica, disk_store)?;
+        let disk = disk_store.disk_id();
         self.replace_source(volume, from);
         self.may_be_source(disk)?;
-        self.add(conn, Conn::Source(SourceConn::new(volume, disk, from)));
+        self.add(conn, AcceptedConn::Source(SourceConn::new(volume, disk, from)));
         Ok(())
     }
 
-    fn may_open(&self, volume: VolumeId, replica: ReplicaId, shelf: &Shelf) -> Result<(), Refusal> {
-        self.adopted(shelf);
-        if shelf.failure().is_some() {
+    fn may_open(
+        &self,
+        volume: VolumeId,
+        replica: ReplicaId,
+        disk_store: &DiskStore,
+    ) -> Result<(), Refusal> {
+        self.adopted(disk_store);
+        if disk_store.failure().is_some() {
             return Err(Refusal::DiskFailed);
         }
-        let report = shelf.volume_report(volume).filter(|report| report.replica == replica);
+        let report = disk_store.volume_report(volume).filter(|report| report.replica == replica);
         match report {
             None => Err(Refusal::Unknown),
             Some(_) if self.conns.len() >= CONNS_MAX => Err(Refusal::Full),
@@ -62,23 +70,23 @@ impl Server {
         }
     }
 
-    fn add(&mut self, conn: ConnId, what: Conn) {
+    fn add(&mut self, conn: ConnId, what: AcceptedConn) {
         let before = self.conns.insert(conn, what);
         assert!(before.is_none(), "{conn:?} is open already");
     }
 
     /// Cleans up after an inbound connection has closed.
-    pub fn close(&mut self, conn: ConnId, shelf: &mut Shelf, now_ms: u64) {
+    pub fn close(&mut self, conn: ConnId, disk_store: &mut DiskStore, now_ms: u64) {
         match self.conns.remove(&conn) {
-            None | Some(Conn::Source(_)) => {}
-            Some(Conn::Stream(stream)) => {
+            None | Some(AcceptedConn::Source(_)) => {}
+            Some(AcceptedConn::Stream(stream)) => {
                 let place = (stream.disk, stream.volume);
-                assert_eq!(stream.disk, shelf.disk_id(), "the connection is of another disk");
+                assert_eq!(stream.disk, disk_store.disk_id(), "the connection is of another disk");
                 self.call_in(stream.disk, &stream.line);
                 if self.owners.get(&place) == Some(&conn) {
                     self.owners.remove(&place);
                     // Nobody is there to use it.
-                    shelf.unreserve_all(stream.volume);
+                    disk_store.unreserve_all(stream.volume);
                     self.abort_pull_of(place, conn, now_ms);
                 }
             }
@@ -86,44 +94,56 @@ impl Server {
     }
 
     /// Closes a connection from this side, giving `why` as the reason.
-    pub(super) fn close_with(&mut self, conn: ConnId, why: &str, shelf: &mut Shelf, now_ms: u64) {
+    pub(super) fn close_with(
+        &mut self,
+        conn: ConnId,
+        why: &str,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
         if self.conns.contains_key(&conn) {
-            self.close(conn, shelf, now_ms);
-            self.out.push(Output::Close(conn, why.to_owned()));
+            self.close(conn, disk_store, now_ms);
+            self.out.push(ServerOutput::Close(conn, why.to_owned()));
         }
     }
 
     /// Closes a connection because the peer violated the protocol.
-    pub(super) fn violation(&mut self, conn: ConnId, what: &str, shelf: &mut Shelf, now_ms: u64) {
-        self.close_with(conn, &format!("the peer sent {what}"), shelf, now_ms);
+    pub(super) fn violation(
+        &mut self,
+        conn: ConnId,
+        what: &str,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
+        self.close_with(conn, &format!("the peer sent {what}"), disk_store, now_ms);
     }
 
     /// Closes all connections to this disk whose volume matches `fits`.
     pub(super) fn close_all(
         &mut self,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
         why: &str,
         fits: impl Fn(VolumeId) -> bool,
     ) {
-        let disk = shelf.disk_id();
-        let is_on = |conn: &Conn| match conn {
-            Conn::Stream(stream) => stream.disk == disk && fits(stream.volume),
-            Conn::Source(source) => source.disk == disk && fits(source.volume),
+        let disk = disk_store.disk_id();
+        let is_on = |conn: &AcceptedConn| match conn {
+            AcceptedConn::Stream(stream) => stream.disk == disk && fits(stream.volume),
+            AcceptedConn::Source(source) => source.disk == disk && fits(source.volume),
         };
         let conns = self.conns.iter().filter(|(_, conn)| is_on(conn)).map(|(id, _)| *id);
         let mut conns: Vec<ConnId> = conns.collect();
         conns.sort_unstable();
         for conn in conns {
-            self.close_with(conn, why, shelf, now_ms);
+            self.close_with(conn, why, disk_store, now_ms);
         }
     }
 
     /// Routes an acknowledgement to its stream or catch-up. Returns it if it is for the local
     /// engine.
-    pub(super) fn ack(&mut self, ack: Ack, shelf: &mut Shelf, now_ms: u64) -> Option<Ack> {
-        let place = (shelf.disk_id(), ack.volume);
-        let pulled = self.pull_acked(place, ack, shelf, now_ms);
+    pub(super) fn ack(&mut self, ack: Ack, disk_store: &mut DiskStore, now_ms: u64) -> Option<Ack> {
+        let place = (disk_store.disk_id(), ack.volume);
+        let pulled = self.pull_acked(place, ack, disk_store, now_ms);
         let Some(conn) = self.owners.get(&place).copied() else {
             return (!pulled).then_some(ack);
         };
@@ -133,7 +153,7 @@ impl Server {
         }
         if stream.session == ack.session && !pulled {
             self.send(conn, FromReplica::Ack(ack));
-            self.say_credits(conn, shelf, now_ms, false);
+            self.say_credits(conn, disk_store, now_ms, false);
         }
         None
     }
@@ -144,17 +164,17 @@ impl Server {
         volume: VolumeId,
         session: StreamSession,
         refusal: Refusal,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        let place = (shelf.disk_id(), volume);
-        if self.pull_refused(place, session, refusal, shelf, now_ms) {
+        let place = (disk_store.disk_id(), volume);
+        if self.pull_refused(place, session, refusal, disk_store, now_ms) {
             return false;
         }
         let Some(conn) = self.owners.get(&place).copied() else { return true };
         match self.stream(conn) {
             // Until it has its promise it appends nothing: this is what is left of the one before.
-            Some(stream) if stream.is(Phase::Promised) => {
+            Some(stream) if stream.is(FencePhase::Promised) => {
                 if stream.session == session {
                     self.send(conn, FromReplica::Refused(session, refusal));
                 }
@@ -165,38 +185,42 @@ impl Server {
     }
 
     /// Offers new credits to streams and catch-ups after space has become available.
-    pub(super) fn credits_grew(&mut self, shelf: &mut Shelf, now_ms: u64) {
-        let conns = self.promised_on(shelf, |_| true);
+    pub(super) fn credits_grew(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
+        let conns = self.promised_on(disk_store, |_| true);
         for conn in &conns {
             if let Some(stream) = self.stream(*conn) {
                 stream.line.hurry();
-                self.say_credits(*conn, shelf, now_ms, false);
+                self.say_credits(*conn, disk_store, now_ms, false);
             }
         }
         self.listed = conns;
-        self.offer_pulls(shelf, now_ms);
+        self.offer_pulls(disk_store, now_ms);
     }
 
     /// Updates the streams that are low on credits, since other writers may have released space.
     /// Call this for each disk along with [`Self::tick`].
-    pub fn review(&mut self, shelf: &mut Shelf, now_ms: u64) {
-        let conns = self.promised_on(shelf, |stream| stream.line.is_short());
+    pub fn review(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
+        let conns = self.promised_on(disk_store, |stream| stream.line.is_short());
         for conn in &conns {
-            self.say_more(*conn, shelf, now_ms);
+            self.say_more(*conn, disk_store, now_ms);
         }
         self.listed = conns;
-        self.offer_pulls(shelf, now_ms);
+        self.offer_pulls(disk_store, now_ms);
     }
 
     /// Lists this disk's streams that hold a promise and match `fits`. The caller must return the
     /// list to `self.listed` for reuse.
-    fn promised_on(&mut self, shelf: &Shelf, fits: impl Fn(&Stream) -> bool) -> Vec<ConnId> {
+    fn promised_on(
+        &mut self,
+        disk_store: &DiskStore,
+        fits: impl Fn(&InboundStream) -> bool,
+    ) -> Vec<ConnId> {
         let mut conns = std::mem::take(&mut self.listed);
         conns.clear();
-        let disk = shelf.disk_id();
+        let disk = disk_store.disk_id();
         let of_disk = self.owners.iter().filter(|((on, _), _)| *on == disk);
         let fits = |conn: &ConnId| match self.conns.get(conn) {
-            Some(Conn::Stream(stream)) => stream.is(Phase::Promised) && fits(stream),
+            Some(AcceptedConn::Stream(stream)) => stream.is(FencePhase::Promised) && fits(stream),
             _ => false,
         };
         conns.extend(of_disk.map(|(_, conn)| *conn).filter(fits));
@@ -205,15 +229,15 @@ impl Server {
     }
 
     /// Rejects and closes all streams, and fails all catch-ups, of a failed disk.
-    pub(super) fn disk_failed(&mut self, shelf: &mut Shelf, now_ms: u64) {
-        let disk = shelf.disk_id();
+    pub(super) fn disk_failed(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
+        let disk = disk_store.disk_id();
         self.fail_pulls(disk, now_ms);
         let mut refused = Vec::new();
         for (id, conn) in &self.conns {
-            if let Conn::Stream(stream) = conn
+            if let AcceptedConn::Stream(stream) = conn
                 && stream.disk == disk
             {
-                refused.push((*id, stream.is(Phase::Fencing), stream.session));
+                refused.push((*id, stream.is(FencePhase::Fencing), stream.session));
             }
         }
         refused.sort_unstable_by_key(|(conn, ..)| *conn);
@@ -226,33 +250,39 @@ impl Server {
                 },
             );
         }
-        self.close_all(shelf, now_ms, "the disk has failed", |_| true);
+        self.close_all(disk_store, now_ms, "the disk has failed", |_| true);
     }
 
     /// Dispatches the disk store's answer to one of the server's calls.
-    pub(super) fn answered(&mut self, call: Call, answer: Event, shelf: &mut Shelf, now_ms: u64) {
+    pub(super) fn answered(
+        &mut self,
+        call: PendingCall,
+        answer: Event,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
         match (call, answer) {
-            (Call::Fence { conn, session }, Event::Promised { result, .. }) => {
-                self.promised(conn, session, result, shelf, now_ms);
+            (PendingCall::Fence { conn, session }, Event::Promised { result, .. }) => {
+                self.promised(conn, session, result, disk_store, now_ms);
             }
-            (Call::Truncate { conn, session }, Event::Truncated { result, .. }) => {
+            (PendingCall::Truncate { conn, session }, Event::Truncated { result, .. }) => {
                 self.truncated(conn, session, result);
             }
-            (Call::Read { conn, tag, bytes }, Event::Read { tag: call, result }) => {
-                self.read_done(conn, tag, call, bytes, result, shelf);
+            (PendingCall::Read { conn, tag, bytes }, Event::Read { tag: call, result }) => {
+                self.read_done(conn, tag, call, bytes, result, disk_store);
             }
-            (Call::Status { conn, tag }, Event::Status { tag: call, result }) => {
+            (PendingCall::Status { conn, tag }, Event::Status { tag: call, result }) => {
                 self.status_done(conn, tag, call, result);
             }
             (
-                Call::Reserve { conn, tag, volume, range },
+                PendingCall::Reserve { conn, tag, volume, range },
                 Event::Reserved { tag: call, granted },
             ) => {
-                self.reserved(conn, tag, call, granted, (volume, range), shelf, now_ms);
+                self.reserved(conn, tag, call, granted, (volume, range), disk_store, now_ms);
             }
-            (Call::Question { conn }, answer) => self.source_answers(conn, answer),
-            (Call::Pull { place, number, reserved }, answer) => {
-                self.pull_answered(place, number, reserved, answer, shelf, now_ms);
+            (PendingCall::Question { conn }, answer) => self.source_answers(conn, answer),
+            (PendingCall::Pull { replica_key: place, number, reserved }, answer) => {
+                self.pull_answered(place, number, reserved, answer, disk_store, now_ms);
             }
             (call, answer) => unreachable!("{call:?} was answered by {answer:?}"),
         }

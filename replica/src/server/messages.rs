@@ -1,13 +1,13 @@
 //! Handles the requests on an engine's replication stream, and sends the replies.
 
 use super::{
-    Call, ConnId, Server,
-    stream::{Asked, Phase, WaitingRead},
+    ConnId, PendingCall, ReplicaServer,
+    stream::{FencePhase, RequestKey, WaitingRead},
 };
-use crate::shelf::{Extents, ReadError, ReadSegments, Shelf, Tag};
+use crate::disk_store::{DiskStore, Extents, ReadError, ReadSegments, Tag};
 use holdfast_types::{BLOCK_BYTES, BlockRange, VolumeId};
 use holdfast_wire::{
-    Append, Credits, FromReplica, ReadFailure, RecordOp, Refusal, STAMPS_MAX, StreamSession,
+    Append, BLOCK_AUTHS_MAX, Credits, FromReplica, ReadFailure, RecordOp, Refusal, StreamSession,
     StreamTag, ToReplica,
 };
 
@@ -25,15 +25,23 @@ pub(super) const READ_BYTES_MAX: u64 = 64 << 20;
 /// A placeholder tag for a call that the disk store has already answered.
 const ANSWERED: Tag = Tag(u64::MAX);
 
-impl Server {
+impl ReplicaServer {
     /// Handles a message from an engine's stream.
-    pub fn message(&mut self, conn: ConnId, message: ToReplica, shelf: &mut Shelf, now_ms: u64) {
+    pub fn message(
+        &mut self,
+        conn: ConnId,
+        message: ToReplica,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
         let Some(stream) = self.stream(conn) else { return };
-        assert_eq!(stream.disk, shelf.disk_id(), "the connection is of another disk");
+        assert_eq!(stream.disk, disk_store.disk_id(), "the connection is of another disk");
         let (volume, epoch, session) = (stream.volume, stream.epoch, stream.session);
-        let promised = stream.is(Phase::Promised);
+        let promised = stream.is(FencePhase::Promised);
         match message {
-            ToReplica::Fence(fence, session) => self.fence(conn, &fence, session, shelf, now_ms),
+            ToReplica::Fence(fence, session) => {
+                self.fence(conn, &fence, session, disk_store, now_ms)
+            }
             ToReplica::Release(of) => {
                 let from = stream.from;
                 self.leases.release(volume, of, from);
@@ -44,47 +52,52 @@ impl Server {
                 self.violation(
                     conn,
                     "a request before the replica had promised its epoch",
-                    shelf,
+                    disk_store,
                     now_ms,
                 );
             }
-            ToReplica::Append(append) => self.append(conn, append, shelf, now_ms),
-            ToReplica::Commit(lsn) => shelf.advance_commit(volume, lsn),
+            ToReplica::Append(append) => self.append(conn, append, disk_store, now_ms),
+            ToReplica::Commit(lsn) => disk_store.advance_commit(volume, lsn),
             ToReplica::Truncate(truncate) => {
                 if truncate.volume != volume || truncate.epoch != epoch {
                     return self.violation(
                         conn,
                         "a truncate request for another volume or epoch",
-                        shelf,
+                        disk_store,
                         now_ms,
                     );
                 }
                 // What comes in place of what goes has not come yet.
                 stream.received = stream.received.min(truncate.last);
-                let tag = self.calls.add(Call::Truncate { conn, session });
-                shelf.truncate(tag, &truncate);
+                let tag = self.calls.add(PendingCall::Truncate { conn, session });
+                disk_store.truncate(tag, &truncate);
             }
             ToReplica::Read { tag, epoch: of, at, range }
-            | ToReplica::Stamps { tag, epoch: of, at, range } => {
-                let only_stamps = matches!(message, ToReplica::Stamps { .. });
-                let most = if only_stamps { STAMPS_MAX as u64 } else { ASK_BLOCKS_MAX };
+            | ToReplica::ReadAuth { tag, epoch: of, at, range } => {
+                let only_stamps = matches!(message, ToReplica::ReadAuth { .. });
+                let most = if only_stamps { BLOCK_AUTHS_MAX as u64 } else { ASK_BLOCKS_MAX };
                 if of != epoch || !is_askable(range, most) {
                     return self.violation(
                         conn,
                         "a read request with an invalid epoch or range",
-                        shelf,
+                        disk_store,
                         now_ms,
                     );
                 }
-                if !stream.has(range, || size_of(shelf, volume)) {
+                if !stream.has(range, || size_of(disk_store, volume)) {
                     let result = Err(ReadFailure::Refused(Refusal::Behind { wanted: at }));
                     return self.send(conn, FromReplica::ReadDone { tag, result });
                 }
-                if self.ask(conn, Asked::Read(tag), shelf, now_ms) {
+                if self.ask(conn, RequestKey::Read(tag), disk_store, now_ms) {
                     if let Some(stream) = self.stream(conn) {
-                        stream.reads.push_back(WaitingRead { only_stamps, tag, at, range });
+                        stream.reads.push_back(WaitingRead {
+                            auth_only: only_stamps,
+                            tag,
+                            at,
+                            range,
+                        });
                     }
-                    self.start_reads(conn, shelf);
+                    self.start_reads(conn, disk_store);
                 }
             }
             ToReplica::Status { tag, epoch: of, at, range } => {
@@ -92,17 +105,18 @@ impl Server {
                     return self.violation(
                         conn,
                         "a block status request with an invalid epoch or range",
-                        shelf,
+                        disk_store,
                         now_ms,
                     );
                 }
-                if !stream.has(range, || size_of(shelf, volume)) {
+                if !stream.has(range, || size_of(disk_store, volume)) {
                     let result = Err(ReadFailure::Refused(Refusal::Behind { wanted: at }));
                     return self.send(conn, FromReplica::StatusDone { tag, result });
                 }
-                if self.ask(conn, Asked::Status(tag), shelf, now_ms) {
-                    let call = self.call(conn, Asked::Status(tag), Call::Status { conn, tag });
-                    shelf.status(call, volume, epoch, at, range);
+                if self.ask(conn, RequestKey::Status(tag), disk_store, now_ms) {
+                    let call =
+                        self.call(conn, RequestKey::Status(tag), PendingCall::Status { conn, tag });
+                    disk_store.status(call, volume, epoch, at, range);
                 }
             }
             ToReplica::Reserve { tag, range } => {
@@ -110,55 +124,55 @@ impl Server {
                     return self.violation(
                         conn,
                         "a space reservation with an invalid range",
-                        shelf,
+                        disk_store,
                         now_ms,
                     );
                 }
-                if !stream.has(range, || size_of(shelf, volume)) {
+                if !stream.has(range, || size_of(disk_store, volume)) {
                     return self.send(conn, FromReplica::Reserved { tag, granted: false });
                 }
-                if self.ask(conn, Asked::Reserve(tag), shelf, now_ms) {
-                    let call = Call::Reserve { conn, tag, volume, range };
-                    let call = self.call(conn, Asked::Reserve(tag), call);
-                    shelf.reserve(call, volume, range);
+                if self.ask(conn, RequestKey::Reserve(tag), disk_store, now_ms) {
+                    let call = PendingCall::Reserve { conn, tag, volume, range };
+                    let call = self.call(conn, RequestKey::Reserve(tag), call);
+                    disk_store.reserve(call, volume, range);
                 }
             }
             ToReplica::Unreserve { tag, range } => {
                 if !is_askable(range, ASK_BLOCKS_MAX)
-                    || !stream.has(range, || size_of(shelf, volume))
+                    || !stream.has(range, || size_of(disk_store, volume))
                 {
                     return self.violation(
                         conn,
                         "a space release with an invalid range",
-                        shelf,
+                        disk_store,
                         now_ms,
                     );
                 }
-                let call = stream.asked.get(&Asked::Reserve(tag)).copied().flatten();
-                shelf.unreserve(call.unwrap_or(ANSWERED), volume, range);
+                let call = stream.asked.get(&RequestKey::Reserve(tag)).copied().flatten();
+                disk_store.unreserve(call.unwrap_or(ANSWERED), volume, range);
             }
             ToReplica::CatchUp(catch_up) => {
                 if (catch_up.epoch, catch_up.session) != (epoch, session) {
                     return self.violation(
                         conn,
                         "a catch-up request for another stream",
-                        shelf,
+                        disk_store,
                         now_ms,
                     );
                 }
                 let generation = stream.generation;
-                self.start_pull(Some(conn), volume, generation, catch_up, shelf, now_ms);
+                self.start_pull(Some(conn), volume, generation, catch_up, disk_store, now_ms);
             }
         }
     }
 
-    fn append(&mut self, conn: ConnId, append: Append, shelf: &mut Shelf, now_ms: u64) {
+    fn append(&mut self, conn: ConnId, append: Append, disk_store: &mut DiskStore, now_ms: u64) {
         let Some(stream) = self.stream(conn) else { return };
         if append.volume != stream.volume
             || append.epoch != stream.epoch
             || append.session != stream.session
         {
-            return self.violation(conn, "records for another stream", shelf, now_ms);
+            return self.violation(conn, "records for another stream", disk_store, now_ms);
         }
         stream.generation = append.generation;
         let mut spent = Credits::NONE;
@@ -170,26 +184,37 @@ impl Server {
             }
         }
         self.spend(conn, spent, now_ms);
-        let records = shelf.append(append);
+        let records = disk_store.append(append);
         self.keep_spare(records);
     }
 
     /// Registers an outstanding request. Returns `false` if it violated the protocol and the
     /// connection was closed.
-    fn ask(&mut self, conn: ConnId, asked: Asked, shelf: &mut Shelf, now_ms: u64) -> bool {
+    fn ask(
+        &mut self,
+        conn: ConnId,
+        asked: RequestKey,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) -> bool {
         let Some(stream) = self.stream(conn) else { return false };
         if stream.asked.len() >= ASKED_MAX {
-            self.violation(conn, "too many outstanding requests", shelf, now_ms);
+            self.violation(conn, "too many outstanding requests", disk_store, now_ms);
             return false;
         }
         if stream.asked.insert(asked, None).is_some() {
-            self.violation(conn, "a request with the tag of an outstanding request", shelf, now_ms);
+            self.violation(
+                conn,
+                "a request with the tag of an outstanding request",
+                disk_store,
+                now_ms,
+            );
             return false;
         }
         true
     }
 
-    fn call(&mut self, conn: ConnId, asked: Asked, call: Call) -> Tag {
+    fn call(&mut self, conn: ConnId, asked: RequestKey, call: PendingCall) -> Tag {
         let tag = self.calls.add(call);
         if let Some(stream) = self.stream(conn) {
             stream.asked.insert(asked, Some(tag));
@@ -197,10 +222,11 @@ impl Server {
         tag
     }
 
-    fn start_reads(&mut self, conn: ConnId, shelf: &mut Shelf) {
+    fn start_reads(&mut self, conn: ConnId, disk_store: &mut DiskStore) {
         loop {
             let Some(stream) = self.stream(conn) else { return };
-            let Some(WaitingRead { only_stamps, tag, at, range }) = stream.reads.front().copied()
+            let Some(WaitingRead { auth_only: only_stamps, tag, at, range }) =
+                stream.reads.front().copied()
             else {
                 return;
             };
@@ -211,17 +237,18 @@ impl Server {
             stream.reads.pop_front();
             stream.read_bytes += bytes;
             let (volume, epoch) = (stream.volume, stream.epoch);
-            let call = self.call(conn, Asked::Read(tag), Call::Read { conn, tag, bytes });
+            let call =
+                self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, bytes });
             match only_stamps {
-                true => shelf.stamps(call, volume, epoch, at, range),
-                false => shelf.read(call, volume, epoch, at, range),
+                true => disk_store.read_auth(call, volume, epoch, at, range),
+                false => disk_store.read(call, volume, epoch, at, range),
             }
         }
     }
 
     /// Whether the stream is still waiting for the answer to call `tag`. If so, the request is
     /// removed.
-    fn hears(&mut self, conn: ConnId, asked: Asked, tag: Tag) -> bool {
+    fn hears(&mut self, conn: ConnId, asked: RequestKey, tag: Tag) -> bool {
         let Some(stream) = self.stream(conn) else { return false };
         let hears = stream.asked.get(&asked) == Some(&Some(tag));
         if hears {
@@ -237,16 +264,16 @@ impl Server {
         call: Tag,
         bytes: u64,
         result: Result<ReadSegments, ReadError>,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
     ) {
-        let hears = self.hears(conn, Asked::Read(tag), call);
+        let hears = self.hears(conn, RequestKey::Read(tag), call);
         let Some(stream) = self.stream(conn) else { return };
         stream.read_bytes -= bytes;
         if hears {
             let result = result.map_err(failure);
             self.send(conn, FromReplica::ReadDone { tag, result });
         }
-        self.start_reads(conn, shelf);
+        self.start_reads(conn, disk_store);
     }
 
     pub(super) fn status_done(
@@ -256,7 +283,7 @@ impl Server {
         call: Tag,
         result: Result<Extents, ReadError>,
     ) {
-        if self.hears(conn, Asked::Status(tag), call) {
+        if self.hears(conn, RequestKey::Status(tag), call) {
             let result = result.map_err(failure);
             self.send(conn, FromReplica::StatusDone { tag, result });
         }
@@ -270,18 +297,18 @@ impl Server {
         call: Tag,
         granted: bool,
         (volume, range): (VolumeId, BlockRange),
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        if !self.hears(conn, Asked::Reserve(tag), call) {
+        if !self.hears(conn, RequestKey::Reserve(tag), call) {
             if granted {
-                shelf.unreserve(call, volume, range);
+                disk_store.unreserve(call, volume, range);
             }
             return;
         }
         self.send(conn, FromReplica::Reserved { tag, granted });
         // The engine takes the slots for none until it is told anew.
-        self.say_credits(conn, shelf, now_ms, true);
+        self.say_credits(conn, disk_store, now_ms, true);
     }
 
     pub(super) fn truncated(
@@ -290,7 +317,7 @@ impl Server {
         session: StreamSession,
         result: Result<(), Refusal>,
     ) {
-        if self.stream(conn).is_some_and(|s| s.session == session && s.is(Phase::Promised)) {
+        if self.stream(conn).is_some_and(|s| s.session == session && s.is(FencePhase::Promised)) {
             self.send(conn, FromReplica::Truncated(result));
         }
     }
@@ -300,8 +327,8 @@ fn is_askable(range: BlockRange, blocks_max: u64) -> bool {
     range.count > 0 && range.count <= blocks_max
 }
 
-fn size_of(shelf: &Shelf, volume: VolumeId) -> u64 {
-    shelf.volume_report(volume).map_or(0, |report| report.blocks)
+fn size_of(disk_store: &DiskStore, volume: VolumeId) -> u64 {
+    disk_store.volume_report(volume).map_or(0, |report| report.blocks)
 }
 
 fn failure(error: ReadError) -> ReadFailure {

@@ -2,19 +2,19 @@
 //! streams from engines, catch-up requests and lease renewals. It also runs *pulls*, the catch-ups
 //! in which a local replica fetches what it lacks from a peer.
 //!
-//! Each shard has one sans-IO [`Server`] for all its disks. The driver passes it each incoming
-//! message with the [`Shelf`] of that connection's disk, gives it every disk store event before
-//! anything else sees it, and executes its [`Output`]s. Messages from peers are untrusted input: an
+//! Each shard has one sans-IO [`ReplicaServer`] for all its disks. The driver passes it each incoming
+//! message with the [`DiskStore`] of that connection's disk, gives it every disk store event before
+//! anything else sees it, and executes its [`ServerOutput`]s. Messages from peers are untrusted input: an
 //! invalid one may close the connection, but never causes a panic.
 //!
 //! ```text
-//!   engine elsewhere ──ToReplica──▶ Server ──calls──▶ Shelf      replica elsewhere ──Question──▶ Server
+//!   engine elsewhere ──ToReplica──▶ Server ──calls──▶ Disk store      replica elsewhere ──Question──▶ Server
 //!          ▲                          │                 │               ▲                         │
 //!          └───────FromReplica────────┴─────events──────┘               └─────────Answer──────────┘
 //! ```
 //!
-//! In each turn, the driver first delivers messages and events, then calls [`Server::take`] and
-//! executes the outputs in order, and then runs the local engines. An [`Output::EngineFenced`]
+//! In each turn, the driver first delivers messages and events, then calls [`ReplicaServer::take`] and
+//! executes the outputs in order, and then runs the local engines. An [`ServerOutput::EngineFenced`]
 //! precedes all other outputs, and therefore any further read by that engine.
 
 mod calls;
@@ -29,20 +29,20 @@ mod stream;
 mod tests;
 
 use self::{
-    calls::{Call, Calls},
-    credits::Lending,
+    calls::{PendingCall, PendingCalls},
+    credits::DiskCredits,
     pulls::Pulls,
     source::SourceConn,
-    stream::Stream,
+    stream::InboundStream,
 };
-use crate::catchup::Progress;
+use crate::catchup::CatchUpProgress;
+use crate::disk_store::{DiskStore, Event};
 use crate::lease::LeaseGranter;
-use crate::shelf::{Event, Shelf};
 use holdfast_types::{DiskId, Epoch, Lsn, NodeId, VolumeId};
 use holdfast_wire::{
     FromReplica, Record, StreamSession,
-    catchup::{Answer, CatchUpError, Question, Source},
-    peer::{Grant, Renew},
+    catchup::{CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource},
+    peer::{LeaseGrant, LeaseRenewal},
 };
 use std::collections::HashMap;
 
@@ -56,7 +56,7 @@ pub struct PullId(pub u64);
 
 /// An action for the driver. It ignores outputs for connections that have since closed.
 #[derive(Debug)]
-pub enum Output {
+pub enum ServerOutput {
     /// The local replica has promised the epoch `promised` to another engine. A local engine of
     /// this volume with a lower epoch must stop (`MemberLost` with `Refusal::Fenced`) before it
     /// serves another read.
@@ -69,12 +69,12 @@ pub enum Output {
     /// Sends a message to an engine on its stream.
     Send(ConnId, FromReplica),
     /// Sends a reply to a replica that is catching up.
-    Answer(ConnId, Answer),
-    /// Closes the connection after sending the earlier outputs. Calling [`Server::close`]
+    Answer(ConnId, CatchUpResponse),
+    /// Closes the connection after sending the earlier outputs. Calling [`ReplicaServer::close`]
     /// afterwards is unnecessary but harmless.
     Close(ConnId, String),
-    /// Open a connection (`Purpose::CatchUp`) to a source, then call [`Server::source_up`]
-    /// or [`Server::source_down`].
+    /// Open a connection (`HelloPurpose::CatchUp`) to a source, then call [`ReplicaServer::source_up`]
+    /// or [`ReplicaServer::source_down`].
     Connect {
         /// The id of the new connection.
         pull: PullId,
@@ -83,13 +83,13 @@ pub enum Output {
         /// The volume.
         volume: VolumeId,
         /// The replica to connect to.
-        source: Source,
+        source: CatchUpSource,
     },
     /// Sends a request to a catch-up source.
-    Ask(PullId, Question),
+    Ask(PullId, CatchUpRequest),
     /// Close the connection to a source, or stop opening it.
     Hangup(PullId),
-    /// Reports the result of [`Server::local_catch_up`].
+    /// Reports the result of [`ReplicaServer::local_catch_up`].
     CaughtUp {
         /// The disk of the replica that fetched.
         disk: DiskId,
@@ -103,32 +103,32 @@ pub enum Output {
 }
 
 /// Identifies a replica by its disk and volume.
-type Place = (DiskId, VolumeId);
+type ReplicaKey = (DiskId, VolumeId);
 
 /// Number of empty record lists kept for reuse, enough for one append per stream in a turn.
 const SPARE_MAX: usize = 64;
 
 /// Serves a shard's replicas to other nodes, and runs their catch-ups.
-pub struct Server {
+pub struct ReplicaServer {
     node: NodeId,
     leases: LeaseGranter,
-    conns: HashMap<ConnId, Conn>,
+    conns: HashMap<ConnId, AcceptedConn>,
     /// The stream from which each replica currently accepts requests.
-    owners: HashMap<Place, ConnId>,
-    disks: HashMap<DiskId, Lending>,
-    calls: Calls,
+    owners: HashMap<ReplicaKey, ConnId>,
+    disks: HashMap<DiskId, DiskCredits>,
+    calls: PendingCalls,
     pulls: Pulls,
     /// Fencing outputs, which are delivered before everything in `out`.
-    fenced: Vec<Output>,
-    out: Vec<Output>,
+    fenced: Vec<ServerOutput>,
+    out: Vec<ServerOutput>,
     spare: Vec<Vec<Record>>,
     /// A scratch list of connections, kept to avoid allocation.
     listed: Vec<ConnId>,
 }
 
 /// An inbound connection.
-enum Conn {
-    Stream(Box<Stream>),
+enum AcceptedConn {
+    Stream(Box<InboundStream>),
     Source(SourceConn),
 }
 
@@ -138,16 +138,16 @@ pub struct PullReport {
     /// The volume whose replica is catching up.
     pub volume: VolumeId,
     /// Where the data comes from now.
-    pub source: Option<Source>,
+    pub source: Option<CatchUpSource>,
     /// The name of the current state.
     pub state: &'static str,
     /// The last record held.
     pub last: Lsn,
     /// The progress of the catch-up.
-    pub progress: Progress,
+    pub progress: CatchUpProgress,
 }
 
-impl Server {
+impl ReplicaServer {
     /// The server of a shard of `node`, whose leases last `lease_ms`.
     #[must_use]
     pub fn new(node: NodeId, lease_ms: u64, now_ms: u64) -> Self {
@@ -157,7 +157,7 @@ impl Server {
             conns: HashMap::new(),
             owners: HashMap::new(),
             disks: HashMap::new(),
-            calls: Calls::default(),
+            calls: PendingCalls::default(),
             pulls: Pulls::default(),
             fenced: Vec::new(),
             out: Vec::new(),
@@ -168,9 +168,9 @@ impl Server {
 
     /// Registers a newly opened disk. Call this before answering any renewal and before any other
     /// call with this disk, because its replicas' earlier promises may be backed by unknown leases.
-    pub fn adopt(&mut self, shelf: &Shelf, now_ms: u64) {
-        self.disks.entry(shelf.disk_id()).or_default();
-        for report in shelf.volumes() {
+    pub fn adopt(&mut self, disk_store: &DiskStore, now_ms: u64) {
+        self.disks.entry(disk_store.disk_id()).or_default();
+        for report in disk_store.volumes() {
             self.leases.adopt(now_ms, report.volume, report.promised);
             if !report.floored {
                 self.leases.suspend(now_ms, report.volume);
@@ -180,40 +180,45 @@ impl Server {
 
     /// Unregisters a disk, closing its connections and ending its catch-ups. This must be the last
     /// call with that disk.
-    pub fn disown(&mut self, shelf: &mut Shelf, now_ms: u64) {
-        for report in shelf.volumes() {
-            self.delete(report.volume, shelf, now_ms);
+    pub fn disown(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
+        for report in disk_store.volumes() {
+            self.delete(report.volume, disk_store, now_ms);
         }
-        self.disks.remove(&shelf.disk_id());
+        self.disks.remove(&disk_store.disk_id());
     }
 
     /// Closes the connections, ends the catch-up and drops the leases of a replica that is being
-    /// deleted. Call this together with [`Shelf::delete_volume`].
-    pub fn delete(&mut self, volume: VolumeId, shelf: &mut Shelf, now_ms: u64) {
-        self.close_all(shelf, now_ms, "the replica is deleted", |at| at == volume);
-        self.abort_pull((shelf.disk_id(), volume), now_ms);
+    /// deleted. Call this together with [`DiskStore::delete_volume`].
+    pub fn delete(&mut self, volume: VolumeId, disk_store: &mut DiskStore, now_ms: u64) {
+        self.close_all(disk_store, now_ms, "the replica is deleted", |at| at == volume);
+        self.abort_pull((disk_store.disk_id(), volume), now_ms);
         self.leases.forget(volume);
     }
 
     /// Handles a disk store event. Every event must pass through here first. Returns the event if
     /// it is meant for a local engine or the driver.
-    pub fn event(&mut self, event: Event, shelf: &mut Shelf, now_ms: u64) -> Option<Event> {
+    pub fn event(
+        &mut self,
+        event: Event,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) -> Option<Event> {
         match event {
-            Event::Ack(ack) => self.ack(ack, shelf, now_ms).map(Event::Ack),
+            Event::Ack(ack) => self.ack(ack, disk_store, now_ms).map(Event::Ack),
             Event::Refused { volume, session, refusal } => self
-                .refused(volume, session, refusal, shelf, now_ms)
+                .refused(volume, session, refusal, disk_store, now_ms)
                 .then_some(Event::Refused { volume, session, refusal }),
             Event::CreditsGrew => {
-                self.credits_grew(shelf, now_ms);
+                self.credits_grew(disk_store, now_ms);
                 Some(Event::CreditsGrew)
             }
             Event::DiskFailed(error) => {
-                self.disk_failed(shelf, now_ms);
+                self.disk_failed(disk_store, now_ms);
                 Some(Event::DiskFailed(error))
             }
             answer => match calls::tag_of(&answer).and_then(|tag| self.calls.take(tag)) {
                 Some(call) => {
-                    self.answered(call, answer, shelf, now_ms);
+                    self.answered(call, answer, disk_store, now_ms);
                     None
                 }
                 None => Some(answer),
@@ -228,7 +233,7 @@ impl Server {
     }
 
     /// Appends the pending outputs to `into`, in the order in which they must be executed.
-    pub fn take(&mut self, into: &mut Vec<Output>) {
+    pub fn take(&mut self, into: &mut Vec<ServerOutput>) {
         into.append(&mut self.fenced);
         into.append(&mut self.out);
     }
@@ -257,7 +262,7 @@ impl Server {
     }
 
     /// Answers a node's renewal.
-    pub fn renew(&mut self, now_ms: u64, from: NodeId, renew: &Renew) -> Grant {
+    pub fn renew(&mut self, now_ms: u64, from: NodeId, renew: &LeaseRenewal) -> LeaseGrant {
         self.leases.renew(now_ms, from, renew)
     }
 
@@ -265,16 +270,16 @@ impl Server {
     /// promised to local engines.
     #[must_use]
     pub fn slots_lent(&self, disk: DiskId) -> u64 {
-        self.disks.get(&disk).map_or(0, Lending::slots)
+        self.disks.get(&disk).map_or(0, DiskCredits::slots)
     }
 
     fn send(&mut self, conn: ConnId, message: FromReplica) {
-        self.out.push(Output::Send(conn, message));
+        self.out.push(ServerOutput::Send(conn, message));
     }
 
-    fn stream(&mut self, conn: ConnId) -> Option<&mut Stream> {
+    fn stream(&mut self, conn: ConnId) -> Option<&mut InboundStream> {
         match self.conns.get_mut(&conn) {
-            Some(Conn::Stream(stream)) => Some(stream),
+            Some(AcceptedConn::Stream(stream)) => Some(stream),
             _ => None,
         }
     }
@@ -283,8 +288,8 @@ impl Server {
     ///
     /// # Panics
     /// If the disk was not adopted. Its promises would otherwise be silently ignored.
-    fn adopted(&self, shelf: &Shelf) -> DiskId {
-        let disk = shelf.disk_id();
+    fn adopted(&self, disk_store: &DiskStore) -> DiskId {
+        let disk = disk_store.disk_id();
         assert!(self.disks.contains_key(&disk), "disk {disk} is used before it is adopted");
         disk
     }

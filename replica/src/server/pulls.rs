@@ -1,12 +1,12 @@
 //! Schedules a shard's catch-ups (*pulls*): at most one per replica, and a few per disk at a time.
 
-use super::{Call, ConnId, Output, Place, PullId, PullReport, Server};
-use crate::catchup::{Action, Job, Lane, Puller, ShelfCall};
-use crate::shelf::{Event, Shelf};
+use super::{ConnId, PendingCall, PullId, PullReport, ReplicaKey, ReplicaServer, ServerOutput};
+use crate::catchup::{CatchUpJob, DiskStoreCall, Puller, PullerAction, SourceConnId};
+use crate::disk_store::{DiskStore, Event};
 use holdfast_types::{BlockRange, DiskId, Generation, Lsn, VolumeId};
 use holdfast_wire::{
     Ack, Credits, FromReplica, Refusal, StreamSession,
-    catchup::{Answer, CatchUp, CatchUpError, Source},
+    catchup::{CatchUp, CatchUpError, CatchUpResponse, CatchUpSource},
 };
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const SOURCES_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
     /// An ordered map, which keeps simulation runs deterministic.
-    pulls: BTreeMap<Place, Pull>,
+    pulls: BTreeMap<ReplicaKey, Pull>,
     last_number: u64,
     last_link: u64,
 }
@@ -34,27 +34,27 @@ struct Pull {
     /// The stream that asked for it; `None`: the local engine.
     by: Option<ConnId>,
     /// Its connections.
-    links: BTreeMap<Lane, PullId>,
+    links: BTreeMap<SourceConnId, PullId>,
     runs: bool,
 }
 
-impl Server {
-    /// Starts a catch-up of the local engine's local replica. It ends with [`Output::CaughtUp`],
+impl ReplicaServer {
+    /// Starts a catch-up of the local engine's local replica. It ends with [`ServerOutput::CaughtUp`],
     /// unless a newer fence or another call supersedes it.
     pub fn local_catch_up(
         &mut self,
         volume: VolumeId,
         catch_up: CatchUp,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        self.start_pull(None, volume, Generation::ZERO, catch_up, shelf, now_ms);
+        self.start_pull(None, volume, Generation::ZERO, catch_up, disk_store, now_ms);
     }
 
     /// Reports the running and waiting catch-ups.
     #[must_use]
     pub fn pulls(&self) -> Vec<PullReport> {
-        let report = |((_, volume), pull): (&Place, &Pull)| PullReport {
+        let report = |((_, volume), pull): (&ReplicaKey, &Pull)| PullReport {
             volume: *volume,
             source: pull.puller.source(),
             state: pull.puller.state().name(),
@@ -70,17 +70,17 @@ impl Server {
         volume: VolumeId,
         generation: Generation,
         mut catch_up: CatchUp,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let place = (self.adopted(shelf), volume);
+        let place = (self.adopted(disk_store), volume);
         self.abort_pull(place, now_ms);
         let session = catch_up.session;
-        let Some(report) = shelf.volume_report(volume) else {
+        let Some(report) = disk_store.volume_report(volume) else {
             return self.tell(by, place, session, Err(Refusal::Unknown.into()));
         };
         catch_up.sources.truncate(SOURCES_MAX);
-        let job = Job { volume, history: report.history, generation, catch_up };
+        let job = CatchUpJob { volume, history: report.history, generation, catch_up };
         self.pulls.last_number += 1;
         let (puller, number) = (Puller::new(job), self.pulls.last_number);
         let pull = Pull { puller, number, by, links: BTreeMap::new(), runs: false };
@@ -108,14 +108,14 @@ impl Server {
 
     /// Aborts a catch-up without reporting a result, because its requester is gone or has asked
     /// again.
-    pub(super) fn abort_pull(&mut self, place: Place, now_ms: u64) {
+    pub(super) fn abort_pull(&mut self, place: ReplicaKey, now_ms: u64) {
         let Some(pull) = self.pulls.pulls.remove(&place) else { return };
-        self.out.extend(pull.links.into_values().map(Output::Hangup));
+        self.out.extend(pull.links.into_values().map(ServerOutput::Hangup));
         self.start_waiting(place.0, now_ms);
     }
 
     /// As [`Self::abort_pull`], if it was this stream that asked.
-    pub(super) fn abort_pull_of(&mut self, place: Place, by: ConnId, now_ms: u64) {
+    pub(super) fn abort_pull_of(&mut self, place: ReplicaKey, by: ConnId, now_ms: u64) {
         if self.pulls.pulls.get(&place).is_some_and(|pull| pull.by == Some(by)) {
             self.abort_pull(place, now_ms);
         }
@@ -123,16 +123,16 @@ impl Server {
 
     /// Fails all catch-ups of a failed disk.
     pub(super) fn fail_pulls(&mut self, disk: DiskId, now_ms: u64) {
-        let places: Vec<Place> =
+        let places: Vec<ReplicaKey> =
             self.pulls.pulls.keys().filter(|(on, _)| *on == disk).copied().collect();
         for place in places {
             self.end_pull(place, Err(Refusal::DiskFailed.into()), now_ms);
         }
     }
 
-    fn end_pull(&mut self, place: Place, result: Result<Lsn, CatchUpError>, now_ms: u64) {
+    fn end_pull(&mut self, place: ReplicaKey, result: Result<Lsn, CatchUpError>, now_ms: u64) {
         let Some(pull) = self.pulls.pulls.remove(&place) else { return };
-        self.out.extend(pull.links.into_values().map(Output::Hangup));
+        self.out.extend(pull.links.into_values().map(ServerOutput::Hangup));
         self.tell(pull.by, place, pull.puller.job().catch_up.session, result);
         self.start_waiting(place.0, now_ms);
     }
@@ -140,18 +140,18 @@ impl Server {
     fn tell(
         &mut self,
         by: Option<ConnId>,
-        (disk, volume): Place,
+        (disk, volume): ReplicaKey,
         session: StreamSession,
         result: Result<Lsn, CatchUpError>,
     ) {
         match by {
             Some(conn) => self.send(conn, FromReplica::CaughtUp(session, result)),
-            None => self.out.push(Output::CaughtUp { disk, volume, session, result }),
+            None => self.out.push(ServerOutput::CaughtUp { disk, volume, session, result }),
         }
     }
 
     pub(super) fn tick_pulls(&mut self, now_ms: u64) {
-        let places: Vec<Place> = self.pulls.pulls.keys().copied().collect();
+        let places: Vec<ReplicaKey> = self.pulls.pulls.keys().copied().collect();
         for place in places {
             if let Some(pull) = self.pulls.pulls.get_mut(&place) {
                 pull.puller.tick(now_ms);
@@ -160,62 +160,78 @@ impl Server {
         }
     }
 
-    /// Finds the catch-up that uses this connection. `shelf` must be the store of its disk.
-    fn linked(&mut self, link: PullId, shelf: &Shelf) -> Option<(Place, Lane, &mut Pull)> {
+    /// Finds the catch-up that uses this connection. `disk_store` must be the store of its disk.
+    fn linked(
+        &mut self,
+        link: PullId,
+        disk_store: &DiskStore,
+    ) -> Option<(ReplicaKey, SourceConnId, &mut Pull)> {
         let (place, lane, pull) = self.pulls.pulls.iter_mut().find_map(|(place, pull)| {
             let (lane, _) = pull.links.iter().find(|(_, of)| **of == link)?;
             Some((*place, *lane, pull))
         })?;
-        assert_eq!(place.0, shelf.disk_id(), "the connection is of another disk");
+        assert_eq!(place.0, disk_store.disk_id(), "the connection is of another disk");
         Some((place, lane, pull))
     }
 
     /// Reports that the connection to a source is established and its handshake has succeeded.
-    pub fn source_up(&mut self, link: PullId, shelf: &mut Shelf, now_ms: u64) {
-        let Some((place, lane, pull)) = self.linked(link, shelf) else { return };
-        match shelf.volume_report(place.1) {
+    pub fn source_up(&mut self, link: PullId, disk_store: &mut DiskStore, now_ms: u64) {
+        let Some((place, lane, pull)) = self.linked(link, disk_store) else { return };
+        match disk_store.volume_report(place.1) {
             Some(report) => {
                 // What an earlier connection's records were granted and did not use.
-                shelf.unreserve_all(place.1);
+                disk_store.unreserve_all(place.1);
                 pull.puller.source_up(lane, report.last_lsn, report.durable_lsn, now_ms);
-                self.act(place, Some(shelf), now_ms);
+                self.act(place, Some(disk_store), now_ms);
             }
             None => self.end_pull(place, Err(Refusal::Unknown.into()), now_ms),
         }
     }
 
     /// Reports that the connection to a source could not be opened or has closed.
-    pub fn source_down(&mut self, link: PullId, cause: String, shelf: &mut Shelf, now_ms: u64) {
-        let Some((place, lane, pull)) = self.linked(link, shelf) else { return };
+    pub fn source_down(
+        &mut self,
+        link: PullId,
+        cause: String,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
+        let Some((place, lane, pull)) = self.linked(link, disk_store) else { return };
         pull.links.remove(&lane);
         pull.puller.source_down(lane, &cause, now_ms);
-        self.act(place, Some(shelf), now_ms);
+        self.act(place, Some(disk_store), now_ms);
     }
 
     /// Handles a reply from a source.
-    pub fn answer(&mut self, link: PullId, answer: Answer, shelf: &mut Shelf, now_ms: u64) {
-        let Some((place, lane, pull)) = self.linked(link, shelf) else { return };
+    pub fn answer(
+        &mut self,
+        link: PullId,
+        answer: CatchUpResponse,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
+        let Some((place, lane, pull)) = self.linked(link, disk_store) else { return };
         pull.puller.answer(lane, answer, now_ms);
-        self.offer(place, shelf, now_ms);
+        self.offer(place, disk_store, now_ms);
     }
 
     /// Offers a catch-up the available credits, and executes its resulting actions.
-    fn offer(&mut self, place: Place, shelf: &mut Shelf, now_ms: u64) {
+    fn offer(&mut self, place: ReplicaKey, disk_store: &mut DiskStore, now_ms: u64) {
         let lent = self.slots_lent(place.0);
         if let Some(pull) = self.pulls.pulls.get_mut(&place) {
-            let Credits { slots, wal_bytes } = shelf.credits_of(place.1);
+            let Credits { slots, wal_bytes } = disk_store.credits_of(place.1);
             let credits = Credits { slots: slots.saturating_sub(lent), wal_bytes };
             pull.puller.offer(credits, now_ms);
-            self.act(place, Some(shelf), now_ms);
+            self.act(place, Some(disk_store), now_ms);
         }
     }
 
-    pub(super) fn offer_pulls(&mut self, shelf: &mut Shelf, now_ms: u64) {
-        let disk = shelf.disk_id();
-        let places: Vec<Place> =
+    pub(super) fn offer_pulls(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
+        let disk = disk_store.disk_id();
+        let places: Vec<ReplicaKey> =
             self.pulls.pulls.keys().filter(|(on, _)| *on == disk).copied().collect();
         for place in places {
-            self.offer(place, shelf, now_ms);
+            self.offer(place, disk_store, now_ms);
         }
     }
 
@@ -223,9 +239,9 @@ impl Server {
     /// catch-up instead of the engine.
     pub(super) fn pull_acked(
         &mut self,
-        place: Place,
+        place: ReplicaKey,
         ack: Ack,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
         let Some(pull) = self.pulls.pulls.get_mut(&place) else { return false };
@@ -234,7 +250,7 @@ impl Server {
             return false;
         }
         pull.puller.acked(ack.durable_lsn);
-        self.offer(place, shelf, now_ms);
+        self.offer(place, disk_store, now_ms);
         true
     }
 
@@ -242,10 +258,10 @@ impl Server {
     /// records instead of the engine's.
     pub(super) fn pull_refused(
         &mut self,
-        place: Place,
+        place: ReplicaKey,
         session: StreamSession,
         refusal: Refusal,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
         let Some(pull) = self.pulls.pulls.get_mut(&place) else { return false };
@@ -253,24 +269,24 @@ impl Server {
             return false;
         }
         pull.puller.refused(refusal, now_ms);
-        self.act(place, Some(shelf), now_ms);
+        self.act(place, Some(disk_store), now_ms);
         true
     }
 
     pub(super) fn pull_answered(
         &mut self,
-        place: Place,
+        place: ReplicaKey,
         number: u64,
         reserved: Option<BlockRange>,
         answer: Event,
-        shelf: &mut Shelf,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
         let pull = self.pulls.pulls.get_mut(&place).filter(|pull| pull.number == number);
         let Some(pull) = pull else {
             // Of a pull that has been ended.
             if let (Event::Reserved { tag, granted: true }, Some(range)) = (answer, reserved) {
-                shelf.unreserve(tag, place.1, range);
+                disk_store.unreserve(tag, place.1, range);
             }
             return;
         };
@@ -281,36 +297,36 @@ impl Server {
             Event::Reserved { granted, .. } => pull.puller.reserved(granted, now_ms),
             other => unreachable!("a pull's call was answered by {other:?}"),
         }
-        self.offer(place, shelf, now_ms);
+        self.offer(place, disk_store, now_ms);
     }
 
     /// Executes a catch-up's pending actions.
-    fn act(&mut self, place: Place, mut shelf: Option<&mut Shelf>, now_ms: u64) {
+    fn act(&mut self, place: ReplicaKey, mut disk_store: Option<&mut DiskStore>, now_ms: u64) {
         let Some(pull) = self.pulls.pulls.get_mut(&place) else { return };
         let number = pull.number;
         for action in pull.puller.take_actions() {
             match action {
-                Action::Connect(lane, source) => self.connect(place, lane, source),
-                Action::Hangup(lane) => {
+                PullerAction::Connect(lane, source) => self.connect(place, lane, source),
+                PullerAction::Hangup(lane) => {
                     let pull = self.pulls.pulls.get_mut(&place);
                     let link = pull.and_then(|pull| pull.links.remove(&lane));
-                    self.out.extend(link.map(Output::Hangup));
+                    self.out.extend(link.map(ServerOutput::Hangup));
                 }
-                Action::Ask(lane, question) => {
+                PullerAction::Ask(lane, question) => {
                     let pull = self.pulls.pulls.get(&place);
                     let link = pull.and_then(|pull| pull.links.get(&lane));
-                    self.out.extend(link.map(|link| Output::Ask(*link, question)));
+                    self.out.extend(link.map(|link| ServerOutput::Ask(*link, question)));
                 }
-                Action::Shelf(call) => match &mut shelf {
-                    Some(shelf) => self.call_shelf(place, number, call, shelf),
-                    None => unreachable!("time alone gives the shelf nothing to do"),
+                PullerAction::DiskStore(call) => match &mut disk_store {
+                    Some(disk_store) => self.call_disk_store(place, number, call, disk_store),
+                    None => unreachable!("time alone gives the disk store nothing to do"),
                 },
-                Action::Done(result) => {
+                PullerAction::Done(result) => {
                     let by = self.pulls.pulls.get(&place).and_then(|pull| pull.by);
                     let level = result.as_ref().ok().copied();
                     self.end_pull(place, result, now_ms);
-                    if let (Some(conn), Some(level), Some(shelf)) = (by, level, &shelf) {
-                        self.is_level(conn, level, shelf, now_ms);
+                    if let (Some(conn), Some(level), Some(disk_store)) = (by, level, &disk_store) {
+                        self.is_level(conn, level, disk_store, now_ms);
                     }
                 }
             }
@@ -320,37 +336,43 @@ impl Server {
     /// Refreshes the engine's credits after a catch-up that ended at `level`. Its old credits
     /// predate the catch-up, so it would deduct all fetched records from them. With none left, it
     /// would send nothing that could trigger an update.
-    fn is_level(&mut self, conn: ConnId, level: Lsn, shelf: &Shelf, now_ms: u64) {
+    fn is_level(&mut self, conn: ConnId, level: Lsn, disk_store: &DiskStore, now_ms: u64) {
         if let Some(stream) = self.stream(conn) {
             stream.received = stream.received.max(level);
-            self.say_credits(conn, shelf, now_ms, true);
+            self.say_credits(conn, disk_store, now_ms, true);
         }
     }
 
-    fn connect(&mut self, place: Place, lane: Lane, source: Source) {
+    fn connect(&mut self, place: ReplicaKey, lane: SourceConnId, source: CatchUpSource) {
         self.pulls.last_link += 1;
         let link = PullId(self.pulls.last_link);
         if let Some(pull) = self.pulls.pulls.get_mut(&place) {
             pull.links.insert(lane, link);
         }
         let (disk, volume) = place;
-        self.out.push(Output::Connect { pull: link, disk, volume, source });
+        self.out.push(ServerOutput::Connect { pull: link, disk, volume, source });
     }
 
-    fn call_shelf(&mut self, place: Place, number: u64, call: ShelfCall, shelf: &mut Shelf) {
+    fn call_disk_store(
+        &mut self,
+        place: ReplicaKey,
+        number: u64,
+        call: DiskStoreCall,
+        disk_store: &mut DiskStore,
+    ) {
         let volume = place.1;
         let reserved = match &call {
-            ShelfCall::Reserve(range) => Some(*range),
+            DiskStoreCall::Reserve(range) => Some(*range),
             _ => None,
         };
-        let mut tag = || self.calls.add(Call::Pull { place, number, reserved });
+        let mut tag = || self.calls.add(PendingCall::Pull { replica_key: place, number, reserved });
         match call {
-            ShelfCall::SettleAll => shelf.settle_all(tag(), volume),
-            ShelfCall::Fill(slots, applied) => shelf.fill(tag(), volume, slots, applied),
-            ShelfCall::FillDone(opened) => shelf.fill_done(tag(), volume, opened),
-            ShelfCall::Reserve(range) => shelf.reserve(tag(), volume, range),
-            ShelfCall::Append(append) => {
-                let records = shelf.append(append);
+            DiskStoreCall::SettleAll => disk_store.settle_all(tag(), volume),
+            DiskStoreCall::Fill(slots, applied) => disk_store.fill(tag(), volume, slots, applied),
+            DiskStoreCall::FillDone(opened) => disk_store.fill_done(tag(), volume, opened),
+            DiskStoreCall::Reserve(range) => disk_store.reserve(tag(), volume, range),
+            DiskStoreCall::Append(append) => {
+                let records = disk_store.append(append);
                 self.keep_spare(records);
             }
         }

@@ -1,12 +1,12 @@
 //! The source side of a catch-up. A remote replica sends one request at a time, and the disk store
 //! answers it.
 
-use super::{Call, Conn, ConnId, Output, Server};
-use crate::shelf::{Event, Shelf};
+use super::{AcceptedConn, ConnId, PendingCall, ReplicaServer, ServerOutput};
+use crate::disk_store::{DiskStore, Event};
 use holdfast_types::{DiskId, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::{
     Refusal,
-    catchup::{Answer, Question},
+    catchup::{CatchUpRequest, CatchUpResponse},
 };
 
 /// Maximum number of remote replicas that one disk serves at a time. Each reply holds up to 4 MiB.
@@ -30,75 +30,88 @@ impl SourceConn {
     }
 }
 
-impl Server {
+impl ReplicaServer {
     /// Closes a node's existing catch-up connection for the volume, since it may have only one.
     pub(super) fn replace_source(&mut self, volume: VolumeId, from: NodeId) {
-        let same = |conn: &Conn| matches!(conn, Conn::Source(source) if source.volume == volume && source.from == from);
+        let same = |conn: &AcceptedConn| matches!(conn, AcceptedConn::Source(source) if source.volume == volume && source.from == from);
         let older = self.conns.iter().find(|(_, conn)| same(conn)).map(|(id, _)| *id);
         if let Some(older) = older {
             self.conns.remove(&older);
-            self.out.push(Output::Close(older, "a newer connection has replaced this one".into()));
+            self.out.push(ServerOutput::Close(
+                older,
+                "a newer connection has replaced this one".into(),
+            ));
         }
     }
 
     pub(super) fn may_be_source(&self, disk: DiskId) -> Result<(), Refusal> {
-        let of_disk = |conn: &&Conn| matches!(conn, Conn::Source(source) if source.disk == disk);
+        let of_disk = |conn: &&AcceptedConn| matches!(conn, AcceptedConn::Source(source) if source.disk == disk);
         let open = self.conns.values().filter(of_disk).count();
         if open >= SOURCES_MAX { Err(Refusal::Full) } else { Ok(()) }
     }
 
     /// Handles a request on a catch-up connection.
-    pub fn question(&mut self, conn: ConnId, question: Question, shelf: &mut Shelf, now_ms: u64) {
-        let Some(Conn::Source(source)) = self.conns.get_mut(&conn) else { return };
+    pub fn question(
+        &mut self,
+        conn: ConnId,
+        question: CatchUpRequest,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
+        let Some(AcceptedConn::Source(source)) = self.conns.get_mut(&conn) else { return };
         let volume = source.volume;
-        assert_eq!(source.disk, shelf.disk_id(), "the connection is of another disk");
+        assert_eq!(source.disk, disk_store.disk_id(), "the connection is of another disk");
         if std::mem::replace(&mut source.asked, true) {
             return self.violation(
                 conn,
                 "a catch-up request before the previous one was answered",
-                shelf,
+                disk_store,
                 now_ms,
             );
         }
-        let blocks = shelf.volume_report(volume).map_or(0, |report| report.blocks);
+        let blocks = disk_store.volume_report(volume).map_or(0, |report| report.blocks);
         let makes_sense = match question {
-            Question::Open { above, settle } => above <= LSN_MAX && settle <= LSN_MAX,
-            Question::Slots { from, above } => {
+            CatchUpRequest::Open { above, settle } => above <= LSN_MAX && settle <= LSN_MAX,
+            CatchUpRequest::Slots { from, above } => {
                 above <= LSN_MAX && from.get() <= blocks.div_ceil(SLOT_BLOCKS as u64)
             }
-            Question::Records { from } => from > Lsn::ZERO && from <= LSN_MAX,
+            CatchUpRequest::Records { from } => from > Lsn::ZERO && from <= LSN_MAX,
         };
         if !makes_sense {
             return self.violation(
                 conn,
                 "a catch-up request with an invalid LSN or slot",
-                shelf,
+                disk_store,
                 now_ms,
             );
         }
-        let tag = self.calls.add(Call::Question { conn });
+        let tag = self.calls.add(PendingCall::Question { conn });
         match question {
-            Question::Open { above, settle } => shelf.source_open(tag, volume, above, settle),
-            Question::Slots { from, above } => shelf.source_slots(tag, volume, from, above),
-            Question::Records { from } => shelf.source_records(tag, volume, from),
+            CatchUpRequest::Open { above, settle } => {
+                disk_store.source_open(tag, volume, above, settle)
+            }
+            CatchUpRequest::Slots { from, above } => {
+                disk_store.source_slots(tag, volume, from, above)
+            }
+            CatchUpRequest::Records { from } => disk_store.source_records(tag, volume, from),
         }
     }
 
     /// Sends the disk store's answer to the requesting replica.
     pub(super) fn source_answers(&mut self, conn: ConnId, answer: Event) {
-        let Some(Conn::Source(source)) = self.conns.get_mut(&conn) else { return };
+        let Some(AcceptedConn::Source(source)) = self.conns.get_mut(&conn) else { return };
         source.asked = false;
         let answer = match answer {
-            Event::SourceOpened { result, .. } => result.map(Answer::Opened),
+            Event::SourceOpened { result, .. } => result.map(CatchUpResponse::Opened),
             Event::SourceSlots { result, .. } => {
-                result.map(|(slots, next, applied)| Answer::Slots { slots, next, applied })
+                result.map(|(slots, next, applied)| CatchUpResponse::Slots { slots, next, applied })
             }
             Event::SourceRecords { result, .. } => result.map(|(records, prev_epoch, commit)| {
-                Answer::Records { records, prev_epoch, commit }
+                CatchUpResponse::Records { records, prev_epoch, commit }
             }),
             other => unreachable!("a question was answered by {other:?}"),
         };
-        let answer = answer.unwrap_or_else(|error| Answer::Failed(error.to_string()));
-        self.out.push(Output::Answer(conn, answer));
+        let answer = answer.unwrap_or_else(|error| CatchUpResponse::Failed(error.to_string()));
+        self.out.push(ServerOutput::Answer(conn, answer));
     }
 }

@@ -1,14 +1,14 @@
 //! The state of one replication stream from a remote engine to a local replica.
 
-use super::credits::Line;
-use crate::shelf::Tag;
+use super::credits::StreamCredits;
+use crate::disk_store::Tag;
 use holdfast_types::{BlockRange, DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{StreamSession, StreamTag};
 use std::collections::{HashMap, VecDeque};
 
 /// The fencing state of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum FencePhase {
     /// The engine is connected and must fence the replica first.
     Greeted,
     /// The promise is being persisted.
@@ -18,8 +18,8 @@ pub(super) enum Phase {
 }
 
 /// The legal phase transitions.
-const STEPS: &[(Phase, Phase)] = {
-    use Phase::{Fencing, Greeted, Promised};
+const STEPS: &[(FencePhase, FencePhase)] = {
+    use FencePhase::{Fencing, Greeted, Promised};
     &[
         (Greeted, Fencing),
         // Asked again, on a newer session.
@@ -34,7 +34,7 @@ const STEPS: &[(Phase, Phase)] = {
 /// Identifies an outstanding request. It includes the kind, because an engine may use the same tag
 /// for one request of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Asked {
+pub(super) enum RequestKey {
     Read(StreamTag),
     Status(StreamTag),
     Reserve(StreamTag),
@@ -44,7 +44,7 @@ pub(super) enum Asked {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingRead {
     /// Whether only authentication metadata is requested.
-    pub(super) only_stamps: bool,
+    pub(super) auth_only: bool,
     pub(super) tag: StreamTag,
     pub(super) at: Lsn,
     pub(super) range: BlockRange,
@@ -52,12 +52,12 @@ pub(super) struct WaitingRead {
 
 /// An inbound replication stream.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct InboundStream {
     pub(super) volume: VolumeId,
     pub(super) replica: ReplicaId,
     pub(super) disk: DiskId,
     pub(super) from: NodeId,
-    phase: Phase,
+    phase: FencePhase,
     /// The epoch of the latest fence.
     pub(super) epoch: Epoch,
     pub(super) session: StreamSession,
@@ -68,21 +68,21 @@ pub(super) struct Stream {
     /// The volume's size, as of that record.
     pub(super) blocks: u64,
     /// The outstanding requests, each with its disk store tag once it has been submitted.
-    pub(super) asked: HashMap<Asked, Option<Tag>>,
+    pub(super) asked: HashMap<RequestKey, Option<Tag>>,
     pub(super) reads: VecDeque<WaitingRead>,
     /// Bytes of reads in progress in the disk store.
     pub(super) read_bytes: u64,
-    pub(super) line: Line,
+    pub(super) line: StreamCredits,
 }
 
-impl Stream {
+impl InboundStream {
     pub(super) fn new(volume: VolumeId, replica: ReplicaId, disk: DiskId, from: NodeId) -> Self {
         Self {
             volume,
             replica,
             disk,
             from,
-            phase: Phase::Greeted,
+            phase: FencePhase::Greeted,
             epoch: Epoch::ZERO,
             session: StreamSession::default(),
             generation: Generation::ZERO,
@@ -91,11 +91,11 @@ impl Stream {
             asked: HashMap::new(),
             reads: VecDeque::new(),
             read_bytes: 0,
-            line: Line::default(),
+            line: StreamCredits::default(),
         }
     }
 
-    pub(super) fn is(&self, phase: Phase) -> bool {
+    pub(super) fn is(&self, phase: FencePhase) -> bool {
         self.phase == phase
     }
 
@@ -103,7 +103,7 @@ impl Stream {
     ///
     /// # Panics
     /// If the transition is not in `STEPS`.
-    pub(super) fn step(&mut self, to: Phase) {
+    pub(super) fn step(&mut self, to: FencePhase) {
         assert!(STEPS.contains(&(self.phase, to)), "no step from {:?} to {to:?}", self.phase);
         self.phase = to;
     }

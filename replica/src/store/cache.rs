@@ -5,14 +5,14 @@ use super::page::{Page, blank};
 use holdfast_types::IdMap;
 
 /// Identifies a leaf by the volume's catalogue index and the leaf's number in its map.
-pub(super) type Key = (u32, u64);
+pub(super) type LeafKey = (u32, u64);
 
-struct Frame {
-    key: Key,
+struct CachedLeaf {
+    key: LeafKey,
     page: Box<Page>,
     /// One bit per record that has a physical slot. Every small write checks this, and reading the
     /// page itself would miss the CPU cache.
-    placed: u64,
+    allocated: u64,
     live: bool,
     dirty: bool,
     /// Whether the leaf was loaded and has not been accessed yet.
@@ -23,15 +23,15 @@ struct Frame {
 }
 
 /// The leaf cache.
-pub(super) struct Cache {
-    frames: Vec<Frame>,
-    by_key: IdMap<Key, u32>,
+pub(super) struct LeafCache {
+    frames: Vec<CachedLeaf>,
+    by_key: IdMap<LeafKey, u32>,
     unused: Vec<u32>,
     hand: usize,
     limit: usize,
 }
 
-impl Cache {
+impl LeafCache {
     /// Creates a cache of `limit` leaves. Only leaves that cannot be evicted may exceed the limit.
     pub(super) fn new(limit: usize) -> Self {
         Self { frames: Vec::new(), by_key: IdMap::default(), unused: Vec::new(), hand: 0, limit }
@@ -41,17 +41,17 @@ impl Cache {
         self.limit
     }
 
-    pub(super) fn contains(&self, key: Key) -> bool {
+    pub(super) fn contains(&self, key: LeafKey) -> bool {
         self.by_key.contains_key(&key)
     }
 
     /// Returns a leaf and marks it as accessed.
-    pub(super) fn get(&mut self, key: Key) -> Option<&Page> {
+    pub(super) fn get(&mut self, key: LeafKey) -> Option<&Page> {
         Some(&self.look_at(key)?.page)
     }
 
     /// Returns a leaf for modification and marks it dirty.
-    pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Page> {
+    pub(super) fn get_mut(&mut self, key: LeafKey) -> Option<&mut Page> {
         let frame = self.look_at(key)?;
         frame.dirty = true;
         Some(&mut frame.page)
@@ -59,11 +59,11 @@ impl Cache {
 
     /// Returns the bitmap of records that have a physical slot. Callers that change a record must
     /// update it.
-    pub(super) fn placed(&mut self, key: Key) -> Option<&mut u64> {
-        Some(&mut self.look_at(key)?.placed)
+    pub(super) fn allocated(&mut self, key: LeafKey) -> Option<&mut u64> {
+        Some(&mut self.look_at(key)?.allocated)
     }
 
-    fn look_at(&mut self, key: Key) -> Option<&mut Frame> {
+    fn look_at(&mut self, key: LeafKey) -> Option<&mut CachedLeaf> {
         let frame = &mut self.frames[*self.by_key.get(&key)? as usize];
         frame.fresh = false;
         frame.referenced = true;
@@ -71,38 +71,38 @@ impl Cache {
     }
 
     /// Returns a leaf without marking it as accessed.
-    pub(super) fn peek(&self, key: Key) -> Option<&Page> {
+    pub(super) fn peek(&self, key: LeafKey) -> Option<&Page> {
         self.by_key.get(&key).map(|at| &*self.frames[*at as usize].page)
     }
 
-    pub(super) fn pin(&mut self, key: Key) {
+    pub(super) fn pin(&mut self, key: LeafKey) {
         let Some(at) = self.by_key.get(&key) else { unreachable!("pin of a leaf not in memory") };
         self.frames[*at as usize].pins += 1;
     }
 
-    pub(super) fn unpin(&mut self, key: Key) {
+    pub(super) fn unpin(&mut self, key: LeafKey) {
         let Some(at) = self.by_key.get(&key) else { unreachable!("unpin of a leaf not in memory") };
         let pins = &mut self.frames[*at as usize].pins;
         assert!(*pins > 0, "unpin without pin");
         *pins -= 1;
     }
 
-    pub(super) fn is_pinned(&self, key: Key) -> bool {
+    pub(super) fn is_pinned(&self, key: LeafKey) -> bool {
         self.by_key.get(&key).is_some_and(|at| self.frames[*at as usize].pins > 0)
     }
 
-    /// Inserts a leaf read from disk with its [`Self::placed`] bitmap, or an empty leaf. If `fresh`
+    /// Inserts a leaf read from disk with its [`Self::allocated`] bitmap, or an empty leaf. If `fresh`
     /// is set, the leaf cannot be evicted before its first access.
-    pub(super) fn insert(&mut self, key: Key, from: Option<(&[u8], u64)>, fresh: bool) {
+    pub(super) fn insert(&mut self, key: LeafKey, from: Option<(&[u8], u64)>, fresh: bool) {
         assert!(!self.contains(key), "leaf {key:?} is in memory already");
         while self.by_key.len() >= self.limit && self.evict() {}
         let at = match self.unused.pop() {
             Some(at) => at,
             None => {
-                self.frames.push(Frame {
+                self.frames.push(CachedLeaf {
                     key,
                     page: blank(),
-                    placed: 0,
+                    allocated: 0,
                     live: false,
                     dirty: false,
                     fresh: false,
@@ -118,7 +118,7 @@ impl Cache {
             None => frame.page.fill(0),
         }
         frame.key = key;
-        frame.placed = from.map_or(0, |(_, placed)| placed);
+        frame.allocated = from.map_or(0, |(_, placed)| placed);
         frame.live = true;
         frame.dirty = false;
         frame.fresh = fresh;
@@ -128,7 +128,7 @@ impl Cache {
     }
 
     /// Forgets a leaf, whatever its state.
-    pub(super) fn remove(&mut self, key: Key) {
+    pub(super) fn remove(&mut self, key: LeafKey) {
         if let Some(at) = self.by_key.remove(&key) {
             self.frames[at as usize].live = false;
             self.frames[at as usize].dirty = false;

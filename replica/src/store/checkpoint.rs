@@ -13,17 +13,17 @@
 //! superblock would point to a corrupt store. Waiting for B ensures that every valid copy always
 //! refers to an intact state, even while the other copy is being written.
 //!
-//! The caller must not change any map ([`Store::update`]) during a checkpoint. It may allocate and
+//! The caller must not change any map ([`SlotStore::update`]) during a checkpoint. It may allocate and
 //! release slots. Those are *held*, which is stored as *free*, so the slot-state pages have the
 //! same content whenever they are written.
 
 use super::{
-    LogInfo, PhysSlot, Store, StoreEvent, Work,
+    LogInfo, PhysSlot, SlotStore, StoreEvent, StoreIoPurpose,
     page::{PAGE_BYTES, seal},
     pages::PagePool,
-    superblock::{Root, Superblock},
+    superblock::{Superblock, TreeRoot},
     token,
-    tree::Tree,
+    tree::PageTree,
 };
 use holdfast_io::{Buf, BufMut, DiskError, DiskErrorKind, IoQueue, Op, OpResult};
 use holdfast_types::mutant::{self, Mutant};
@@ -45,9 +45,9 @@ const LISTS_MAX: usize = 64;
 pub(super) struct Checkpoint {
     /// The superblock to write. Its roots are set after step 2.
     superblock: Superblock,
-    stage: Stage,
+    stage: CheckpointStage,
     /// The next page to encode.
-    cursor: Cursor,
+    cursor: CheckpointCursor,
     /// The changed volumes in index order, each with a snapshot of its page from the start of the
     /// checkpoint. `None` means that the volume was removed.
     volumes: VecDeque<(u32, Option<BufMut>)>,
@@ -63,18 +63,18 @@ pub(super) struct Checkpoint {
 
 /// Emptied lists that the next checkpoint uses again.
 #[derive(Default)]
-pub(super) struct Lists {
+pub(super) struct SpareLists {
     volumes: VecDeque<(u32, Option<BufMut>)>,
     gone: Vec<u32>,
     freed_pages: Vec<u64>,
     deferred: Vec<PhysSlot>,
     /// The page numbers allocated for the current batch.
-    places: Vec<u64>,
+    page_numbers: Vec<u64>,
     /// Buffer lists for writes.
     bufs: Vec<Vec<Buf>>,
 }
 
-impl Lists {
+impl SpareLists {
     /// Wraps one buffer in a reused list.
     fn one(&mut self, buf: Buf) -> Vec<Buf> {
         let mut bufs = self.bufs.pop().unwrap_or_default();
@@ -94,7 +94,7 @@ impl Lists {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum CheckpointStage {
     /// Pages are being made and written.
     Pages,
     Syncing,
@@ -104,7 +104,7 @@ enum Stage {
 
 /// The next page to encode. Children come before their parents, which hold their checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cursor {
+enum CheckpointCursor {
     /// A level of the first pending volume's map. The level above the root is the volume's own
     /// page.
     Volume(usize),
@@ -113,7 +113,7 @@ enum Cursor {
     End,
 }
 
-impl Store {
+impl SlotStore {
     /// Starts a checkpoint of all updates so far. `log.start` is the new recovery start point, and
     /// `log.ring` is the ring in which the WAL continues, which may come from [`Self::other_ring`].
     /// No data write that the state relies on may be in flight.
@@ -127,7 +127,7 @@ impl Store {
     pub(crate) fn begin_checkpoint(&mut self, log: LogInfo) {
         assert!(self.checkpoint.is_none(), "a checkpoint runs already");
         assert!(self.failure.is_none(), "the store has failed");
-        let Some(place) = self.files.logs.place(log.ring.file) else {
+        let Some(place) = self.files.logs.location(log.ring.file) else {
             panic!("the log of another disk");
         };
         self.step_removals();
@@ -156,8 +156,8 @@ impl Store {
         superblock.slot_capacity = superblock.slot_capacity.max(superblock.slots);
         self.checkpoint = Some(Checkpoint {
             superblock,
-            stage: Stage::Pages,
-            cursor: Cursor::Volume(0),
+            stage: CheckpointStage::Pages,
+            cursor: CheckpointCursor::Volume(0),
             volumes,
             gone: take(&mut self.lists.gone),
             pages_to_write: self.pages_to_write(),
@@ -182,30 +182,30 @@ impl Store {
     pub(super) fn flush_nudge(&mut self, queue: &mut IoQueue) {
         let file = self.files.superblock;
         let read = Op::Read { file, offset: 0, buf: self.pool.alloc(PAGE_BYTES) };
-        queue.push(token(Work::Nudge, 0), read);
+        queue.push(token(StoreIoPurpose::Nudge, 0), read);
     }
 
     pub(super) fn flush_checkpoint(&mut self, queue: &mut IoQueue) {
         let Some(mut running) = self.checkpoint.take() else { return };
-        if running.stage == Stage::Pages {
+        if running.stage == CheckpointStage::Pages {
             self.write_pages(&mut running, queue);
-            if running.cursor == Cursor::End && running.pages_in_flight == 0 {
+            if running.cursor == CheckpointCursor::End && running.pages_in_flight == 0 {
                 // Step 2. Every page write has ended, so the sync covers them.
-                running.stage = Stage::Syncing;
+                running.stage = CheckpointStage::Syncing;
                 let file = match mutant::active(Mutant::SuperblockBeforeMaps) {
                     true => self.files.superblock,
                     false => self.files.data,
                 };
-                queue.push(token(Work::SyncData, 0), Op::Sync { file });
+                queue.push(token(StoreIoPurpose::SyncData, 0), Op::Sync { file });
             }
         }
-        if let Stage::CopyDue(copy) = running.stage {
+        if let CheckpointStage::CopyDue(copy) = running.stage {
             // Steps 3 and 4, one after the other: never both copies in flight.
-            running.stage = Stage::WritingCopy(copy);
+            running.stage = CheckpointStage::WritingCopy(copy);
             let mut buf = self.pool.alloc(PAGE_BYTES);
             running.superblock.encode_into(&mut buf);
             queue.push(
-                token(Work::WriteSuperblock, copy),
+                token(StoreIoPurpose::WriteSuperblock, copy),
                 Op::Write {
                     file: self.files.superblock,
                     offset: copy * PAGE_BYTES as u64,
@@ -219,11 +219,11 @@ impl Store {
 
     /// Performs step 1, up to the limit on pages in flight.
     fn write_pages(&mut self, running: &mut Checkpoint, queue: &mut IoQueue) {
-        while running.cursor != Cursor::End
+        while running.cursor != CheckpointCursor::End
             && running.pages_in_flight + BATCH_PAGES <= PAGES_IN_FLIGHT_MAX
         {
             let mut batch = self.pool.alloc(BATCH_PAGES as usize * PAGE_BYTES);
-            let mut places = take(&mut self.lists.places);
+            let mut places = take(&mut self.lists.page_numbers);
             for page in batch.chunks_exact_mut(PAGE_BYTES) {
                 match self.make_page(running, page) {
                     Some(place) => places.push(place),
@@ -233,7 +233,7 @@ impl Store {
             running.pages_in_flight += places.len() as u64;
             self.push_pages(&batch.freeze(), &places, queue);
             places.clear();
-            self.lists.places = places;
+            self.lists.page_numbers = places;
         }
     }
 
@@ -243,7 +243,7 @@ impl Store {
         for run in places.chunk_by(|a, b| a + 1 == *b) {
             let bytes = run.len() * PAGE_BYTES;
             queue.push(
-                token(Work::WritePages, run.len() as u64),
+                token(StoreIoPurpose::WritePages, run.len() as u64),
                 Op::Write {
                     file: self.files.data,
                     offset: self.superblock.page_offset(run[0]),
@@ -259,20 +259,20 @@ impl Store {
     fn make_page(&mut self, running: &mut Checkpoint, page: &mut [u8]) -> Option<u64> {
         loop {
             let made = match running.cursor {
-                Cursor::Volume(level) => match running.volumes.front() {
+                CheckpointCursor::Volume(level) => match running.volumes.front() {
                     Some((index, _)) => {
                         let index = *index;
                         self.make_volume_page(running, index, level, page)
                     }
                     None => {
-                        running.cursor = Cursor::Catalogue(1);
+                        running.cursor = CheckpointCursor::Catalogue(1);
                         None
                     }
                 },
-                Cursor::Catalogue(level) => {
+                CheckpointCursor::Catalogue(level) => {
                     let tree = &mut self.volumes.catalogue;
                     if level > tree.height() {
-                        running.cursor = Cursor::SlotStates(0);
+                        running.cursor = CheckpointCursor::SlotStates(0);
                         continue;
                     }
                     match tree.pop_dirty(level) {
@@ -281,14 +281,14 @@ impl Store {
                             running.put(&mut self.pages, tree, (level, at), present, page)
                         }
                         None => {
-                            running.cursor = Cursor::Catalogue(level + 1);
+                            running.cursor = CheckpointCursor::Catalogue(level + 1);
                             None
                         }
                     }
                 }
-                Cursor::SlotStates(level) => {
+                CheckpointCursor::SlotStates(level) => {
                     if level > self.slots.tree.height() {
-                        running.cursor = Cursor::End;
+                        running.cursor = CheckpointCursor::End;
                         continue;
                     }
                     match self.slots.tree.pop_dirty(level) {
@@ -301,12 +301,12 @@ impl Store {
                             running.put(&mut self.pages, tree, (level, at), present, page)
                         }
                         None => {
-                            running.cursor = Cursor::SlotStates(level + 1);
+                            running.cursor = CheckpointCursor::SlotStates(level + 1);
                             None
                         }
                     }
                 }
-                Cursor::End => return None,
+                CheckpointCursor::End => return None,
             };
             if made.is_some() {
                 return made;
@@ -329,7 +329,7 @@ impl Store {
             let Some((_, state)) = running.volumes.pop_front() else {
                 unreachable!("the caller saw it")
             };
-            running.cursor = Cursor::Volume(0);
+            running.cursor = CheckpointCursor::Volume(0);
             let catalogue = &mut self.volumes.catalogue;
             let mut identity = catalogue.identity(0, u64::from(index));
             catalogue.clean_leaf(u64::from(index));
@@ -348,7 +348,7 @@ impl Store {
             return running.put_as(&mut self.pages, tree, at, present, page, identity.owner);
         }
         let Some(at) = tree.pop_dirty(level) else {
-            running.cursor = Cursor::Volume(level + 1);
+            running.cursor = CheckpointCursor::Volume(level + 1);
             return None;
         };
         let present = if level == 0 {
@@ -374,13 +374,13 @@ impl Store {
         let Some(running) = &mut self.checkpoint else { unreachable!("a checkpoint syncs") };
         running.superblock.catalogue = catalogue;
         running.superblock.states = states;
-        running.stage = Stage::CopyDue(0);
+        running.stage = CheckpointStage::CopyDue(0);
     }
 
     pub(super) fn superblock_written(&mut self, copy: u64) -> Option<StoreEvent> {
         let Some(running) = &mut self.checkpoint else { unreachable!("only checkpoints write it") };
         if copy == 0 {
-            running.stage = Stage::CopyDue(1);
+            running.stage = CheckpointStage::CopyDue(1);
             return None;
         }
         let Some(mut done) = self.checkpoint.take() else { unreachable!("seen above") };
@@ -395,8 +395,9 @@ impl Store {
         }
         self.release(&mut done.freed_pages, &mut done.deferred);
         let Checkpoint { volumes, gone, freed_pages, deferred, .. } = done;
-        let Lists { places, bufs, .. } = take(&mut self.lists);
-        self.lists = Lists { volumes, gone, freed_pages, deferred, places, bufs };
+        let SpareLists { page_numbers: places, bufs, .. } = take(&mut self.lists);
+        self.lists =
+            SpareLists { volumes, gone, freed_pages, deferred, page_numbers: places, bufs };
         tracing::debug!(generation = self.superblock.generation, "checkpoint done");
         Some(StoreEvent::CheckpointDone)
     }
@@ -408,7 +409,7 @@ impl Checkpoint {
     fn put(
         &mut self,
         pool: &mut PagePool,
-        tree: &mut Tree,
+        tree: &mut PageTree,
         at: (usize, u64),
         present: bool,
         page: &mut [u8],
@@ -420,13 +421,13 @@ impl Checkpoint {
     fn put_as(
         &mut self,
         pool: &mut PagePool,
-        tree: &mut Tree,
+        tree: &mut PageTree,
         (level, index): (usize, u64),
         present: bool,
         page: &mut [u8],
         owner: [u8; 16],
     ) -> Option<u64> {
-        let mut child = super::page::Child::NONE;
+        let mut child = super::page::PageRef::NONE;
         if present {
             let Some(place) = pool.take() else { unreachable!("as many as needed were reserved") };
             self.pages_to_write -= 1;
@@ -444,6 +445,6 @@ impl Checkpoint {
     }
 }
 
-fn root_of(tree: &Tree) -> Root {
-    Root { child: tree.root(), height: tree.height() as u32 }
+fn root_of(tree: &PageTree) -> TreeRoot {
+    TreeRoot { child: tree.root(), height: tree.height() as u32 }
 }

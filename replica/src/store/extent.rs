@@ -3,7 +3,7 @@
 //!
 //! A device grows in this order:
 //!
-//! 1. [`Store::enlarge`] records the new slot count in memory;
+//! 1. [`SlotStore::enlarge`] records the new slot count in memory;
 //! 2. the next checkpoint writes that count into both superblocks;
 //! 3. the new slots become allocatable.
 //!
@@ -11,7 +11,7 @@
 //! does not depend on the device's size.
 
 use super::{
-    Store,
+    SlotStore,
     format::device_slots,
     image::SUPERBLOCK_FILE,
     page::PAGE_BYTES,
@@ -35,7 +35,7 @@ pub fn disk_ids_at(path: &Path) -> io::Result<Vec<DiskId>> {
     }
 }
 
-impl Store {
+impl SlotStore {
     /// Lists the files that recovery needs. A log file that is no longer in use is not among them.
     pub(crate) fn backing(&self, disk: &dyn Disk) -> Vec<BackingFile> {
         let ring = self.files.ring(&self.superblock);

@@ -16,20 +16,19 @@
 //! a directory that has `wal` or `data` but no superblock.
 
 use super::{
-    StoreError, StoreOptions,
+    StoreError, StoreOptions, blank_check,
     image::{DATA_FILE, SUPERBLOCK_FILE, read_copies},
-    log_place::{LogPlace, WAL_FILES},
+    log_location::{LogLocation, WAL_FILES},
     page::PAGE_BYTES,
     space::first_slots,
-    superblock::{FORMAT_VERSION, Root, SUPERBLOCK_BYTES, Stored, Superblock},
-    vacancy,
+    superblock::{FORMAT_VERSION, SUPERBLOCK_BYTES, Superblock, SuperblockCopy, TreeRoot},
 };
 use holdfast_io::{
     Buf, BufPool, Disk, DiskErrorKind, FileId, Op, OpenMode,
-    signature::{Ends, Leave, TAIL_BYTES},
+    signature::{HeadAndTail, TAIL_BYTES, WipeConsent},
 };
 use holdfast_types::{DiskId, SLOT_BYTES};
-use holdfast_wal::{Config, Ring, StreamId, Wal};
+use holdfast_wal::{Ring, RingConfig, StreamId, Wal};
 use std::io;
 
 /// Alignment of the areas on a device, so that they share no erase block.
@@ -38,7 +37,7 @@ pub(super) const AREA_ALIGN: u64 = 1 << 20;
 const SLOTS_MIN: u64 = 128;
 
 /// The area offsets of a new disk, and its initial and maximum number of slots.
-struct Plan {
+struct FormatPlan {
     wal_base: u64,
     data_base: u64,
     slots: u64,
@@ -49,21 +48,21 @@ struct Plan {
 pub(super) fn format(
     disk: &mut dyn Disk,
     options: &StoreOptions,
-    leave: &Leave,
+    leave: &WipeConsent,
 ) -> Result<DiskId, StoreError> {
-    let config = Config { segment_bytes: options.segment_bytes, segments: options.segments };
+    let config = RingConfig { segment_bytes: options.segment_bytes, segments: options.segments };
     let config = config.validate().map_err(|error| StoreError::Options(error.to_string()))?;
     let pool = BufPool::new(0);
     let superblock_file = open_superblock(disk, &pool)?;
     let held = match disk.is_device() {
-        true => vacancy::look(disk, superblock_file, leave)?,
+        true => blank_check::look(disk, superblock_file, leave)?,
         false => None,
     };
     let plan = plan(disk, superblock_file, config, options.capacity_bytes)?;
 
     // 1.
     if disk.is_device() {
-        vacancy::clear(disk, superblock_file, held)?;
+        blank_check::clear(disk, superblock_file, held)?;
     } else {
         write(disk, superblock_file, 0, Buf::zeroes(SUPERBLOCK_BYTES as usize))?;
     }
@@ -89,12 +88,12 @@ pub(super) fn format(
         data_base: plan.data_base,
         stream,
         config,
-        log: LogPlace { second: false, apart: false },
+        log: LogLocation { second: false, apart: false },
         indexed: true,
         slot_capacity: plan.slot_capacity,
         slots: plan.slots,
-        catalogue: Root::EMPTY,
-        states: Root::EMPTY,
+        catalogue: TreeRoot::EMPTY,
+        states: TreeRoot::EMPTY,
         start,
     };
     let page = superblock.encode();
@@ -131,14 +130,16 @@ fn open_superblock(disk: &mut dyn Disk, pool: &BufPool) -> Result<FileId, StoreE
         return Ok(file);
     }
     match read_copies(disk, pool, file)? {
-        (Stored::Blank | Stored::Damaged(_), Stored::Blank) => Ok(file),
-        (Stored::Newer(found), _) | (_, Stored::Newer(found)) => {
+        (SuperblockCopy::Blank | SuperblockCopy::Damaged(_), SuperblockCopy::Blank) => Ok(file),
+        (SuperblockCopy::Newer(found), _) | (_, SuperblockCopy::Newer(found)) => {
             Err(StoreError::NewerFormat { found, supported: FORMAT_VERSION })
         }
-        (Stored::Valid(_) | Stored::Damaged(_), _) | (_, Stored::Valid(_) | Stored::Damaged(_)) => {
+        (SuperblockCopy::Valid(_) | SuperblockCopy::Damaged(_), _)
+        | (_, SuperblockCopy::Valid(_) | SuperblockCopy::Damaged(_)) => {
             Err(StoreError::AlreadyFormatted)
         }
-        (Stored::Foreign | Stored::Erased(_), _) | (_, Stored::Foreign | Stored::Erased(_)) => {
+        (SuperblockCopy::Foreign | SuperblockCopy::Erased(_), _)
+        | (_, SuperblockCopy::Foreign | SuperblockCopy::Erased(_)) => {
             Err(StoreError::Foreign("the superblock's file is not Holdfast's".to_owned()))
         }
     }
@@ -147,9 +148,9 @@ fn open_superblock(disk: &mut dyn Disk, pool: &BufPool) -> Result<FileId, StoreE
 fn plan(
     disk: &mut dyn Disk,
     superblock: FileId,
-    config: Config,
+    config: RingConfig,
     capacity_bytes: Option<u64>,
-) -> Result<Plan, StoreError> {
+) -> Result<FormatPlan, StoreError> {
     let slot = SLOT_BYTES as u64;
     let log_bytes = config.ring_bytes() + config.index_bytes() * u64::from(config.segments);
     let asked = capacity_bytes.map_or(u64::MAX, |bytes| bytes / slot);
@@ -162,7 +163,7 @@ fn plan(
             let needed = data_base + SLOTS_MIN * slot + TAIL_BYTES;
             return Err(StoreError::TooSmall { available, needed });
         }
-        return Ok(Plan { wal_base, data_base, slots, slot_capacity: slots });
+        return Ok(FormatPlan { wal_base, data_base, slots, slot_capacity: slots });
     }
     let mut available =
         disk.available().map_err(StoreError::io("cannot determine the free space"))?;
@@ -181,14 +182,14 @@ fn plan(
             needed,
         });
     }
-    Ok(Plan { wal_base: 0, data_base: 0, slots, slot_capacity: asked })
+    Ok(FormatPlan { wal_base: 0, data_base: 0, slots, slot_capacity: asked })
 }
 
 /// Returns how many slots fit on a device whose data area starts at `data_base`.
 pub(super) fn device_slots(device_bytes: u64, data_base: u64, capacity_bytes: Option<u64>) -> u64 {
     // No slot is where others look before a device's end: what a volume holds there, a
     // guest's RAID or pool, would be taken for this machine's own.
-    let bytes = Ends::tail_at(device_bytes).saturating_sub(data_base);
+    let bytes = HeadAndTail::tail_at(device_bytes).saturating_sub(data_base);
     bytes.min(capacity_bytes.unwrap_or(u64::MAX)) / SLOT_BYTES as u64
 }
 

@@ -2,15 +2,15 @@
 //! the slot states, and optionally verifies every block's checksum. The inspection tools print its
 //! report.
 
-pub use super::image::Fault;
+pub use super::image::Inconsistency;
 
 use super::{
-    LeafForm, PhysSlot, StoreError,
-    image::{Image, Wanted},
+    LeafFormat, PhysSlot, StoreError,
+    image::{CheckpointImage, PageToRead},
     page::TreeKind,
     record::MapRecord,
-    slots::Use,
-    tree::Tree,
+    slots::SlotState,
+    tree::PageTree,
 };
 use holdfast_io::{BufPool, Disk, Op, OpResult, OpenMode};
 use holdfast_types::{
@@ -108,15 +108,15 @@ pub struct FsckReport {
     /// Blocks compared with their checksum.
     pub blocks_checked: u64,
     /// The faults found. The list is empty if the store is consistent.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<Inconsistency>,
 }
 
 /// Checks a store that nobody has open.
 pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport, StoreError> {
     let pool = BufPool::new(0);
-    let image = Image::load(disk, &pool, OpenMode::ReadOnly)?;
+    let image = CheckpointImage::load(disk, &pool, OpenMode::ReadOnly)?;
     let named = vec![0; image.slots.count().div_ceil(64) as usize];
-    let mut check = Check { image, options, pool, named, blocks_checked: 0 };
+    let mut check = StoreChecker { image, options, pool, named, blocks_checked: 0 };
     let indexes: Vec<u32> = check.image.volumes.iter().map(|(index, _)| index).collect();
     let mut volumes = Vec::with_capacity(indexes.len());
     for index in indexes {
@@ -124,7 +124,7 @@ pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport
     }
     check.leaks();
     check.external();
-    let Image { superblock, slots, pages, faults, .. } = check.image;
+    let CheckpointImage { superblock, slots, pages, faults, .. } = check.image;
     Ok(FsckReport {
         disk: superblock.disk,
         generation: superblock.generation,
@@ -134,9 +134,9 @@ pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport
         wal_start: superblock.start.position.get(),
         slot_capacity: superblock.slot_capacity,
         slots: slots.count(),
-        free_slots: slots.total(Use::Free),
-        data_slots: slots.total(Use::Data),
-        meta_slots: slots.total(Use::Meta),
+        free_slots: slots.total(SlotState::Free),
+        data_slots: slots.total(SlotState::Data),
+        meta_slots: slots.total(SlotState::Meta),
         pages_used: pages.used(),
         pages_free: pages.free(),
         volumes,
@@ -145,8 +145,8 @@ pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport
     })
 }
 
-struct Check<'a> {
-    image: Image,
+struct StoreChecker<'a> {
+    image: CheckpointImage,
     options: &'a FsckOptions<'a>,
     pool: BufPool,
     /// One bit per slot: a map record names it.
@@ -154,7 +154,7 @@ struct Check<'a> {
     blocks_checked: u64,
 }
 
-impl Check<'_> {
+impl StoreChecker<'_> {
     fn volume(
         &mut self,
         disk: &mut dyn Disk,
@@ -181,22 +181,23 @@ impl Check<'_> {
             map_leaves: 0,
             map_interiors: volume.map.pages().filter(|(level, ..)| *level > 0).count() as u64,
         };
-        let leaves: Vec<Wanted> = volume.map.pages().filter(|(level, ..)| *level == 0).collect();
+        let leaves: Vec<PageToRead> =
+            volume.map.pages().filter(|(level, ..)| *level == 0).collect();
         // The pages' identity is all that a tree is asked for here.
-        let tree = Tree::new(TreeKind::Map, id.to_bytes());
+        let tree = PageTree::new(TreeKind::Map, id.to_bytes());
         let mut records: Vec<(SlotNo, MapRecord)> = Vec::new();
         for batch in leaves.chunks(64) {
             let pool = self.pool.clone();
             self.image.read_pages(disk, &pool, &tree, batch, |_, leaf, page| {
                 summary.map_leaves += 1;
-                records.extend(LeafForm::of(summary.encrypted).decode(leaf, page));
+                records.extend(LeafFormat::of(summary.encrypted).decode(leaf, page));
             })?;
             for (slot, record) in records.drain(..) {
                 let lsn = record.lsn;
                 // One that is being removed may have been deleted while it was applied.
                 let newest = summary.applied.max(summary.fetched);
                 if lsn > newest && !summary.removing {
-                    self.image.faults.push(Fault::SlotNewer { volume: id, slot, lsn });
+                    self.image.faults.push(Inconsistency::SlotNewer { volume: id, slot, lsn });
                 }
                 let Some(phys) = record.phys else {
                     summary.tombstones += 1;
@@ -214,13 +215,13 @@ impl Check<'_> {
 
     /// Records that a map record refers to `phys`, and returns whether it is a data slot.
     fn name(&mut self, volume: VolumeId, phys: PhysSlot) -> bool {
-        if self.image.slots.get(phys) != Some(Use::Data) {
-            self.image.faults.push(Fault::SlotNotData { phys, volume });
+        if self.image.slots.get(phys) != Some(SlotState::Data) {
+            self.image.faults.push(Inconsistency::SlotNotData { phys, volume });
             return false;
         }
         let (word, bit) = ((phys.0 / 64) as usize, 1 << (phys.0 % 64));
         if self.named[word] & bit != 0 {
-            self.image.faults.push(Fault::SlotSharedTwice { phys, volume });
+            self.image.faults.push(Inconsistency::SlotSharedTwice { phys, volume });
         }
         self.named[word] |= bit;
         true
@@ -247,7 +248,7 @@ impl Check<'_> {
             }
             self.blocks_checked += 1;
             if bound_crc(block_crc(bytes), volume, block) != record.crcs[at] {
-                self.image.faults.push(Fault::Block { volume, block });
+                self.image.faults.push(Inconsistency::Block { volume, block });
             }
         }
         Ok(())
@@ -257,20 +258,20 @@ impl Check<'_> {
         let leaked: Vec<PhysSlot> = self
             .image
             .slots
-            .all(Use::Data)
+            .all(SlotState::Data)
             .filter(|slot| self.named[(slot.0 / 64) as usize] & 1 << (slot.0 % 64) == 0)
             .collect();
-        self.image.faults.extend(leaked.into_iter().map(Fault::SlotLeaked));
+        self.image.faults.extend(leaked.into_iter().map(Inconsistency::SlotLeaked));
     }
 
     /// Checks that no slot in a WAL record holds metadata. A slot beyond the end was added after
     /// the checkpoint, and WAL recovery verifies its contents.
     fn external(&mut self) {
         for phys in self.options.external {
-            let holds_pages = self.image.slots.get(*phys) == Some(Use::Meta)
+            let holds_pages = self.image.slots.get(*phys) == Some(SlotState::Meta)
                 && !self.image.pages.is_empty_slot(phys.0);
             if holds_pages {
-                self.image.faults.push(Fault::ExternalNotFree(*phys));
+                self.image.faults.push(Inconsistency::ExternalNotFree(*phys));
             }
         }
     }

@@ -4,13 +4,13 @@
 
 use super::{
     PhysSlot, StoreError,
-    log_place::LogFiles,
-    page::{Child, PAGE_BYTES, SLOT_PAGES, TreeKind, check},
+    log_location::LogFiles,
+    page::{PAGE_BYTES, PageRef, SLOT_PAGES, TreeKind, check},
     pages::PagePool,
-    slots::{Slots, Use},
-    superblock::{Root, SUPERBLOCK_BYTES, Stored, Superblock, choose},
+    slots::{SlotAllocator, SlotState},
+    superblock::{SUPERBLOCK_BYTES, Superblock, SuperblockCopy, TreeRoot, choose},
     token,
-    tree::Tree,
+    tree::PageTree,
     volume::{StoredReplica, Volumes},
 };
 use holdfast_io::{
@@ -30,7 +30,7 @@ const READS: usize = 128;
 
 /// An inconsistency in the stored state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum Inconsistency {
     /// A metadata page is damaged, or not the one that its parent names.
     #[error("{0}")]
     Page(String),
@@ -81,14 +81,14 @@ pub enum Fault {
 
 /// The open files of a store. On a raw device, they all refer to the device.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Files {
+pub(super) struct StoreFiles {
     pub(super) superblock: FileId,
     /// The active WAL file, and any others that are open for a move.
     pub(super) logs: LogFiles,
     pub(super) data: FileId,
 }
 
-impl Files {
+impl StoreFiles {
     pub(super) fn ring(&self, superblock: &Superblock) -> Ring {
         let Some(file) = self.logs.get(superblock.log) else {
             unreachable!("the log that is in use is open")
@@ -104,24 +104,24 @@ impl Files {
 }
 
 /// The state loaded from the last checkpoint.
-pub(super) struct Image {
-    pub(super) files: Files,
+pub(super) struct CheckpointImage {
+    pub(super) files: StoreFiles,
     pub(super) superblock: Superblock,
-    pub(super) slots: Slots,
+    pub(super) slots: SlotAllocator,
     pub(super) pages: PagePool,
     pub(super) volumes: Volumes,
-    pub(super) faults: Vec<Fault>,
+    pub(super) faults: Vec<Inconsistency>,
 }
 
 /// A page to be read: level, index, reference.
-pub(super) type Wanted = (usize, u64, Child);
+pub(super) type PageToRead = (usize, u64, PageRef);
 
 /// Reads both copies of the superblock.
 pub(super) fn read_copies(
     disk: &mut dyn Disk,
     pool: &BufPool,
     file: FileId,
-) -> Result<(Stored, Stored), StoreError> {
+) -> Result<(SuperblockCopy, SuperblockCopy), StoreError> {
     let buf = pool.alloc(SUPERBLOCK_BYTES as usize);
     let page = match disk.run(Op::Read { file, offset: 0, buf })? {
         OpResult::Read(buf) => buf,
@@ -131,7 +131,7 @@ pub(super) fn read_copies(
     Ok((Superblock::decode(a), Superblock::decode(b)))
 }
 
-impl Image {
+impl CheckpointImage {
     /// Loads the state of the newest valid superblock. Problems below the superblock are recorded
     /// in `faults`, and the subtree of an unusable page is omitted.
     pub(super) fn load(
@@ -155,7 +155,7 @@ impl Image {
             ));
         }
         let files = open_files(disk, mode, file, &superblock)?;
-        let mut slots = Slots::new(Slots::empty_tree());
+        let mut slots = SlotAllocator::new(SlotAllocator::empty_tree());
         slots.grow(superblock.slots);
         let mut image = Self {
             files,
@@ -172,25 +172,25 @@ impl Image {
     }
 
     fn load_slot_states(&mut self, disk: &mut dyn Disk, pool: &BufPool) -> Result<(), StoreError> {
-        let Root { child, height } = self.superblock.states;
-        let mut tree = Tree::with_root(TreeKind::SlotStates, [0; 16], child, height as usize);
+        let TreeRoot { child, height } = self.superblock.states;
+        let mut tree = PageTree::with_root(TreeKind::SlotStates, [0; 16], child, height as usize);
         let leaves = self.load_nodes(disk, pool, &mut tree)?;
         self.read_pages(disk, pool, &tree, &leaves, |image, index, page| {
             let Ok(page) = (&**page).try_into() else { unreachable!("reads are whole pages") };
             if let Err(why) = image.slots.decode(index, page) {
-                image.faults.push(Fault::Page(why));
+                image.faults.push(Inconsistency::Page(why));
             }
         })?;
         self.slots.tree = tree;
-        for slot in self.slots.all(Use::Meta) {
+        for slot in self.slots.all(SlotState::Meta) {
             self.pages.add_slot(slot.0);
         }
         Ok(())
     }
 
     fn load_volumes(&mut self, disk: &mut dyn Disk, pool: &BufPool) -> Result<(), StoreError> {
-        let Root { child, height } = self.superblock.catalogue;
-        let mut tree = Tree::with_root(TreeKind::Catalogue, [0; 16], child, height as usize);
+        let TreeRoot { child, height } = self.superblock.catalogue;
+        let mut tree = PageTree::with_root(TreeKind::Catalogue, [0; 16], child, height as usize);
         let leaves = self.load_nodes(disk, pool, &mut tree)?;
         let mut found = Vec::new();
         self.read_pages(
@@ -200,7 +200,7 @@ impl Image {
             &leaves,
             |image, index, page| match StoredReplica::decode(page) {
                 Ok(volume) => found.push((index, volume)),
-                Err(why) => image.faults.push(Fault::Page(why)),
+                Err(why) => image.faults.push(Inconsistency::Page(why)),
             },
         )?;
         self.volumes.catalogue = tree;
@@ -208,7 +208,8 @@ impl Image {
             self.load_nodes(disk, pool, &mut volume.map)?;
             let id = volume.state.volume;
             if !self.volumes.insert(index as u32, volume) {
-                self.faults.push(Fault::Page(format!("volume {id} is in the catalogue twice")));
+                self.faults
+                    .push(Inconsistency::Page(format!("volume {id} is in the catalogue twice")));
             }
         }
         Ok(())
@@ -219,9 +220,9 @@ impl Image {
         &mut self,
         disk: &mut dyn Disk,
         pool: &BufPool,
-        tree: &mut Tree,
-    ) -> Result<Vec<Wanted>, StoreError> {
-        let mut wanted: Vec<Wanted> = Vec::new();
+        tree: &mut PageTree,
+    ) -> Result<Vec<PageToRead>, StoreError> {
+        let mut wanted: Vec<PageToRead> = Vec::new();
         if !tree.root().is_none() {
             wanted.push((tree.height(), 0, tree.root()));
         }
@@ -245,15 +246,15 @@ impl Image {
         &mut self,
         disk: &mut dyn Disk,
         pool: &BufPool,
-        tree: &Tree,
-        wanted: &[Wanted],
+        tree: &PageTree,
+        wanted: &[PageToRead],
         mut each: impl FnMut(&mut Self, u64, &Buf),
     ) -> Result<(), StoreError> {
         // A page that lies beyond all slots cannot be read, nor its place be calculated with.
         let there = self.slots.count() * SLOT_PAGES;
-        let (wanted, beyond): (Vec<Wanted>, Vec<Wanted>) =
+        let (wanted, beyond): (Vec<PageToRead>, Vec<PageToRead>) =
             wanted.iter().partition(|(_, _, child)| child.page < there);
-        self.faults.extend(beyond.iter().map(|(_, _, child)| Fault::PagePlace(child.page)));
+        self.faults.extend(beyond.iter().map(|(_, _, child)| Inconsistency::PagePlace(child.page)));
         for batch in wanted.chunks(READS) {
             let pages = self.read_batch(disk, pool, batch)?;
             for (at, (level, index, child)) in batch.iter().enumerate() {
@@ -265,7 +266,7 @@ impl Image {
                 }
                 match check(page, &identity, *child) {
                     Ok(()) => each(self, *index, page),
-                    Err(why) => self.faults.push(Fault::Page(why)),
+                    Err(why) => self.faults.push(Inconsistency::Page(why)),
                 }
             }
         }
@@ -276,7 +277,7 @@ impl Image {
         &self,
         disk: &mut dyn Disk,
         pool: &BufPool,
-        batch: &[Wanted],
+        batch: &[PageToRead],
     ) -> Result<HashMap<u64, Buf>, StoreError> {
         assert_eq!(disk.in_flight(), 0, "reading a state beside other operations");
         let mut queue = IoQueue::new();
@@ -286,7 +287,7 @@ impl Image {
                 offset: self.superblock.page_offset(child.page),
                 buf: pool.alloc(PAGE_BYTES),
             };
-            queue.push(token(super::Work::Load, at as u64), read);
+            queue.push(token(super::StoreIoPurpose::Load, at as u64), read);
         }
         disk.submit(&mut queue);
         let mut pages = HashMap::with_capacity(batch.len());
@@ -315,7 +316,7 @@ impl Image {
         let named = self.slots.tree.pages().chain(self.volumes.catalogue.pages()).chain(maps);
         for (_, _, child) in named {
             if !self.pages.claim(child.page) {
-                self.faults.push(Fault::PagePlace(child.page));
+                self.faults.push(Inconsistency::PagePlace(child.page));
             }
         }
     }
@@ -356,7 +357,7 @@ fn open_files(
     mode: OpenMode,
     superblock: FileId,
     layout: &Superblock,
-) -> Result<Files, StoreError> {
+) -> Result<StoreFiles, StoreError> {
     let indexes = if layout.indexed { layout.config.index_bytes() } else { 0 };
     let ring_bytes = layout.config.ring_bytes() + indexes * u64::from(layout.config.segments);
     let Some(wal_end) = layout.wal_base.checked_add(ring_bytes) else {
@@ -385,5 +386,5 @@ fn open_files(
     };
     let log = open(&layout.log.name(layout.disk), wal_end)?;
     let logs = LogFiles::of(layout.log, log);
-    Ok(Files { superblock, logs, data: open(DATA_FILE, data_end)? })
+    Ok(StoreFiles { superblock, logs, data: open(DATA_FILE, data_end)? })
 }

@@ -1,5 +1,5 @@
 //! The layout of map leaves. In an encrypted volume, each record is followed by its blocks'
-//! authentication metadata (`Stamp`), so a leaf holds fewer records.
+//! authentication metadata (`BlockAuth`), so a leaf holds fewer records.
 
 use super::{
     MapRecord,
@@ -7,7 +7,7 @@ use super::{
     record::RECORD_BYTES,
 };
 use holdfast_types::{SLOT_BLOCKS, SlotNo};
-use holdfast_wire::STAMP_BYTES;
+use holdfast_wire::BLOCK_AUTH_BYTES;
 use std::ops::Range;
 
 /// Number of a map leaf within a volume's map.
@@ -16,38 +16,38 @@ pub(crate) struct LeafNo(pub(crate) u64);
 
 /// The record layout of a map's leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum LeafForm {
+pub(crate) enum LeafFormat {
     Plain,
-    Stamped,
+    Authenticated,
 }
 
 /// Maximum number of slots in a map of either layout, limited by the range of leaf numbers.
-pub(crate) const MAP_SLOTS_MAX: u64 = STAMPED_RECORDS << super::LEAF_BITS;
+pub(crate) const MAP_SLOTS_MAX: u64 = AUTH_RECORDS << super::LEAF_BITS;
 
-const STAMPED_BYTES: usize = RECORD_BYTES + SLOT_BLOCKS * STAMP_BYTES;
+const AUTH_RECORD_BYTES: usize = RECORD_BYTES + SLOT_BLOCKS * BLOCK_AUTH_BYTES;
 const PLAIN_RECORDS: u64 = (BODY_BYTES / RECORD_BYTES) as u64;
-const STAMPED_RECORDS: u64 = (BODY_BYTES / STAMPED_BYTES) as u64;
+const AUTH_RECORDS: u64 = (BODY_BYTES / AUTH_RECORD_BYTES) as u64;
 const _: () = assert!(PLAIN_RECORDS <= 64);
 
-impl LeafForm {
+impl LeafFormat {
     pub(crate) fn of(encrypted: bool) -> Self {
-        if encrypted { Self::Stamped } else { Self::Plain }
+        if encrypted { Self::Authenticated } else { Self::Plain }
     }
 
     /// Records in a leaf: as many as fit behind the header.
     pub(super) const fn records(self) -> u64 {
         match self {
             Self::Plain => PLAIN_RECORDS,
-            Self::Stamped => STAMPED_RECORDS,
+            Self::Authenticated => AUTH_RECORDS,
         }
     }
 
     /// The leaf that holds the record of `slot`, and the record's number in it: below 64.
-    pub(crate) fn place_of(self, slot: SlotNo) -> (LeafNo, u32) {
+    pub(crate) fn locate(self, slot: SlotNo) -> (LeafNo, u32) {
         // A division by a constant is a multiplication.
         let leaf = match self {
             Self::Plain => slot.get() / PLAIN_RECORDS,
-            Self::Stamped => slot.get() / STAMPED_RECORDS,
+            Self::Authenticated => slot.get() / AUTH_RECORDS,
         };
         (LeafNo(leaf), (slot.get() - leaf * self.records()) as u32)
     }
@@ -62,25 +62,25 @@ impl LeafForm {
     pub(super) fn record_at(self, slot: SlotNo) -> Range<usize> {
         let bytes = match self {
             Self::Plain => RECORD_BYTES,
-            Self::Stamped => STAMPED_BYTES,
+            Self::Authenticated => AUTH_RECORD_BYTES,
         };
-        let at = HEADER_BYTES + self.place_of(slot).1 as usize * bytes;
+        let at = HEADER_BYTES + self.locate(slot).1 as usize * bytes;
         at..at + bytes
     }
 
     /// Returns the byte range of only the authentication metadata.
-    pub(super) fn stamps_at(self, slot: SlotNo) -> Range<usize> {
+    pub(super) fn auth_at(self, slot: SlotNo) -> Range<usize> {
         let record = self.record_at(slot);
         record.start + RECORD_BYTES..record.end
     }
 
     /// The bit that stands for `slot` among the records of its leaf.
     pub(super) fn bit_of(self, slot: SlotNo) -> u64 {
-        1 << self.place_of(slot).1
+        1 << self.locate(slot).1
     }
 
     /// Returns the bitmap of a leaf's records that have a physical slot.
-    pub(super) fn placed(self, leaf: u64, page: &[u8]) -> u64 {
+    pub(super) fn allocated(self, leaf: u64, page: &[u8]) -> u64 {
         let placed = self.decode(leaf, page).filter(|(_, record)| record.phys.is_some());
         placed.fold(0, |bits, (slot, _)| bits | self.bit_of(slot))
     }

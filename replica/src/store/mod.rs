@@ -7,9 +7,10 @@
 //! Durable metadata is therefore never overwritten, and a checkpoint takes effect when the
 //! superblock is written.
 //!
-//! [`Store`] is sans-IO except for [`Store::format`], [`Store::open`] and [`fsck`], which run while
+//! [`SlotStore`] is sans-IO except for [`SlotStore::format`], [`SlotStore::open`] and [`fsck`], which run while
 //! no other I/O is in flight. docs/format/store.md gives the byte layout and the write ordering.
 
+mod blank_check;
 mod cache;
 mod checkpoint;
 mod codec;
@@ -17,14 +18,14 @@ mod error;
 mod extent;
 mod format;
 mod fsck;
-mod give_back;
-mod hollow;
 mod image;
 mod leaf;
-mod log_place;
+mod log_location;
 mod map;
 mod page;
 mod pages;
+mod punched;
+mod reclaim;
 mod record;
 mod removal;
 mod slots;
@@ -32,7 +33,6 @@ mod sorted;
 mod space;
 mod superblock;
 mod tree;
-mod vacancy;
 mod volume;
 
 #[cfg(test)]
@@ -40,34 +40,35 @@ mod tests;
 
 pub use error::StoreError;
 pub use extent::disk_ids_at;
-pub use fsck::{Fault, FsckOptions, FsckReport, VolumeSummary, fsck};
-pub(crate) use leaf::{LeafForm, LeafNo, MAP_SLOTS_MAX};
-pub(crate) use map::Lookup;
+pub use fsck::{FsckOptions, FsckReport, Inconsistency, VolumeSummary, fsck};
+pub(crate) use leaf::{LeafFormat, LeafNo, MAP_SLOTS_MAX};
+pub(crate) use map::MapLookup;
 pub(crate) use record::MapRecord;
 pub use record::PhysSlot;
 pub(crate) use space::PhysRun;
-pub use volume::MEMO_BYTES_MAX;
+pub use volume::REPLICA_LABEL_BYTES_MAX;
 pub(crate) use volume::VolumeState;
 
 use self::{
-    cache::{Cache, Key},
-    checkpoint::{Checkpoint, Lists},
-    give_back::GivingBack,
-    hollow::Hollow,
-    image::{Files, Image},
+    cache::{LeafCache, LeafKey},
+    checkpoint::{Checkpoint, SpareLists},
+    image::{CheckpointImage, StoreFiles},
     page::PAGE_BYTES,
     pages::PagePool,
+    punched::PunchedSlots,
+    reclaim::ReclaimState,
     removal::Removals,
-    slots::Slots,
+    slots::SlotAllocator,
     space::Growth,
     superblock::Superblock,
     volume::{StoredReplica, Volumes},
 };
 use holdfast_io::{
-    BufPool, Completion, Disk, DiskError, IoQueue, OpResult, OpenMode, Token, signature::Leave,
+    BufPool, Completion, Disk, DiskError, IoQueue, OpResult, OpenMode, Token,
+    signature::WipeConsent,
 };
 use holdfast_types::{DiskId, SLOT_BYTES, VolumeId};
-use holdfast_wal::{Ring, Start};
+use holdfast_wal::{RecoveryStart, Ring};
 use std::collections::HashMap;
 
 /// Top byte of every token that the store uses.
@@ -93,7 +94,7 @@ pub(crate) struct LogInfo {
     /// The ring.
     pub(crate) ring: Ring,
     /// The first frame that is still needed.
-    pub(crate) start: Start,
+    pub(crate) start: RecoveryStart,
 }
 
 /// A notification from the slot store.
@@ -125,7 +126,7 @@ pub(crate) enum StoreEvent {
 
 /// The purpose of a store operation, encoded in the second-highest byte of its token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Work {
+enum StoreIoPurpose {
     /// Detail: volume index and leaf.
     Load = 1,
     /// Detail: number of pages.
@@ -138,56 +139,56 @@ enum Work {
     ReadRemoved = 6,
     /// A dummy read whose completion reports a failure that no I/O caused.
     Nudge = 7,
-    GiveBack = 8,
+    Reclaim = 8,
 }
 
 const DETAIL_BITS: u32 = 48;
 /// Leaf numbers get this many of the detail's bits: 2³⁴ leaves of 46 slots map 46 PiB.
 const LEAF_BITS: u32 = 34;
 
-fn token(work: Work, detail: u64) -> Token {
+fn token(work: StoreIoPurpose, detail: u64) -> Token {
     assert!(detail < 1 << DETAIL_BITS, "token detail {detail}");
     Token(u64::from(TOKEN_OWNER) << 56 | (work as u64) << DETAIL_BITS | detail)
 }
 
-fn key_detail((volume, leaf): Key) -> u64 {
+fn key_detail((volume, leaf): LeafKey) -> u64 {
     assert!(leaf < 1 << LEAF_BITS, "leaf {leaf} is beyond any volume");
     u64::from(volume) << LEAF_BITS | leaf
 }
 
-fn detail_key(detail: u64) -> Key {
+fn detail_key(detail: u64) -> LeafKey {
     ((detail >> LEAF_BITS) as u32, detail & ((1 << LEAF_BITS) - 1))
 }
 
-fn parse(token: Token) -> (Work, u64) {
+fn parse(token: Token) -> (StoreIoPurpose, u64) {
     assert_eq!((token.0 >> 56) as u8, TOKEN_OWNER, "a token of another owner");
     let work = match (token.0 >> DETAIL_BITS) as u8 {
-        1 => Work::Load,
-        2 => Work::WritePages,
-        3 => Work::SyncData,
-        4 => Work::WriteSuperblock,
-        5 => Work::Grow,
-        6 => Work::ReadRemoved,
-        7 => Work::Nudge,
-        8 => Work::GiveBack,
+        1 => StoreIoPurpose::Load,
+        2 => StoreIoPurpose::WritePages,
+        3 => StoreIoPurpose::SyncData,
+        4 => StoreIoPurpose::WriteSuperblock,
+        5 => StoreIoPurpose::Grow,
+        6 => StoreIoPurpose::ReadRemoved,
+        7 => StoreIoPurpose::Nudge,
+        8 => StoreIoPurpose::Reclaim,
         other => unreachable!("token kind {other}"),
     };
     (work, token.0 & ((1 << DETAIL_BITS) - 1))
 }
 
 /// The slot store of one disk.
-pub(crate) struct Store {
+pub(crate) struct SlotStore {
     pool: BufPool,
-    files: Files,
+    files: StoreFiles,
     /// The durable state.
     superblock: Superblock,
-    slots: Slots,
+    slots: SlotAllocator,
     pages: PagePool,
     volumes: Volumes,
-    cache: Cache,
+    cache: LeafCache,
     /// Leaves being loaded, with their volumes.
-    loads: HashMap<Key, VolumeId>,
-    load_queue: Vec<Key>,
+    loads: HashMap<LeafKey, VolumeId>,
+    load_queue: Vec<LeafKey>,
     /// Number of dirty map pages.
     map_dirty: u64,
     /// Slots that become free when the next checkpoint to start has completed.
@@ -198,44 +199,44 @@ pub(crate) struct Store {
     /// The slot count of an enlarged device; zero until it is enlarged.
     enlarged_slots: u64,
     /// Unused slots whose backing space was punched out. They are marked as held.
-    hollow: Hollow,
-    giving_back: GivingBack,
+    punched: PunchedSlots,
+    reclaim_state: ReclaimState,
     removals: Removals,
     checkpoint: Option<Checkpoint>,
-    lists: Lists,
+    lists: SpareLists,
     failure: Option<DiskError>,
     /// Whether the failure has yet to be reported.
     failure_unsaid: bool,
 }
 
-impl Store {
+impl SlotStore {
     /// Formats an empty disk, or a device that `leave` permits overwriting, including its WAL ring.
     /// Returns once the format is durable.
     pub(crate) fn format(
         disk: &mut dyn Disk,
         options: &StoreOptions,
-        leave: &Leave,
+        leave: &WipeConsent,
     ) -> Result<DiskId, StoreError> {
         format::format(disk, options, leave)
     }
 
     /// Returns the name of the WAL file of a stopped disk, without modifying the disk.
     pub(crate) fn log_file(disk: &mut dyn Disk) -> Result<String, StoreError> {
-        let image = Image::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
+        let image = CheckpointImage::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         Ok(image.superblock.log.name(image.superblock.disk))
     }
 
     /// Returns a stopped disk's id and its replicas as of the last checkpoint, except those being
     /// removed. The disk is not modified.
     pub(crate) fn stored(disk: &mut dyn Disk) -> Result<(DiskId, Vec<VolumeState>), StoreError> {
-        let image = Image::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
+        let image = CheckpointImage::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         let volumes = image.volumes.iter().filter(|(_, volume)| !volume.removing);
         Ok((image.superblock.disk, volumes.map(|(_, volume)| volume.state.clone()).collect()))
     }
 
     /// Returns the location of a stopped disk's WAL, without modifying the disk.
     pub(crate) fn log_info(disk: &mut dyn Disk) -> Result<LogInfo, StoreError> {
-        let image = Image::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
+        let image = CheckpointImage::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         Ok(LogInfo { ring: image.files.ring(&image.superblock), start: image.superblock.start })
     }
 
@@ -246,12 +247,12 @@ impl Store {
         pool: BufPool,
         cache_bytes: u64,
     ) -> Result<(Self, LogInfo), StoreError> {
-        let mut image = Image::load(disk, &pool, OpenMode::Existing)?;
+        let mut image = CheckpointImage::load(disk, &pool, OpenMode::Existing)?;
         if let Some(fault) = image.faults.first() {
             return Err(StoreError::Damaged(fault.to_string()));
         }
         image.adopt_growth(disk)?;
-        let Image { files, superblock, slots, pages, volumes, .. } = image;
+        let CheckpointImage { files, superblock, slots, pages, volumes, .. } = image;
         let log = LogInfo { ring: files.ring(&superblock), start: superblock.start };
         let leaves = (cache_bytes / PAGE_BYTES as u64) as usize;
         let growth = Growth::new(&superblock, slots.count());
@@ -263,7 +264,7 @@ impl Store {
             slots,
             pages,
             volumes,
-            cache: Cache::new(leaves.max(CACHE_LEAVES_MIN)),
+            cache: LeafCache::new(leaves.max(CACHE_LEAVES_MIN)),
             loads: HashMap::new(),
             load_queue: Vec::new(),
             map_dirty: 0,
@@ -271,11 +272,11 @@ impl Store {
             freed_pages: Vec::new(),
             growth,
             enlarged_slots: 0,
-            hollow: Hollow::default(),
-            giving_back: GivingBack::default(),
+            punched: PunchedSlots::default(),
+            reclaim_state: ReclaimState::default(),
             removals,
             checkpoint: None,
-            lists: Lists::default(),
+            lists: SpareLists::default(),
             failure: None,
             failure_unsaid: false,
         };
@@ -336,20 +337,24 @@ impl Store {
     pub(crate) fn complete(&mut self, completion: Completion, events: &mut Vec<StoreEvent>) {
         let (work, detail) = parse(completion.token);
         match (work, completion.result) {
-            (Work::Load, result) => events.extend(self.loaded(detail_key(detail), result)),
-            (Work::ReadRemoved, result) => self.removed_leaf_read(detail_key(detail), result),
-            (Work::Grow, result) => self.grown(result),
-            (Work::GiveBack, result) => self.given_back(result),
-            (Work::Nudge, _) => {}
+            (StoreIoPurpose::Load, result) => {
+                events.extend(self.loaded(detail_key(detail), result))
+            }
+            (StoreIoPurpose::ReadRemoved, result) => {
+                self.removed_leaf_read(detail_key(detail), result)
+            }
+            (StoreIoPurpose::Grow, result) => self.grown(result),
+            (StoreIoPurpose::Reclaim, result) => self.on_reclaimed(result),
+            (StoreIoPurpose::Nudge, _) => {}
             (_, Err(error)) => self.fail(error),
             // A checkpoint that failed is gone; what it had in flight still ends.
             (_, Ok(_)) if self.failure.is_some() => {}
-            (Work::WritePages, Ok(written)) => {
+            (StoreIoPurpose::WritePages, Ok(written)) => {
                 self.lists.keep(written);
                 self.pages_written(detail);
             }
-            (Work::SyncData, Ok(_)) => self.data_synced(),
-            (Work::WriteSuperblock, Ok(written)) => {
+            (StoreIoPurpose::SyncData, Ok(_)) => self.data_synced(),
+            (StoreIoPurpose::WriteSuperblock, Ok(written)) => {
                 self.lists.keep(written);
                 events.extend(self.superblock_written(detail));
             }
@@ -366,7 +371,7 @@ impl Store {
         self.loads.is_empty()
             && self.checkpoint.is_none()
             && !self.growth.is_running()
-            && !self.giving_back.is_running()
+            && !self.reclaim_state.is_running()
             && self.removals.is_waiting()
     }
 

@@ -59,7 +59,7 @@ impl TreeKind {
 
 /// The header fields that follow from a page's position in its tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Identity {
+pub(super) struct PageIdentity {
     pub(super) tree: TreeKind,
     pub(super) level: u8,
     pub(super) owner: [u8; 16],
@@ -68,7 +68,7 @@ pub(super) struct Identity {
 
 /// A parent's reference to a page: its location, generation and checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Child {
+pub(super) struct PageRef {
     /// Page number in the data area.
     pub(super) page: u64,
     /// Checkpoint that wrote it; 0: there is no page.
@@ -77,10 +77,10 @@ pub(super) struct Child {
     pub(super) crc: u32,
 }
 
-/// Bytes of an encoded [`Child`].
+/// Bytes of an encoded [`PageRef`].
 pub(super) const CHILD_BYTES: usize = 20;
 
-impl Child {
+impl PageRef {
     /// No page.
     pub(super) const NONE: Self = Self { page: 0, generation: 0, crc: 0 };
 
@@ -100,7 +100,7 @@ impl Child {
 }
 
 /// Writes the header of `page`, whose body is final; returns its CRC.
-pub(super) fn seal(page: &mut [u8], identity: &Identity, generation: u64) -> u32 {
+pub(super) fn seal(page: &mut [u8], identity: &PageIdentity, generation: u64) -> u32 {
     put(page, 0, &MAGIC);
     put(page, 4, &VERSION.to_le_bytes());
     page[6] = identity.tree as u8;
@@ -116,7 +116,7 @@ pub(super) fn seal(page: &mut [u8], identity: &Identity, generation: u64) -> u32
 
 /// Checks that `page` matches the reference `child` and has the given `identity`. The error
 /// describes the mismatch.
-pub(super) fn check(page: &[u8], identity: &Identity, child: Child) -> Result<(), String> {
+pub(super) fn check(page: &[u8], identity: &PageIdentity, child: PageRef) -> Result<(), String> {
     let what = || {
         format!(
             "{} page {} of level {} at page {}",

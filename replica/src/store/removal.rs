@@ -3,7 +3,8 @@
 //! checkpoint. The page itself is dropped after the last leaf.
 
 use super::{
-    PhysSlot, Store, Work, cache::Key, page::PAGE_BYTES, read_result, slots::Use, volume::Volumes,
+    PhysSlot, SlotStore, StoreIoPurpose, cache::LeafKey, page::PAGE_BYTES, read_result,
+    slots::SlotState, volume::Volumes,
 };
 use holdfast_io::{BufMut, DiskError, IoQueue, OpResult};
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ struct Removal {
 pub(super) struct Removals {
     running: BTreeMap<u32, Removal>,
     /// Leaves that were read while a checkpoint ran.
-    waiting: Vec<(Key, BufMut)>,
+    waiting: Vec<(LeafKey, BufMut)>,
 }
 
 impl Removals {
@@ -69,7 +70,7 @@ impl Removals {
     }
 }
 
-impl Store {
+impl SlotStore {
     /// Whether any removal is in progress. Removal needs checkpoints: it pauses when
     /// [`Self::dirty_bytes`] reaches [`Self::dirty_limit`] or too many slots await one, and its
     /// last step is a checkpoint.
@@ -172,11 +173,11 @@ impl Store {
         }
         removal.next = leaf + 1;
         removal.reads += 1;
-        self.push_leaf_read(queue, Work::ReadRemoved, key);
+        self.push_leaf_read(queue, StoreIoPurpose::ReadRemoved, key);
         true
     }
 
-    pub(super) fn removed_leaf_read(&mut self, key: Key, result: Result<OpResult, DiskError>) {
+    pub(super) fn removed_leaf_read(&mut self, key: LeafKey, result: Result<OpResult, DiskError>) {
         let Some(removal) = self.removals.running.get_mut(&key.0) else {
             unreachable!("a removal ends after its reads")
         };
@@ -191,7 +192,7 @@ impl Store {
         }
     }
 
-    fn free_read_leaf(&mut self, key: Key, page: &[u8]) {
+    fn free_read_leaf(&mut self, key: LeafKey, page: &[u8]) {
         let Some(volume) = self.volumes.get(key.0) else { unreachable!("removals name volumes") };
         let id = volume.state.volume;
         match self.check_leaf(key, id, page) {
@@ -204,8 +205,9 @@ impl Store {
         }
     }
 
-    fn free_leaf(&mut self, key: Key, page: &[u8]) {
-        let places = self.form(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
+    fn free_leaf(&mut self, key: LeafKey, page: &[u8]) {
+        let places =
+            self.leaf_format(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
         for place in places {
             self.free_mapped(place);
         }
@@ -223,7 +225,7 @@ impl Store {
     }
 
     fn free_mapped(&mut self, place: PhysSlot) {
-        self.slots.set(place, Use::Held);
+        self.slots.set(place, SlotState::Held);
         self.free_deferred(place);
     }
 }

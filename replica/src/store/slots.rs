@@ -4,7 +4,7 @@
 use super::{
     PhysRun, PhysSlot,
     page::{BODY_BYTES, HEADER_BYTES, Page, TreeKind},
-    tree::Tree,
+    tree::PageTree,
 };
 use holdfast_types::{RECORD_BLOCKS_MAX, SLOT_BLOCKS};
 
@@ -25,19 +25,19 @@ const LOOK_WORDS: usize = 2048;
 
 /// What a slot is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum SlotState {
     /// Can be allocated.
     Free = 0,
     /// Named by exactly one map record.
     Data = 1,
     /// Split into metadata pages.
     Meta = 2,
-    /// Not allocatable, but stored as [`Use::Free`]. The slot is allocated and not yet mapped,
+    /// Not allocatable, but stored as [`SlotState::Free`]. The slot is allocated and not yet mapped,
     /// freed and awaiting a checkpoint, or punched.
     Held = 3,
 }
 
-impl Use {
+impl SlotState {
     fn from_bits(bits: u64) -> Self {
         match bits & 3 {
             0 => Self::Free,
@@ -58,10 +58,10 @@ fn free_in(word: u64) -> u64 {
 }
 
 /// State of all slots of a disk.
-pub(super) struct Slots {
+pub(super) struct SlotAllocator {
     words: Vec<u64>,
     count: u64,
-    /// Slots by [`Use`].
+    /// Slots by [`SlotState`].
     totals: [u64; 4],
     /// Free slots by slot-state page, to skip full regions.
     free_in_page: Vec<u32>,
@@ -72,11 +72,11 @@ pub(super) struct Slots {
     /// Where the last search for a run ended.
     look_from: u64,
     /// The stored form.
-    pub(super) tree: Tree,
+    pub(super) tree: PageTree,
 }
 
-impl Slots {
-    pub(super) fn new(tree: Tree) -> Self {
+impl SlotAllocator {
+    pub(super) fn new(tree: PageTree) -> Self {
         Self {
             words: Vec::new(),
             count: 0,
@@ -89,8 +89,8 @@ impl Slots {
         }
     }
 
-    pub(super) fn empty_tree() -> Tree {
-        Tree::new(TreeKind::SlotStates, [0; 16])
+    pub(super) fn empty_tree() -> PageTree {
+        PageTree::new(TreeKind::SlotStates, [0; 16])
     }
 
     /// Returns the total number of slots.
@@ -98,7 +98,7 @@ impl Slots {
         self.count
     }
 
-    pub(super) fn total(&self, of: Use) -> u64 {
+    pub(super) fn total(&self, of: SlotState) -> u64 {
         self.totals[of as usize]
     }
 
@@ -114,20 +114,20 @@ impl Slots {
             self.free_in_page[page as usize] += (end - first) as u32;
         }
         self.row_may_reach(self.count);
-        self.totals[Use::Free as usize] += count - self.count;
+        self.totals[SlotState::Free as usize] += count - self.count;
         self.count = count;
     }
 
     /// A slot's use; `None` beyond the end.
-    pub(super) fn get(&self, slot: PhysSlot) -> Option<Use> {
+    pub(super) fn get(&self, slot: PhysSlot) -> Option<SlotState> {
         (slot.0 < self.count).then(|| {
             let word = self.words[(slot.0 / SLOTS_PER_WORD) as usize];
-            Use::from_bits(word >> (2 * (slot.0 % SLOTS_PER_WORD)))
+            SlotState::from_bits(word >> (2 * (slot.0 % SLOTS_PER_WORD)))
         })
     }
 
     /// Changes a slot's state, and dirties its slot-state page if the stored state changes.
-    pub(super) fn set(&mut self, slot: PhysSlot, to: Use) {
+    pub(super) fn set(&mut self, slot: PhysSlot, to: SlotState) {
         let Some(from) = self.get(slot) else { unreachable!("slot {} does not exist", slot.0) };
         if from == to {
             return;
@@ -138,10 +138,10 @@ impl Slots {
         self.totals[from as usize] -= 1;
         self.totals[to as usize] += 1;
         let page = slot.0 / SLOTS_PER_PAGE;
-        if from == Use::Free {
+        if from == SlotState::Free {
             self.free_in_page[page as usize] -= 1;
         }
-        if to == Use::Free {
+        if to == SlotState::Free {
             self.free_in_page[page as usize] += 1;
             self.lowest_free = self.lowest_free.min(slot.0);
             self.row_may_reach(slot.0);
@@ -152,7 +152,7 @@ impl Slots {
     }
 
     /// As [`Self::set`], for each of a run.
-    pub(super) fn set_run(&mut self, run: PhysRun, to: Use) {
+    pub(super) fn set_run(&mut self, run: PhysRun, to: SlotState) {
         run.slots().for_each(|slot| self.set(slot, to));
     }
 
@@ -170,7 +170,7 @@ impl Slots {
         let end = (first + SLOTS_PER_PAGE).min(self.count);
         let mut count = 0;
         for slot in (first..end).rev() {
-            let is_free = self.get(PhysSlot(slot)) == Some(Use::Free);
+            let is_free = self.get(PhysSlot(slot)) == Some(SlotState::Free);
             count += u32::from(is_free);
             if count == max || count >= min && slot == first && is_free {
                 return Some(PhysRun { start: PhysSlot(slot), count });
@@ -205,7 +205,8 @@ impl Slots {
         for _ in 0..LOOK_RUNS {
             let start = self.next_free(self.look_from).unwrap_or(lowest);
             let end = (start + u64::from(max)).min(self.count);
-            let after = (start + 1..end).find(|slot| self.get(PhysSlot(*slot)) != Some(Use::Free));
+            let after =
+                (start + 1..end).find(|slot| self.get(PhysSlot(*slot)) != Some(SlotState::Free));
             let count = (after.unwrap_or(end) - start) as u32;
             self.look_from = start + u64::from(count);
             if best.is_none_or(|best| count > best.count) {
@@ -288,8 +289,8 @@ impl Slots {
             while word != 0 {
                 let lane = u64::from(word.trailing_zeros()) / 2;
                 let slot = index * SLOTS_PER_PAGE + at as u64 * SLOTS_PER_WORD + lane;
-                let state = Use::from_bits(word >> (2 * lane));
-                if slot >= self.count || state == Use::Held {
+                let state = SlotState::from_bits(word >> (2 * lane));
+                if slot >= self.count || state == SlotState::Held {
                     return Err(format!(
                         "slot-state page {index} has slot {slot} in no valid state"
                     ));
@@ -302,16 +303,16 @@ impl Slots {
     }
 
     /// As [`Self::set`] of a free slot, without making its page dirty.
-    fn set_loaded(&mut self, slot: PhysSlot, to: Use) {
+    fn set_loaded(&mut self, slot: PhysSlot, to: SlotState) {
         self.words[(slot.0 / SLOTS_PER_WORD) as usize] |=
             (to as u64) << (2 * (slot.0 % SLOTS_PER_WORD));
-        self.totals[Use::Free as usize] -= 1;
+        self.totals[SlotState::Free as usize] -= 1;
         self.totals[to as usize] += 1;
         self.free_in_page[(slot.0 / SLOTS_PER_PAGE) as usize] -= 1;
     }
 
     /// Every slot in use `of`, ascending.
-    pub(super) fn all(&self, of: Use) -> impl Iterator<Item = PhysSlot> {
+    pub(super) fn all(&self, of: SlotState) -> impl Iterator<Item = PhysSlot> {
         (0..self.count).map(PhysSlot).filter(move |slot| self.get(*slot) == Some(of))
     }
 }

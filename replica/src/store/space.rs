@@ -2,9 +2,9 @@
 //! data file.
 
 use super::{
-    LeafForm, PhysSlot, Store, Work,
+    LeafFormat, PhysSlot, SlotStore, StoreIoPurpose,
     page::{PAGE_BYTES, SLOT_PAGES},
-    slots::Use,
+    slots::SlotState,
     superblock::Superblock,
     token,
     tree::FANOUT,
@@ -21,9 +21,10 @@ use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
 const PAGES_SLACK: u64 = 64;
 /// Maximum number of map leaves that one record dirties. The largest discard sets the bound, and it
 /// is applied in full however many pages are already dirty.
-const RECORD_PAGES_MAX: u64 = DISCARD_SLOTS_MAX.div_ceil(LeafForm::Plain.records()) + 1;
-const _: () =
-    assert!(ENCRYPTED_DISCARD_SLOTS_MAX.div_ceil(LeafForm::Stamped.records()) < RECORD_PAGES_MAX);
+const RECORD_PAGES_MAX: u64 = DISCARD_SLOTS_MAX.div_ceil(LeafFormat::Plain.records()) + 1;
+const _: () = assert!(
+    ENCRYPTED_DISCARD_SLOTS_MAX.div_ceil(LeafFormat::Authenticated.records()) < RECORD_PAGES_MAX
+);
 /// The dirty page limit is at most the number of slots divided by this value, so that a small disk
 /// does not reserve more space for checkpoints than for data.
 const DIRTY_LIMIT_DIVISOR: u64 = 8;
@@ -67,7 +68,7 @@ pub(super) struct Growth {
     capacity: u64,
     /// Minimum growth step in slots.
     step_min: u64,
-    running: Option<Step>,
+    running: Option<GrowthStep>,
     /// The last full step did not fit: try small ones.
     tight: bool,
     /// Even a small step failed for lack of space.
@@ -78,11 +79,11 @@ pub(super) struct Growth {
 
 /// The range that a growth step allocates.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum GrowthStep {
     /// Extends the file to this number of slots.
     End(u64),
     /// Reallocates a punched run.
-    Hollow(PhysRun),
+    Punched(PhysRun),
 }
 
 impl Growth {
@@ -106,69 +107,69 @@ pub(super) fn first_slots() -> u64 {
     *GROWTH_SLOTS.start()
 }
 
-impl Store {
+impl SlotStore {
     /// Allocates up to `max` contiguous slots, or fewer if no such run is found nearby. Returns
     /// `None` if only the headroom is left. The slots remain free on disk until [`Self::update`]
     /// maps them.
     pub(crate) fn alloc_run(&mut self, max: u32) -> Option<PhysRun> {
-        let spare = self.slots.total(Use::Free).saturating_sub(self.headroom());
+        let spare = self.slots.total(SlotState::Free).saturating_sub(self.headroom());
         let max = u64::from(max).min(spare) as u32;
         if max == 0 {
             return None;
         }
         let run = self.slots.find_run(max)?;
-        self.slots.set_run(run, Use::Held);
+        self.slots.set_run(run, SlotState::Held);
         Some(run)
     }
 
     /// Allocates a punched slot, as a fallback when promised space was lost in a power failure
     /// before its allocation was durable. Writing to it allocates backing space or waits for some.
-    pub(crate) fn alloc_hollow(&mut self) -> Option<PhysSlot> {
-        self.hollow.take_lowest(1).map(|run| run.start)
+    pub(crate) fn alloc_punched(&mut self) -> Option<PhysSlot> {
+        self.punched.take_lowest(1).map(|run| run.start)
     }
 
     /// Marks a slot that a recovered WAL record refers to. Mark all such slots before the first
     /// [`Self::alloc_run`]. Returns `false` if the slot does not exist or is not free.
     pub(crate) fn mark_used(&mut self, phys: PhysSlot) -> bool {
         match self.slots.get(phys) {
-            Some(Use::Free) => {}
+            Some(SlotState::Free) => {}
             // Emptied by the last checkpoint and used again after it, before
             // another could say so on disk.
-            Some(Use::Meta) if self.pages.is_empty_slot(phys.0) => {
+            Some(SlotState::Meta) if self.pages.is_empty_slot(phys.0) => {
                 self.pages.remove_slot(phys.0);
             }
             _ => return false,
         }
-        self.slots.set(phys, Use::Held);
+        self.slots.set(phys, SlotState::Held);
         true
     }
 
     /// Frees, immediately, a slot from [`Self::alloc_run`] that no logged record refers to.
     pub(crate) fn free_unused(&mut self, phys: PhysSlot) {
-        assert_eq!(self.slots.get(phys), Some(Use::Held), "slot {} was not taken", phys.0);
-        self.slots.set(phys, Use::Free);
+        assert_eq!(self.slots.get(phys), Some(SlotState::Held), "slot {} was not taken", phys.0);
+        self.slots.set(phys, SlotState::Free);
     }
 
     /// Frees an unmapped slot from [`Self::alloc_run`] or [`Self::mark_used`] once the next
     /// checkpoint to start is durable. That checkpoint's WAL start must be after every record that
     /// refers to the slot.
     pub(crate) fn free_deferred(&mut self, phys: PhysSlot) {
-        assert_eq!(self.slots.get(phys), Some(Use::Held), "slot {} was not taken", phys.0);
+        assert_eq!(self.slots.get(phys), Some(SlotState::Held), "slot {} was not taken", phys.0);
         if mutant::active(Mutant::SlotReusedBeforeCheckpoint) {
-            return self.slots.set(phys, Use::Free);
+            return self.slots.set(phys, SlotState::Free);
         }
         self.deferred.push(phys);
     }
 
     /// Returns the number of slots with backing space, whether used or free.
     pub(crate) fn slots(&self) -> u64 {
-        self.slots.count() - self.hollow.count()
+        self.slots.count() - self.punched.count()
     }
 
     /// Returns how many slots can be promised. [`Self::alloc_run`] can supply that many, with
     /// enough left for their map pages and checkpoints.
     pub(crate) fn free_slots(&self) -> u64 {
-        Self::promised(self.slots.total(Use::Free).saturating_sub(self.headroom()))
+        Self::promised(self.slots.total(SlotState::Free).saturating_sub(self.headroom()))
     }
 
     /// Returns how many of `slots` free slots can be promised after metadata overhead.
@@ -179,13 +180,13 @@ impl Store {
 
     /// Returns the number of data slots, and the number of backed slots that are not free.
     pub(crate) fn taken_slots(&self) -> (u64, u64) {
-        let taken = self.slots().saturating_sub(self.slots.total(Use::Free));
-        (self.slots.total(Use::Data), taken)
+        let taken = self.slots().saturating_sub(self.slots.total(SlotState::Free));
+        (self.slots.total(SlotState::Data), taken)
     }
 
     /// Returns how many slots growth could add, at the end of the file or in punched runs.
     pub(crate) fn growth_slots(&self) -> u64 {
-        self.growth.capacity.saturating_sub(self.slots.count()) + self.hollow.count()
+        self.growth.capacity.saturating_sub(self.slots.count()) + self.punched.count()
     }
 
     /// Lists the replicas that are not being removed, each with the number of slots that its stored
@@ -195,7 +196,7 @@ impl Store {
         stay.map(|(_, replica)| {
             (
                 replica.state.replica,
-                replica.map.leaves() * LeafForm::of(replica.state.encrypted).records(),
+                replica.map.leaves() * LeafFormat::of(replica.state.encrypted).records(),
             )
         })
     }
@@ -250,7 +251,7 @@ impl Store {
     /// Returns the dirty limit that free space allows. It is lower than desired when a full disk is
     /// reopened with a larger cache.
     fn dirty_limit_pages(&self) -> u64 {
-        let pages = self.pages_coming() + self.slots.total(Use::Free) * SLOT_PAGES;
+        let pages = self.pages_coming() + self.slots.total(SlotState::Free) * SLOT_PAGES;
         self.dirty_limit_wanted().min(pages.saturating_sub(PAGES_SLACK) * 4 / 5)
     }
 
@@ -267,7 +268,7 @@ impl Store {
     /// Whether the data area can grow: it is below its capacity or has punched slots, and the last
     /// attempt did not run out of space.
     pub(crate) fn can_grow(&self) -> bool {
-        let lacking = self.slots.count() < self.growth.capacity || self.hollow.count() > 0;
+        let lacking = self.slots.count() < self.growth.capacity || self.punched.count() > 0;
         lacking && !self.growth.no_space
     }
 
@@ -298,7 +299,7 @@ impl Store {
     }
 
     /// File and byte offset of a slot.
-    pub(crate) fn place(&self, phys: PhysSlot) -> (FileId, u64) {
+    pub(crate) fn location(&self, phys: PhysSlot) -> (FileId, u64) {
         (self.files.data, self.superblock.slot_offset(phys))
     }
 
@@ -306,23 +307,26 @@ impl Store {
     /// are reallocated first, which keeps the file short.
     pub(super) fn flush_growth(&mut self, queue: &mut IoQueue) {
         let step = self.growth_step();
-        let plenty = self.slots.total(Use::Free) > STEPS_AHEAD * step + self.headroom();
+        let plenty = self.slots.total(SlotState::Free) > STEPS_AHEAD * step + self.headroom();
         if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {
             return;
         }
         self.growth.wanted = false;
         let step = if self.growth.tight { GROWTH_SLOTS_LAST } else { step };
         let slots = self.slots.count();
-        let (step, run) = match self.hollow.take_lowest(step as u32) {
-            Some(run) => (Step::Hollow(run), run),
+        let (step, run) = match self.punched.take_lowest(step as u32) {
+            Some(run) => (GrowthStep::Punched(run), run),
             None => {
                 let to = (slots + step).min(self.growth.capacity);
-                (Step::End(to), PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 })
+                (
+                    GrowthStep::End(to),
+                    PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 },
+                )
             }
         };
         self.growth.running = Some(step);
         queue.push(
-            token(Work::Grow, 0),
+            token(StoreIoPurpose::Grow, 0),
             Op::Allocate {
                 file: self.files.data,
                 offset: self.superblock.slot_offset(run.start),
@@ -334,14 +338,14 @@ impl Store {
     pub(super) fn grown(&mut self, result: Result<OpResult, DiskError>) {
         let Some(step) = self.growth.running.take() else { unreachable!("a step nobody began") };
         match (result, step) {
-            (Ok(_), Step::End(to)) => {
+            (Ok(_), GrowthStep::End(to)) => {
                 self.slots.grow(to);
                 tracing::debug!(slots = to, "data file grew");
             }
-            (Ok(_), Step::Hollow(run)) => self.slots.set_run(run, Use::Free),
+            (Ok(_), GrowthStep::Punched(run)) => self.slots.set_run(run, SlotState::Free),
             (Err(error), step) => {
-                if let Step::Hollow(run) = step {
-                    self.hollow.add(run);
+                if let GrowthStep::Punched(run) = step {
+                    self.punched.add(run);
                 }
                 if error.kind != DiskErrorKind::NoSpace {
                     return self.fail(error);
@@ -359,8 +363,8 @@ impl Store {
     pub(super) fn reserve_pages(&mut self) -> bool {
         while self.pages.free() < self.pages_to_write() {
             let free = self.slots.find_run(1).map(|run| run.start);
-            let Some(slot) = free.or_else(|| self.alloc_hollow()) else { return false };
-            self.slots.set(slot, Use::Meta);
+            let Some(slot) = free.or_else(|| self.alloc_punched()) else { return false };
+            self.slots.set(slot, SlotState::Meta);
             self.pages.add_slot(slot.0);
         }
         true
@@ -376,17 +380,17 @@ impl Store {
     /// metadata slots are freed too, unless the next checkpoint may need them.
     pub(super) fn release(&mut self, pages: &mut Vec<u64>, slots: &mut Vec<PhysSlot>) {
         if !slots.is_empty() {
-            self.giving_back.look_again(&self.slots);
+            self.reclaim_state.look_again(&self.slots);
         }
         for page in pages.drain(..) {
             self.pages.give(page);
         }
         for slot in slots.drain(..) {
-            self.slots.set(slot, Use::Free);
+            self.slots.set(slot, SlotState::Free);
         }
         while let Some(slot) = self.pages.surplus(self.pages_wanted()) {
             self.pages.remove_slot(slot);
-            self.slots.set(PhysSlot(slot), Use::Free);
+            self.slots.set(PhysSlot(slot), SlotState::Free);
         }
         self.growth.no_space = false;
         self.growth.tight = false;

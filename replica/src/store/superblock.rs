@@ -28,16 +28,15 @@
 //! ```
 
 use super::{
-    PhysSlot, StoreError,
+    PhysSlot, StoreError, blank_check,
     codec::{bytes_at, put, u32_at, u64_at},
-    log_place::LogPlace,
-    page::{Child, PAGE_BYTES, Page, blank, crc_without},
+    log_location::LogLocation,
+    page::{PAGE_BYTES, Page, PageRef, blank, crc_without},
     tree::HEIGHT_MAX,
-    vacancy,
 };
 use holdfast_io::signature::Fingerprint;
 use holdfast_types::{DiskId, SLOT_BYTES};
-use holdfast_wal::{Config, Start, StreamId};
+use holdfast_wal::{RecoveryStart, RingConfig, StreamId};
 
 /// The newest format that this release reads and writes.
 ///
@@ -63,13 +62,13 @@ pub(super) const COUNTER_MAX: u64 = 1 << 62;
 
 /// A tree's root as stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Root {
-    pub(super) child: Child,
+pub(super) struct TreeRoot {
+    pub(super) child: PageRef,
     pub(super) height: u32,
 }
 
-impl Root {
-    pub(super) const EMPTY: Self = Self { child: Child::NONE, height: 1 };
+impl TreeRoot {
+    pub(super) const EMPTY: Self = Self { child: PageRef::NONE, height: 1 };
 }
 
 /// The decoded superblock, which identifies one consistent durable state.
@@ -81,21 +80,21 @@ pub(super) struct Superblock {
     pub(super) wal_base: u64,
     pub(super) data_base: u64,
     pub(super) stream: StreamId,
-    pub(super) config: Config,
+    pub(super) config: RingConfig,
     /// Which file the log is in.
-    pub(super) log: LogPlace,
+    pub(super) log: LogLocation,
     /// Its segments have indexes.
     pub(super) indexed: bool,
     pub(super) slot_capacity: u64,
     pub(super) slots: u64,
-    pub(super) catalogue: Root,
-    pub(super) states: Root,
-    pub(super) start: Start,
+    pub(super) catalogue: TreeRoot,
+    pub(super) states: TreeRoot,
+    pub(super) start: RecoveryStart,
 }
 
 /// The result of decoding one superblock copy.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stored {
+pub(super) enum SuperblockCopy {
     Valid(Box<Superblock>),
     /// Nothing but zeroes.
     Blank,
@@ -159,27 +158,28 @@ impl Superblock {
         put(p, 12, &crc.to_le_bytes());
     }
 
-    pub(super) fn decode(page: &[u8]) -> Stored {
+    pub(super) fn decode(page: &[u8]) -> SuperblockCopy {
         if page.iter().all(|byte| *byte == 0) {
-            return Stored::Blank;
+            return SuperblockCopy::Blank;
         }
         if page[..8] != MAGIC {
-            return vacancy::marked(page).map_or(Stored::Foreign, Stored::Erased);
+            return blank_check::marked(page)
+                .map_or(SuperblockCopy::Foreign, SuperblockCopy::Erased);
         }
         let version = u32_at(page, 8);
         if crc_without(page, 12) != u32_at(page, 12) {
-            return Stored::Damaged("superblock does not match its checksum".to_owned());
+            return SuperblockCopy::Damaged("superblock does not match its checksum".to_owned());
         }
         if version > FORMAT_VERSION {
-            return Stored::Newer(version);
+            return SuperblockCopy::Newer(version);
         }
-        let root = |at: usize| Root {
-            child: Child::decode(&page[at..at + 20]),
+        let root = |at: usize| TreeRoot {
+            child: PageRef::decode(&page[at..at + 20]),
             height: u32_at(page, at + 20),
         };
         let (catalogue, states) = (root(104), root(128));
         let config =
-            Config { segment_bytes: u32_at(page, 80), segments: u32_at(page, 84) }.validate();
+            RingConfig { segment_bytes: u32_at(page, 80), segments: u32_at(page, 84) }.validate();
         let heights = 1..=HEIGHT_MAX as u32;
         let in_range = version >= FORMAT_VERSION_MIN
             && heights.contains(&catalogue.height)
@@ -189,17 +189,17 @@ impl Superblock {
             && u64_at(page, 96) <= u64_at(page, 88)
             && [160, 168, 176].iter().all(|at| u64_at(page, *at) < COUNTER_MAX);
         let Ok(config) = config else {
-            return Stored::Damaged("superblock holds an impossible WAL shape".to_owned());
+            return SuperblockCopy::Damaged("superblock holds an impossible WAL shape".to_owned());
         };
         if !in_range {
-            return Stored::Damaged("superblock holds values out of range".to_owned());
+            return SuperblockCopy::Damaged("superblock holds values out of range".to_owned());
         }
         let flags = u32_at(page, 40);
-        Stored::Valid(Box::new(Self {
+        SuperblockCopy::Valid(Box::new(Self {
             disk: DiskId::from_bytes(bytes_at(page, 16)),
             generation: u64_at(page, 32),
             device: flags & FLAG_DEVICE != 0,
-            log: LogPlace {
+            log: LogLocation {
                 second: flags & FLAG_SECOND_LOG != 0,
                 apart: flags & FLAG_LOG_APART != 0,
             },
@@ -212,7 +212,7 @@ impl Superblock {
             slots: u64_at(page, 96),
             catalogue,
             states,
-            start: Start::from_bytes(&bytes_at(page, 160)),
+            start: RecoveryStart::from_bytes(&bytes_at(page, 160)),
         }))
     }
 }
@@ -224,24 +224,29 @@ pub(super) fn claimed_id(page: &[u8]) -> Option<DiskId> {
 }
 
 /// Chooses the authoritative superblock from the two copies.
-pub(super) fn choose(a: Stored, b: Stored) -> Result<Superblock, StoreError> {
+pub(super) fn choose(a: SuperblockCopy, b: SuperblockCopy) -> Result<Superblock, StoreError> {
     match (a, b) {
         // A newer release may have rewritten one copy, in which case the other cannot be trusted.
-        (Stored::Newer(found), _) | (_, Stored::Newer(found)) => {
+        (SuperblockCopy::Newer(found), _) | (_, SuperblockCopy::Newer(found)) => {
             Err(StoreError::NewerFormat { found, supported: FORMAT_VERSION })
         }
-        (Stored::Valid(a), Stored::Valid(b)) => {
+        (SuperblockCopy::Valid(a), SuperblockCopy::Valid(b)) => {
             Ok(if b.generation > a.generation { *b } else { *a })
         }
-        (Stored::Valid(one), _) | (_, Stored::Valid(one)) => Ok(*one),
+        (SuperblockCopy::Valid(one), _) | (_, SuperblockCopy::Valid(one)) => Ok(*one),
         // Format writes A, then B, and both durably before it returns: a torn A
         // beside a B that was never written is a format that was interrupted.
-        (Stored::Damaged(_), Stored::Blank) | (Stored::Blank, Stored::Blank) => {
+        (SuperblockCopy::Damaged(_), SuperblockCopy::Blank)
+        | (SuperblockCopy::Blank, SuperblockCopy::Blank) => Err(StoreError::NotFormatted),
+        // So is one over something else.
+        (SuperblockCopy::Erased(_), _) | (_, SuperblockCopy::Erased(_)) => {
             Err(StoreError::NotFormatted)
         }
-        // So is one over something else.
-        (Stored::Erased(_), _) | (_, Stored::Erased(_)) => Err(StoreError::NotFormatted),
-        (Stored::Damaged(why), _) | (_, Stored::Damaged(why)) => Err(StoreError::Damaged(why)),
-        (Stored::Foreign, _) | (_, Stored::Foreign) => Err(StoreError::NotFormatted),
+        (SuperblockCopy::Damaged(why), _) | (_, SuperblockCopy::Damaged(why)) => {
+            Err(StoreError::Damaged(why))
+        }
+        (SuperblockCopy::Foreign, _) | (_, SuperblockCopy::Foreign) => {
+            Err(StoreError::NotFormatted)
+        }
     }
 }

@@ -6,7 +6,7 @@
 //! touched. A large sparse volume therefore costs almost nothing, and resizing needs no extra step.
 
 use super::{
-    page::{CHILD_BYTES, Child, HEADER_BYTES, Identity, TreeKind},
+    page::{CHILD_BYTES, HEADER_BYTES, PageIdentity, PageRef, TreeKind},
     sorted::SortedSet,
 };
 use std::collections::BTreeMap;
@@ -18,30 +18,30 @@ pub(super) const FANOUT: u64 = 200;
 /// damaged root can claim.
 pub(super) const HEIGHT_MAX: usize = 7;
 
-struct Node {
-    children: Box<[Child; FANOUT as usize]>,
+struct InteriorPage {
+    children: Box<[PageRef; FANOUT as usize]>,
 }
 
 /// One tree.
-pub(super) struct Tree {
+pub(super) struct PageTree {
     kind: TreeKind,
     owner: [u8; 16],
-    root: Child,
+    root: PageRef,
     /// Interior pages by level, level 1 first; the last has at most index 0.
-    levels: Vec<BTreeMap<u64, Node>>,
+    levels: Vec<BTreeMap<u64, InteriorPage>>,
     /// Pages to be written, by level, leaves first. A dirty page's ancestors are dirty.
     dirty: Vec<SortedSet<u64>>,
     /// Leaves that have a page.
     leaves: u64,
 }
 
-impl Tree {
+impl PageTree {
     pub(super) fn new(kind: TreeKind, owner: [u8; 16]) -> Self {
-        Self::with_root(kind, owner, Child::NONE, 1)
+        Self::with_root(kind, owner, PageRef::NONE, 1)
     }
 
     /// Creates a tree from a stored root. [`Self::insert_node`] then loads its interior pages.
-    pub(super) fn with_root(kind: TreeKind, owner: [u8; 16], root: Child, height: usize) -> Self {
+    pub(super) fn with_root(kind: TreeKind, owner: [u8; 16], root: PageRef, height: usize) -> Self {
         assert!((1..=HEIGHT_MAX).contains(&height), "checked where it is decoded");
         let (mut levels, mut dirty) = (Vec::new(), Vec::new());
         levels.resize_with(height, BTreeMap::new);
@@ -59,19 +59,19 @@ impl Tree {
         self.levels.len()
     }
 
-    pub(super) fn root(&self) -> Child {
+    pub(super) fn root(&self) -> PageRef {
         self.root
     }
 
-    pub(super) fn identity(&self, level: usize, index: u64) -> Identity {
-        Identity { tree: self.kind, level: level as u8, owner: self.owner, index }
+    pub(super) fn identity(&self, level: usize, index: u64) -> PageIdentity {
+        PageIdentity { tree: self.kind, level: level as u8, owner: self.owner, index }
     }
 
     /// The reference to a leaf.
-    pub(super) fn leaf(&self, leaf: u64) -> Child {
+    pub(super) fn leaf(&self, leaf: u64) -> PageRef {
         match self.levels[0].get(&(leaf / FANOUT)) {
             Some(node) => node.children[(leaf % FANOUT) as usize],
-            None => Child::NONE,
+            None => PageRef::NONE,
         }
     }
 
@@ -90,7 +90,7 @@ impl Tree {
     }
 
     /// Every reference to a stored page: level, index, reference.
-    pub(super) fn pages(&self) -> impl Iterator<Item = (usize, u64, Child)> {
+    pub(super) fn pages(&self) -> impl Iterator<Item = (usize, u64, PageRef)> {
         let root = (self.height(), 0, self.root);
         let below = self.levels.iter().enumerate().flat_map(|(below, nodes)| {
             nodes.iter().flat_map(move |(index, node)| {
@@ -108,13 +108,13 @@ impl Tree {
     }
 
     /// Removes a leaf, dirties its ancestors, and returns its old reference.
-    pub(super) fn remove_leaf(&mut self, leaf: u64) -> Child {
+    pub(super) fn remove_leaf(&mut self, leaf: u64) -> PageRef {
         self.clean_leaf(leaf);
         if self.leaf(leaf).is_none() {
-            return Child::NONE;
+            return PageRef::NONE;
         }
         self.touch_from(1, leaf / FANOUT);
-        self.set(0, leaf, Child::NONE)
+        self.set(0, leaf, PageRef::NONE)
     }
 
     fn touch_from(&mut self, level: usize, index: u64) {
@@ -134,7 +134,8 @@ impl Tree {
             let mut top = BTreeMap::new();
             let mut dirty = SortedSet::default();
             if !self.root.is_none() {
-                let mut node = Node { children: Box::new([Child::NONE; FANOUT as usize]) };
+                let mut node =
+                    InteriorPage { children: Box::new([PageRef::NONE; FANOUT as usize]) };
                 node.children[0] = std::mem::take(&mut self.root);
                 top.insert(0, node);
                 dirty.insert(0);
@@ -163,18 +164,18 @@ impl Tree {
     }
 
     /// Changes the reference to a page; returns the old one.
-    pub(super) fn set(&mut self, level: usize, index: u64, child: Child) -> Child {
+    pub(super) fn set(&mut self, level: usize, index: u64, child: PageRef) -> PageRef {
         if level == self.height() {
             assert_eq!(index, 0, "one root");
             return std::mem::replace(&mut self.root, child);
         }
         let nodes = &mut self.levels[level];
         if child.is_none() && !nodes.contains_key(&(index / FANOUT)) {
-            return Child::NONE;
+            return PageRef::NONE;
         }
-        let node = nodes
-            .entry(index / FANOUT)
-            .or_insert_with(|| Node { children: Box::new([Child::NONE; FANOUT as usize]) });
+        let node = nodes.entry(index / FANOUT).or_insert_with(|| InteriorPage {
+            children: Box::new([PageRef::NONE; FANOUT as usize]),
+        });
         let old = std::mem::replace(&mut node.children[(index % FANOUT) as usize], child);
         if level == 0 {
             self.leaves = self.leaves + u64::from(!child.is_none()) - u64::from(!old.is_none());
@@ -205,11 +206,11 @@ impl Tree {
         level: usize,
         index: u64,
         page: &[u8],
-    ) -> Vec<(u64, Child)> {
-        let mut children = Box::new([Child::NONE; FANOUT as usize]);
+    ) -> Vec<(u64, PageRef)> {
+        let mut children = Box::new([PageRef::NONE; FANOUT as usize]);
         let body = &page[HEADER_BYTES..];
         for (child, at) in children.iter_mut().zip(body.chunks_exact(CHILD_BYTES)) {
-            *child = Child::decode(at);
+            *child = PageRef::decode(at);
         }
         let first = index * FANOUT;
         let present: Vec<_> =
@@ -217,7 +218,7 @@ impl Tree {
         if level == 1 {
             self.leaves += present.len() as u64;
         }
-        self.levels[level - 1].insert(index, Node { children });
+        self.levels[level - 1].insert(index, InteriorPage { children });
         present
     }
 }

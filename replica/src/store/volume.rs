@@ -15,16 +15,16 @@
 //! 140  spans                 4   how many follow, at most 160
 //! 144  epoch spans       n × 16  epoch 8, first LSN 8; oldest first; room for 160
 //! 2704 fetched LSN            8   since format version 2; zero before
-//! 2712 memo's length          2   zero: there is none
-//! 2714 memo                    n  for whoever runs the disk; at most 1382
+//! 2712 replica label's length          2   zero: there is none
+//! 2714 replica label                    n  for whoever runs the disk; at most 1382
 //! ```
 
 use super::{
     codec::{bytes_at, put, u16_at, u32_at, u64_at},
-    page::{Child, PAGE_BYTES, TreeKind},
+    page::{PAGE_BYTES, PageRef, TreeKind},
     sorted::SortedSet,
     superblock::COUNTER_MAX,
-    tree::{HEIGHT_MAX, Tree},
+    tree::{HEIGHT_MAX, PageTree},
 };
 use holdfast_types::{Epoch, EpochSpan, HistoryId, IdMap, Lsn, ReplicaId, VolumeId};
 use std::sync::Arc;
@@ -40,10 +40,10 @@ pub(crate) const VOLUMES_MAX: usize = 16384;
 const SPANS_AT: usize = 144;
 const SPAN_BYTES: usize = 16;
 const FETCHED_AT: usize = SPANS_AT + EPOCH_SPANS_MAX * SPAN_BYTES;
-const MEMO_AT: usize = FETCHED_AT + 8;
-const MEMO_TEXT_AT: usize = MEMO_AT + 2;
+const REPLICA_LABEL_AT: usize = FETCHED_AT + 8;
+const REPLICA_LABEL_TEXT_AT: usize = REPLICA_LABEL_AT + 2;
 /// Maximum size of a replica label, which takes the rest of the volume page.
-pub const MEMO_BYTES_MAX: usize = PAGE_BYTES - MEMO_TEXT_AT;
+pub const REPLICA_LABEL_BYTES_MAX: usize = PAGE_BYTES - REPLICA_LABEL_TEXT_AT;
 const FLAG_SUSPECT: u32 = 1;
 const FLAG_REMOVING: u32 = 2;
 const FLAG_MAP_LOST: u32 = 4;
@@ -82,8 +82,8 @@ pub(crate) struct VolumeState {
     /// (those above come back with the WAL records that they describe), and of
     /// these the newest [`EPOCH_SPANS_MAX`].
     pub(crate) epochs: Vec<EpochSpan>,
-    /// The replica label, opaque to the store, of at most [`MEMO_BYTES_MAX`] bytes.
-    pub(crate) memo: Arc<[u8]>,
+    /// The replica label, opaque to the store, of at most [`REPLICA_LABEL_BYTES_MAX`] bytes.
+    pub(crate) replica_label: Arc<[u8]>,
 }
 
 impl VolumeState {
@@ -96,13 +96,13 @@ impl VolumeState {
 /// A replica with its map.
 pub(super) struct StoredReplica {
     pub(super) state: VolumeState,
-    pub(super) map: Tree,
+    pub(super) map: PageTree,
     pub(super) removing: bool,
 }
 
 impl StoredReplica {
     pub(super) fn new(state: VolumeState) -> Self {
-        let map = Tree::new(TreeKind::Map, state.volume.to_bytes());
+        let map = PageTree::new(TreeKind::Map, state.volume.to_bytes());
         Self { state, map, removing: false }
     }
 
@@ -138,8 +138,8 @@ impl StoredReplica {
             put(page, at + 8, &span.first.get().to_le_bytes());
         }
         put(page, FETCHED_AT, &state.fetched.get().to_le_bytes());
-        put(page, MEMO_AT, &(state.memo.len() as u16).to_le_bytes());
-        put(page, MEMO_TEXT_AT, &state.memo);
+        put(page, REPLICA_LABEL_AT, &(state.replica_label.len() as u16).to_le_bytes());
+        put(page, REPLICA_LABEL_TEXT_AT, &state.replica_label);
     }
 
     /// Adds the map's root to an encoded page, when it is known.
@@ -154,9 +154,9 @@ impl StoredReplica {
         let flags = u32_at(page, 112);
         let height = u32_at(page, 116) as usize;
         let spans = u32_at(page, 140) as usize;
-        let memo = usize::from(u16_at(page, MEMO_AT));
+        let replica_label = usize::from(u16_at(page, REPLICA_LABEL_AT));
         if spans > EPOCH_SPANS_MAX
-            || memo > MEMO_BYTES_MAX
+            || replica_label > REPLICA_LABEL_BYTES_MAX
             || !(1..=HEIGHT_MAX).contains(&height)
             || flags & !(FLAG_SUSPECT | FLAG_REMOVING | FLAG_MAP_LOST | FLAG_ENCRYPTED) != 0
             || [80, 88, 96, 104, FETCHED_AT].iter().any(|at| u64_at(page, *at) >= COUNTER_MAX)
@@ -174,7 +174,7 @@ impl StoredReplica {
                 first: Lsn::new(u64_at(at, 8)),
             })
             .collect();
-        let root = Child::decode(&page[120..140]);
+        let root = PageRef::decode(&page[120..140]);
         Ok(Self {
             state: VolumeState {
                 volume,
@@ -189,9 +189,9 @@ impl StoredReplica {
                 suspect: flags & FLAG_SUSPECT != 0,
                 map_lost: flags & FLAG_MAP_LOST != 0,
                 epochs,
-                memo: page[MEMO_TEXT_AT..][..memo].into(),
+                replica_label: page[REPLICA_LABEL_TEXT_AT..][..replica_label].into(),
             },
-            map: Tree::with_root(TreeKind::Map, volume.to_bytes(), root, height),
+            map: PageTree::with_root(TreeKind::Map, volume.to_bytes(), root, height),
             removing: flags & FLAG_REMOVING != 0,
         })
     }
@@ -205,11 +205,11 @@ pub(super) struct Volumes {
     /// The volumes whose page the next checkpoint must write.
     pub(super) dirty: SortedSet<u32>,
     /// The stored form.
-    pub(super) catalogue: Tree,
+    pub(super) catalogue: PageTree,
 }
 
 impl Volumes {
-    pub(super) fn new(catalogue: Tree) -> Self {
+    pub(super) fn new(catalogue: PageTree) -> Self {
         Self {
             entries: Vec::new(),
             by_id: IdMap::default(),
@@ -218,8 +218,8 @@ impl Volumes {
         }
     }
 
-    pub(super) fn empty_catalogue() -> Tree {
-        Tree::new(TreeKind::Catalogue, [0; 16])
+    pub(super) fn empty_catalogue() -> PageTree {
+        PageTree::new(TreeKind::Catalogue, [0; 16])
     }
 
     pub(super) fn index(&self, id: VolumeId) -> Option<u32> {

@@ -3,7 +3,7 @@
 use crate::model::Protocol;
 use crate::mutant::Mutant;
 use crate::property::Invariant;
-use crate::state::{Change, Lease, Link, NODES, Phase, Replica, State, To, majority};
+use crate::state::{Change, Lease, Link, NODES, Phase, PromisedTo, Replica, State, majority};
 
 impl Protocol {
     /// A renewal is received and answered. Of all moments at which it may have been sent, this one
@@ -123,8 +123,8 @@ impl Protocol {
             let granted = if home == Some(node as u8) { 0 } else { ticks };
             *lease = Lease { granted, debt: 0, fenced: false, ..*lease };
         }
-        let nobody = replica.promised == 0 && !unfloored || replica.to == To::Nobody;
-        replica.to = if nobody { To::Nobody } else { To::Unknown };
+        let nobody = replica.promised == 0 && !unfloored || replica.to == PromisedTo::Nobody;
+        replica.to = if nobody { PromisedTo::Nobody } else { PromisedTo::Unknown };
         if owes {
             replica.list_to_all();
         }
@@ -135,9 +135,9 @@ impl Replica {
     /// It is about to promise an engine of `node`: what others hold is owed from now on.
     pub(crate) fn owe_before(&mut self, node: u8) {
         let owes = |other: u8| match self.to {
-            To::Nobody => false,
-            To::Unknown => other != node,
-            To::Node(old) => other == old && old != node,
+            PromisedTo::Nobody => false,
+            PromisedTo::Unknown => other != node,
+            PromisedTo::Node(old) => other == old && old != node,
         };
         let owed: [bool; NODES] =
             std::array::from_fn(|other| owes(other as u8) && self.home != Some(other as u8));

@@ -6,6 +6,7 @@
 //! that is sound.
 
 mod bounds;
+mod canonical;
 mod configuration;
 mod engine;
 mod goal;
@@ -13,7 +14,6 @@ mod lease;
 mod log;
 mod model;
 mod mutant;
-mod normal;
 mod packed;
 mod property;
 mod replica;
@@ -27,6 +27,6 @@ pub use model::{Action, Protocol};
 pub use mutant::Mutant;
 pub use property::Invariant;
 pub use state::{
-    Change, ENGINES_MAX, Engine, Health, Lease, Link, NODES, Phase, REPLICAS, Replica, State, To,
-    View,
+    Change, ENGINES_MAX, Engine, Health, Lease, Link, NODES, Phase, PromisedTo, REPLICAS, Replica,
+    State, View,
 };

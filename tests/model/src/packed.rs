@@ -1,7 +1,7 @@
 //! States as a few numbers, for hashing: most of the checker's time would go into hashing
 //! small fields one by one.
 
-use crate::state::{Engine, Lease, Replica, State, To, View};
+use crate::state::{Engine, Lease, PromisedTo, Replica, State, View};
 use std::hash::{Hash, Hasher};
 
 /// Takes small numbers, each of its width, side by side.
@@ -63,9 +63,9 @@ impl Hash for Replica {
         own.put(*promised_on_disk, EPOCH);
         own.put(
             match self.to {
-                To::Nobody => 0,
-                To::Unknown => 1,
-                To::Node(node) => node + 2,
+                PromisedTo::Nobody => 0,
+                PromisedTo::Unknown => 1,
+                PromisedTo::Node(node) => node + 2,
             },
             2,
         );

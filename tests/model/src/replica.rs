@@ -2,14 +2,14 @@
 
 use crate::model::Protocol;
 use crate::mutant::Mutant;
-use crate::state::{Health, Link, Phase, Replica, State, To};
+use crate::state::{Health, Link, Phase, PromisedTo, Replica, State};
 
 impl Protocol {
     /// The replica hears no engine of a lower epoch any more.
     pub(crate) fn fence(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let (engine, replica) = (&state.engines[at], &state.replicas[r]);
         let (epoch, node) = (engine.epoch, engine.node);
-        let other = matches!(replica.to, To::Node(to) if to != node)
+        let other = matches!(replica.to, PromisedTo::Node(to) if to != node)
             && !self.bounds.breaks(Mutant::EpochGrantedTwice);
         // An engine that has noticed the restart asks again.
         let again = replica.health == Health::Floored && replica.heard < epoch;
@@ -31,7 +31,7 @@ impl Protocol {
         if self.bounds.leases() {
             replica.owe_before(node);
         }
-        (replica.promised, replica.to) = (epoch, To::Node(node));
+        (replica.promised, replica.to) = (epoch, PromisedTo::Node(node));
         if !self.bounds.flushes {
             replica.promised_on_disk = epoch;
         }
@@ -235,10 +235,10 @@ impl Replica {
 
     fn promise_at_least(&mut self, epoch: u8) {
         if self.promised < epoch {
-            (self.promised, self.to) = (epoch, To::Unknown);
+            (self.promised, self.to) = (epoch, PromisedTo::Unknown);
         }
         self.promised_on_disk = self.promised;
-        if self.to == To::Unknown {
+        if self.to == PromisedTo::Unknown {
             self.list_to_all();
         }
     }

@@ -44,7 +44,7 @@ pub struct View {
 
 /// To whom a replica has promised last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum To {
+pub enum PromisedTo {
     /// To nobody yet.
     #[default]
     Nobody,
@@ -102,7 +102,7 @@ pub struct Replica {
     /// The promise on disk.
     pub promised_on_disk: u8,
     /// To whom.
-    pub to: To,
+    pub to: PromisedTo,
     /// Ticks that it owes to everyone since its start.
     pub owes_all: u8,
     /// What is known of its log.

@@ -5,7 +5,7 @@ use clap::{Parser, ValueEnum};
 use holdfast_tests::chaos::{self, Campaign};
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::daemon::{DaemonServer, Options};
-use holdfast_tests::verify::faults::{self, Blow};
+use holdfast_tests::verify::faults::{self, Fault};
 use holdfast_tests::verify::{self, Load, Plan, Report};
 use rand::SeedableRng;
 use rand::seq::IndexedRandom;
@@ -191,8 +191,8 @@ fn run_cluster(args: &Args, load: Load, dir: TempDir) -> Result<(), String> {
     let outcome = Cluster::with_volume(dir.path(), setup, args.volume_mib << 20);
     let outcome = outcome.map(Arc::new).map_err(|error| error.to_string()).and_then(|cluster| {
         let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
-        let mut next = || Blow::ALL.choose(&mut rng).copied();
-        let blows: Vec<Blow> = (0..args.rounds).filter_map(|_| next()).collect();
+        let mut next = || Fault::ALL.choose(&mut rng).copied();
+        let blows: Vec<Fault> = (0..args.rounds).filter_map(|_| next()).collect();
         let fought = faults::run_alone(&cluster, load, &blows);
         let (report, _) = fought.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))
@@ -202,9 +202,9 @@ fn run_cluster(args: &Args, load: Load, dir: TempDir) -> Result<(), String> {
 
 fn run_upkeep(args: &Args, upkeep: Upkeep, load: Load, dir: TempDir) -> Result<(), String> {
     let blow = match upkeep {
-        Upkeep::ReplaceNode => Blow::ReplaceNode,
-        Upkeep::ExchangeDisk => Blow::ExchangeDisk,
-        Upkeep::Service => Blow::Service,
+        Upkeep::ReplaceNode => Fault::ReplaceNode,
+        Upkeep::ExchangeDisk => Fault::ExchangeDisk,
+        Upkeep::Service => Fault::Service,
     };
     let (every, whole) = (Duration::from_secs(args.every), Duration::from_secs(60 * args.minutes));
     let setup = Setup::five_that_heal_soon().with(&args.daemon_args);

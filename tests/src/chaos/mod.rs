@@ -14,11 +14,11 @@
 //! Real processes are not deterministic: the same seed makes the same blows at the same times,
 //! not the same interleaving. What is deterministic is the simulator's.
 
-mod battle;
-mod calm;
+mod injector;
 pub mod plan;
+mod quiescence;
 
-pub use plan::{Campaign, What};
+pub use plan::{Campaign, FaultKind};
 
 use crate::cluster::{Cluster, Setup, VOLUME};
 use crate::small_disk::SmallDisk;
@@ -26,7 +26,7 @@ use crate::verify::Load;
 use crate::verify::client::Client;
 use crate::verify::report::Report;
 use crate::{Error, Result};
-use battle::{Counts, Field};
+use injector::{FaultCounts, FaultInjector};
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -50,13 +50,13 @@ pub const OPERATIONS_MIN: u64 = 200;
 
 /// What a campaign did and saw.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct CampaignOutcome {
     /// What the client saw.
     pub report: Report,
     /// Blows by their kind.
-    pub blows: Counts,
+    pub blows: FaultCounts,
     /// What the nodes' logs tell of, by what it is.
-    pub events: Counts,
+    pub events: FaultCounts,
     /// Blocks of every replica that were compared, and were the same.
     pub blocks_compared: u64,
     /// The volume's last epoch: how often an engine started.
@@ -77,9 +77,9 @@ const EVENTS: [(&str, &str); 6] = [
     ("panics", "panicked at"),
 ];
 
-impl fmt::Display for Outcome {
+impl fmt::Display for CampaignOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |counts: &Counts| {
+        let list = |counts: &FaultCounts| {
             let each: Vec<String> = counts.iter().map(|(of, n)| format!("{n} {of}")).collect();
             each.join(", ")
         };
@@ -99,7 +99,7 @@ impl fmt::Display for Outcome {
 /// # Errors
 /// With the nodes' logs, when the cluster does not recover, its replicas differ, or the
 /// volume answered what it must not.
-pub fn run_alone(dir: &Path, campaign: &Campaign) -> Result<Outcome> {
+pub fn run_alone(dir: &Path, campaign: &Campaign) -> Result<CampaignOutcome> {
     println!("{campaign}");
     let field = Arc::new(prepare(dir, campaign)?);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -119,7 +119,7 @@ pub fn run_alone(dir: &Path, campaign: &Campaign) -> Result<Outcome> {
     }
     let outcome = fought.and_then(|outcome| {
         let events = events(&field.cluster)?;
-        let outcome = Outcome { events, ..outcome };
+        let outcome = CampaignOutcome { events, ..outcome };
         match outcome.report.verdict(1) {
             Ok(()) if outcome.events["panics"] == 0 => Ok(outcome),
             Ok(()) => Err(Error::Server(format!("a node panicked\n{outcome}"))),
@@ -130,8 +130,8 @@ pub fn run_alone(dir: &Path, campaign: &Campaign) -> Result<Outcome> {
 }
 
 /// What the logs tell of, also with zero.
-fn events(cluster: &Cluster) -> Result<Counts> {
-    let mut counts: Counts = EVENTS.iter().map(|(name, _)| (*name, 0)).collect();
+fn events(cluster: &Cluster) -> Result<FaultCounts> {
+    let mut counts: FaultCounts = EVENTS.iter().map(|(name, _)| (*name, 0)).collect();
     for index in 0..cluster.len() {
         let log = std::fs::read_to_string(cluster.log_path(index)).map_err(Error::io("a log"))?;
         for (name, part) in EVENTS {
@@ -143,7 +143,7 @@ fn events(cluster: &Cluster) -> Result<Counts> {
 }
 
 /// The cluster, not started, and its disks.
-fn prepare(dir: &Path, campaign: &Campaign) -> Result<Field> {
+fn prepare(dir: &Path, campaign: &Campaign) -> Result<FaultInjector> {
     let mut setup = Setup::three()
         .with(["--shrink-after-ms", &campaign.shrink_after_ms.to_string()])
         .with(["--backend", campaign.backend])
@@ -167,41 +167,41 @@ fn prepare(dir: &Path, campaign: &Campaign) -> Result<Field> {
             Err(error) => return Err(error),
         }
     }
-    Ok(Field::new(cluster, campaign.clone(), disks))
+    Ok(FaultInjector::new(cluster, campaign.clone(), disks))
 }
 
-async fn fight(field: &Arc<Field>, load: Load) -> Result<Outcome> {
+async fn fight(field: &Arc<FaultInjector>, load: Load) -> Result<CampaignOutcome> {
     let campaign = field.campaign.clone();
-    battle::blocking(field, come_up).await?;
+    injector::blocking(field, come_up).await?;
     let client = Client::new(load);
     client.allow_full(campaign.tight);
-    let mut seen = Outcome {
+    let mut seen = CampaignOutcome {
         report: Report::default(),
-        blows: Counts::new(),
-        events: Counts::new(),
+        blows: FaultCounts::new(),
+        events: FaultCounts::new(),
         blocks_compared: 0,
         epochs: 0,
         generations: 0,
         key_generations: 0,
     };
-    seen.blocks_compared += calm::restore(field, &client, false).await?;
+    seen.blocks_compared += quiescence::restore(field, &client, false).await?;
     for phase in (1..=campaign.phases).map(|number| campaign.phase(number)) {
         println!("phase {}, {} ms:", phase.number, phase.lasts_ms);
-        for blow in &phase.blows {
+        for blow in &phase.faults {
             println!("  {blow}");
         }
         let before = client.report();
         client.note(|report| report.longest_silence = Duration::ZERO);
-        let counts = battle::fight(field, &client, &phase).await?;
+        let counts = injector::fight(field, &client, &phase).await?;
         for (kind, count) in counts {
             *seen.blows.entry(kind).or_default() += count;
         }
         let last = phase.number == campaign.phases;
-        seen.blocks_compared += calm::restore(field, &client, last).await?;
+        seen.blocks_compared += quiescence::restore(field, &client, last).await?;
         if last {
             // Nothing was in flight when there was room for everything.
             client.allow_full(false);
-            seen.blocks_compared += calm::restore(field, &client, last).await?;
+            seen.blocks_compared += quiescence::restore(field, &client, last).await?;
         }
         let after = client.report();
         println!(
@@ -213,19 +213,20 @@ async fn fight(field: &Arc<Field>, load: Load) -> Result<Outcome> {
         );
     }
     let volume =
-        battle::blocking(field, |field| field.cluster.json(0, &["volume", "show", VOLUME])).await?;
+        injector::blocking(field, |field| field.cluster.json(0, &["volume", "show", VOLUME]))
+            .await?;
     seen.epochs = volume["epoch"].as_u64().unwrap_or(0);
     seen.generations = volume["generation"].as_u64().unwrap_or(0);
-    seen.key_generations = battle::blocking(field, calm::keys).await?;
-    battle::blocking(field, calm::inspect).await?;
+    seen.key_generations = injector::blocking(field, quiescence::keys).await?;
+    injector::blocking(field, quiescence::inspect).await?;
     seen.report = client.report();
     Ok(seen)
 }
 
 /// Has the cluster form and the volume be served by the first node.
-fn come_up(field: &Field) -> Result<()> {
-    field.give_room(false)?;
-    field.cluster.form(|index| field.start(index, None))?;
+fn come_up(field: &FaultInjector) -> Result<()> {
+    field.add_free_space(false)?;
+    field.cluster.bootstrap(|index| field.start(index, None))?;
     let size = VOLUME_BYTES.to_string();
     let block = field.campaign.block_bytes.to_string();
     field.cluster.create_volume(&["--size", &size, "--block-size", &block])

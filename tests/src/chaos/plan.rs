@@ -10,13 +10,13 @@ use std::fmt;
 /// a set to shrink and grow.
 const PHASE_MS: std::ops::RangeInclusive<u64> = 7_000..=14_000;
 /// Blows in a phase: several at any time.
-const BLOWS: std::ops::RangeInclusive<usize> = 4..=9;
+const FAULTS_PER_PHASE: std::ops::RangeInclusive<usize> = 4..=9;
 /// A blow lasts so long at least: shorter than anybody notices.
-const BLOW_MS_MIN: u64 = 50;
+const FAULT_MS_MIN: u64 = 50;
 /// One that begins by starting a node lasts so long at least: it is to see some load.
 const RESTART_MS_MIN: u64 = 4_000;
 /// And at most: longer than a shrink takes.
-const BLOW_MS_MAX: u64 = 9_000;
+const FAULT_MS_MAX: u64 = 9_000;
 /// Phases of a campaign, when nobody asks for another number.
 const PHASES: std::ops::RangeInclusive<u64> = 3..=6;
 
@@ -69,39 +69,40 @@ impl Campaign {
     pub fn phase(&self, number: u64) -> Phase {
         let mut rng = rng(self.seed, self.number, number);
         let lasts_ms = rng.random_range(PHASE_MS);
-        let count = rng.random_range(BLOWS);
-        let mut blows: Vec<Blow> = (0..count).map(|_| self.blow(&mut rng, lasts_ms)).collect();
+        let count = rng.random_range(FAULTS_PER_PHASE);
+        let mut blows: Vec<Fault> =
+            (0..count).map(|_| self.draw_fault(&mut rng, lasts_ms)).collect();
         blows.sort_by_key(|blow| blow.at_ms);
-        Phase { number, lasts_ms, blows }
+        Phase { number, lasts_ms, faults: blows }
     }
 
-    fn blow(&self, rng: &mut ChaCha8Rng, phase_ms: u64) -> Blow {
+    fn draw_fault(&self, rng: &mut ChaCha8Rng, phase_ms: u64) -> Fault {
         let at_ms = rng.random_range(0..phase_ms * 3 / 4);
         // As many short ones as long ones, by order of magnitude.
-        let span = (BLOW_MS_MAX as f64 / BLOW_MS_MIN as f64).ln();
-        let lasts = (BLOW_MS_MIN as f64 * (rng.random::<f64>() * span).exp()) as u64;
+        let span = (FAULT_MS_MAX as f64 / FAULT_MS_MIN as f64).ln();
+        let lasts = (FAULT_MS_MIN as f64 * (rng.random::<f64>() * span).exp()) as u64;
         let mut nodes: Vec<usize> = (0..self.nodes).collect();
         nodes.shuffle(rng);
         let (node, other) = (nodes[0], nodes[1]);
         let what = match rng.random_range(0..100) {
-            0..16 => What::Kill(node),
-            16..22 => What::Stop(node),
-            22..26 => What::KillAll,
-            26..40 => What::Pause(node),
-            40..48 => What::Cut(node, other),
-            48..58 => What::CutOneWay(node, other),
-            58..64 => What::Isolate(node),
-            64..70 => What::Move(node),
-            70..76 => What::MoveEngine(node),
-            76..83 => What::Full(node),
-            83..91 => What::Fail(node, failure(rng)),
-            _ => What::Slow(node, slowness(rng)),
+            0..16 => FaultKind::Kill(node),
+            16..22 => FaultKind::Stop(node),
+            22..26 => FaultKind::KillAll,
+            26..40 => FaultKind::Pause(node),
+            40..48 => FaultKind::Cut(node, other),
+            48..58 => FaultKind::CutOneWay(node, other),
+            58..64 => FaultKind::Isolate(node),
+            64..70 => FaultKind::Move(node),
+            70..76 => FaultKind::MoveEngine(node),
+            76..83 => FaultKind::Full(node),
+            83..91 => FaultKind::Fail(node, failure(rng)),
+            _ => FaultKind::Slow(node, slowness(rng)),
         };
         let least = match what {
-            What::Fail(..) | What::Slow(..) => RESTART_MS_MIN,
-            _ => BLOW_MS_MIN,
+            FaultKind::Fail(..) | FaultKind::Slow(..) => RESTART_MS_MIN,
+            _ => FAULT_MS_MIN,
         };
-        Blow { at_ms, lasts_ms: lasts.max(least).min(phase_ms - at_ms), what }
+        Fault { at_ms, lasts_ms: lasts.max(least).min(phase_ms - at_ms), what }
     }
 }
 
@@ -145,23 +146,23 @@ pub struct Phase {
     /// How long until all is undone, milliseconds.
     pub lasts_ms: u64,
     /// By time.
-    pub blows: Vec<Blow>,
+    pub faults: Vec<Fault>,
 }
 
 /// One thing that happens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Blow {
+pub struct Fault {
     /// From the phase's start.
     pub at_ms: u64,
     /// Until it is undone, where it can be.
     pub lasts_ms: u64,
     /// The fault to inject.
-    pub what: What,
+    pub what: FaultKind,
 }
 
 /// What happens. Nodes are counted from 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum FaultKind {
     /// SIGKILL; later it is started again.
     Kill(usize),
     /// SIGTERM; later it is started again.
@@ -188,8 +189,8 @@ pub enum What {
     Slow(usize, String),
 }
 
-impl What {
-    /// Names of all kinds, as [`What::kind`] counts them.
+impl FaultKind {
+    /// Names of all kinds, as [`FaultKind::kind`] counts them.
     pub const KINDS: [&str; 12] = [
         "kill",
         "stop",
@@ -205,22 +206,22 @@ impl What {
         "move-engine",
     ];
 
-    /// Its kind's place in [`What::KINDS`].
+    /// Its kind's place in [`FaultKind::KINDS`].
     #[must_use]
     pub fn kind(&self) -> usize {
         match self {
-            What::Kill(_) => 0,
-            What::Stop(_) => 1,
-            What::KillAll => 2,
-            What::Pause(_) => 3,
-            What::Cut(..) => 4,
-            What::CutOneWay(..) => 5,
-            What::Isolate(_) => 6,
-            What::Move(_) => 7,
-            What::Full(_) => 8,
-            What::Fail(..) => 9,
-            What::Slow(..) => 10,
-            What::MoveEngine(_) => 11,
+            FaultKind::Kill(_) => 0,
+            FaultKind::Stop(_) => 1,
+            FaultKind::KillAll => 2,
+            FaultKind::Pause(_) => 3,
+            FaultKind::Cut(..) => 4,
+            FaultKind::CutOneWay(..) => 5,
+            FaultKind::Isolate(_) => 6,
+            FaultKind::Move(_) => 7,
+            FaultKind::Full(_) => 8,
+            FaultKind::Fail(..) => 9,
+            FaultKind::Slow(..) => 10,
+            FaultKind::MoveEngine(_) => 11,
         }
     }
 }
@@ -245,28 +246,28 @@ impl fmt::Display for Campaign {
     }
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>6} ms, for {:>5} ms: {}", self.at_ms, self.lasts_ms, self.what)
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(What::KINDS[self.kind()])?;
+        f.write_str(FaultKind::KINDS[self.kind()])?;
         match self {
-            What::KillAll => Ok(()),
-            What::Kill(node)
-            | What::Stop(node)
-            | What::Pause(node)
-            | What::Isolate(node)
-            | What::Move(node)
-            | What::MoveEngine(node)
-            | What::Full(node) => write!(f, " node{}", node + 1),
-            What::Cut(a, b) | What::CutOneWay(a, b) => {
+            FaultKind::KillAll => Ok(()),
+            FaultKind::Kill(node)
+            | FaultKind::Stop(node)
+            | FaultKind::Pause(node)
+            | FaultKind::Isolate(node)
+            | FaultKind::Move(node)
+            | FaultKind::MoveEngine(node)
+            | FaultKind::Full(node) => write!(f, " node{}", node + 1),
+            FaultKind::Cut(a, b) | FaultKind::CutOneWay(a, b) => {
                 write!(f, " node{} node{}", a + 1, b + 1)
             }
-            What::Fail(node, faults) | What::Slow(node, faults) => {
+            FaultKind::Fail(node, faults) | FaultKind::Slow(node, faults) => {
                 write!(f, " node{} {faults}", node + 1)
             }
         }
@@ -283,26 +284,26 @@ mod tests {
             let campaign = Campaign::draw(7, number);
             assert_eq!(campaign, Campaign::draw(7, number));
             assert_eq!(campaign.phase(2), campaign.phase(2));
-            assert_ne!(campaign.phase(1).blows, campaign.phase(2).blows);
+            assert_ne!(campaign.phase(1).faults, campaign.phase(2).faults);
         }
         assert_ne!(Campaign::draw(7, 0).phase(1), Campaign::draw(8, 0).phase(1));
     }
 
     #[test]
     fn every_kind_is_drawn_and_ends_with_its_phase() {
-        let mut kinds = [0u32; What::KINDS.len()];
+        let mut kinds = [0u32; FaultKind::KINDS.len()];
         let mut overlaps = 0;
         for number in 0..30 {
             let campaign = Campaign::draw(1, number);
             for phase in (1..=campaign.phases).map(|number| campaign.phase(number)) {
-                for pair in phase.blows.windows(2) {
+                for pair in phase.faults.windows(2) {
                     assert!(pair[0].at_ms <= pair[1].at_ms);
                     overlaps += u32::from(pair[0].at_ms + pair[0].lasts_ms > pair[1].at_ms);
                 }
-                for blow in &phase.blows {
+                for blow in &phase.faults {
                     assert!(blow.at_ms + blow.lasts_ms <= phase.lasts_ms, "{blow}");
                     kinds[blow.what.kind()] += 1;
-                    if let What::Fail(node, _) | What::Slow(node, _) = blow.what {
+                    if let FaultKind::Fail(node, _) | FaultKind::Slow(node, _) = blow.what {
                         assert!(node < campaign.nodes);
                     }
                 }

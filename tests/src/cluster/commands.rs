@@ -24,7 +24,7 @@ impl Cluster {
     ///
     /// # Errors
     /// When it cannot be started.
-    pub fn try_cli(&self, index: usize, args: &[&str]) -> Result<tools::Said> {
+    pub fn try_cli(&self, index: usize, args: &[&str]) -> Result<tools::ToolOutput> {
         tools::run(&mut self.cli_command(index, args)?)
     }
 
@@ -32,7 +32,7 @@ impl Cluster {
     ///
     /// # Errors
     /// When it cannot be started.
-    pub fn offline(&self, index: usize, args: &[OsString]) -> Result<tools::Said> {
+    pub fn offline(&self, index: usize, args: &[OsString]) -> Result<tools::ToolOutput> {
         let mut command = Command::new(binary()?);
         tools::run(command.args(args).arg("--data-dir").arg(&self.nodes[index].dir))
     }

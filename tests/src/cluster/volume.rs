@@ -72,7 +72,7 @@ impl Cluster {
     ///
     /// # Errors
     /// When that takes too long.
-    pub fn wait_whole(&self, index: usize) -> Result<()> {
+    pub fn wait_healthy(&self, index: usize) -> Result<()> {
         let whole = |volume: &Value| {
             let level = |replica: &Value| {
                 replica["voter"] == true && replica["state"] == "streaming" && replica["lag"] == 0
@@ -114,7 +114,7 @@ impl Cluster {
     /// # Errors
     /// With the report, when they are not.
     pub fn identical(&self, index: usize) -> Result<u64> {
-        self.wait_whole(index)?;
+        self.wait_healthy(index)?;
         let (code, report) = self.verify(index)?;
         let replicas = report["replicas"].as_array().map_or(0, Vec::len);
         if code != 0 || report["verdict"] != "identical" || replicas != self.nodes.len().min(3) {

@@ -269,7 +269,8 @@ async fn chunk(
         REPLY_NONE if len == 0 => Ok(()),
         REPLY_OFFSET_DATA if len > 8 => {
             let at = read.read_u64().await.map_err(lost)?;
-            let place = place(pending, at, len - 8).ok_or_else(|| bad("outside the request"))?;
+            let place =
+                buffer_range(pending, at, len - 8).ok_or_else(|| bad("outside the request"))?;
             read.read_exact(&mut pending.data[place]).await.map_err(lost)?;
             Ok(())
         }
@@ -277,7 +278,7 @@ async fn chunk(
             let at = read.read_u64().await.map_err(lost)?;
             let bytes = read.read_u32().await.map_err(lost)? as usize;
             // The buffer is zeroes already; chunks that overlap run out of missing bytes.
-            place(pending, at, bytes).ok_or_else(|| bad("outside the request"))?;
+            buffer_range(pending, at, bytes).ok_or_else(|| bad("outside the request"))?;
             Ok(())
         }
         kind if kind & REPLY_ERROR_BIT != 0 && len >= 6 => {
@@ -297,7 +298,7 @@ async fn chunk(
 }
 
 /// Where `bytes` at volume offset `at` belong in the read's buffer.
-fn place(pending: &mut Pending, at: u64, bytes: usize) -> Option<std::ops::Range<usize>> {
+fn buffer_range(pending: &mut Pending, at: u64, bytes: usize) -> Option<std::ops::Range<usize>> {
     let first = usize::try_from(at.checked_sub(pending.offset)?).ok()?;
     let end = first.checked_add(bytes)?;
     (end <= pending.data.len()).then_some(())?;

@@ -6,9 +6,9 @@
 
 use super::SECTOR_BYTES;
 use super::history::{Content, History, Tick};
-use super::pattern::{self, Found};
+use super::pattern::{self, SectorContent};
 use super::report::Report;
-use super::workload::{LEN_MAX, Operation, Shape};
+use super::workload::{LEN_MAX, Operation, WorkloadLimits};
 use crate::nbd::{Connection, Endpoint, Request, wire};
 use crate::{Error, Result};
 use rand::SeedableRng;
@@ -96,7 +96,7 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     /// Known from the first connection on.
-    volume: Option<(Shape, History)>,
+    volume: Option<(WorkloadLimits, History)>,
     rng: ChaCha8Rng,
     report: Report,
     down_since: Option<Instant>,
@@ -250,7 +250,7 @@ impl Client {
 
 /// When a connection was opened, and by which client. Anonymous connections all count as client 0.
 #[derive(Clone, Copy, Debug)]
-struct Opened {
+struct ConnectionOrigin {
     at: Tick,
     client: u64,
 }
@@ -267,7 +267,7 @@ async fn keep_connected(shared: Rc<Shared>, index: usize) {
         let Some(current) = current else { continue };
         shared.active.send_modify(|count| *count += 1);
         let endpoint = &current.endpoints[index % current.endpoints.len()];
-        let mut opened = Opened { at: 0, client };
+        let mut opened = ConnectionOrigin { at: 0, client };
         shared.history(|history| opened.at = history.connecting());
         generation += 1;
         let opening = tokio::time::timeout(shared.load.hang, async {
@@ -334,7 +334,7 @@ impl Shared {
             None => {
                 let has = |flag| export.flags & flag != 0;
                 let area = if self.load.area == 0 { export.bytes } else { self.load.area };
-                let shape = Shape {
+                let shape = WorkloadLimits {
                     bytes: export.bytes,
                     area: area.min(export.bytes),
                     single_blocks: self.load.single_blocks,
@@ -364,7 +364,7 @@ impl Shared {
         let _ = target.wait_for(|now| now.as_ref().is_some_and(|now| now != serving)).await;
     }
 
-    async fn work(&self, connection: &Connection, serving: &Target, opened: Opened) {
+    async fn work(&self, connection: &Connection, serving: &Target, opened: ConnectionOrigin) {
         while self.target.borrow().as_ref() == Some(serving) && !connection.is_lost() {
             let operation = {
                 let State { volume, rng, .. } = &mut *self.state.borrow_mut();
@@ -402,7 +402,7 @@ impl Shared {
         &self,
         connection: &Connection,
         operation: Operation,
-        opened: Option<Opened>,
+        opened: Option<ConnectionOrigin>,
     ) -> Result<()> {
         let Operation { command, flags, offset, len } = operation;
         let op = self.next_op.get();
@@ -427,7 +427,7 @@ impl Shared {
             _ => {}
         });
         let client = opened.map_or(0, |opened| opened.client);
-        let mut under_way = UnderWay { shared: self, op, client, read_issued, over: false };
+        let mut under_way = InFlightOp { shared: self, op, client, read_issued, over: false };
         let started = Instant::now();
         let call = connection.call(Request { command, flags, offset, len, data: &data });
         let answer = match tokio::time::timeout(self.load.hang, call).await {
@@ -466,7 +466,7 @@ impl Shared {
         }
         match read_issued {
             Some(issued) => {
-                let found: Vec<Found> = (first_sector..)
+                let found: Vec<SectorContent> = (first_sector..)
                     .zip(bytes.chunks_exact(SECTOR_BYTES))
                     .map(|(sector, bytes)| pattern::identify(self.load.seed, sector, bytes))
                     .collect();
@@ -502,7 +502,7 @@ impl Shared {
 }
 
 /// An operation that was sent. Given up before its answer, it is noted as lost.
-struct UnderWay<'a> {
+struct InFlightOp<'a> {
     shared: &'a Shared,
     op: u64,
     client: u64,
@@ -510,7 +510,7 @@ struct UnderWay<'a> {
     over: bool,
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlightOp<'_> {
     fn drop(&mut self) {
         if self.over {
             return;

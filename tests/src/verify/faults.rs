@@ -2,8 +2,8 @@
 //! after each blow the volume is read whole, and the replicas are compared.
 
 use super::client::{Client, Load};
+use super::maintenance::{self, MaintenanceTask};
 use super::report::Report;
-use super::upkeep::{self, Work};
 use crate::cluster::{COME_UP_MAX, Cluster};
 use crate::{Error, Result};
 use rustix::process::Signal;
@@ -19,7 +19,7 @@ pub const OPERATIONS_MIN: u64 = 1000;
 
 /// What happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blow {
+pub enum Fault {
     /// SIGKILL to a node with a replica and without the engine; it comes back.
     KillReplica,
     /// The same, and it stays away until it is taken out of the set.
@@ -57,7 +57,7 @@ pub enum Blow {
     Service,
 }
 
-impl Blow {
+impl Fault {
     /// Every one that three nodes can take.
     pub const ALL: &'static [Self] = &[
         Self::KillReplica,
@@ -73,9 +73,9 @@ impl Blow {
 
 /// What the client saw of a blow.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct FaultImpact {
     /// The fault that was injected.
-    pub blow: Blow,
+    pub fault: Fault,
     /// The node that was hit, or where the volume went.
     pub node: String,
     /// Operations answered between the blow and the comparison.
@@ -92,13 +92,13 @@ pub struct Seen {
     pub blocks_compared: u64,
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for FaultImpact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "{:<20} {:<6} {:>8} operations, silence {:>5} ms, longest operation {:>5} ms, {} errors, \
              {} unanswered, {} blocks compared",
-            format!("{:?}", self.blow),
+            format!("{:?}", self.fault),
             self.node,
             self.operations,
             self.silence.as_millis(),
@@ -118,8 +118,8 @@ impl fmt::Display for Seen {
 pub fn run_alone(
     cluster: &Arc<Cluster>,
     load: Load,
-    blows: &[Blow],
-) -> Result<(Report, Vec<Seen>)> {
+    blows: &[Fault],
+) -> Result<(Report, Vec<FaultImpact>)> {
     fight(cluster, load, async |fight| {
         let mut seen = Vec::new();
         for blow in blows {
@@ -136,10 +136,10 @@ pub fn run_alone(
 pub fn repeat_alone(
     cluster: &Arc<Cluster>,
     load: Load,
-    blow: Blow,
+    blow: Fault,
     every: Duration,
     whole: Duration,
-) -> Result<(Report, Vec<Seen>)> {
+) -> Result<(Report, Vec<FaultImpact>)> {
     fight(cluster, load, async |fight| {
         let began = Instant::now();
         let mut seen = Vec::new();
@@ -157,8 +157,8 @@ pub fn repeat_alone(
 fn fight(
     cluster: &Arc<Cluster>,
     load: Load,
-    act: impl AsyncFnOnce(&mut Fight) -> Result<Vec<Seen>>,
-) -> Result<(Report, Vec<Seen>)> {
+    act: impl AsyncFnOnce(&mut FaultRun) -> Result<Vec<FaultImpact>>,
+) -> Result<(Report, Vec<FaultImpact>)> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -166,13 +166,13 @@ fn fight(
     let load = Load { moves: true, ..load };
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let client = Client::new(load);
-        let mut fight = Fight { cluster: cluster.clone(), client, engine: 0, door: 0, turn: 0 };
+        let mut fight = FaultRun { cluster: cluster.clone(), client, engine: 0, door: 0, turn: 0 };
         let seen = act(&mut fight).await?;
         Ok((fight.client.report(), seen))
     })
 }
 
-struct Fight {
+struct FaultRun {
     cluster: Arc<Cluster>,
     client: Client,
     /// The node that the volume is attached on.
@@ -183,8 +183,8 @@ struct Fight {
     turn: usize,
 }
 
-impl Fight {
-    async fn take(&mut self, blow: Blow) -> Result<Seen> {
+impl FaultRun {
+    async fn take(&mut self, blow: Fault) -> Result<FaultImpact> {
         let before = self.client.report();
         self.client.note(|report| {
             (report.longest_operation, report.longest_silence) = Default::default();
@@ -207,8 +207,8 @@ impl Fight {
         }
         let after = self.client.report();
         let wrong = |report: &Report| report.errors + report.violations;
-        let seen = Seen {
-            blow,
+        let seen = FaultImpact {
+            fault: blow,
             node: self.cluster.name(node).to_owned(),
             operations: after.operations() - before.operations(),
             silence: after.longest_silence,
@@ -222,13 +222,13 @@ impl Fight {
     }
 
     /// Does it; returns when what was hit is back. The node that it was about.
-    async fn strike(&mut self, blow: Blow) -> Result<usize> {
+    async fn strike(&mut self, blow: Fault) -> Result<usize> {
         let engine = self.engine;
         let other = (engine + 1) % self.cluster.len();
         match blow {
-            Blow::KillReplica | Blow::KillReplicaForLong => {
+            Fault::KillReplica | Fault::KillReplicaForLong => {
                 self.blocking(move |cluster| cluster.kill(other)).await?;
-                if blow == Blow::KillReplicaForLong {
+                if blow == Fault::KillReplicaForLong {
                     self.blocking(move |cluster| {
                         let shrunk = |volume: &serde_json::Value| {
                             let voter = |r: &&serde_json::Value| r["voter"] == true;
@@ -244,7 +244,7 @@ impl Fight {
                 self.blocking(move |cluster| cluster.start(other)).await?;
                 Ok(other)
             }
-            Blow::ReplaceReplica => {
+            Fault::ReplaceReplica => {
                 self.blocking(move |cluster| {
                     let holders = cluster.holders(engine)?;
                     let lost = holders.into_iter().find(|holder| *holder != engine);
@@ -264,14 +264,14 @@ impl Fight {
                 })
                 .await
             }
-            Blow::PauseReplica => {
+            Fault::PauseReplica => {
                 self.cluster.signal(other, Signal::STOP)?;
                 tokio::time::sleep(2 * LOAD).await;
                 self.cluster.signal(other, Signal::CONT)?;
                 Ok(other)
             }
-            Blow::KillEngine | Blow::RestartEngine => {
-                let kill = blow == Blow::KillEngine;
+            Fault::KillEngine | Fault::RestartEngine => {
+                let kill = blow == Fault::KillEngine;
                 self.blocking(
                     move |cluster| {
                         if kill { cluster.kill(engine) } else { cluster.stop(engine) }
@@ -281,19 +281,19 @@ impl Fight {
                 self.blocking(move |cluster| cluster.start(engine)).await?;
                 Ok(engine)
             }
-            Blow::LoseEngine | Blow::Move => {
-                if blow == Blow::LoseEngine {
+            Fault::LoseEngine | Fault::Move => {
+                if blow == Fault::LoseEngine {
                     self.blocking(move |cluster| cluster.kill(engine)).await?;
                 }
                 self.blocking(move |cluster| cluster.attach(other)).await?;
                 (self.engine, self.door) = (other, other);
                 self.client.serve(self.cluster.target(other));
-                if blow == Blow::LoseEngine {
+                if blow == Fault::LoseEngine {
                     self.blocking(move |cluster| cluster.start(engine)).await?;
                 }
                 Ok(other)
             }
-            Blow::MoveEngine => {
+            Fault::MoveEngine => {
                 self.blocking(move |cluster| {
                     let name = cluster.name(other).to_owned();
                     cluster.cli(engine, &["volume", "move", crate::cluster::VOLUME, &name])
@@ -302,7 +302,7 @@ impl Fight {
                 self.engine = other;
                 Ok(other)
             }
-            Blow::KillMovedEngine => {
+            Fault::KillMovedEngine => {
                 assert_ne!(engine, self.door, "the engine was moved before");
                 self.blocking(move |cluster| {
                     cluster.kill(engine)?;
@@ -311,12 +311,12 @@ impl Fight {
                 .await?;
                 Ok(engine)
             }
-            Blow::LoseMovedEngine | Blow::StopMovedEngine => {
+            Fault::LoseMovedEngine | Fault::StopMovedEngine => {
                 let door = self.door;
                 assert_ne!(engine, door, "the engine was moved before");
                 let now = self
                     .blocking(move |cluster| {
-                        if blow == Blow::LoseMovedEngine {
+                        if blow == Fault::LoseMovedEngine {
                             cluster.kill(engine)?;
                         } else {
                             cluster.stop(engine)?;
@@ -338,10 +338,10 @@ impl Fight {
                 self.engine = now;
                 Ok(now)
             }
-            Blow::ReplaceNode => self.work(Work::ReplaceNode).await,
-            Blow::ExchangeDisk => self.work(Work::ExchangeDisk).await,
-            Blow::Service => self.work(Work::Service).await,
-            Blow::KillAll => {
+            Fault::ReplaceNode => self.work(MaintenanceTask::ReplaceNode).await,
+            Fault::ExchangeDisk => self.work(MaintenanceTask::ExchangeDisk).await,
+            Fault::Service => self.work(MaintenanceTask::Service).await,
+            Fault::KillAll => {
                 self.blocking(move |cluster| {
                     (0..cluster.len()).try_for_each(|index| cluster.kill(index))?;
                     (0..cluster.len()).try_for_each(|index| cluster.start(index))
@@ -353,23 +353,23 @@ impl Fight {
     }
 
     /// Works on the next node in turn. Clients that are connected to it find the volume on the one behind.
-    async fn work(&mut self, work: Work) -> Result<usize> {
+    async fn work(&mut self, work: MaintenanceTask) -> Result<usize> {
         let (node, asked) = (self.turn, (self.turn + 1) % self.cluster.len());
         self.turn = asked;
-        self.blocking(move |cluster| upkeep::open_doors(cluster, asked)).await?;
+        self.blocking(move |cluster| maintenance::open_doors(cluster, asked)).await?;
         let leave = |fight: &mut Self| {
             if fight.door == node {
                 fight.door = asked;
                 fight.client.serve(fight.cluster.target(asked));
             }
         };
-        if work != Work::ReplaceNode {
+        if work != MaintenanceTask::ReplaceNode {
             leave(self);
         }
         self.blocking(move |cluster| work.begin(cluster, node)).await?;
         leave(self);
         self.blocking(move |cluster| work.finish(cluster, node)).await?;
-        self.engine = self.blocking(move |cluster| upkeep::open_doors(cluster, asked)).await?;
+        self.engine = self.blocking(move |cluster| maintenance::open_doors(cluster, asked)).await?;
         Ok(node)
     }
 

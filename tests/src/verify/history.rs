@@ -21,7 +21,7 @@
 //! request leaves and the bound after the answer came, so an interval is never
 //! shorter than the truth, and no correct server is ever accused.
 
-use super::pattern::Found;
+use super::pattern::SectorContent;
 use smallvec::{SmallVec, smallvec};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -65,7 +65,7 @@ pub struct Violation {
     /// The sector's number.
     pub sector: u64,
     /// What it held.
-    pub found: Found,
+    pub found: SectorContent,
     /// What it could have held.
     pub allowed: Vec<Content>,
 }
@@ -175,7 +175,12 @@ impl History {
 
     /// The read issued at `issued` was answered with `found`, from `first` on.
     /// Without an answer: pass nothing.
-    pub fn end_read(&mut self, issued: Tick, first: u64, found: &[Found]) -> Vec<Violation> {
+    pub fn end_read(
+        &mut self,
+        issued: Tick,
+        first: u64,
+        found: &[SectorContent],
+    ) -> Vec<Violation> {
         let now = self.tick();
         let mut violations = Vec::new();
         for (at, found) in (first..).zip(found) {
@@ -256,11 +261,16 @@ fn kill(sector: &mut Sector, now: Tick, dead: impl Fn(&Value) -> bool) {
 }
 
 /// Applies rule 2, or says what would have been allowed.
-fn observe(sector: &mut Sector, issued: Tick, now: Tick, found: Found) -> Result<(), Vec<Content>> {
+fn observe(
+    sector: &mut Sector,
+    issued: Tick,
+    now: Tick,
+    found: SectorContent,
+) -> Result<(), Vec<Content>> {
     let content = match found {
-        Found::Zero => Some(Content::Zero),
-        Found::Written(op) => Some(Content::Written(op)),
-        Found::Misplaced { .. } | Found::Torn(_) | Found::Foreign => None,
+        SectorContent::Zero => Some(Content::Zero),
+        SectorContent::Written(op) => Some(Content::Written(op)),
+        SectorContent::Misplaced { .. } | SectorContent::Torn(_) | SectorContent::Foreign => None,
     };
     // Alive at some time while the read ran.
     let matches = |value: &Value| value.died > issued && Some(value.content) == content;

@@ -7,7 +7,7 @@ fn write(history: &mut History, op: u64) {
     history.end_write(op);
 }
 
-fn read(history: &mut History, found: Found) -> bool {
+fn read(history: &mut History, found: SectorContent) -> bool {
     let issued = history.begin_read();
     history.end_read(issued, 0, &[found]).is_empty()
 }
@@ -15,15 +15,20 @@ fn read(history: &mut History, found: Found) -> bool {
 #[test]
 fn the_last_acknowledged_value_is_the_only_one() {
     let mut history = History::new(1);
-    assert!(read(&mut history, Found::Zero));
+    assert!(read(&mut history, SectorContent::Zero));
     write(&mut history, 1);
     write(&mut history, 2);
-    assert!(read(&mut history, Found::Written(2)));
-    for wrong in [Found::Zero, Found::Written(1), Found::Written(3), Found::Torn(2), Found::Foreign]
-    {
+    assert!(read(&mut history, SectorContent::Written(2)));
+    for wrong in [
+        SectorContent::Zero,
+        SectorContent::Written(1),
+        SectorContent::Written(3),
+        SectorContent::Torn(2),
+        SectorContent::Foreign,
+    ] {
         assert!(!read(&mut history, wrong), "{wrong:?}");
     }
-    assert!(!read(&mut history, Found::Misplaced { op: 2, sector: 5 }));
+    assert!(!read(&mut history, SectorContent::Misplaced { op: 2, sector: 5 }));
 }
 
 #[test]
@@ -31,11 +36,11 @@ fn one_in_flight_may_be_read_and_then_stays() {
     let mut history = History::new(1);
     write(&mut history, 1);
     history.begin_write(2, AT, Content::Written(2));
-    assert!(read(&mut history, Found::Written(1)));
-    assert!(read(&mut history, Found::Written(2)));
-    assert!(!read(&mut history, Found::Written(1)), "it changed back");
+    assert!(read(&mut history, SectorContent::Written(1)));
+    assert!(read(&mut history, SectorContent::Written(2)));
+    assert!(!read(&mut history, SectorContent::Written(1)), "it changed back");
     history.end_write(2);
-    assert!(read(&mut history, Found::Written(2)));
+    assert!(read(&mut history, SectorContent::Written(2)));
 }
 
 #[test]
@@ -46,10 +51,10 @@ fn concurrent_writes_settle_with_the_first_read() {
         history.begin_write(2, AT, Content::Written(2));
         history.end_write(2);
         history.end_write(1);
-        assert!(!read(&mut history, Found::Zero));
-        assert!(read(&mut history, Found::Written(first)));
-        assert!(!read(&mut history, Found::Written(3 - first)));
-        assert!(read(&mut history, Found::Written(first)));
+        assert!(!read(&mut history, SectorContent::Zero));
+        assert!(read(&mut history, SectorContent::Written(first)));
+        assert!(!read(&mut history, SectorContent::Written(3 - first)));
+        assert!(read(&mut history, SectorContent::Written(first)));
     }
 }
 
@@ -63,13 +68,18 @@ fn a_read_that_began_before_the_acknowledgement_may_see_the_old_value() {
     let late = history.begin_read();
     // Touching the sector again must not forget what the early read may see.
     history.begin_write(3, AT, Content::Written(3));
-    assert!(!history.end_read(late, 0, &[Found::Written(1)]).is_empty());
-    assert!(history.end_read(early, 0, &[Found::Written(1)]).is_empty());
+    assert!(!history.end_read(late, 0, &[SectorContent::Written(1)]).is_empty());
+    assert!(history.end_read(early, 0, &[SectorContent::Written(1)]).is_empty());
 }
 
 #[test]
 fn a_crash_leaves_the_acknowledged_or_one_in_flight_for_good() {
-    for survivor in [Found::Written(1), Found::Written(2), Found::Written(3), Found::Zero] {
+    for survivor in [
+        SectorContent::Written(1),
+        SectorContent::Written(2),
+        SectorContent::Written(3),
+        SectorContent::Zero,
+    ] {
         let mut history = History::new(1);
         write(&mut history, 1);
         history.begin_write(2, AT, Content::Written(2));
@@ -79,7 +89,12 @@ fn a_crash_leaves_the_acknowledged_or_one_in_flight_for_good() {
         assert_eq!(history.open_writes(), 0);
         assert!(read(&mut history, survivor), "{survivor:?}");
         history.crashed();
-        for other in [Found::Written(1), Found::Written(2), Found::Written(3), Found::Zero] {
+        for other in [
+            SectorContent::Written(1),
+            SectorContent::Written(2),
+            SectorContent::Written(3),
+            SectorContent::Zero,
+        ] {
             assert_eq!(
                 read(&mut history, other),
                 other == survivor,
@@ -96,9 +111,9 @@ fn what_a_crash_left_open_is_dead_after_a_new_write() {
     history.begin_write(2, AT, Content::Written(2));
     history.crashed();
     write(&mut history, 3);
-    assert!(!read(&mut history, Found::Written(2)));
-    assert!(!read(&mut history, Found::Written(1)));
-    assert!(read(&mut history, Found::Written(3)));
+    assert!(!read(&mut history, SectorContent::Written(2)));
+    assert!(!read(&mut history, SectorContent::Written(1)));
+    assert!(read(&mut history, SectorContent::Written(3)));
 }
 
 #[test]
@@ -106,9 +121,9 @@ fn an_unanswered_write_stays_possible_while_its_server_lives() {
     let mut history = History::new(1);
     history.begin_write(1, AT, Content::Written(1));
     write(&mut history, 2);
-    assert!(read(&mut history, Found::Written(2)));
-    assert!(read(&mut history, Found::Written(1)), "it may happen late");
-    assert!(!read(&mut history, Found::Written(2)), "but only once");
+    assert!(read(&mut history, SectorContent::Written(2)));
+    assert!(read(&mut history, SectorContent::Written(1)), "it may happen late");
+    assert!(!read(&mut history, SectorContent::Written(2)), "but only once");
 }
 
 #[test]
@@ -117,13 +132,13 @@ fn zeroes_of_several_operations_are_told_apart_only_when_one_is_left() {
     history.begin_write(1, AT, Content::Written(1));
     history.begin_write(2, AT, Content::Zero);
     // The zeroes may be the first ones or those of operation 2.
-    assert!(read(&mut history, Found::Zero));
-    assert!(read(&mut history, Found::Written(1)));
-    assert!(read(&mut history, Found::Zero));
+    assert!(read(&mut history, SectorContent::Zero));
+    assert!(read(&mut history, SectorContent::Written(1)));
+    assert!(read(&mut history, SectorContent::Zero));
     history.end_write(1);
     history.end_write(2);
-    assert!(read(&mut history, Found::Zero));
-    assert!(!read(&mut history, Found::Written(1)));
+    assert!(read(&mut history, SectorContent::Zero));
+    assert!(!read(&mut history, SectorContent::Written(1)));
 }
 
 #[test]
@@ -146,8 +161,8 @@ fn never_accuses_a_correct_register() {
         applied: bool,
     }
     let as_found = |content| match content {
-        Content::Zero => Found::Zero,
-        Content::Written(op) => Found::Written(op),
+        Content::Zero => SectorContent::Zero,
+        Content::Written(op) => SectorContent::Written(op),
     };
     let mut reads_checked = 0;
     for seed in 0..200 {
@@ -219,8 +234,8 @@ fn a_lost_write_may_still_happen_until_a_later_connection_wrote() {
         if settle {
             history.settled(early, 0);
         }
-        assert!(read(&mut history, Found::Written(1)), "it had not happened yet");
-        assert_eq!(read(&mut history, Found::Written(2)), !settle, "{settle}");
+        assert!(read(&mut history, SectorContent::Written(1)), "it had not happened yet");
+        assert_eq!(read(&mut history, SectorContent::Written(2)), !settle, "{settle}");
     }
 }
 
@@ -231,8 +246,8 @@ fn a_write_on_an_older_connection_settles_nothing() {
     history.begin_write(1, AT, Content::Written(1));
     history.lost(1, 0);
     history.settled(early, 0);
-    assert!(read(&mut history, Found::Zero));
-    assert!(read(&mut history, Found::Written(1)));
+    assert!(read(&mut history, SectorContent::Zero));
+    assert!(read(&mut history, SectorContent::Written(1)));
 }
 
 #[test]
@@ -243,9 +258,9 @@ fn a_refused_write_has_happened_by_then_or_never_will() {
         history.begin_write(2, AT, Content::Written(2));
         history.refused(2);
         let (found, other) = if happened { (2, 1) } else { (1, 2) };
-        assert!(read(&mut history, Found::Written(found)));
-        assert!(!read(&mut history, Found::Written(other)), "it changed after the refusal");
-        assert!(read(&mut history, Found::Written(found)));
+        assert!(read(&mut history, SectorContent::Written(found)));
+        assert!(!read(&mut history, SectorContent::Written(other)), "it changed after the refusal");
+        assert!(read(&mut history, SectorContent::Written(found)));
         assert_eq!(history.open_writes(), 0);
     }
 }

@@ -14,10 +14,10 @@
 pub mod client;
 pub mod faults;
 pub mod history;
+mod maintenance;
 pub mod pattern;
 pub mod report;
 pub mod rounds;
-mod upkeep;
 pub mod workload;
 
 pub use client::{Client, Load};

@@ -13,7 +13,7 @@ const HEADER_WORDS: usize = 3;
 
 /// What a sector's bytes turn out to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum SectorContent {
     /// All zero.
     Zero,
     /// Exactly what operation `.0` wrote here.
@@ -66,7 +66,7 @@ pub fn fill(seed: u64, op: u64, first_sector: u64, data: &mut [u8]) {
 
 /// Tells what `bytes`, read from `sector`, are.
 #[must_use]
-pub fn identify(seed: u64, sector: u64, bytes: &[u8]) -> Found {
+pub fn identify(seed: u64, sector: u64, bytes: &[u8]) -> SectorContent {
     assert_eq!(bytes.len(), SECTOR_BYTES, "one sector");
     let mut words = [0; WORDS];
     for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(8)) {
@@ -75,18 +75,22 @@ pub fn identify(seed: u64, sector: u64, bytes: &[u8]) -> Found {
         *word = u64::from_le_bytes(value);
     }
     if words.iter().all(|word| *word == 0) {
-        return Found::Zero;
+        return SectorContent::Zero;
     }
     let [magic, op, at, ..] = words;
     if magic != MAGIC ^ seed {
-        return Found::Foreign;
+        return SectorContent::Foreign;
     }
     let start = start(seed, op, at);
     let body = (HEADER_WORDS..).zip(&words[HEADER_WORDS..]);
     if !body.into_iter().all(|(index, word)| *word == body_word(start, index)) {
-        return Found::Torn(op);
+        return SectorContent::Torn(op);
     }
-    if at == sector { Found::Written(op) } else { Found::Misplaced { op, sector: at } }
+    if at == sector {
+        SectorContent::Written(op)
+    } else {
+        SectorContent::Misplaced { op, sector: at }
+    }
 }
 
 #[cfg(test)]
@@ -96,17 +100,17 @@ mod tests {
     #[test]
     fn says_what_it_reads() {
         let mut data = vec![0; 3 * SECTOR_BYTES];
-        assert_eq!(identify(1, 0, &data[..SECTOR_BYTES]), Found::Zero);
+        assert_eq!(identify(1, 0, &data[..SECTOR_BYTES]), SectorContent::Zero);
         fill(1, 77, 10, &mut data);
         let second = &data[SECTOR_BYTES..2 * SECTOR_BYTES];
-        assert_eq!(identify(1, 11, second), Found::Written(77));
-        assert_eq!(identify(1, 12, second), Found::Misplaced { op: 77, sector: 11 });
-        assert_eq!(identify(2, 11, second), Found::Foreign);
+        assert_eq!(identify(1, 11, second), SectorContent::Written(77));
+        assert_eq!(identify(1, 12, second), SectorContent::Misplaced { op: 77, sector: 11 });
+        assert_eq!(identify(2, 11, second), SectorContent::Foreign);
         let mut torn = second.to_vec();
         torn[300..].fill(0);
-        assert_eq!(identify(1, 11, &torn), Found::Torn(77));
+        assert_eq!(identify(1, 11, &torn), SectorContent::Torn(77));
         let mut flipped = second.to_vec();
         flipped[511] ^= 1;
-        assert_eq!(identify(1, 11, &flipped), Found::Torn(77));
+        assert_eq!(identify(1, 11, &flipped), SectorContent::Torn(77));
     }
 }

@@ -17,7 +17,7 @@ const HOT_PART: u64 = 32;
 
 /// What the server may be asked.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
+pub struct WorkloadLimits {
     /// Bytes of the volume.
     pub bytes: u64,
     /// Operations lie within so many bytes from its start.
@@ -47,7 +47,7 @@ pub struct Operation {
     pub len: u64,
 }
 
-impl Shape {
+impl WorkloadLimits {
     /// The next operation.
     pub fn draw(&self, rng: &mut impl Rng) -> Operation {
         const BLOCK: u64 = holdfast_types::BLOCK_BYTES as u64;
@@ -121,7 +121,7 @@ mod tests {
     fn stays_inside_and_reaches_the_ends() {
         for unit in [512, 4096] {
             let bytes = 8 << 20;
-            let shape = Shape {
+            let shape = WorkloadLimits {
                 bytes,
                 area: bytes,
                 single_blocks: false,

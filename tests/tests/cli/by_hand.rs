@@ -86,7 +86,7 @@ fn a_wiped_node_comes_back_as_another() {
 fn nodes_come_and_go() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::with_volume(dir.path(), Setup::three(), BYTES).unwrap();
-    cluster.wait_whole(0).unwrap();
+    cluster.wait_healthy(0).unwrap();
     let said = cluster.try_cli(0, &["node", "remove", "node3"]).unwrap();
     assert_eq!(said.code, 1, "it holds a replica that counts: {said:?}");
     let said = cluster.try_cli(0, &["node", "remove", "nobody"]).unwrap();

@@ -1,7 +1,7 @@
 //! Each command that asks a node: as a table and as JSON, and with wrong input.
 
 use holdfast_tests::fixture::Fixture;
-use holdfast_tests::tools::Said;
+use holdfast_tests::tools::ToolOutput;
 use holdfast_tests::{command, tools};
 use serde_json::Value;
 use std::fs;
@@ -33,7 +33,7 @@ fn refused(fixture: &Fixture, words: &[&str]) -> String {
     said.err
 }
 
-fn program(words: &[&str]) -> Said {
+fn program(words: &[&str]) -> ToolOutput {
     let mut command = command!(holdfast_tests::daemon::binary().unwrap());
     tools::run(command.args(words)).unwrap()
 }

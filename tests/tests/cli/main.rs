@@ -4,16 +4,16 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod abuse;
-mod at_once;
 mod browsers;
 mod by_hand;
-mod carried_over;
 mod commands;
+mod concurrent_changes;
 mod damage;
 mod devices;
 mod environment;
 mod log_disk;
 mod mounts;
+mod old_data_dirs;
 mod pasted;
 mod quick_start;
 mod readme;

@@ -1,20 +1,20 @@
 //! Sizes and names of volumes, as people and programs type them.
 
 use holdfast_tests::fixture::Fixture;
-use holdfast_tests::tools::Said;
+use holdfast_tests::tools::ToolOutput;
 use serde_json::Value;
 
 fn one() -> Fixture {
     Fixture::start(["--size", "16MiB", "--capacity", "1GiB"]).unwrap()
 }
 
-fn create(fixture: &Fixture, name: &str, size: &str) -> Said {
+fn create(fixture: &Fixture, name: &str, size: &str) -> ToolOutput {
     let said = fixture.holdfast(&["volume", "create", name, "--size", size, "-o", "json"]).unwrap();
     println!("$ volume create {name} --size '{size}'\n{}{}", said.out, said.err);
     said
 }
 
-fn bytes(said: &Said) -> u64 {
+fn bytes(said: &ToolOutput) -> u64 {
     assert_eq!(said.code, 0, "{said:?}");
     let volume: Value = serde_json::from_str(&said.out).unwrap();
     volume["size_bytes"].as_u64().unwrap()

@@ -49,7 +49,7 @@ fn json(fixture: &Fixture, words: &[&str]) -> Value {
     serde_json::from_str(&said.out).unwrap_or_else(|error| panic!("{error}: {said:?}"))
 }
 
-fn is_whole(fixture: &Fixture) -> bool {
+fn is_healthy(fixture: &Fixture) -> bool {
     let said = fixture.holdfast(&["volume", "show", "demo", "-o", "json"]).unwrap();
     let Ok(volume) = serde_json::from_str::<Value>(&said.out) else { return false };
     let level = |replica: &Value| replica["voter"] == true && replica["state"] == "streaming";
@@ -79,7 +79,7 @@ fn three_voters_and_three_replicas() {
     let info = tools::succeed(&mut command!("nbdinfo", "--size", fixture.tcp())).unwrap();
     assert_eq!(info.trim(), (64 << 20).to_string());
     qemu_io(&fixture, &["write -P 7 0 8M", "read -P 7 0 8M"]);
-    wait("all replicas", || is_whole(&fixture));
+    wait("all replicas", || is_healthy(&fixture));
     let verify = json(&fixture, &["replica", "verify", "demo"]);
     assert_eq!(verify["verdict"], "identical", "{verify:#}");
     assert!(verify["blocks_compared"].as_u64().unwrap() >= 2048, "{verify:#}");
@@ -142,7 +142,7 @@ fn a_killed_node_is_started_again() {
         wait_gone(&[first], DIE_MAX).unwrap();
         let second = child(fixture.daemon.id(), node, RESPAWN_MAX).unwrap();
         assert_ne!(first, second);
-        wait("the volume to be whole", || is_whole(&fixture));
+        wait("the volume to be whole", || is_healthy(&fixture));
         qemu_io(&fixture, &["read -P 1 0 8M"]);
     }
     assert!(fixture.daemon.log().contains("a node exited"), "{}", fixture.daemon.log());

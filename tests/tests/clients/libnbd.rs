@@ -33,7 +33,7 @@ scripts!(
     many_in_flight_out_of_order,
     several_connections,
     simple_replies,
-    haggling,
+    negotiation,
     export_name,
     disconnects,
 );

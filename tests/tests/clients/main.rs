@@ -5,10 +5,10 @@
 
 mod concurrent;
 mod copies;
-mod crowd;
 mod fio;
 mod info;
 mod libnbd;
+mod many_connections;
 mod memory;
 mod metrics;
 mod qemu;

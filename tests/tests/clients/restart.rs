@@ -14,11 +14,11 @@ const KILLS: u64 = 3;
 const BYTES_PER_KILL: u64 = 64 << 20;
 
 /// qemu-nbd, ended when dropped.
-struct Between(Child);
+struct NbdBridge(Child);
 
-impl Between {
+impl NbdBridge {
     /// Serves the export of `socket` on `own`, and reconnects for 20 s.
-    fn start(socket: &Path, own: &Path) -> Between {
+    fn start(socket: &Path, own: &Path) -> NbdBridge {
         let image = format!(
             "driver=nbd,server.type=unix,server.path={},export=demo,reconnect-delay=20",
             socket.display()
@@ -28,7 +28,7 @@ impl Between {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let mut between = Between(child);
+        let mut between = NbdBridge(child);
         let deadline = Instant::now() + Duration::from_secs(20);
         while std::os::unix::net::UnixStream::connect(own).is_err() {
             assert!(between.0.try_wait().unwrap().is_none(), "qemu-nbd ended");
@@ -39,7 +39,7 @@ impl Between {
     }
 }
 
-impl Drop for Between {
+impl Drop for NbdBridge {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -55,7 +55,7 @@ fn written(fixture: &Fixture) -> u64 {
 fn fio_sees_no_error_across_kills() {
     let mut fixture = serve();
     let own = fixture.path("between.sock");
-    let _between = Between::start(&fixture.data_dir().join("nbd.sock"), &own);
+    let _between = NbdBridge::start(&fixture.data_dir().join("nbd.sock"), &own);
     let uri = format!("nbd+unix:///demo?socket={}", own.display());
     let args = [
         "--rw=randwrite",

@@ -19,7 +19,7 @@ fn the_replicas_of_a_disk_count_again_on_another_node() {
         let spare: Vec<usize> = (0..5).filter(|node| !holders.contains(node)).collect();
         cluster.attach(spare[0]).unwrap();
         write(cluster, spare[0], 0..8, 1);
-        cluster.wait_whole(spare[0]).unwrap();
+        cluster.wait_healthy(spare[0]).unwrap();
         // At once, so that the set cannot follow.
         for node in [lost, other] {
             cluster.kill(node).unwrap();

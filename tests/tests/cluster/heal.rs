@@ -5,7 +5,7 @@ use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
 use holdfast_tests::nbd::{Connection, Request, wire};
 use holdfast_tests::verify::Load;
-use holdfast_tests::verify::faults::{self, Blow, OPERATIONS_MIN};
+use holdfast_tests::verify::faults::{self, Fault, OPERATIONS_MIN};
 use serde_json::Value;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ fn quick(nodes: usize) -> Setup {
 }
 
 /// Three whole replicas, none of them on that node.
-fn whole_without(volume: &Value, node: &str) -> bool {
+fn healthy_without(volume: &Value, node: &str) -> bool {
     let all = volume["replicas"].as_array();
     let good = |replica: &Value| replica["voter"] == true && replica["node"] != node;
     volume["health"]["state"] == "healthy"
@@ -25,7 +25,7 @@ fn whole_without(volume: &Value, node: &str) -> bool {
 
 fn wait_without(cluster: &Cluster, asked: usize, node: &str) {
     let show = ["volume", "show", VOLUME];
-    let whole = |volume: &Value| whole_without(volume, node);
+    let whole = |volume: &Value| healthy_without(volume, node);
     cluster.wait(asked, &show, COME_UP_MAX, "three replicas elsewhere", whole).unwrap();
 }
 
@@ -48,7 +48,7 @@ fn write(cluster: &Cluster, mib: u64) {
 #[test]
 fn a_replica_whose_node_is_gone_is_built_anew_elsewhere() {
     on_cluster(quick(4), |cluster, dir| {
-        let blows = [Blow::ReplaceReplica, Blow::ReplaceReplica];
+        let blows = [Fault::ReplaceReplica, Fault::ReplaceReplica];
         let outcome = faults::run_alone(cluster, Load { seed: 15, ..Load::default() }, &blows);
         let (report, seen) = outcome
             .unwrap_or_else(|error| panic!("{error}\nin {}\n{}", dir.display(), cluster.logs()));
@@ -92,7 +92,7 @@ fn a_disk_that_was_exchanged_for_an_empty_one_is_filled() {
         let renewed = |volume: &Value| {
             let all = volume["replicas"].as_array();
             let new = |replica: &Value| !old.contains(&replica["id"]);
-            whole_without(volume, "")
+            healthy_without(volume, "")
                 && all.is_some_and(|all| all.iter().filter(|r| new(r)).count() == 1)
         };
         let show = ["volume", "show", VOLUME];
@@ -211,14 +211,14 @@ fn a_volume_gets_more_replicas_and_fewer_while_it_is_used() {
 #[test]
 fn nodes_and_disks_are_replaced_and_restarted_in_turn() {
     on_cluster(Setup::five_that_heal_soon(), |cluster, dir| {
-        let work = [Blow::ReplaceNode, Blow::ExchangeDisk, Blow::Service];
+        let work = [Fault::ReplaceNode, Fault::ExchangeDisk, Fault::Service];
         let outcome = faults::run_alone(cluster, Load { seed: 17, ..Load::default() }, &work);
         let (report, seen) = outcome
             .unwrap_or_else(|error| panic!("{error}\nin {}\n{}", dir.display(), cluster.logs()));
         let verdict = report.verdict(OPERATIONS_MIN * work.len() as u64);
         assert!(verdict.is_ok(), "{verdict:?}\nin {}\n{}", dir.display(), cluster.logs());
         for one in seen {
-            assert!(one.blow == Blow::ReplaceNode || one.unanswered == 0, "{one}");
+            assert!(one.fault == Fault::ReplaceNode || one.unanswered == 0, "{one}");
         }
     });
 }

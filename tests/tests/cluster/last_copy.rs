@@ -13,7 +13,7 @@ const RECOVER: [&str; 3] = ["volume", "recover", VOLUME];
 /// replica, which has blocks 0 to 7 filled with 11 to 18.
 fn supersede(cluster: &Cluster, stop: impl Fn(usize)) {
     (0..8).for_each(|block| write(cluster, 0, block..block + 1, 11 + block as u8));
-    cluster.wait_whole(0).unwrap();
+    cluster.wait_healthy(0).unwrap();
     stop(2);
     cluster.cli(0, &["volume", "replicas", VOLUME, "1"]).unwrap();
     wait_healthy(cluster, 0, 1);

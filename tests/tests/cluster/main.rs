@@ -18,7 +18,7 @@ mod moved;
 mod network;
 mod node_failures;
 mod overlap;
-mod places;
+mod placement;
 mod recover;
 mod relays;
 mod returned_replica;

@@ -2,7 +2,7 @@
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
-use holdfast_tests::tools::Said;
+use holdfast_tests::tools::ToolOutput;
 use serde_json::Value;
 
 fn four(replace_after: &str) -> Setup {
@@ -56,7 +56,7 @@ fn a_voter_that_stays_away_is_replaced_and_does_not_look_healthy() {
     });
 }
 
-fn recover(cluster: &Cluster, index: usize, further: &[&str]) -> Said {
+fn recover(cluster: &Cluster, index: usize, further: &[&str]) -> ToolOutput {
     let words = ["cluster", "recover"].iter().chain(further);
     cluster.offline(index, &words.map(Into::into).collect::<Vec<_>>()).unwrap()
 }
@@ -111,7 +111,7 @@ fn a_group_that_lost_its_majority_goes_on_from_one_node() {
         let epoch = |status: &Value| status["volumes"][0]["epoch"].as_u64().unwrap();
         assert!(epoch(&after) > epoch(&before) + 1_000_000, "{after:#}");
         cluster.wait_served(0).unwrap();
-        cluster.wait_whole(0).unwrap();
+        cluster.wait_healthy(0).unwrap();
         cluster.identical(0).unwrap();
     });
 }

@@ -3,11 +3,11 @@
 use crate::on_cluster;
 use crate::recover::{read, wait_healthy, write};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
-use holdfast_tests::tools::Said;
+use holdfast_tests::tools::ToolOutput;
 use serde_json::Value;
 use std::time::Duration;
 
-fn recover(cluster: &Cluster, index: usize, further: &[&str]) -> Said {
+fn recover(cluster: &Cluster, index: usize, further: &[&str]) -> ToolOutput {
     let words = ["cluster", "recover"].iter().chain(further);
     cluster.offline(index, &words.map(Into::into).collect::<Vec<_>>()).unwrap()
 }

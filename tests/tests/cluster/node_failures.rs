@@ -3,9 +3,9 @@
 use crate::on_cluster;
 use holdfast_tests::cluster::Setup;
 use holdfast_tests::verify::Load;
-use holdfast_tests::verify::faults::{self, Blow, OPERATIONS_MIN, Seen};
+use holdfast_tests::verify::faults::{self, Fault, FaultImpact, OPERATIONS_MIN};
 
-fn survive(seed: u64, these: &[Blow]) -> Vec<Seen> {
+fn survive(seed: u64, these: &[Fault]) -> Vec<FaultImpact> {
     on_cluster(Setup::three(), |cluster, dir| {
         let load = Load { seed, ..Load::default() };
         let outcome = faults::run_alone(cluster, load, these);
@@ -23,27 +23,27 @@ fn survive(seed: u64, these: &[Blow]) -> Vec<Seen> {
 
 #[test]
 fn a_replicas_node_dies_and_returns() {
-    survive(1, &[Blow::KillReplica, Blow::KillReplica, Blow::PauseReplica]);
+    survive(1, &[Fault::KillReplica, Fault::KillReplica, Fault::PauseReplica]);
 }
 
 #[test]
 fn a_replica_that_stays_away_is_taken_out_and_comes_back() {
-    survive(2, &[Blow::KillReplicaForLong]);
+    survive(2, &[Fault::KillReplicaForLong]);
 }
 
 #[test]
 fn the_engines_node_dies_and_returns() {
-    survive(3, &[Blow::KillEngine, Blow::RestartEngine, Blow::KillEngine]);
+    survive(3, &[Fault::KillEngine, Fault::RestartEngine, Fault::KillEngine]);
 }
 
 #[test]
 fn the_volume_is_attached_elsewhere() {
-    survive(4, &[Blow::Move, Blow::LoseEngine, Blow::Move]);
+    survive(4, &[Fault::Move, Fault::LoseEngine, Fault::Move]);
 }
 
 #[test]
 fn an_engine_that_is_gone_is_replaced_while_clients_wait() {
-    for one in survive(7, &[Blow::MoveEngine, Blow::LoseMovedEngine]) {
+    for one in survive(7, &[Fault::MoveEngine, Fault::LoseMovedEngine]) {
         assert_eq!((one.unanswered, one.errors), (0, 0), "{one}");
     }
 }
@@ -52,11 +52,11 @@ fn an_engine_that_is_gone_is_replaced_while_clients_wait() {
 #[test]
 fn the_engine_moves_and_clients_stay() {
     let moves = [
-        Blow::MoveEngine,
-        Blow::KillMovedEngine,
-        Blow::StopMovedEngine,
-        Blow::MoveEngine,
-        Blow::MoveEngine,
+        Fault::MoveEngine,
+        Fault::KillMovedEngine,
+        Fault::StopMovedEngine,
+        Fault::MoveEngine,
+        Fault::MoveEngine,
     ];
     for one in survive(6, &moves) {
         assert_eq!((one.unanswered, one.errors), (0, 0), "{one}");
@@ -65,5 +65,5 @@ fn the_engine_moves_and_clients_stay() {
 
 #[test]
 fn all_nodes_die_at_once() {
-    survive(5, &[Blow::KillAll, Blow::KillAll]);
+    survive(5, &[Fault::KillAll, Fault::KillAll]);
 }

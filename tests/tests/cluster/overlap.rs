@@ -4,12 +4,12 @@
 use crate::on_cluster;
 use holdfast_tests::cluster::Setup;
 use holdfast_tests::verify::Load;
-use holdfast_tests::verify::faults::{self, Blow, OPERATIONS_MIN};
+use holdfast_tests::verify::faults::{self, Fault, OPERATIONS_MIN};
 use std::time::Duration;
 
 fn overlap(load: Load) {
     on_cluster(Setup::three(), |cluster, dir| {
-        let blows = [Blow::KillReplica, Blow::KillEngine];
+        let blows = [Fault::KillReplica, Fault::KillEngine];
         let (report, _) = faults::run_alone(cluster, load, &blows)
             .unwrap_or_else(|error| panic!("{error}\nin {}", dir.display()));
         println!("{report}");

@@ -164,7 +164,7 @@ fn what_only_lost_nodes_had_does_not_come_back_with_them() {
         let [kept, lost, other] = holders[..] else { panic!("{holders:?}") };
         cluster.attach(asked).unwrap();
         write(cluster, asked, 0..8, 1);
-        cluster.wait_whole(asked).unwrap();
+        cluster.wait_healthy(asked).unwrap();
         cluster.kill(kept).unwrap();
         let counts = |volume: &Value| {
             replicas(volume).iter().filter(|replica| replica["voter"] == true).count()

@@ -98,7 +98,7 @@ fn a_node_that_stops_hands_its_engine_to_the_relay_first() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         LocalSet::new().block_on(&runtime, async {
             for (fill, (from, to)) in (1..).zip([(0, 2), (2, 0), (0, 2)]) {
-                cluster.wait_whole(from).unwrap();
+                cluster.wait_healthy(from).unwrap();
                 let (here, there) = (connect(cluster, from).await, connect(cluster, to).await);
                 write(&here, fill).await;
                 cluster.stop(from).unwrap();

@@ -2,13 +2,13 @@
 //! by the hour.
 
 use crate::in_scratch;
-use holdfast_tests::chaos::{self, Campaign, OPERATIONS_MIN, What};
+use holdfast_tests::chaos::{self, Campaign, FaultKind, OPERATIONS_MIN};
 
 /// What the plan has of each kind of blow.
-fn planned(campaign: &Campaign) -> [u64; What::KINDS.len()] {
-    let mut counts = [0; What::KINDS.len()];
+fn planned(campaign: &Campaign) -> [u64; FaultKind::KINDS.len()] {
+    let mut counts = [0; FaultKind::KINDS.len()];
     for phase in (1..=campaign.phases).map(|number| campaign.phase(number)) {
-        for blow in phase.blows {
+        for blow in phase.faults {
             counts[blow.what.kind()] += 1;
         }
     }
@@ -25,7 +25,7 @@ fn survive(campaign: &Campaign) {
         assert!(report.unanswered > 0, "blows must meet operations in flight: {outcome}");
         assert!(outcome.epochs > 1, "no engine ever started again: {outcome}");
         assert!(outcome.blocks_compared > 0, "{outcome}");
-        for (kind, planned) in What::KINDS.iter().zip(planned(campaign)) {
+        for (kind, planned) in FaultKind::KINDS.iter().zip(planned(campaign)) {
             let struck = outcome.blows.get(kind).copied().unwrap_or(0);
             assert_eq!(struck, planned, "{kind}: {outcome}");
         }
@@ -65,7 +65,7 @@ fn everything_at_once_on_five_nodes() {
 #[test]
 fn the_two_campaigns_have_every_kind_of_blow() {
     let (three, five) = (planned(&on_three()), planned(&on_five()));
-    for ((kind, three), five) in What::KINDS.iter().zip(three).zip(five) {
+    for ((kind, three), five) in FaultKind::KINDS.iter().zip(three).zip(five) {
         println!("{kind:<12} {three:>3} {five:>3}");
         assert!(three + five > 0, "{kind}");
     }

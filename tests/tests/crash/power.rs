@@ -6,7 +6,7 @@
 use crate::in_scratch;
 use holdfast_tests::Result;
 use holdfast_tests::daemon::{DaemonServer, Options};
-use holdfast_tests::forgetful::Forgetful;
+use holdfast_tests::power_cut_fs::PowerCutFs;
 use holdfast_tests::verify::{self, Load, Plan, Server, client::Target};
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ const ROUNDS: u64 = 10;
 const OPERATIONS_MIN: u64 = 50 * ROUNDS;
 
 /// A daemon with its disk on such a file system. Whoever ends it also cuts the power.
-struct Powered {
+struct PowerCutDaemon {
     daemon: DaemonServer,
-    file_system: Forgetful,
+    file_system: PowerCutFs,
 }
 
-impl Server for Powered {
+impl Server for PowerCutDaemon {
     fn start(&mut self) -> Result<()> {
         self.daemon.start()
     }
@@ -42,7 +42,7 @@ impl Server for Powered {
 
 fn survives_on(backend: &str, seed: u64) {
     in_scratch(|dir| {
-        let file_system = match Forgetful::new(dir, "disk") {
+        let file_system = match PowerCutFs::new(dir, "disk") {
             Ok(file_system) => file_system,
             Err(error) => {
                 println!("skipped, no FUSE here: {error}");
@@ -52,7 +52,7 @@ fn survives_on(backend: &str, seed: u64) {
         let args = ["--lease-ms", "100", "--size", "64MiB", "--backend", backend, "--disk"];
         let options = Options::new(dir.join("data")).with_small_log().with(args);
         let daemon = DaemonServer::new(options.with([file_system.path()]));
-        let mut server = Powered { daemon, file_system };
+        let mut server = PowerCutDaemon { daemon, file_system };
         let plan = Plan {
             rounds: ROUNDS,
             operations_min: OPERATIONS_MIN,

@@ -3,7 +3,7 @@
 
 use crate::client::{Database, Kind, Process, Progress, as_user};
 use crate::kinds::{MARIADB, POSTGRES, REDIS, SQLITE, pgbench, postgres};
-use crate::node_faults::{self, OWN, SMALL, Scene};
+use crate::node_faults::{self, FaultContext, OWN, SMALL};
 use crate::{in_scratch, started, until, volume};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::device::{Device, KernelLog};
@@ -70,7 +70,7 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
                 counts().iter().zip(&before).all(|(now, before)| *now >= before + FURTHER)
             });
         };
-        let scene = Scene { cluster, disk: &disk, mounts, cut, go_on };
+        let scene = FaultContext { cluster, disk: &disk, mounts, cut, go_on };
         go_on();
         scene.recover();
         progress.iter().for_each(|one| one.longest_ms.store(0, SeqCst));

@@ -87,7 +87,7 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
 }
 
 #[test]
-fn patience_runs_out_also_where_a_node_stays_and_has_no_majority() {
+fn max_wait_runs_out_also_where_a_node_stays_and_has_no_majority() {
     on_nodes(|cluster| {
         let name = volume(cluster, "patience", "64MiB");
         let device = Device::attach(cluster, 0, &name, &["--fail-after", "1s"]).unwrap();

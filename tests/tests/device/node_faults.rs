@@ -17,7 +17,7 @@ const OTHER: usize = 1;
 pub(crate) const SMALL: usize = 2;
 
 /// Where it happens.
-pub(crate) struct Scene<'a> {
+pub(crate) struct FaultContext<'a> {
     pub(crate) cluster: &'a Cluster,
     /// That of the node [`SMALL`].
     pub(crate) disk: &'a SmallDisk,
@@ -30,10 +30,10 @@ pub(crate) struct Scene<'a> {
 }
 
 /// What it is called, and how it is done and undone.
-pub(crate) type Blow = (&'static str, fn(&Scene<'_>));
+pub(crate) type Fault = (&'static str, fn(&FaultContext<'_>));
 
 /// In the order in which they are dealt: the last ones find the engines on another node.
-pub(crate) const ALL: [Blow; 9] = [
+pub(crate) const ALL: [Fault; 9] = [
     ("nothing", |scene| sleep(scene.cut / 4)),
     ("its node is killed and started", |scene| {
         scene.cluster.kill(OWN).unwrap();
@@ -59,7 +59,7 @@ pub(crate) const ALL: [Blow; 9] = [
     ("the engine's node is cut off", |scene| scene.cut_off(OTHER, &|| {})),
 ];
 
-impl Scene<'_> {
+impl FaultContext<'_> {
     /// Waits until every replica counts and follows again: the next blow may take any.
     pub(crate) fn recover(&self) {
         for (name, _) in self.mounts {

@@ -14,7 +14,7 @@ const NO_SPACE: u32 = 28;
 /// A write that takes longer waits for space.
 const WAITS: Duration = Duration::from_secs(4);
 /// Space that is there again is found within this time.
-const ROOM_MAX: Duration = Duration::from_secs(60);
+const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Client {
     target: Target,
@@ -85,7 +85,7 @@ impl Client {
     pub(crate) async fn write_all_soon(&mut self) {
         let since = Instant::now();
         while self.write_all().await < self.written.len() {
-            assert!(since.elapsed() < ROOM_MAX, "there is room, and it is not used");
+            assert!(since.elapsed() < FREE_SPACE_TIMEOUT, "there is room, and it is not used");
             sleep(Duration::from_millis(200)).await;
         }
     }

@@ -5,9 +5,9 @@
 mod availability;
 mod btrfs;
 mod client;
-mod given_back;
 mod limit;
 mod resized;
+mod space_reclaim;
 
 use holdfast_tests::{cluster::COME_UP_MAX, command, fixture::Fixture, tools};
 use std::path::Path;

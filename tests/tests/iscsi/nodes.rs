@@ -29,7 +29,7 @@ pub(super) fn url(cluster: &Cluster, node: usize) -> String {
     format!("iscsi://{}/{target}/0", portal(cluster, node))
 }
 
-fn io(url: &str, what: &str) -> tools::Said {
+fn io(url: &str, what: &str) -> tools::ToolOutput {
     tools::run(&mut command!("timeout", "20", "qemu-io", "-f", "raw", "-c", what, url)).unwrap()
 }
 

@@ -12,7 +12,7 @@ use std::path::Path;
 const BYTES: u64 = 64 << 20;
 
 /// Two initiators, each at a node (`reserve.py`).
-fn reserve(function: &str, urls: &[String]) -> tools::Said {
+fn reserve(function: &str, urls: &[String]) -> tools::ToolOutput {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/iscsi/reserve.py");
     tools::run(command!("timeout", "120", "python3", file, function).args(urls)).unwrap()
 }

@@ -21,7 +21,7 @@ fn with_jumping_clock(nodes: usize) -> (Rig, impl Fn(&str)) {
         }),
         false => rig.start(node),
     };
-    rig.form(start).unwrap();
+    rig.bootstrap(start).unwrap();
     (rig, jump)
 }
 

@@ -108,13 +108,13 @@ fn a_key_goes_from_a_variable_to_vault_and_a_node_waits_for_that() {
                 .args(sources.iter().flat_map(|source| ["--wrapping-key", source]))
         })
     };
-    rig.form(|_| start(&["env:KEY"])).unwrap();
+    rig.bootstrap(|_| start(&["env:KEY"])).unwrap();
     rig.create_volume(&["--size", "1MiB", "--encrypted"]).unwrap();
     rig.fill(0);
 
     fs::write(rig.path("token"), TOKEN).unwrap();
     rig.kill(0).unwrap();
-    rig.form(|_| start(&[&vault.source(), "env:KEY"])).unwrap();
+    rig.bootstrap(|_| start(&[&vault.source(), "env:KEY"])).unwrap();
     has(&rig.does("cluster rewrap"), "vault:holdfast:v1");
     vault.post("transit/keys/holdfast/rotate", "{}").unwrap();
     rig.does("cluster rewrap");
@@ -122,7 +122,7 @@ fn a_key_goes_from_a_variable_to_vault_and_a_node_waits_for_that() {
 
     fs::write(rig.path("token"), "expired").unwrap();
     rig.kill(0).unwrap();
-    rig.form(|_| start(&[&vault.source()])).unwrap();
+    rig.bootstrap(|_| start(&[&vault.source()])).unwrap();
     soon("the cause", || rig.does("volume show demo").contains("permission denied"));
     fs::write(rig.path("token"), TOKEN).unwrap();
     soon("the volume", || rig.is_filled(0));
@@ -200,7 +200,7 @@ fn an_export_a_disk_and_the_wrapping_key_are_enough() {
     let rig = Rig::prepare(secure(1));
     let (disk, export) = (rig.path("disk"), rig.path("export"));
     rig.exchange_disk(0, disk.clone().into());
-    rig.form(|node| rig.start(node)).unwrap();
+    rig.bootstrap(|node| rig.start(node)).unwrap();
     rig.create_volume(&["--size", "1MiB"]).unwrap();
     rig.fill(0);
     rig.does(&format!("cluster export {export}"));

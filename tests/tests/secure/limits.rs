@@ -86,17 +86,17 @@ fn headers_bodies_and_connections_have_limits() {
     assert_eq!(with(&["-H", "transfer-encoding: chunked", "-d", &" ".repeat(65 << 10)]), 413);
     assert_eq!(with(&["-H", &format!("x: {}", "x".repeat(33 << 10))]), 431);
 
-    let seat = |_| {
+    let slot = |_| {
         let (mut stream, mut heard) =
             (UnixStream::connect(rig.dir(0).join("api.sock")).unwrap(), [0; 12]);
         stream.write_all(b"GET /v1/version HTTP/1.1\r\nhost: h\r\n\r\n").unwrap();
         stream.read_exact(&mut heard).unwrap();
         heard.ends_with(b"200").then_some(stream)
     };
-    let seats: Vec<_> = (0..600).map_while(seat).collect();
-    assert_eq!(seats.len(), 512);
+    let slots: Vec<_> = (0..600).map_while(slot).collect();
+    assert_eq!(slots.len(), 512);
     refused(rig.ask(0, "token list"), "has reached its limit");
     assert_eq!(with(&[]), 200, "each listener counts its own");
-    drop(seats);
-    soon("a seat", || seat(0).is_some());
+    drop(slots);
+    soon("a seat", || slot(0).is_some());
 }

@@ -84,7 +84,7 @@ fn a_removed_node_is_cut_off_at_once_and_stays_out() {
 #[test]
 fn a_node_with_the_keys_of_another_node_or_cluster_is_refused() {
     let rig = Rig::prepare(plain(2).with(["--voters", "1"]));
-    rig.form(|node| rig.start_as(node, |it| it.args(["--form", ["alone", "never"][node]])))
+    rig.bootstrap(|node| rig.start_as(node, |it| it.args(["--form", ["alone", "never"][node]])))
         .unwrap();
     rig.does("cluster secure");
     let other = Rig::founded(Setup { first_address: 2, ..secure(1) });

@@ -3,7 +3,7 @@
 use holdfast_tests::cluster::{API_PORT, COME_UP_MAX, Cluster, NBD_PORT, Setup};
 use holdfast_tests::command;
 use holdfast_tests::daemon::binary;
-use holdfast_tests::tools::{self, Said};
+use holdfast_tests::tools::{self, ToolOutput};
 use holdfast_tests::verify::{Client, Load};
 use serde_json::Value;
 use std::ops::Deref;
@@ -49,7 +49,7 @@ impl Rig {
     /// With all nodes, and the volume `demo` on the first.
     pub(crate) fn serving(setup: Setup) -> Rig {
         let rig = Rig::prepare(setup);
-        rig.form(|node| rig.start(node)).unwrap();
+        rig.bootstrap(|node| rig.start(node)).unwrap();
         rig.create_volume(&["--size", "16MiB"]).unwrap();
         rig
     }
@@ -59,7 +59,7 @@ impl Rig {
     }
 
     /// By a node's unix socket.
-    pub(crate) fn ask(&self, node: usize, line: &str) -> Said {
+    pub(crate) fn ask(&self, node: usize, line: &str) -> ToolOutput {
         run(holdfast(line).arg("--data-dir").arg(self.dir(node)))
     }
 
@@ -79,7 +79,7 @@ impl Rig {
         holdfast(&format!("{line} --api http://{}", self.at(0, API_PORT)))
     }
 
-    pub(crate) fn with_token(&self, token: &str, line: &str) -> Said {
+    pub(crate) fn with_token(&self, token: &str, line: &str) -> ToolOutput {
         run(self.remote(line).env("HOLDFAST_TOKEN", token))
     }
 
@@ -190,18 +190,18 @@ pub(crate) fn files_with(words: &str, path: impl AsRef<Path>) -> String {
     said.out
 }
 
-pub(crate) fn run(command: &mut Command) -> Said {
+pub(crate) fn run(command: &mut Command) -> ToolOutput {
     tools::run(command).unwrap()
 }
 
 #[track_caller]
-pub(crate) fn done(said: Said) -> String {
+pub(crate) fn done(said: ToolOutput) -> String {
     assert_eq!(said.code, 0, "{}\n{}", said.out, said.err);
     said.out.trim().to_owned()
 }
 
 #[track_caller]
-pub(crate) fn refused(said: Said, words: &str) {
+pub(crate) fn refused(said: ToolOutput, words: &str) {
     assert_ne!(said.code, 0, "{said:?}");
     has(&(said.out + &said.err), words);
 }

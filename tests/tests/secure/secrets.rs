@@ -167,7 +167,7 @@ fn talkative() -> Rig {
             it.current_dir(rig.root()).envs([("HOLDFAST_LOG", "trace"), ("VAULT_TOKEN", TOKEN)])
         })
     };
-    rig.form(start).unwrap();
+    rig.bootstrap(start).unwrap();
     rig.create_volume(&["--size", "1MiB"]).unwrap();
     rig
 }

@@ -1,8 +1,8 @@
 //! How cost grows: lines.
 
-use super::{Drawn, colour};
+use super::{DrawResult, colour};
 use crate::outcome::Curve;
-use crate::report::words;
+use crate::report::units;
 use plotters::backend::SVGBackend;
 use plotters::chart::{ChartBuilder, SeriesLabelPosition};
 use plotters::coord::combinators::IntoLogRange;
@@ -31,7 +31,7 @@ const BEYOND: f64 = 1.1;
 const ABOVE: f64 = 1.35;
 
 /// Draws a curve.
-pub(super) fn draw(curve: &Curve, svg: &mut String) -> Drawn {
+pub(super) fn draw(curve: &Curve, svg: &mut String) -> DrawResult {
     let points = || curve.series.iter().flat_map(|series| &series.points);
     let xs = || points().map(|point| point.0);
     let most = xs().reduce(f64::max).filter(|&most| most > 0.0).unwrap_or(1.0) * BEYOND;
@@ -42,7 +42,7 @@ pub(super) fn draw(curve: &Curve, svg: &mut String) -> Drawn {
     lines(curve, svg, (least / BEYOND..most).log_scale())
 }
 
-fn lines<X>(curve: &Curve, svg: &mut String, x: X) -> Drawn
+fn lines<X>(curve: &Curve, svg: &mut String, x: X) -> DrawResult
 where
     X: AsRangedCoord<Value = f64>,
     X::CoordDescType: ValueFormatter<f64>,
@@ -63,8 +63,8 @@ where
         .x_desc(&curve.x)
         .y_desc(&curve.y)
         .label_style(("sans-serif", TEXT_HEIGHT))
-        .x_label_formatter(&|value| words::axis(*value))
-        .y_label_formatter(&|value| words::axis(*value))
+        .x_label_formatter(&|value| units::axis(*value))
+        .y_label_formatter(&|value| units::axis(*value))
         .light_line_style(BLACK.mix(0.0))
         .draw()?;
     for (index, series) in curve.series.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! Latency percentiles on a logarithmic axis, which all panels share.
 
 use super::panels::{self, Area, Row, beside};
-use super::{Drawn, Palette};
+use super::{DrawResult, Palette};
 use crate::outcome::{Block, JobOutcome, Latency};
 use plotters::coord::combinators::IntoLogRange;
 use plotters::element::{Circle, PathElement};
@@ -19,14 +19,14 @@ const BEYOND: f64 = 1.3;
 const NOTHING: Range<f64> = 10.0..1_000.0;
 
 /// Draws them for every job of the block.
-pub(super) fn draw(block: &Block, palette: &Palette<'_>, svg: &mut String) -> Drawn {
+pub(super) fn draw(block: &Block, palette: &Palette<'_>, svg: &mut String) -> DrawResult {
     let range = range(block);
     panels::draw(block, svg, |area, job| {
         panel(area, &panels::rows(block, palette, job), job, range.clone())
     })
 }
 
-fn panel(area: &Area<'_>, rows: &[Row<'_>], job: &JobOutcome, range: Range<f64>) -> Drawn {
+fn panel(area: &Area<'_>, rows: &[Row<'_>], job: &JobOutcome, range: Range<f64>) -> DrawResult {
     let heading = format!("{}, µs: p50, p99, p99.9", job.job.title);
     let mut chart = panels::chart(area, &heading, range.clone().log_scale(), rows)?;
     for row in rows {

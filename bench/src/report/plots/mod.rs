@@ -17,7 +17,7 @@ use holdfast_tests::{Error, Result};
 use plotters::style::RGBColor;
 
 /// What there is no error type of ours for.
-type Drawn = std::result::Result<(), Box<dyn std::error::Error>>;
+type DrawResult = std::result::Result<(), Box<dyn std::error::Error>>;
 
 /// Told apart also by those who see fewer colours: Okabe and Ito, "Color Universal Design", 2008, without
 /// yellow and with grey for black.
@@ -58,7 +58,7 @@ impl<'a> Palette<'a> {
 
 /// A file to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Picture {
+pub(super) struct PlotFile {
     /// Its name.
     pub(super) file: String,
     /// What is in it.
@@ -66,12 +66,12 @@ pub(super) struct Picture {
 }
 
 /// Every plot of an outcome.
-pub(super) fn all(outcome: &Outcome) -> Result<Vec<Picture>> {
+pub(super) fn all(outcome: &Outcome) -> Result<Vec<PlotFile>> {
     let mut pictures = Vec::new();
-    let mut draw = |file: String, draw: &dyn Fn(&mut String) -> Drawn| -> Result<()> {
+    let mut draw = |file: String, draw: &dyn Fn(&mut String) -> DrawResult| -> Result<()> {
         let mut svg = String::new();
         draw(&mut svg).map_err(|error| Error::Tool(format!("draw {file}: {error}")))?;
-        pictures.push(Picture { file, svg });
+        pictures.push(PlotFile { file, svg });
         Ok(())
     };
     let palette = Palette::new(&outcome.blocks);

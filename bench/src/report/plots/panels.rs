@@ -1,9 +1,9 @@
 //! A panel for each job, with a row for each server.
 
-use super::{Drawn, Palette};
+use super::{DrawResult, Palette};
 use crate::outcome::{Block, Column, Figures, JobOutcome};
 use crate::report::summary::present;
-use crate::report::words;
+use crate::report::units;
 use plotters::backend::SVGBackend;
 use plotters::chart::{ChartBuilder, ChartContext};
 use plotters::coord::Shift;
@@ -47,7 +47,7 @@ pub(super) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 pub(super) type Chart<'a, 'b, X> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<X, RangedCoordf64>>;
 
 /// A word beside a point.
-pub(super) type Word<'a> =
+pub(super) type PointLabel<'a> =
     <EmptyElement<(f64, f64), SVGBackend<'a>> as Add<Text<'static, (i32, i32), String>>>::Output;
 
 /// A server's row in a panel.
@@ -81,8 +81,8 @@ pub(super) fn rows<'a>(
 pub(super) fn draw(
     block: &Block,
     svg: &mut String,
-    panel: impl Fn(&Area<'_>, &JobOutcome) -> Drawn,
-) -> Drawn {
+    panel: impl Fn(&Area<'_>, &JobOutcome) -> DrawResult,
+) -> DrawResult {
     let across = ACROSS.min(block.jobs.len()).max(1);
     let down = block.jobs.len().div_ceil(ACROSS).max(1);
     let height = u32::try_from(present(block).count())? * ROW_HEIGHT + REST_HEIGHT;
@@ -119,7 +119,7 @@ where
         .y_labels(0)
         .x_labels(LABELS)
         .label_style(("sans-serif", AXIS_TEXT_HEIGHT))
-        .x_label_formatter(&|value| words::axis(*value))
+        .x_label_formatter(&|value| units::axis(*value))
         .axis_style(BLACK.mix(0.3))
         .light_line_style(BLACK.mix(0.0))
         .draw()?;
@@ -130,7 +130,7 @@ where
 }
 
 /// At its left when `side` is what the word ends at, else at its right.
-pub(super) fn beside<'a>(point: (f64, f64), word: String, side: HPos) -> Word<'a> {
+pub(super) fn beside<'a>(point: (f64, f64), word: String, side: HPos) -> PointLabel<'a> {
     let shift = if matches!(side, HPos::Right) { -GAP } else { GAP };
     let style: TextStyle<'static> = ("sans-serif", TEXT_HEIGHT).into_font().color(&BLACK);
     let style = style.pos(Pos::new(side, VPos::Center));

@@ -1,10 +1,10 @@
 //! Rates as bars, each panel with a scale of its own.
 
 use super::panels::{self, Area, Row, beside};
-use super::{Drawn, Palette};
+use super::{DrawResult, Palette};
 use crate::outcome::{Block, JobOutcome};
 use crate::report::summary::{rate, unit};
-use crate::report::words;
+use crate::report::units;
 use plotters::element::Rectangle;
 use plotters::style::Color;
 use plotters::style::text_anchor::HPos;
@@ -15,11 +15,11 @@ const BEYOND: f64 = 1.25;
 const THICKNESS: f64 = 0.7;
 
 /// Draws them for every job of the block.
-pub(super) fn draw(block: &Block, palette: &Palette<'_>, svg: &mut String) -> Drawn {
+pub(super) fn draw(block: &Block, palette: &Palette<'_>, svg: &mut String) -> DrawResult {
     panels::draw(block, svg, |area, job| panel(area, &panels::rows(block, palette, job), job))
 }
 
-fn panel(area: &Area<'_>, rows: &[Row<'_>], job: &JobOutcome) -> Drawn {
+fn panel(area: &Area<'_>, rows: &[Row<'_>], job: &JobOutcome) -> DrawResult {
     let rate = |row: &Row<'_>| row.median.map(|figures| rate(&job.job, figures));
     let most = rows.iter().filter_map(rate).reduce(f64::max).filter(|&most| most > 0.0);
     let heading = format!("{}, {}", job.job.title, unit(&job.job));
@@ -30,7 +30,7 @@ fn panel(area: &Area<'_>, rows: &[Row<'_>], job: &JobOutcome) -> Drawn {
     };
     chart.draw_series(rows.iter().filter_map(bar))?;
     let number = |row: &Row<'_>| {
-        let text = rate(row).map_or_else(|| "failed".to_owned(), words::count);
+        let text = rate(row).map_or_else(|| "failed".to_owned(), units::count);
         beside((rate(row).unwrap_or(0.0), row.height), text, HPos::Left)
     };
     chart.draw_series(rows.iter().map(number))?;

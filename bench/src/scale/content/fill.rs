@@ -4,7 +4,7 @@
 
 use super::sparse::SparseDisk;
 use holdfast_io::{Buf, BufPool, Disk, IoQueue};
-use holdfast_replica::{Event, Shelf, ShelfOptions, SpareSpace, Tag};
+use holdfast_replica::{DiskStore, DiskStoreOptions, Event, SpareSpace, Tag};
 use holdfast_tests::{Error, Result};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, RECORD_BLOCKS_MAX,
@@ -14,13 +14,13 @@ use holdfast_wire::{Append, BlockCrcs, Fence, Record, RecordOp, StreamSession};
 use std::path::Path;
 
 /// As the daemon has them by default.
-fn options() -> ShelfOptions {
-    ShelfOptions {
+fn options() -> DiskStoreOptions {
+    DiskStoreOptions {
         unapplied_bytes_max: 256 << 20,
         payload_cache_bytes: 64 << 20,
         map_cache_bytes: 64 << 20,
         spare: SpareSpace::default(),
-        slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+        slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     }
 }
 /// For log frames and map pages under way.
@@ -48,7 +48,7 @@ pub(super) fn fill(root: &Path, volume: VolumeId, areas: &[(u64, u64)]) -> Resul
 /// The smallest engine: it has one member, and hears of a commit when that has the record.
 struct Filler {
     disk: SparseDisk,
-    shelf: Shelf,
+    disk_store: DiskStore,
     queue: IoQueue,
     events: Vec<Event>,
     volume: VolumeId,
@@ -63,9 +63,9 @@ struct Filler {
 impl Filler {
     fn open(root: &Path, volume: VolumeId) -> Result<Filler> {
         let mut disk = SparseDisk::open(root).map_err(Error::io("open a stopped disk"))?;
-        let opened = Shelf::open(&mut disk, BufPool::new(POOL_BYTES), options());
-        let (shelf, _) = opened.map_err(|error| Error::Server(error.to_string()))?;
-        let report = shelf.volume_report(volume);
+        let opened = DiskStore::open(&mut disk, BufPool::new(POOL_BYTES), options());
+        let (disk_store, _) = opened.map_err(|error| Error::Server(error.to_string()))?;
+        let report = disk_store.volume_report(volume);
         let report = report.ok_or_else(|| Error::Server(format!("no replica of {volume}")))?;
         let (epoch, last) = (report.promised, report.last_lsn);
         if report.epochs.last().is_none_or(|span| span.epoch != epoch) {
@@ -76,7 +76,7 @@ impl Filler {
         let history = report.history;
         let mut filler = Filler {
             disk,
-            shelf,
+            disk_store,
             queue: IoQueue::new(),
             events: Vec::new(),
             volume,
@@ -87,7 +87,7 @@ impl Filler {
             crcs,
         };
         let fence = Fence { volume, history, epoch, node: NodeId::from_u128(1), encrypted: false };
-        filler.shelf.fence(Tag(0), &fence);
+        filler.disk_store.fence(Tag(0), &fence);
         while !filler.turn()?.iter().any(|event| matches!(event, Event::Promised { .. })) {}
         Ok(filler)
     }
@@ -97,16 +97,16 @@ impl Filler {
         let slots = (places.len() * RECORD_BLOCKS_MAX / SLOT_BLOCKS) as u64;
         let bytes = (places.len() * RECORD_BYTES_MAX) as u64;
         // Twice: only then does nothing go through the log.
-        let has_room = |shelf: &Shelf| {
-            let credits = shelf.credits();
+        let has_room = |disk_store: &DiskStore| {
+            let credits = disk_store.credits();
             credits.slots >= 2 * slots && credits.wal_bytes >= bytes
         };
-        while !has_room(&self.shelf) {
-            if self.shelf.is_drained() {
-                let credits = self.shelf.credits();
+        while !has_room(&self.disk_store) {
+            if self.disk_store.is_drained() {
+                let credits = self.disk_store.credits();
                 return Err(Error::Server(format!("there is no room: {credits:?}")));
             }
-            self.shelf.drain();
+            self.disk_store.drain();
             self.turn()?;
         }
         let prev_lsn = self.last;
@@ -118,7 +118,7 @@ impl Filler {
             let op = RecordOp::Write { range, data, crcs: self.crcs.clone() };
             Record { lsn: self.last, epoch: self.epoch, op }
         });
-        self.shelf.append(Append {
+        self.disk_store.append(Append {
             volume: self.volume,
             history: self.history,
             epoch: self.epoch,
@@ -137,8 +137,8 @@ impl Filler {
         while self.durable < self.last {
             self.turn()?;
         }
-        self.shelf.drain();
-        while !self.shelf.is_drained() {
+        self.disk_store.drain();
+        while !self.disk_store.is_drained() {
             self.turn()?;
         }
         Ok(self.last)
@@ -148,11 +148,11 @@ impl Filler {
     fn turn(&mut self) -> Result<&[Event]> {
         let mut done = Vec::new();
         self.disk.wait(&mut done);
-        done.into_iter().for_each(|completion| self.shelf.complete(completion));
-        self.shelf.flush(&mut self.queue);
+        done.into_iter().for_each(|completion| self.disk_store.complete(completion));
+        self.disk_store.flush(&mut self.queue);
         self.disk.submit(&mut self.queue);
         self.events.clear();
-        self.shelf.drain_events(&mut self.events);
+        self.disk_store.drain_events(&mut self.events);
         for event in &self.events {
             match event {
                 Event::Ack(ack) => self.durable = self.durable.max(ack.durable_lsn),
@@ -163,7 +163,7 @@ impl Filler {
                 _ => {}
             }
         }
-        self.shelf.advance_commit(self.volume, self.durable);
+        self.disk_store.advance_commit(self.volume, self.durable);
         Ok(&self.events)
     }
 }
@@ -184,23 +184,23 @@ mod tests {
         let mut disk = SparseDisk::open(root).unwrap();
         let format =
             FormatOptions { segment_bytes: 4 * MIB as u32, segments: 16, capacity_bytes: None };
-        Shelf::format(&mut disk, &format).unwrap();
+        DiskStore::format(&mut disk, &format).unwrap();
         let data = root.join("data");
         let len = fs::metadata(&data).unwrap().len();
         fs::write(&data, vec![0xa5; len as usize]).unwrap();
-        let (mut shelf, _) = Shelf::open(&mut disk, BufPool::new(0), options()).unwrap();
+        let (mut disk_store, _) = DiskStore::open(&mut disk, BufPool::new(0), options()).unwrap();
         let (epoch, node) = (Epoch::new(1), NodeId::from_u128(1));
         let blocks = (1 << 40) / BLOCK_BYTES as u64;
         let replica = ReplicaId::random();
-        shelf.create_volume(
+        disk_store.create_volume(
             Tag(0),
             &NewVolume { volume: VOLUME, replica, history: HISTORY, blocks, encrypted: false },
         );
-        shelf.fence(
+        disk_store.fence(
             Tag(0),
             &Fence { volume: VOLUME, history: HISTORY, epoch, node, encrypted: false },
         );
-        shelf.append(Append {
+        disk_store.append(Append {
             volume: VOLUME,
             history: HISTORY,
             epoch,
@@ -211,13 +211,13 @@ mod tests {
             records: vec![Record { lsn: Lsn::new(1), epoch, op: RecordOp::EpochStart }],
             commit_lsn: Lsn::new(1),
         });
-        shelf.drain();
+        disk_store.drain();
         let (mut queue, mut done) = (IoQueue::new(), Vec::new());
-        while !shelf.is_drained() {
-            shelf.flush(&mut queue);
+        while !disk_store.is_drained() {
+            disk_store.flush(&mut queue);
             disk.submit(&mut queue);
             disk.wait(&mut done);
-            done.drain(..).for_each(|completion| shelf.complete(completion));
+            done.drain(..).for_each(|completion| disk_store.complete(completion));
         }
     }
 

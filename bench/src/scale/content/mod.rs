@@ -38,7 +38,7 @@ const SERVED_BELOW_MS: f64 = 1000.0;
 
 /// Milliseconds until a block is read.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Served {
+struct TimeToFirstRead {
     /// From the command that attaches the volume; no lease is owed.
     attach_ms: f64,
     /// From the start of its node's process, which was killed, without the lease.
@@ -83,24 +83,25 @@ pub(super) fn measure(
             fact("restart of the node, beyond the lease,", full.restart_ms),
         ]);
     }
-    let curve = |id: &str, title: &str, x: &str, points: &[(f64, Served)], remark: &str| {
-        let line = |name: &str, of: fn(&Served) -> f64| Series {
-            name: name.to_owned(),
-            points: points.iter().map(|(x, served)| (*x, of(served))).collect(),
+    let curve =
+        |id: &str, title: &str, x: &str, points: &[(f64, TimeToFirstRead)], remark: &str| {
+            let line = |name: &str, of: fn(&TimeToFirstRead) -> f64| Series {
+                name: name.to_owned(),
+                points: points.iter().map(|(x, served)| (*x, of(served))).collect(),
+            };
+            Curve {
+                id: id.to_owned(),
+                title: title.to_owned(),
+                x: x.to_owned(),
+                y: "until a block is read, ms".to_owned(),
+                x_logarithmic: true,
+                series: vec![
+                    line("attach", |served| served.attach_ms),
+                    line("restart of its node, beyond the lease", |served| served.restart_ms),
+                ],
+                remark: remark.to_owned(),
+            }
         };
-        Curve {
-            id: id.to_owned(),
-            title: title.to_owned(),
-            x: x.to_owned(),
-            y: "until a block is read, ms".to_owned(),
-            x_logarithmic: true,
-            series: vec![
-                line("attach", |served| served.attach_ms),
-                line("restart of its node, beyond the lease", |served| served.restart_ms),
-            ],
-            remark: remark.to_owned(),
-        }
-    };
     outcome.curves.extend([
         curve(
             "served-by-size",
@@ -132,7 +133,7 @@ fn start(cluster: &Cluster) -> Result<()> {
 }
 
 /// How long it takes until a detached volume is served, and again after its node was killed.
-fn served(cluster: &Cluster, name: &str) -> Result<Served> {
+fn served(cluster: &Cluster, name: &str) -> Result<TimeToFirstRead> {
     let (mut attach_ms, mut restart_ms) = (Vec::new(), Vec::new());
     for _ in 0..TIMES {
         // Nobody owes anybody a lease any more.
@@ -158,7 +159,7 @@ fn served(cluster: &Cluster, name: &str) -> Result<Served> {
             detached,
         )?;
     }
-    Ok(Served { attach_ms: median(attach_ms), restart_ms: median(restart_ms) })
+    Ok(TimeToFirstRead { attach_ms: median(attach_ms), restart_ms: median(restart_ms) })
 }
 
 /// Waits until every replica holds the same.

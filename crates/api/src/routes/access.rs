@@ -1,9 +1,9 @@
 //! What every request passes before its handler: who asks, whether they may, how much they send; and the audit.
 
-use super::{Daemon, browser};
+use super::{ServiceState, browser};
 use crate::{
-    Caller, Deed, Origin,
-    server::{HEADER_BYTES_MAX, Visit},
+    AuditEvent, Caller, RequestOrigin,
+    server::{ConnectionContext, HEADER_BYTES_MAX},
     types::{ErrorBody, ErrorCode, Role},
 };
 use axum::{
@@ -27,7 +27,7 @@ const BODY_WAIT: Duration = Duration::from_secs(10);
 /// In the audit, so that there is room for the body.
 const URI_CHARS_MAX: usize = 250;
 /// They say nothing of the cluster, and probes have no token.
-const OPEN: [&str; 3] = ["/healthz", "/readyz", "/openapi.json"];
+const PUBLIC_PATHS: [&str; 3] = ["/healthz", "/readyz", "/openapi.json"];
 
 /// Who may ask for a route, beside an admin. One that is not named here is an admin's alone.
 fn roles(reads: bool, route: &str) -> &'static [Role] {
@@ -88,7 +88,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
-async fn whole(body: Body) -> Result<Bytes, ErrorBody> {
+async fn read_body(body: Body) -> Result<Bytes, ErrorBody> {
     let too_large = || {
         ErrorBody::new(
             ErrorCode::TooLarge,
@@ -110,8 +110,8 @@ async fn whole(body: Body) -> Result<Bytes, ErrorBody> {
 
 /// A change is carried out to its end, also when the one who asked for it has left.
 pub(super) async fn check(
-    State(daemon): Daemon,
-    Extension(visit): Extension<Visit>,
+    State(daemon): ServiceState,
+    Extension(visit): Extension<ConnectionContext>,
     route: Option<MatchedPath>,
     request: Request,
     next: Next,
@@ -124,22 +124,26 @@ pub(super) async fn check(
     let route = route.as_ref().map_or("", MatchedPath::as_str);
     let (mut head, body) = request.into_parts();
     let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
-    let (origin, what): (Origin, _) =
+    let (origin, what): (RequestOrigin, _) =
         (visit.origin, format!("{:.10} {:.URI_CHARS_MAX$}", head.method.as_str(), redact(&target)));
-    let deed =
-        |who: &str| Deed { who: who.to_owned(), from: origin.to_string(), what: what.clone() };
+    let deed = |who: &str| AuditEvent {
+        who: who.to_owned(),
+        from: origin.to_string(),
+        what: what.clone(),
+    };
     let same_origin = browser::check(&head.headers, origin, daemon.advertised());
-    same_origin.inspect_err(|error| daemon.refused(deed("a web page"), &error.message))?;
-    if OPEN.contains(&route) {
+    same_origin.inspect_err(|error| daemon.audit_refusal(deed("a web page"), &error.message))?;
+    if PUBLIC_PATHS.contains(&route) {
         return Ok(next.run(Request::from_parts(head, body)).await);
     }
     let caller = daemon.identify(origin, bearer(&head.headers));
-    let caller = caller.inspect_err(|error| daemon.refused(deed("anybody"), &error.message))?;
+    let caller =
+        caller.inspect_err(|error| daemon.audit_refusal(deed("anybody"), &error.message))?;
     let (reads, mut deed) = (matches!(head.method, Method::GET | Method::HEAD), deed(&caller.name));
     let permitted = permit(&caller, reads, route, head.uri.path());
-    permitted.inspect_err(|error| daemon.refused(deed.clone(), &error.message))?;
-    visit.settle()?;
-    let body = whole(body).await?;
+    permitted.inspect_err(|error| daemon.audit_refusal(deed.clone(), &error.message))?;
+    visit.mark_authenticated()?;
+    let body = read_body(body).await?;
     head.extensions.insert(caller);
     let answer = next.run(Request::from_parts(head, body.clone().into()));
     if route.is_empty() || reads && route != "/v1/cluster/export" {
@@ -150,14 +154,14 @@ pub(super) async fn check(
         deed.what += &format!(" {json}");
     }
     let audited = async move {
-        let mut entry = daemon.begun(deed).await;
+        let mut entry = daemon.audit_start(deed).await;
         let response = answer.await;
         entry.outcome = match response.extensions().get::<ErrorBody>() {
             Some(error) => format!("failed: {}", error.message),
             None if response.status().is_success() => "done".to_owned(),
             None => format!("failed: {}", response.status()),
         };
-        daemon.ended(entry).await;
+        daemon.audit_outcome(entry).await;
         response
     };
     // A comparison changes nothing and may take hours: it ends with its client.

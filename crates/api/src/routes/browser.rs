@@ -4,14 +4,18 @@
 //! on headers that browsers add and that scripts cannot remove, so other programs may use any host name.
 
 use crate::{
-    Origin,
+    RequestOrigin,
     types::{ErrorBody, ErrorCode},
 };
 use axum::http::{HeaderMap, uri::Authority};
 use std::net::IpAddr;
 
 /// Refuses a request that a foreign page caused. `advertised` is the node's API address as `HOST:PORT`.
-pub(super) fn check(headers: &HeaderMap, via: Origin, advertised: &str) -> Result<(), ErrorBody> {
+pub(super) fn check(
+    headers: &HeaderMap,
+    via: RequestOrigin,
+    advertised: &str,
+) -> Result<(), ErrorBody> {
     let host = value(headers, "host").unwrap_or_default();
     if is_cross_origin(headers, host) {
         let message = "the API does not accept requests from web pages of another origin";
@@ -19,7 +23,7 @@ pub(super) fn check(headers: &HeaderMap, via: Origin, advertised: &str) -> Resul
         return Err(ErrorBody::new(ErrorCode::Forbidden, message, remedy));
     }
     // With TLS the certificate proves the name, and browsers cannot reach the unix socket.
-    if matches!(via, Origin::Plain(_)) && is_browser(headers) && !is_own(host, advertised) {
+    if matches!(via, RequestOrigin::Plain(_)) && is_browser(headers) && !is_own(host, advertised) {
         let message =
             "a browser reached the API by an unknown host name, which may be DNS rebinding";
         let remedy = "use the node's IP address or localhost, or give that name in --api-advertise";
@@ -33,7 +37,7 @@ fn value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
-/// Browsers send `Sec-Fetch-Site` only to HTTPS and loopback, and omit `Origin` from simple reads.
+/// Browsers send `Sec-Fetch-Site` only to HTTPS and loopback, and omit `RequestOrigin` from simple reads.
 fn is_cross_origin(headers: &HeaderMap, host: &str) -> bool {
     let is_host = |url: &str| {
         let authority = url.split_once("://").and_then(|(_, rest)| rest.split('/').next());

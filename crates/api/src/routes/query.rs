@@ -14,7 +14,7 @@ use utoipa::IntoParams;
 const CONTINUE: HeaderName = HeaderName::from_static("holdfast-continue");
 
 /// A list, or a page of it.
-pub(crate) type Listed<T> = Result<(HeaderMap, Json<Vec<T>>), ErrorBody>;
+pub(crate) type ListResult<T> = Result<(HeaderMap, Json<Vec<T>>), ErrorBody>;
 
 /// Takes a query apart. `remedy` says what there may be.
 pub(crate) fn query<T: DeserializeOwned>(uri: &Uri, remedy: &str) -> Result<T, ErrorBody> {
@@ -28,7 +28,7 @@ pub(crate) fn query<T: DeserializeOwned>(uri: &Uri, remedy: &str) -> Result<T, E
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Page {
+pub(crate) struct PageQuery {
     /// The maximum number of items to return.
     #[param(value_type = Option<u32>)]
     pub(crate) limit: Option<NonZeroU32>,
@@ -41,7 +41,7 @@ pub(crate) struct Page {
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields, default)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Since {
+pub(crate) struct SinceQuery {
     /// Omits events before this time, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
     /// The maximum number of items to return.
@@ -52,27 +52,27 @@ pub(crate) struct Since {
     pub(crate) after: Option<String>,
 }
 
-impl Since {
+impl SinceQuery {
     /// What there may be.
     pub(crate) const REMEDY: &str =
         "give since_ms=MILLISECONDS, limit=NUMBER, continue=TEXT or nothing";
 }
 
-impl Page {
+impl PageQuery {
     /// What there may be.
     pub(crate) const REMEDY: &str =
         "give limit=NUMBER and, from the second page on, continue=TEXT, or nothing";
 
     /// Takes the page out of a list. `key` is unique, and pages are in its order: so one that comes between two pages is in one of
     /// them or in none, and nothing is in two.
-    pub(crate) fn of<T>(self, mut all: Vec<T>, key: impl Fn(&T) -> String) -> Listed<T> {
+    pub(crate) fn of<T>(self, mut all: Vec<T>, key: impl Fn(&T) -> String) -> ListResult<T> {
         let mut headers = HeaderMap::new();
         if self.limit.is_none() && self.after.is_none() {
             return Ok((headers, Json(all)));
         }
         all.sort_by_cached_key(&key);
         if let Some(after) = &self.after {
-            let Some(after) = unseal(after) else {
+            let Some(after) = decode_cursor(after) else {
                 let message = "continue is not the token that the previous page returned";
                 return Err(ErrorBody::new(ErrorCode::Invalid, message, Self::REMEDY));
             };
@@ -81,7 +81,8 @@ impl Page {
         let limit = self.limit.map_or(usize::MAX, |limit| limit.get() as usize);
         if all.len() > limit {
             all.truncate(limit);
-            let last = all.last().and_then(|last| HeaderValue::from_str(&seal(&key(last))).ok());
+            let last =
+                all.last().and_then(|last| HeaderValue::from_str(&encode_cursor(&key(last))).ok());
             headers.extend(last.map(|last| (CONTINUE, last)));
         }
         Ok((headers, Json(all)))
@@ -89,11 +90,11 @@ impl Page {
 }
 
 /// A key as text that means nothing to others.
-fn seal(key: &str) -> String {
+fn encode_cursor(key: &str) -> String {
     key.bytes().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn unseal(text: &str) -> Option<String> {
+fn decode_cursor(text: &str) -> Option<String> {
     let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
     let digit = |digit: u8| char::from(digit).to_digit(16);
     let byte = |[high, low]: &[u8; 2]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok();
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     fn page(all: &[&str], limit: u32, after: Option<String>) -> (Vec<String>, Option<String>) {
-        let page = Page { limit: NonZeroU32::new(limit), after };
+        let page = PageQuery { limit: NonZeroU32::new(limit), after };
         let all = all.iter().map(ToString::to_string).collect();
         let (headers, Json(items)) = page.of(all, Clone::clone).unwrap();
         (items, headers.get(CONTINUE).map(|next| next.to_str().unwrap().to_owned()))
@@ -122,8 +123,8 @@ mod tests {
         assert_eq!(second, ["d"]);
         assert_eq!(page(&["ä", "d", "b"], 1, next), (vec!["ä".to_owned()], None));
         for bad in ["x", "zz", "ff", "abc"] {
-            let refused =
-                Page { limit: None, after: Some(bad.to_owned()) }.of(vec![1], ToString::to_string);
+            let refused = PageQuery { limit: None, after: Some(bad.to_owned()) }
+                .of(vec![1], ToString::to_string);
             assert_eq!(refused.unwrap_err().code, ErrorCode::Invalid, "{bad}");
         }
     }

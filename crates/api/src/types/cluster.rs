@@ -74,8 +74,8 @@ pub struct NodeStatus {
     pub silent_ms: Option<u64>,
     /// A metadata fault: why the node, although online, does not participate in the metadata group,
     /// or would not after a restart.
-    #[serde(default)]
-    pub ailing: Option<String>,
+    #[serde(default, rename = "ailing")]
+    pub metadata_fault: Option<String>,
     /// Its Holdfast version, if it is online.
     pub version: Option<String>,
     /// Its tags, which its disks inherit.

@@ -8,8 +8,8 @@
 mod guard;
 
 use holdfast_api::{
-    Answer, Service,
-    client::{Client, Target},
+    Service, ServiceFuture,
+    client::{ApiEndpoint, Client},
     server,
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, Cluster, ClusterExport, CreateVolume,
@@ -47,12 +47,12 @@ impl Fake {
         self.asked.lock().unwrap().push("done".to_owned());
     }
 
-    fn say<T: Send + 'static>(&self, asked: String, answer: T) -> Answer<'_, T> {
+    fn say<T: Send + 'static>(&self, asked: String, answer: T) -> ServiceFuture<'_, T> {
         self.asked.lock().unwrap().push(asked);
         Box::pin(async { Ok(answer) })
     }
 
-    fn refuse<T: Send + 'static>(&self, asked: String, code: ErrorCode) -> Answer<'_, T> {
+    fn refuse<T: Send + 'static>(&self, asked: String, code: ErrorCode) -> ServiceFuture<'_, T> {
         self.asked.lock().unwrap().push(asked);
         Box::pin(async move { Err(ErrorBody::new(code, "the cause", "the remedy")) })
     }
@@ -104,35 +104,35 @@ pub(crate) fn status() -> Status {
 }
 
 impl Service for Fake {
-    fn ready(&self) -> Answer<'_, ()> {
+    fn ready(&self) -> ServiceFuture<'_, ()> {
         self.refuse("ready".to_owned(), ErrorCode::Unavailable)
     }
     fn version(&self) -> Version {
         Version { version: "1.2.3".to_owned(), protocol: 7 }
     }
-    fn metrics(&self) -> Answer<'_, String> {
+    fn metrics(&self) -> ServiceFuture<'_, String> {
         self.say("metrics".to_owned(), "up 1\n".to_owned())
     }
-    fn status(&self) -> Answer<'_, Status> {
+    fn status(&self) -> ServiceFuture<'_, Status> {
         self.say("status".to_owned(), status())
     }
-    fn events(&self, since_ms: u64) -> Answer<'_, Vec<Event>> {
+    fn events(&self, since_ms: u64) -> ServiceFuture<'_, Vec<Event>> {
         self.say(format!("events {since_ms}"), Vec::new())
     }
-    fn export(&self) -> Answer<'_, ClusterExport> {
+    fn export(&self) -> ServiceFuture<'_, ClusterExport> {
         self.say("export".to_owned(), ClusterExport { text: "{}".to_owned(), stale: None })
     }
-    fn volumes(&self) -> Answer<'_, Vec<VolumeStatus>> {
+    fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
         self.say("volumes".to_owned(), vec![volume("demo")])
     }
-    fn volume(&self, name: String) -> Answer<'_, VolumeStatus> {
+    fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
         self.refuse(format!("volume {name}"), ErrorCode::NotFound)
     }
-    fn create_volume(&self, create: CreateVolume) -> Answer<'_, Changed> {
+    fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
         let volume = volume(&create.name);
         self.say(format!("{create:?}"), Changed { volume, notice: None })
     }
-    fn delete_volume(&self, name: String, expect: Expect) -> Answer<'_, ()> {
+    fn delete_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, ()> {
         self.expect(&expect);
         self.refuse(format!("delete {name}"), ErrorCode::Conflict)
     }
@@ -141,7 +141,7 @@ impl Service for Fake {
         name: String,
         expect: Expect,
         resize: ResizeVolume,
-    ) -> Answer<'_, Changed> {
+    ) -> ServiceFuture<'_, Changed> {
         self.expect(&expect);
         let volume = volume(&name);
         self.say(format!("resize {name} {}", resize.size_bytes), Changed { volume, notice: None })
@@ -151,12 +151,12 @@ impl Service for Fake {
         name: String,
         expect: Expect,
         attach: AttachVolume,
-    ) -> Answer<'_, Changed> {
+    ) -> ServiceFuture<'_, Changed> {
         self.expect(&expect);
         let volume = volume(&name);
         self.say(format!("attach {name} {attach:?}"), Changed { volume, notice: None })
     }
-    fn detach_volume(&self, name: String, expect: Expect) -> Answer<'_, Changed> {
+    fn detach_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, Changed> {
         self.expect(&expect);
         let volume = volume(&name);
         self.say(format!("detach {name}"), Changed { volume, notice: Some("so".to_owned()) })
@@ -166,7 +166,7 @@ impl Service for Fake {
         name: String,
         expect: Expect,
         with: AttachVolume,
-    ) -> Answer<'_, Changed> {
+    ) -> ServiceFuture<'_, Changed> {
         self.attach_volume(name, expect, with)
     }
     fn release_volume(
@@ -174,11 +174,11 @@ impl Service for Fake {
         name: String,
         expect: Expect,
         from: ReleaseVolume,
-    ) -> Answer<'_, Changed> {
+    ) -> ServiceFuture<'_, Changed> {
         let volume = volume(&name);
         self.say(format!("{name} {expect:?} {from:?}"), Changed { volume, notice: None })
     }
-    fn move_volume(&self, name: String, wanted: MoveVolume) -> Answer<'_, Changed> {
+    fn move_volume(&self, name: String, wanted: MoveVolume) -> ServiceFuture<'_, Changed> {
         let volume = volume(&name);
         let changed = Changed { volume, notice: None };
         if name == "slow" {
@@ -189,77 +189,77 @@ impl Service for Fake {
         }
         self.say(format!("{name} {wanted:?}"), changed)
     }
-    fn relay_volume(&self, name: String, wanted: RelayVolume) -> Answer<'_, Changed> {
+    fn relay_volume(&self, name: String, wanted: RelayVolume) -> ServiceFuture<'_, Changed> {
         let volume = volume(&name);
         self.say(format!("{name} {wanted:?}"), Changed { volume, notice: None })
     }
-    fn set_replicas(&self, name: String, set: SetReplicas) -> Answer<'_, Changed> {
+    fn set_replicas(&self, name: String, set: SetReplicas) -> ServiceFuture<'_, Changed> {
         let volume = volume(&name);
         self.say(format!("{name} {set:?}"), Changed { volume, notice: None })
     }
-    fn set_placement(&self, name: String, set: SetPlacement) -> Answer<'_, Changed> {
+    fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
         let volume = volume(&name);
         self.say(format!("{name} {set:?}"), Changed { volume, notice: None })
     }
-    fn recovery(&self, name: String) -> Answer<'_, Recovery> {
+    fn recovery(&self, name: String) -> ServiceFuture<'_, Recovery> {
         self.refuse(format!("recovery {name}"), ErrorCode::NotFound)
     }
-    fn recover_volume(&self, name: String, recover: RecoverVolume) -> Answer<'_, Changed> {
+    fn recover_volume(&self, name: String, recover: RecoverVolume) -> ServiceFuture<'_, Changed> {
         let volume = volume(&name);
         self.say(format!("{name} {recover:?}"), Changed { volume, notice: None })
     }
-    fn strays(&self) -> Answer<'_, Vec<StrayVolume>> {
+    fn orphans(&self) -> ServiceFuture<'_, Vec<StrayVolume>> {
         self.say("strays".to_owned(), Vec::new())
     }
-    fn adopt_volume(&self, volume: String) -> Answer<'_, Changed> {
+    fn adopt_volume(&self, volume: String) -> ServiceFuture<'_, Changed> {
         self.refuse(format!("adopt {volume}"), ErrorCode::NotFound)
     }
-    fn scrub_volume(&self, name: String) -> Answer<'_, Changed> {
+    fn scrub_volume(&self, name: String) -> ServiceFuture<'_, Changed> {
         self.refuse(format!("scrub {name}"), ErrorCode::Conflict)
     }
-    fn verify_volume(&self, name: String) -> Answer<'_, VerifyReport> {
+    fn verify_volume(&self, name: String) -> ServiceFuture<'_, VerifyReport> {
         self.refuse(format!("verify {name}"), ErrorCode::Timeout)
     }
-    fn nodes(&self) -> Answer<'_, Vec<NodeStatus>> {
+    fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         self.say("nodes".to_owned(), Vec::new())
     }
-    fn join(&self, join: JoinCluster) -> Answer<'_, Vec<NodeStatus>> {
+    fn join(&self, join: JoinCluster) -> ServiceFuture<'_, Vec<NodeStatus>> {
         self.say(format!("join {}", join.seed), Vec::new())
     }
-    fn set_duty(&self, node: String, set: SetDuty) -> Answer<'_, NodeStatus> {
+    fn set_scheduling_state(&self, node: String, set: SetDuty) -> ServiceFuture<'_, NodeStatus> {
         self.refuse(format!("{node} {set:?}"), ErrorCode::NotFound)
     }
-    fn remove_node(&self, node: String, force: bool) -> Answer<'_, ()> {
+    fn remove_node(&self, node: String, force: bool) -> ServiceFuture<'_, ()> {
         self.say(format!("remove node {node} {force}"), ())
     }
-    fn tag_node(&self, node: String, change: ChangeTags) -> Answer<'_, NodeStatus> {
+    fn tag_node(&self, node: String, change: ChangeTags) -> ServiceFuture<'_, NodeStatus> {
         self.refuse(format!("tag node {node} {change:?}"), ErrorCode::NotFound)
     }
-    fn preview_drain(&self, node: String) -> Answer<'_, MovePlan> {
+    fn preview_drain(&self, node: String) -> ServiceFuture<'_, MovePlan> {
         self.say(format!("preview drain {node}"), MovePlan::default())
     }
-    fn rebalance(&self, rebalance: RebalanceCluster) -> Answer<'_, MovePlan> {
+    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
         self.say(format!("{rebalance:?}"), MovePlan::default())
     }
-    fn disks(&self) -> Answer<'_, Vec<DiskStatus>> {
+    fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
         self.say("disks".to_owned(), Vec::new())
     }
-    fn add_disk(&self, add: AddDisk) -> Answer<'_, DiskStatus> {
+    fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
         self.refuse(format!("{add:?}"), ErrorCode::Invalid)
     }
-    fn tag_disk(&self, disk: String, change: ChangeTags) -> Answer<'_, DiskStatus> {
+    fn tag_disk(&self, disk: String, change: ChangeTags) -> ServiceFuture<'_, DiskStatus> {
         self.refuse(format!("tag disk {disk} {change:?}"), ErrorCode::NotFound)
     }
-    fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> Answer<'_, DiskStatus> {
+    fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> ServiceFuture<'_, DiskStatus> {
         self.refuse(format!("{disk} {set:?}"), ErrorCode::NotFound)
     }
-    fn preview_disk_drain(&self, disk: String) -> Answer<'_, MovePlan> {
+    fn preview_disk_drain(&self, disk: String) -> ServiceFuture<'_, MovePlan> {
         self.say(format!("preview drain {disk}"), MovePlan::default())
     }
-    fn drain_disk(&self, disk: String, draining: bool) -> Answer<'_, DiskStatus> {
+    fn drain_disk(&self, disk: String, draining: bool) -> ServiceFuture<'_, DiskStatus> {
         self.refuse(format!("drain {disk} {draining}"), ErrorCode::NotFound)
     }
-    fn remove_disk(&self, disk: String) -> Answer<'_, ()> {
+    fn remove_disk(&self, disk: String) -> ServiceFuture<'_, ()> {
         self.refuse(format!("remove disk {disk}"), ErrorCode::Internal)
     }
 }
@@ -278,8 +278,8 @@ impl Served {
         let listener = Listener::bind(address).await.unwrap();
         let address = listener.local_addr().clone();
         let target = match &address {
-            Address::Unix(path) => Target::Unix(path.clone()),
-            Address::Tcp(address) => Target::Tcp(address.to_string()),
+            Address::Unix(path) => ApiEndpoint::Unix(path.clone()),
+            Address::Tcp(address) => ApiEndpoint::Tcp(address.to_string()),
         };
         let fake = Arc::new(Fake::default());
         let (stop, stopped) = oneshot::channel::<()>();

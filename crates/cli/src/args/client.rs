@@ -2,7 +2,7 @@
 
 use super::{
     DirArg, DiskLimitsArgs, ExpectArgs, OfflineDisk, Output, OutputArg, PlaceVolumeArgs,
-    RebalanceArgs, VolumeSize, Wanted, ZonesArg,
+    RebalanceArgs, RequiredTags, VolumeSize, ZonesArg,
     values::{block_size, size},
 };
 use crate::endpoint::Endpoint;
@@ -221,7 +221,7 @@ pub(crate) struct VolumeCreateArgs {
     pub(crate) min_replicas: u8,
     /// Tags that the disk of each replica, or its node, must have [default: none]
     #[arg(long, value_name = "TAG,…")]
-    pub(crate) tags: Option<Wanted>,
+    pub(crate) tags: Option<RequiredTags>,
     /// Whether replicas must be in different zones.
     #[arg(long, value_enum, default_value_t = ZonesArg::Soft)]
     pub(crate) zones: ZonesArg,

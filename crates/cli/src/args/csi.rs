@@ -1,6 +1,6 @@
 //! `holdfast csi`
 
-use super::{ApiArgs, values::Span};
+use super::{ApiArgs, values::DurationArg};
 use clap::{Args, ValueEnum};
 use std::{path::PathBuf, str::FromStr};
 
@@ -22,10 +22,10 @@ pub(crate) struct CsiArgs {
     /// long. That node is fenced even if it is still running. Allow a few seconds for node
     /// restarts.
     #[arg(long, value_name = "TIME", default_value = "10s")]
-    pub(crate) gone_after: Span,
+    pub(crate) gone_after: DurationArg,
     /// Create devices only through `holdfast device keep`, so that they outlive this container.
-    #[arg(long)]
-    pub(crate) keeper: bool,
+    #[arg(long, visible_alias = "keeper")]
+    pub(crate) supervisor: bool,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
 }

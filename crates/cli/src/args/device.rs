@@ -2,7 +2,7 @@
 
 use super::{ApiArgs, OutputArg};
 use clap::{Args, Subcommand, ValueEnum};
-use holdfast_device::{Fs, Kind};
+use holdfast_device::{DeviceKind, Fs};
 use holdfast_meta::VolumeName;
 use std::{path::PathBuf, str::FromStr};
 
@@ -76,7 +76,7 @@ pub(crate) struct DeviceAttachArgs {
     /// Fail I/O after no node has served the volume for this long, such as 90s or never. The file
     /// system may need a check afterwards.
     #[arg(long, value_name = "TIME", default_value = "never")]
-    pub(crate) fail_after: Patience,
+    pub(crate) fail_after: IoTimeout,
     /// The kernel interface that provides the device.
     #[arg(long, value_enum, default_value_t = KindArg::Auto)]
     pub(crate) kind: KindArg,
@@ -120,25 +120,25 @@ pub(crate) enum KindArg {
     Fuse,
 }
 
-impl From<KindArg> for Option<Kind> {
+impl From<KindArg> for Option<DeviceKind> {
     fn from(kind: KindArg) -> Self {
         match kind {
             KindArg::Auto => None,
-            KindArg::Nbd => Some(Kind::Nbd),
-            KindArg::Fuse => Some(Kind::Fuse),
+            KindArg::Nbd => Some(DeviceKind::Nbd),
+            KindArg::Fuse => Some(DeviceKind::Fuse),
         }
     }
 }
 
 /// Seconds that I/O waits; none: for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Patience(pub(crate) Option<u64>);
+pub(crate) struct IoTimeout(pub(crate) Option<u64>);
 
-impl FromStr for Patience {
+impl FromStr for IoTimeout {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let super::values::Span(ms) = text.parse()?;
+        let super::values::DurationArg(ms) = text.parse()?;
         Ok(Self((ms != u64::MAX).then_some(ms / 1000)))
     }
 }
@@ -148,9 +148,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_has_an_end_or_none() {
-        assert_eq!("90s".parse(), Ok(Patience(Some(90))));
-        assert_eq!("never".parse(), Ok(Patience(None)));
-        assert!("soon".parse::<Patience>().is_err());
+    fn io_timeout_has_an_end_or_none() {
+        assert_eq!("90s".parse(), Ok(IoTimeout(Some(90))));
+        assert_eq!("never".parse(), Ok(IoTimeout(None)));
+        assert!("soon".parse::<IoTimeout>().is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     ApiArgs,
-    values::{Span, label},
+    values::{DurationArg, label},
 };
 use clap::{Args, Subcommand, ValueEnum};
 use std::{net::IpAddr, path::PathBuf};
@@ -30,7 +30,7 @@ pub(crate) struct ControlArgs {
     /// Treat a node as lost once no other node has heard from it for this long and its kubelet's
     /// heartbeat is also overdue.
     #[arg(long, value_name = "TIME", default_value = "10s")]
-    pub(crate) gone_after: Span,
+    pub(crate) gone_after: DurationArg,
     /// How to handle lost nodes.
     #[arg(long, value_enum, default_value_t = LostNodes::OutOfService)]
     pub(crate) lost_nodes: LostNodes,

@@ -1,13 +1,13 @@
 //! `holdfast node …`
 
 use super::{
-    ApiArgs, ClientArgs, DISKS, FaultArg, Listen, OutputArg, PlaceArgs, SecurityArgs, StoreArgs,
-    TimingArgs,
+    ApiArgs, ClientArgs, DISKS, FaultArg, Listen, OutputArg, PlacementArgs, SecurityArgs,
+    StoreArgs, TimingArgs,
     values::{host_and_port, label, socket_address},
 };
 use clap::{Args, Subcommand, ValueEnum, builder::ValueParser, value_parser};
 use holdfast_io::signature::Fingerprint;
-use holdfast_meta::{Forms, Tag};
+use holdfast_meta::{BootstrapMode, Tag};
 use std::{net::SocketAddr, path::PathBuf};
 
 /// A node's settings, or what to do with the nodes of a cluster.
@@ -66,7 +66,7 @@ pub(crate) struct NodeSettings {
     pub(crate) fault: FaultArg,
 
     #[command(flatten)]
-    pub(crate) places: PlaceArgs,
+    pub(crate) places: PlacementArgs,
 
     #[command(flatten)]
     pub(crate) timing: TimingArgs,
@@ -99,8 +99,8 @@ pub(crate) struct NetworkArgs {
 
     /// How a new node forms a cluster if none of its seeds belongs to one. If seed lists differ
     /// between nodes, use `alone` on one node and `never` on all others.
-    #[arg(long, value_enum, default_value_t = Form::Together, env = "HOLDFAST_FORM")]
-    pub(crate) form: Form,
+    #[arg(long, value_enum, default_value_t = BootstrapArg::Together, env = "HOLDFAST_FORM")]
+    pub(crate) form: BootstrapArg,
 
     /// Serve NBD on this TCP address; port 0 picks a free port, and `none` disables TCP. Unless the
     /// cluster is secure, anyone who can connect can read and write.
@@ -135,9 +135,9 @@ pub(crate) struct NetworkArgs {
     pub(crate) api_advertise: Option<String>,
 }
 
-/// See [`Forms`].
+/// See [`BootstrapMode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Form {
+pub(crate) enum BootstrapArg {
     /// form it with a majority of the seeds.
     Together,
     /// form it without the seeds.
@@ -146,12 +146,12 @@ pub(crate) enum Form {
     Never,
 }
 
-impl From<Form> for Forms {
-    fn from(form: Form) -> Self {
+impl From<BootstrapArg> for BootstrapMode {
+    fn from(form: BootstrapArg) -> Self {
         match form {
-            Form::Together => Self::Together,
-            Form::Alone => Self::Alone,
-            Form::Never => Self::Never,
+            BootstrapArg::Together => Self::Together,
+            BootstrapArg::Alone => Self::Alone,
+            BootstrapArg::Never => Self::Never,
         }
     }
 }

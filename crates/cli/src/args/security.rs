@@ -1,6 +1,6 @@
 //! Who is let in: settings of a node, `holdfast token …` and `holdfast client …`.
 
-use super::{ApiArgs, OutputArg, values::Span};
+use super::{ApiArgs, OutputArg, values::DurationArg};
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_api::types::Role;
 use holdfast_meta::VolumeName;
@@ -68,7 +68,7 @@ pub(crate) enum TokenCommand {
         volume: Option<VolumeName>,
         /// Lifetime, such as 30m, 90d or `never` [default: 1h for join, otherwise 365d]
         #[arg(long, value_name = "TIME")]
-        expires: Option<Span>,
+        expires: Option<DurationArg>,
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]
@@ -93,7 +93,7 @@ pub(crate) enum ClientCommand {
         read_only: bool,
         /// Lifetime, such as 90d or `never` [default: 365d]
         #[arg(long, value_name = "TIME")]
-        expires: Option<Span>,
+        expires: Option<DurationArg>,
         /// Directory for ca-cert.pem, client-cert.pem and client-key.pem, the names that libnbd and
         /// QEMU expect.
         #[arg(long, value_name = "DIR")]

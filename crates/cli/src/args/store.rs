@@ -1,6 +1,6 @@
 //! Settings that the quick start hands to each of its nodes, and a node takes itself.
 
-use super::values::{Backend, Span, size};
+use super::values::{Backend, DurationArg, size};
 use clap::{Args, value_parser};
 use holdfast_node::LogDisk;
 use std::path::PathBuf;
@@ -104,12 +104,12 @@ pub(crate) struct TimingArgs {
     /// Replace the replicas and the metadata vote of a node that is offline for this long: 90s,
     /// 10m, 2h, or never. Replicas on a failed disk are rebuilt without this delay.
     #[arg(long, value_name = "TIME", default_value = "10m", env = "HOLDFAST_REPLACE_AFTER")]
-    pub(crate) replace_after: Span,
+    pub(crate) replace_after: DurationArg,
 
     /// Interval between background scrubs, which read and compare the replicas of each volume: 12h,
     /// 14d, or never. Bad blocks are repaired from another replica.
     #[arg(long, value_name = "TIME", default_value = "14d", env = "HOLDFAST_SCRUB_EVERY")]
-    pub(crate) scrub_every: Span,
+    pub(crate) scrub_every: DurationArg,
 
     /// Maximum scrub rate for each replica, in MiB per second.
     #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = value_parser!(u32).range(1..=100_000), env = "HOLDFAST_SCRUB_MIB")]

@@ -40,9 +40,9 @@ impl From<Backend> for BackendChoice {
 
 /// A time in milliseconds; `never` is longer than any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Span(pub(crate) u64);
+pub(crate) struct DurationArg(pub(crate) u64);
 
-impl FromStr for Span {
+impl FromStr for DurationArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn times_are_numbers_with_units() {
-        let ms = |text: &str| text.parse::<Span>().map(|span| span.0);
+        let ms = |text: &str| text.parse::<DurationArg>().map(|span| span.0);
         assert_eq!((ms("90s"), ms("10m"), ms("2h")), (Ok(90_000), Ok(600_000), Ok(7_200_000)));
         assert_eq!((ms("1d"), ms("never")), (Ok(86_400_000), Ok(u64::MAX)));
         for bad in [

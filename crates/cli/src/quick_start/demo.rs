@@ -3,8 +3,8 @@
 use super::Ports;
 use crate::{
     args::QuickStartArgs,
+    banner::ServedVolume,
     failure::Failure,
-    greeting::Served,
     layout::{node_dir, node_name},
     shell,
 };
@@ -26,7 +26,7 @@ const SAY_AFTER: Duration = Duration::from_secs(10);
 /// Waits for the cluster, makes the volume if there is none of its name, attaches it if it
 /// is attached nowhere, waits until it is served, and says so.
 pub(super) async fn run(args: &QuickStartArgs, ports: Ports) -> Result<(), Failure> {
-    let mut nodes = Nodes::new(args);
+    let mut nodes = NodeClients::new(args);
     let (volume, created) = nodes.find_or_create(args).await?;
     if volume.attached.is_none() {
         nodes.attach(&volume.name).await?;
@@ -37,16 +37,16 @@ pub(super) async fn run(args: &QuickStartArgs, ports: Ports) -> Result<(), Failu
 }
 
 /// Asks the nodes, whichever answers.
-struct Nodes {
+struct NodeClients {
     clients: Vec<Client>,
-    waiting: Waiting,
+    waiting: WaitProgress,
 }
 
-impl Nodes {
+impl NodeClients {
     fn new(args: &QuickStartArgs) -> Self {
         let dir = &args.dir.data_dir;
         let clients = (0..args.nodes).map(|index| Client::of_dir(&node_dir(dir, index))).collect();
-        Self { clients, waiting: Waiting::new() }
+        Self { clients, waiting: WaitProgress::new() }
     }
 
     /// A node that is part of the cluster; the first one, if it is.
@@ -138,11 +138,11 @@ impl Nodes {
 }
 
 /// Pauses, and says now and then what for.
-struct Waiting {
+struct WaitProgress {
     said: Instant,
 }
 
-impl Waiting {
+impl WaitProgress {
     fn new() -> Self {
         Self { said: Instant::now() }
     }
@@ -189,12 +189,12 @@ fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created:
         Some("./holdfast-data") => String::new(),
         _ => format!(" --data-dir {}", shell::word(&dir.to_string_lossy())),
     };
-    Served {
+    ServedVolume {
         volume: &volume.name,
         size_bytes: volume.size_bytes,
         logical_block_bytes: volume.logical_block_bytes,
         created,
-        place: format!(
+        data_location: format!(
             "in {}, replicas on {}, served by {}",
             dir.display(),
             on.join(", "),

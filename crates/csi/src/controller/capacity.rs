@@ -9,7 +9,7 @@ const REPLICAS: usize = 3;
 
 /// Room for volumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct AvailableCapacity {
     /// For all new ones together.
     pub(super) available: u64,
     /// For one.
@@ -18,7 +18,11 @@ pub(super) struct Room {
 
 /// The room for volumes with these parameters. Each replica is on one disk, and each on a node, or in a zone, of its
 /// own. Volumes take only what is written, so this is what can be promised, and more can be made.
-pub(super) fn room(nodes: &[NodeStatus], disks: &[DiskStatus], asked: &Parameters) -> Room {
+pub(super) fn available_capacity(
+    nodes: &[NodeStatus],
+    disks: &[DiskStatus],
+    asked: &Parameters,
+) -> AvailableCapacity {
     let apart = asked.zones == Some(ZoneRule::Hard);
     // Of each place that can have one replica: all room, and that of the best disk.
     let mut places: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -38,7 +42,7 @@ pub(super) fn room(nodes: &[NodeStatus], disks: &[DiskStatus], asked: &Parameter
     let copies = asked.replicas.map_or(REPLICAS.min(places.len()), usize::from).max(1);
     let mut best: Vec<u64> = places.values().map(|(_, best)| *best).collect();
     best.sort_unstable_by_key(|free| std::cmp::Reverse(*free));
-    let Some(&largest) = best.get(copies - 1) else { return Room::default() };
+    let Some(&largest) = best.get(copies - 1) else { return AvailableCapacity::default() };
     let mut all: Vec<u64> = places.values().map(|(all, _)| *all).collect();
     all.sort_unstable();
     // A place with more than its share can use only that: it has one copy of everything.
@@ -48,7 +52,7 @@ pub(super) fn room(nodes: &[NodeStatus], disks: &[DiskStatus], asked: &Parameter
         left -= 1;
     }
     let available = all.iter().sum::<u64>() / left;
-    Room { available, largest }
+    AvailableCapacity { available, largest }
 }
 
 #[cfg(test)]
@@ -70,7 +74,7 @@ mod tests {
             online: true,
             error: None,
             silent_ms: None,
-            ailing: None,
+            metadata_fault: None,
             version: None,
             tags: Vec::new(),
         }
@@ -103,7 +107,8 @@ mod tests {
         let disks = [disk("a", 100), disk("a", 60), disk("b", 50), disk("c", 10)];
         let with = |replicas, zones| Parameters { replicas, zones, ..Parameters::default() };
         let room = |asked: Parameters| {
-            let Room { available, largest } = super::room(&nodes, &disks, &asked);
+            let AvailableCapacity { available, largest } =
+                super::available_capacity(&nodes, &disks, &asked);
             (available, largest)
         };
         assert_eq!(room(with(None, None)), (10, 10));

@@ -1,8 +1,8 @@
 //! New volumes.
 
-use super::{Controllers, describe};
+use super::{ControllerService, describe};
 use crate::{
-    capability::Usage,
+    capability::VolumeUsageMode,
     ids::volume_name,
     parameters::{Parameters, is_encrypted},
     proto,
@@ -23,12 +23,12 @@ const DEFAULT_BYTES: u64 = 10 << 30;
 
 /// How large a volume may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Size {
+pub(super) struct SizeRange {
     pub(super) least: u64,
     most: Option<u64>,
 }
 
-impl Size {
+impl SizeRange {
     pub(super) fn of(range: Option<&proto::CapacityRange>) -> Result<Self, Status> {
         let bytes = |bytes: i64| {
             u64::try_from(bytes).map_err(|_| {
@@ -65,24 +65,24 @@ impl Size {
 }
 
 /// A volume as it is wanted.
-pub(super) struct Asked {
+pub(super) struct VolumeRequest {
     pub(super) create: CreateVolume,
-    size: Size,
+    size: SizeRange,
     parameters: Parameters,
 }
 
-impl Asked {
+impl VolumeRequest {
     pub(super) fn of(request: proto::CreateVolumeRequest) -> Result<Self, Status> {
         if request.name.is_empty() {
             return Err(missing("name"));
         }
-        let usages = Usage::of_all(&request.volume_capabilities)?;
+        let usages = VolumeUsageMode::of_all(&request.volume_capabilities)?;
         if request.volume_content_source.is_some() {
             return Err(Status::invalid_argument(
                 "a volume content source is not supported: snapshots and clones are not implemented",
             ));
         }
-        let mut size = Size::of(request.capacity_range.as_ref())?;
+        let mut size = SizeRange::of(request.capacity_range.as_ref())?;
         let parameters = Parameters::of_new(&request.parameters, &request.mutable_parameters)?;
         let header = if is_encrypted(&parameters.context)? { LUKS_HEADER_BYTES } else { 0 };
         let files = usages.iter().filter_map(|usage| usage.files.as_ref());
@@ -104,9 +104,9 @@ impl Asked {
     }
 }
 
-impl Controllers {
+impl ControllerService {
     /// Has a volume there. One of that name that is already what is asked for is it.
-    pub(super) async fn create(&self, asked: &Asked) -> Result<proto::Volume, Status> {
+    pub(super) async fn create(&self, asked: &VolumeRequest) -> Result<proto::Volume, Status> {
         let name = &asked.create.name;
         let volume = match self.client.create_volume(&asked.create).await {
             Ok(changed) => changed.volume,
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn sizes_are_whole_blocks_within_the_limits() {
         let size = |required_bytes, limit_bytes| {
-            Size::of(Some(&proto::CapacityRange { required_bytes, limit_bytes }))
+            SizeRange::of(Some(&proto::CapacityRange { required_bytes, limit_bytes }))
                 .map(|size| size.least)
         };
         assert_eq!(size(1, 0).unwrap(), 4096);

@@ -11,12 +11,12 @@ mod describe;
 mod publish;
 
 use crate::{
-    capability::Usage,
+    capability::VolumeUsageMode,
     ids::VolumeHandle,
     parameters::Parameters,
     proto::{self, controller_server::Controller, controller_service_capability::rpc},
     status::{is_gone, missing, of_api},
-    turns::Turns,
+    volume_locks::VolumeLocks,
 };
 use holdfast_api::{
     client::{Client, ClientError},
@@ -43,15 +43,15 @@ const CAPABILITIES: [rpc::Type; 12] = [
 
 /// The CSI controller service, which creates, attaches, expands, lists and deletes volumes.
 #[derive(Clone)]
-pub(crate) struct Controllers {
+pub(crate) struct ControllerService {
     client: Client,
     gone_after: Duration,
-    turns: Turns,
+    turns: VolumeLocks,
 }
 
-impl Controllers {
+impl ControllerService {
     pub(crate) fn new(client: Client, gone_after: Duration) -> Self {
-        Self { client, gone_after, turns: Turns::default() }
+        Self { client, gone_after, turns: VolumeLocks::default() }
     }
 
     /// Does something to a volume, given by its handle or name, to the end and by itself.
@@ -101,7 +101,7 @@ impl Controllers {
     }
 
     /// Grows a volume to at least so many bytes; how large it is then.
-    async fn expand(&self, volume_id: &str, size: create::Size) -> Result<u64, Status> {
+    async fn expand(&self, volume_id: &str, size: create::SizeRange) -> Result<u64, Status> {
         let volume = self.find(volume_id).await?;
         if volume.size_bytes >= size.least {
             return size.check(volume.size_bytes).map(|()| volume.size_bytes);
@@ -131,12 +131,12 @@ impl Controllers {
 }
 
 #[tonic::async_trait]
-impl Controller for Controllers {
+impl Controller for ControllerService {
     async fn create_volume(
         &self,
         request: Request<proto::CreateVolumeRequest>,
     ) -> Result<Response<proto::CreateVolumeResponse>, Status> {
-        let asked = create::Asked::of(request.into_inner())?;
+        let asked = create::VolumeRequest::of(request.into_inner())?;
         let name = asked.create.name.clone();
         let work = |this: Self, _| async move { this.create(&asked).await };
         let made = self.change(name, work).await?;
@@ -157,7 +157,7 @@ impl Controller for Controllers {
         request: Request<proto::ControllerPublishVolumeRequest>,
     ) -> Result<Response<proto::ControllerPublishVolumeResponse>, Status> {
         let request = request.into_inner();
-        let (id, asked) = publish::Asked::of(request)?;
+        let (id, asked) = publish::AttachRequest::of(request)?;
         let published = self.change(id, |this, id| async move { this.publish(&id, &asked).await });
         let publish_context = published.await?;
         Ok(Response::new(proto::ControllerPublishVolumeResponse { publish_context }))
@@ -183,7 +183,7 @@ impl Controller for Controllers {
             return Err(missing("volume capabilities"));
         }
         self.find(&asked.volume_id).await?;
-        let usable = Usage::of_all(&asked.volume_capabilities)
+        let usable = VolumeUsageMode::of_all(&asked.volume_capabilities)
             .and_then(|_| Parameters::of_new(&asked.parameters, &asked.mutable_parameters));
         let answer = match usable {
             Err(why) => proto::ValidateVolumeCapabilitiesResponse {
@@ -219,12 +219,13 @@ impl Controller for Controllers {
     ) -> Result<Response<proto::GetCapacityResponse>, Status> {
         let asked = request.into_inner();
         let parameters = Parameters::of_new(&asked.parameters, &[].into())?;
-        let usable = asked.volume_capabilities.iter().all(|it| Usage::of(Some(it)).is_ok());
+        let usable =
+            asked.volume_capabilities.iter().all(|it| VolumeUsageMode::of(Some(it)).is_ok());
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
         // Volumes can be used from everywhere, so it is the same for all parts of the cluster.
         let room = match usable {
-            true => capacity::room(&status.nodes, &status.disks, &parameters),
-            false => capacity::Room::default(),
+            true => capacity::available_capacity(&status.nodes, &status.disks, &parameters),
+            false => capacity::AvailableCapacity::default(),
         };
         Ok(Response::new(proto::GetCapacityResponse {
             available_capacity: room.available.cast_signed(),
@@ -251,7 +252,7 @@ impl Controller for Controllers {
     ) -> Result<Response<proto::ControllerExpandVolumeResponse>, Status> {
         let asked = request.into_inner();
         let range = asked.capacity_range.ok_or_else(|| missing("capacity range"))?;
-        let size = create::Size::of(Some(&range))?;
+        let size = create::SizeRange::of(Some(&range))?;
         let work = |this: Self, id: String| async move { this.expand(&id, size).await };
         let bytes = self.change(asked.volume_id, work).await?;
         Ok(Response::new(proto::ControllerExpandVolumeResponse {

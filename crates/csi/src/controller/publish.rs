@@ -1,8 +1,8 @@
 //! Which node a volume belongs to.
 
-use super::Controllers;
+use super::ControllerService;
 use crate::{
-    capability::Usage,
+    capability::VolumeUsageMode,
     ids::VolumeHandle,
     node::ATTACHMENT,
     proto,
@@ -16,13 +16,13 @@ use std::collections::HashMap;
 use tonic::Status;
 
 /// What the volume is attached for.
-pub(super) struct Asked {
+pub(super) struct AttachRequest {
     node: String,
     read_only: bool,
     shared: bool,
 }
 
-impl Asked {
+impl AttachRequest {
     /// With the volume's handle.
     pub(super) fn of(
         request: proto::ControllerPublishVolumeRequest,
@@ -33,20 +33,20 @@ impl Asked {
         if request.node_id.is_empty() {
             return Err(missing("node id"));
         }
-        let usage = Usage::of(request.volume_capability.as_ref())?;
+        let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let read_only = request.readonly || usage.read_only;
         Ok((request.volume_id, Self { node: request.node_id, read_only, shared: usage.shared }))
     }
 }
 
-impl Controllers {
+impl ControllerService {
     /// Gives a volume to a node, and returns when it is served; what that needs to know to use it.
     pub(super) async fn publish(
         &self,
         volume_id: &str,
-        asked: &Asked,
+        asked: &AttachRequest,
     ) -> Result<HashMap<String, String>, Status> {
-        let Asked { node, read_only, shared } = asked;
+        let AttachRequest { node, read_only, shared } = asked;
         let (volume, nodes) = tokio::join!(self.find(volume_id), self.client.nodes());
         let (volume, nodes) = (volume?, nodes.map_err(|error| of_api(&error))?);
         match nodes.iter().find(|it| it.name == *node) {
@@ -74,7 +74,7 @@ impl Controllers {
     }
 
     /// Takes a volume from nodes that are in the way, if they are gone.
-    async fn make_way(&self, volume: &VolumeStatus, asked: &Asked) -> Result<(), Status> {
+    async fn make_way(&self, volume: &VolumeStatus, asked: &AttachRequest) -> Result<(), Status> {
         let (name, Some(now)) = (&volume.name, &volume.attached) else { return Ok(()) };
         let has_it = now.users.contains_key(&asked.node);
         if (now.shared, now.read_only) == (asked.shared, asked.read_only) && (has_it || now.shared)

@@ -13,11 +13,11 @@ use crate::{
     proto::{self, node_server::Node, node_service_capability::rpc},
     status::{missing, of_api},
     topology,
-    turns::Turns,
+    volume_locks::VolumeLocks,
 };
 use holdfast_api::client::Client;
-use holdfast_device::{Listed, bound};
-use holdfast_io::mounted::resolved;
+use holdfast_device::{ListedDevice, bound};
+use holdfast_io::mountinfo::resolved;
 use std::path::{Path, PathBuf};
 use tonic::{Request, Response, Status};
 
@@ -34,15 +34,15 @@ const CAPABILITIES: [rpc::Type; 5] = [
 
 /// The CSI node service, which stages and publishes volumes on this machine.
 #[derive(Clone)]
-pub(crate) struct Nodes {
+pub(crate) struct NodeService {
     client: Client,
-    needs_keeper: bool,
-    turns: Turns,
+    needs_supervisor: bool,
+    turns: VolumeLocks,
 }
 
-impl Nodes {
-    pub(crate) fn new(client: Client, needs_keeper: bool) -> Self {
-        Self { client, needs_keeper, turns: Turns::default() }
+impl NodeService {
+    pub(crate) fn new(client: Client, needs_supervisor: bool) -> Self {
+        Self { client, needs_supervisor, turns: VolumeLocks::default() }
     }
 
     /// Does something to a volume, given by its handle, to the end and by itself.
@@ -70,7 +70,7 @@ fn handle(volume_id: &str) -> Result<VolumeHandle, Status> {
 }
 
 /// The device of a volume on this machine.
-fn device(handle: &VolumeHandle) -> Option<Listed> {
+fn device(handle: &VolumeHandle) -> Option<ListedDevice> {
     holdfast_device::find(&handle.name).filter(|device| handle.is(&device.record.order.volume_id))
 }
 
@@ -83,18 +83,18 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Where containers have a volume that is staged at `dir`.
-fn published(device: &Listed, dir: &Path) -> Vec<PathBuf> {
+fn published(device: &ListedDevice, dir: &Path) -> Vec<PathBuf> {
     let others = device.mounted.iter().filter(|it| *it != dir).cloned();
     others.chain(bound(device.top())).collect()
 }
 
 #[tonic::async_trait]
-impl Node for Nodes {
+impl Node for NodeService {
     async fn node_stage_volume(
         &self,
         request: Request<proto::NodeStageVolumeRequest>,
     ) -> Result<Response<proto::NodeStageVolumeResponse>, Status> {
-        let (id, asked) = stage::Asked::of(request.into_inner())?;
+        let (id, asked) = stage::StageRequest::of(request.into_inner())?;
         self.change(&id, |this, volume| async move { this.stage(&volume, asked).await }).await?;
         Ok(Response::new(proto::NodeStageVolumeResponse {}))
     }
@@ -117,7 +117,7 @@ impl Node for Nodes {
         &self,
         request: Request<proto::NodePublishVolumeRequest>,
     ) -> Result<Response<proto::NodePublishVolumeResponse>, Status> {
-        let (id, asked) = publish::Asked::of(request.into_inner())?;
+        let (id, asked) = publish::PublishRequest::of(request.into_inner())?;
         let work = |this: Self, volume| async move { this.publish(volume, asked).await };
         self.change(&id, work).await?;
         Ok(Response::new(proto::NodePublishVolumeResponse {}))

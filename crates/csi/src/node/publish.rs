@@ -1,8 +1,8 @@
 //! Where containers see a volume.
 
-use super::{Nodes, blocking, device, path, published, stage};
+use super::{NodeService, blocking, device, path, published, stage};
 use crate::{
-    capability::Usage,
+    capability::VolumeUsageMode,
     ids::VolumeHandle,
     parameters::is_encrypted,
     proto,
@@ -13,23 +13,23 @@ use std::path::{Path, PathBuf};
 use tonic::Status;
 
 /// Where a volume is to be seen, and how.
-pub(super) struct Asked {
+pub(super) struct PublishRequest {
     staged: PathBuf,
     target: PathBuf,
-    usage: Usage,
+    usage: VolumeUsageMode,
     read_only: bool,
     /// For a device that has failed since it was staged.
     again: proto::NodeStageVolumeRequest,
 }
 
-impl Asked {
+impl PublishRequest {
     /// With the volume's handle.
     pub(super) fn of(request: proto::NodePublishVolumeRequest) -> Result<(String, Self), Status> {
         if request.volume_id.is_empty() {
             return Err(missing("volume id"));
         }
         let target = path(&request.target_path, "target path")?;
-        let usage = Usage::of(request.volume_capability.as_ref())?;
+        let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let staged = path(&request.staging_target_path, "staging path")?;
         let read_only = request.readonly || usage.read_only;
         let again = proto::NodeStageVolumeRequest {
@@ -44,17 +44,21 @@ impl Asked {
     }
 }
 
-impl Nodes {
-    pub(super) async fn publish(&self, volume: VolumeHandle, asked: Asked) -> Result<(), Status> {
+impl NodeService {
+    pub(super) async fn publish(
+        &self,
+        volume: VolumeHandle,
+        asked: PublishRequest,
+    ) -> Result<(), Status> {
         // The kubelet does not stage a volume again for a pod that follows another at once.
         if device(&volume).is_some_and(|device| !device.works()) {
-            self.stage(&volume, stage::Asked::of(asked.again.clone())?.1).await?;
+            self.stage(&volume, stage::StageRequest::of(asked.again.clone())?.1).await?;
         }
         blocking(move || show(&volume, &asked)).await
     }
 }
 
-fn show(volume: &VolumeHandle, asked: &Asked) -> Result<(), Status> {
+fn show(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
     let is_encrypted = is_encrypted(&asked.again.volume_context)?;
     let device = device(volume).filter(|device| device.plain.is_some() || !is_encrypted);
     let device = device.ok_or_else(|| {

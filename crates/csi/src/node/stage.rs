@@ -1,15 +1,15 @@
 //! The device of a volume, and the file system on it.
 
-use super::{ATTACHMENT, Nodes, blocking, device, path, published};
+use super::{ATTACHMENT, NodeService, blocking, device, path, published};
 use crate::{
-    capability::Usage,
+    capability::VolumeUsageMode,
     ids::VolumeHandle,
     parameters::{MAKE_OPTIONS, is_encrypted},
     proto,
     status::{missing, of_api, of_device},
 };
 use holdfast_device::{
-    Error, Listed, Mount, Order, attach, bound, detach, grow, keeper, mount, unlock,
+    DeviceSpec, Error, ListedDevice, Mount, attach, bound, detach, grow, mount, supervisor, unlock,
 };
 use std::path::{Path, PathBuf};
 use tonic::Status;
@@ -20,23 +20,23 @@ const PASSPHRASE: &str = "passphrase";
 const PASSPHRASE_BYTES_MAX: usize = 4096;
 
 /// How a volume is to be there.
-pub(super) struct Asked {
+pub(super) struct StageRequest {
     dir: PathBuf,
-    usage: Usage,
+    usage: VolumeUsageMode,
     attachment: u64,
     make_options: Vec<String>,
     /// Of an encrypted volume.
     passphrase: Option<String>,
 }
 
-impl Asked {
+impl StageRequest {
     /// With the volume's handle.
     pub(super) fn of(request: proto::NodeStageVolumeRequest) -> Result<(String, Self), Status> {
         if request.volume_id.is_empty() {
             return Err(missing("volume id"));
         }
         let dir = path(&request.staging_target_path, "staging path")?;
-        let usage = Usage::of(request.volume_capability.as_ref())?;
+        let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let number = request.publish_context.get(ATTACHMENT).and_then(|number| number.parse().ok());
         let attachment =
             number.ok_or_else(|| missing("attachment number in its publish context"))?;
@@ -55,9 +55,13 @@ impl Asked {
     }
 }
 
-impl Nodes {
-    pub(super) async fn stage(&self, volume: &VolumeHandle, asked: Asked) -> Result<(), Status> {
-        if self.needs_keeper && !keeper::is_there() {
+impl NodeService {
+    pub(super) async fn stage(
+        &self,
+        volume: &VolumeHandle,
+        asked: StageRequest,
+    ) -> Result<(), Status> {
+        if self.needs_supervisor && !supervisor::is_there() {
             return Err(Status::unavailable(
                 "the device supervisor has not started on this machine yet",
             ));
@@ -76,7 +80,7 @@ impl Nodes {
                 status.name, volume.name, asked.attachment
             )));
         };
-        let order = Order::of(self.client.target(), &status, there, asked.attachment);
+        let order = DeviceSpec::of(self.client.target(), &status, there, asked.attachment);
         let order = order.map_err(|error| of_device(&error))?;
         let read_only = attached.read_only;
         // A container that starts again must not find an empty directory where its volume was.
@@ -128,7 +132,7 @@ impl Nodes {
                     volume.name
                 )));
             }
-            let order = Order { size_bytes, ..staged.record.order };
+            let order = DeviceSpec { size_bytes, ..staged.record.order };
             let grown = attach(&order).map_err(|error| of_device(&error))?.device;
             // Where it was staged: others may be read-only.
             if let Some(dir) = grown.mounted.last() {
@@ -141,8 +145,8 @@ impl Nodes {
 }
 
 /// The device, its plain text, and its file system, as far as they are not there.
-async fn bring_up(order: &Order, asked: Asked, read_only: bool) -> Result<(), Error> {
-    let Asked { dir, usage, make_options, passphrase, .. } = asked;
+async fn bring_up(order: &DeviceSpec, asked: StageRequest, read_only: bool) -> Result<(), Error> {
+    let StageRequest { dir, usage, make_options, passphrase, .. } = asked;
     let mut device = attach(order)?.device;
     if let Some(passphrase) = passphrase {
         device = unlock(device, passphrase.as_bytes(), read_only).await?;
@@ -154,7 +158,7 @@ async fn bring_up(order: &Order, asked: Asked, read_only: bool) -> Result<(), Er
     Ok(())
 }
 
-fn check_unused(device: &Listed, dir: &Path) -> Result<(), Status> {
+fn check_unused(device: &ListedDevice, dir: &Path) -> Result<(), Status> {
     let Some(other) = published(device, dir).pop() else { return Ok(()) };
     let volume = &device.record.order.source.volume;
     Err(Status::failed_precondition(format!(

@@ -8,7 +8,7 @@ use crate::{
         volume_usage::Unit,
     },
 };
-use holdfast_device::{Link, Listed, bound};
+use holdfast_device::{LinkState, ListedDevice, bound};
 use rustix::fs::statvfs;
 use std::{
     fs::File,
@@ -17,7 +17,7 @@ use std::{
 };
 use tonic::Status;
 
-fn find(volume: &VolumeHandle) -> Result<Listed, Status> {
+fn find(volume: &VolumeHandle) -> Result<ListedDevice, Status> {
     let none =
         || Status::not_found(format!("volume {} has no device on this machine", volume.name));
     device(volume).ok_or_else(none)
@@ -64,9 +64,9 @@ pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeH
         _ if !staged.helper_lives => {
             Some(("no-process", "the device's helper process has exited".to_owned()))
         }
-        Link::Connected => None,
-        Link::Waiting { why, .. } => Some(("waiting", format!("I/O is blocked: {why}"))),
-        Link::Over { why } => Some(("over", format!("I/O is failing: {why}"))),
+        LinkState::Connected => None,
+        LinkState::Waiting { why, .. } => Some(("waiting", format!("I/O is blocked: {why}"))),
+        LinkState::Over { why } => Some(("over", format!("I/O is failing: {why}"))),
     };
     let entry = problem.map(|(reason, message)| VolumeHealthEntry {
         status: VolumeHealthErrorType::Inaccessible as i32,

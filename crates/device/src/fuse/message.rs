@@ -18,7 +18,7 @@ const REQUESTS_MAX: u16 = 256;
 
 /// What the kernel asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(super) enum FuseOp {
     /// The first message: versions and abilities.
     Init {
         major: u32,
@@ -62,30 +62,30 @@ pub(super) const PUNCH_HOLE: u32 = 0x02;
 pub(super) const ZERO_RANGE: u32 = 0x10;
 
 /// A request: its number, and what it asks for. `None` if it is shorter than it may be.
-pub(super) fn parse(head: &[u8]) -> Option<(u64, Ask)> {
+pub(super) fn parse(head: &[u8]) -> Option<(u64, FuseOp)> {
     let (opcode, unique) = (u32_at(head, 4)?, u64_at(head, 8)?);
     // Behind the header.
     let (u32_in, u64_in) = (|at: usize| u32_at(head, 40 + at), |at: usize| u64_at(head, 40 + at));
     let ask = match opcode {
-        26 => Ask::Init {
+        26 => FuseOp::Init {
             major: u32_in(0)?,
             minor: u32_in(4)?,
             read_ahead: u32_in(8)?,
             abilities: u32_in(12)?,
         },
-        15 => Ask::Read { offset: u64_in(8)?, len: u32_in(16)? },
-        16 => Ask::Write { offset: u64_in(8)?, len: u32_in(16)? },
-        20 => Ask::Fsync,
-        43 => Ask::Fallocate { offset: u64_in(8)?, len: u64_in(16)?, mode: u32_in(24)? },
+        15 => FuseOp::Read { offset: u64_in(8)?, len: u32_in(16)? },
+        16 => FuseOp::Write { offset: u64_in(8)?, len: u32_in(16)? },
+        20 => FuseOp::Fsync,
+        43 => FuseOp::Fallocate { offset: u64_in(8)?, len: u64_in(16)?, mode: u32_in(24)? },
         // SETATTR comes with times that nobody keeps.
-        3 | 4 => Ask::Attributes { node: u64_at(head, 16)? },
-        1 => Ask::Lookup,
-        17 => Ask::Statfs,
-        14 => Ask::Open,
+        3 | 4 => FuseOp::Attributes { node: u64_at(head, 16)? },
+        1 => FuseOp::Lookup,
+        17 => FuseOp::Statfs,
+        14 => FuseOp::Open,
         // RELEASE, ACCESS, DESTROY.
-        18 | 34 | 38 => Ask::Nothing,
-        2 | 42 => Ask::Forget,
-        _ => Ask::Other,
+        18 | 34 | 38 => FuseOp::Nothing,
+        2 | 42 => FuseOp::Forget,
+        _ => FuseOp::Other,
     };
     Some((unique, ask))
 }
@@ -207,12 +207,12 @@ mod tests {
         let rest = &[0; 20][..];
         let write = message(16, &[&[9; 8], offset, len, rest]);
         assert_eq!(write.len(), HEAD_BYTES);
-        assert_eq!(parse(&write), Some((77, Ask::Write { offset: 1 << 40, len: 4096 })));
+        assert_eq!(parse(&write), Some((77, FuseOp::Write { offset: 1 << 40, len: 4096 })));
         let read = message(15, &[&[9; 8], offset, len, rest]);
-        assert_eq!(parse(&read), Some((77, Ask::Read { offset: 1 << 40, len: 4096 })));
+        assert_eq!(parse(&read), Some((77, FuseOp::Read { offset: 1 << 40, len: 4096 })));
         assert_eq!(parse(&read[..50]), None);
-        assert_eq!(parse(&message(20, &[])), Some((77, Ask::Fsync)));
-        assert_eq!(parse(&message(99, &[])), Some((77, Ask::Other)));
+        assert_eq!(parse(&message(20, &[])), Some((77, FuseOp::Fsync)));
+        assert_eq!(parse(&message(99, &[])), Some((77, FuseOp::Other)));
     }
 
     #[test]

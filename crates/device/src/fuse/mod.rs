@@ -6,7 +6,7 @@
 mod message;
 mod mount;
 
-pub(crate) use mount::{Tree, tree};
+pub(crate) use mount::{DetachedMount, tree};
 
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Context as Travels, Op, Payload, Priority, Reply, Request,
@@ -14,7 +14,7 @@ use holdfast_block::{
 };
 use holdfast_io::{BufMut, BufPool, watch};
 use holdfast_types::{IdMap, RECORD_BYTES_MAX};
-use message::{Ask, DATA_BYTES_MAX, HEAD_BYTES, PUNCH_HOLE, ZERO_RANGE, header};
+use message::{DATA_BYTES_MAX, FuseOp, HEAD_BYTES, PUNCH_HOLE, ZERO_RANGE, header};
 use rustix::io::Errno;
 use smallvec::SmallVec;
 use std::{
@@ -40,14 +40,14 @@ pub(crate) struct Server {
     session: Rc<Session>,
     pool: BufPool,
     /// Room for one message with the largest data.
-    room: RefCell<Vec<BufMut>>,
+    message_buffers: RefCell<Vec<BufMut>>,
     /// What the kernel waits for.
-    asked: RefCell<IdMap<u64, Asked>>,
+    asked: RefCell<IdMap<u64, ReplyKind>>,
 }
 
 /// What an answer looks like.
 #[derive(Clone, Copy, Debug)]
-enum Asked {
+enum ReplyKind {
     Data,
     Written(u32),
     Done,
@@ -65,7 +65,7 @@ impl Server {
             channel: watch(channel, Interest::READABLE)?,
             session: device.open(),
             device,
-            room: RefCell::new(room.collect()),
+            message_buffers: RefCell::new(room.collect()),
             pool,
             asked: RefCell::default(),
         })
@@ -108,7 +108,7 @@ impl Server {
 
     /// Takes a request; `false` when there will be none any more.
     fn take(&self) -> io::Result<bool> {
-        let mut room = self.room.borrow_mut();
+        let mut room = self.message_buffers.borrow_mut();
         let mut head = [0; HEAD_BYTES];
         let read = {
             let mut into: SmallVec<[IoSliceMut<'_>; 5]> = SmallVec::new();
@@ -129,46 +129,48 @@ impl Server {
         };
         let size = self.device.geometry().size_bytes;
         let (op, asked) = match ask {
-            Ask::Read { offset, len } => {
+            FuseOp::Read { offset, len } => {
                 // Behind the end there is nothing.
                 let len = u64::from(len).min(size.saturating_sub(offset)) as u32;
                 if len == 0 {
                     self.answer(unique, &[]);
                     return Ok(true);
                 }
-                (Op::Read { offset, len }, Asked::Data)
+                (Op::Read { offset, len }, ReplyKind::Data)
             }
-            Ask::Write { offset, len } => {
+            FuseOp::Write { offset, len } => {
                 let data = self.payload(&mut room, len as usize);
-                (Op::Write { offset, data }, Asked::Written(len))
+                (Op::Write { offset, data }, ReplyKind::Written(len))
             }
-            Ask::Fsync => (Op::Flush, Asked::Done),
-            Ask::Fallocate { offset, len, mode } if mode & (PUNCH_HOLE | ZERO_RANGE) != 0 => {
+            FuseOp::Fsync => (Op::Flush, ReplyKind::Done),
+            FuseOp::Fallocate { offset, len, mode } if mode & (PUNCH_HOLE | ZERO_RANGE) != 0 => {
                 // Not a discard, which would keep what is left of a block: both have to read as zeroes.
                 let keep_allocated = mode & ZERO_RANGE != 0;
-                (Op::WriteZeroes { offset, len, keep_allocated }, Asked::Done)
+                (Op::WriteZeroes { offset, len, keep_allocated }, ReplyKind::Done)
             }
-            Ask::Init { major, minor, read_ahead, abilities } => {
+            FuseOp::Init { major, minor, read_ahead, abilities } => {
                 match message::init((major, minor, read_ahead, abilities)) {
                     Some(out) => self.answer(unique, &out),
                     None => self.refuse(unique, Errno::PROTO),
                 }
                 return Ok(true);
             }
-            Ask::Lookup => return self.say(unique, &message::entry(size)),
-            Ask::Attributes { node } => return self.say(unique, &message::attributes(node, size)),
-            Ask::Statfs => return self.say(unique, &message::statfs(size)),
-            Ask::Open => return self.say(unique, &message::opened()),
-            Ask::Nothing => return self.say(unique, &[]),
-            Ask::Forget => return Ok(true),
-            Ask::Fallocate { .. } | Ask::Other => {
+            FuseOp::Lookup => return self.say(unique, &message::entry(size)),
+            FuseOp::Attributes { node } => {
+                return self.say(unique, &message::attributes(node, size));
+            }
+            FuseOp::Statfs => return self.say(unique, &message::statfs(size)),
+            FuseOp::Open => return self.say(unique, &message::opened()),
+            FuseOp::Nothing => return self.say(unique, &[]),
+            FuseOp::Forget => return Ok(true),
+            FuseOp::Fallocate { .. } | FuseOp::Other => {
                 self.refuse(unique, Errno::NOSYS);
                 return Ok(true);
             }
         };
         self.asked.borrow_mut().insert(unique, asked);
         let context =
-            Travels { arrived: Instant::now(), priority: Priority::Normal, patience: None };
+            Travels { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
         self.device.submit(&self.session, Request { tag: unique, context, op });
         Ok(true)
     }
@@ -189,8 +191,8 @@ impl Server {
     fn complete(&self, done: Completion) {
         let Some(asked) = self.asked.borrow_mut().remove(&done.tag) else { return };
         match (done.result, asked) {
-            (Ok(Reply::Data(data)), Asked::Data) => self.hand_over(done.tag, &data),
-            (Ok(_), Asked::Written(bytes)) => self.answer(done.tag, &message::written(bytes)),
+            (Ok(Reply::Data(data)), ReplyKind::Data) => self.hand_over(done.tag, &data),
+            (Ok(_), ReplyKind::Written(bytes)) => self.answer(done.tag, &message::written(bytes)),
             (Ok(_), _) => self.answer(done.tag, &[]),
             (Err(error), _) => self.refuse(done.tag, errno(error)),
         }

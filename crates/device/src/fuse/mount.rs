@@ -21,13 +21,13 @@ use std::{
 
 /// A file system whose requests come from `channel`.
 #[derive(Debug)]
-pub(crate) struct Tree {
+pub(crate) struct DetachedMount {
     root: OwnedFd,
     file: String,
 }
 
 /// Makes one; `channel` has to be served from then on.
-pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, Tree)> {
+pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, DetachedMount)> {
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let channel = open("/dev/fuse", flags, Mode::empty())?;
     let fs = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
@@ -47,10 +47,10 @@ pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, Tree)> {
         | MountAttrFlags::MOUNT_ATTR_NODEV
         | MountAttrFlags::MOUNT_ATTR_NOEXEC;
     let root = fsmount(&fs, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
-    Ok((channel, Tree { root, file: name.to_owned() }))
+    Ok((channel, DetachedMount { root, file: name.to_owned() }))
 }
 
-impl Tree {
+impl DetachedMount {
     /// Has the kernel ask for the file's size. As everything here, it waits for answers from the other end of the channel.
     pub(crate) fn look(&self) -> io::Result<()> {
         statat(&self.root, &self.file, AtFlags::empty())?;

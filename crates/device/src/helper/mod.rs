@@ -7,18 +7,18 @@
 //! | `SIGINT` | what waits fails, and so does everything from now on |
 //! | `SIGHUP` | connects anew, and hears whether the volume has grown |
 
-mod by_fuse;
-mod by_nbd;
+mod fuse_backend;
+mod nbd_backend;
 mod uplink;
 
 use crate::{
-    Kind, Link, Order, Record,
+    DeviceKind, DeviceRecord, DeviceSpec, LinkState,
     netlink::Nbd,
     registry::{self, Lock, name_of, now},
-    source::{NoLink, Source},
+    source::{ConnectFailure, Source},
 };
-use holdfast_block::Identity;
-use holdfast_frontend::nbd::{Agreed, Mode};
+use holdfast_block::ClientIdentity;
+use holdfast_frontend::nbd::{AgreedExport, Mode};
 use holdfast_io::net::Stream;
 use rustix::{
     mm::{MlockAllFlags, mlockall},
@@ -60,7 +60,7 @@ pub fn run() -> Result<(), String> {
 
 fn start() -> Result<(), String> {
     let order = io::read_to_string(io::stdin()).map_err(|error| error.to_string())?;
-    let order: Order = serde_json::from_str(&order).map_err(|error| error.to_string())?;
+    let order: DeviceSpec = serde_json::from_str(&order).map_err(|error| error.to_string())?;
     // Whoever started it may go, with the terminal and the directory.
     let _ = setsid();
     let _ = std::env::set_current_dir("/");
@@ -71,8 +71,8 @@ fn start() -> Result<(), String> {
     runtime.map_err(|error| error.to_string())?.block_on(async {
         let helper = Helper::new(order).map_err(|error| error.to_string())?;
         match helper.kind {
-            Kind::Fuse => by_fuse::own(&helper).await,
-            Kind::Nbd => by_nbd::own(&helper).await,
+            DeviceKind::Fuse => fuse_backend::own(&helper).await,
+            DeviceKind::Nbd => nbd_backend::own(&helper).await,
         }
     })
 }
@@ -104,10 +104,10 @@ fn protect() {
 
 /// What both kinds have in common.
 struct Helper {
-    order: Order,
-    identity: Identity,
-    kind: Kind,
-    record: RefCell<Option<Record>>,
+    order: DeviceSpec,
+    identity: ClientIdentity,
+    kind: DeviceKind,
+    record: RefCell<Option<DeviceRecord>>,
     signals: RefCell<Signals>,
 }
 
@@ -119,21 +119,21 @@ struct Signals {
 
 /// What a device is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum HelperSignal {
     End,
     GiveUp,
     Look,
 }
 
 impl Helper {
-    fn new(order: Order) -> io::Result<Self> {
+    fn new(order: DeviceSpec) -> io::Result<Self> {
         let signals = Signals {
             end: signal(SignalKind::terminate())?,
             give_up: signal(SignalKind::interrupt())?,
             look: signal(SignalKind::hangup())?,
         };
         let kind = match order.kind {
-            Some(Kind::Fuse) => Kind::Fuse,
+            Some(DeviceKind::Fuse) => DeviceKind::Fuse,
             // Either way the module has to be loaded.
             wanted => wanted.unwrap_or(best()),
         };
@@ -152,18 +152,18 @@ impl Helper {
     }
 
     /// How long I/O waits.
-    fn patience(&self) -> Option<Duration> {
+    fn io_timeout(&self) -> Option<Duration> {
         self.order.wait_s.map(Duration::from_secs)
     }
 
     /// The next signal. Cancel-safe; one at a time asks.
-    async fn told(&self) -> Told {
+    async fn told(&self) -> HelperSignal {
         std::future::poll_fn(|cx| {
             let signals = &mut *self.signals.borrow_mut();
             for (signal, told) in [
-                (&mut signals.give_up, Told::GiveUp),
-                (&mut signals.end, Told::End),
-                (&mut signals.look, Told::Look),
+                (&mut signals.give_up, HelperSignal::GiveUp),
+                (&mut signals.end, HelperSignal::End),
+                (&mut signals.look, HelperSignal::Look),
             ] {
                 if signal.poll_recv(cx).is_ready() {
                     return std::task::Poll::Ready(told);
@@ -175,14 +175,14 @@ impl Helper {
     }
 
     /// The first connection: without one there is no device.
-    async fn first(&self, mode: Mode) -> Result<(Stream, Agreed), String> {
+    async fn first(&self, mode: Mode) -> Result<(Stream, AgreedExport), String> {
         let until = Instant::now() + START_MAX;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             let why = match timeout(left, self.source().connect(mode)).await {
                 Ok(Ok(connected)) => return Ok(connected),
-                Ok(Err(NoLink::Over(why))) => return Err(why),
-                Ok(Err(NoLink::Away(why))) => why,
+                Ok(Err(ConnectFailure::AttachmentEnded(why))) => return Err(why),
+                Ok(Err(ConnectFailure::Unavailable(why))) => why,
                 Err(_) => "no answer".to_owned(),
             };
             if Instant::now() + RETRY >= until {
@@ -197,12 +197,12 @@ impl Helper {
 
     /// The device is there: gives it its name, and tells whoever started this process.
     fn ready(&self, device: PathBuf) -> Result<(), String> {
-        let record = Record {
+        let record = DeviceRecord {
             order: self.order.clone(),
             helper: std::process::id(),
             kind: self.kind,
             device,
-            link: Link::Connected,
+            link: LinkState::Connected,
         };
         let named = record.publish().and_then(|()| name(&self.source().volume, &record.device));
         named.map_err(|error| format!("cannot name the device: {error}"))?;
@@ -214,15 +214,15 @@ impl Helper {
     }
 
     /// How the link is from now on.
-    fn link(&self, link: Link) {
+    fn link(&self, link: LinkState) {
         let mut record = self.record.borrow_mut();
         let Some(record) = record.as_mut() else { return };
         let link = match (&record.link, link) {
             // The first reason stays.
-            (Link::Over { .. }, _) => return,
+            (LinkState::Over { .. }, _) => return,
             // It has been waiting since then.
-            (Link::Waiting { since, .. }, Link::Waiting { why, .. }) => {
-                Link::Waiting { since: *since, why }
+            (LinkState::Waiting { since, .. }, LinkState::Waiting { why, .. }) => {
+                LinkState::Waiting { since: *since, why }
             }
             (_, link) => link,
         };
@@ -231,11 +231,11 @@ impl Helper {
         }
         let volume = &self.source().volume;
         match &link {
-            Link::Connected => tracing::info!(volume, "the device is connected to its volume"),
-            Link::Waiting { why, .. } => {
+            LinkState::Connected => tracing::info!(volume, "the device is connected to its volume"),
+            LinkState::Waiting { why, .. } => {
                 tracing::warn!(volume, why, "I/O is blocked until the volume is reachable")
             }
-            Link::Over { why } => tracing::error!(
+            LinkState::Over { why } => tracing::error!(
                 volume,
                 why,
                 "the device has failed permanently; all further I/O returns errors"
@@ -249,7 +249,8 @@ impl Helper {
 
     /// There is no connection any more; why there is no other one is not known yet.
     fn lost(&self) {
-        let connected = self.record.borrow().as_ref().is_some_and(|it| it.link == Link::Connected);
+        let connected =
+            self.record.borrow().as_ref().is_some_and(|it| it.link == LinkState::Connected);
         if connected {
             self.waits("the connection ended".to_owned());
         }
@@ -257,7 +258,7 @@ impl Helper {
 
     /// There is none, for a reason that may pass.
     fn waits(&self, why: String) {
-        self.link(Link::Waiting { since: now(), why });
+        self.link(LinkState::Waiting { since: now(), why });
     }
 }
 
@@ -284,11 +285,11 @@ fn name(volume: &str, device: &Path) -> io::Result<()> {
 }
 
 /// The kernel's NBD client, if it has one.
-fn best() -> Kind {
+fn best() -> DeviceKind {
     // Fails where there is none, or no modules.
     let _ = Command::new("modprobe").args(["-q", "nbd"]).status();
     match Nbd::open() {
-        Ok(_) => Kind::Nbd,
-        Err(_) => Kind::Fuse,
+        Ok(_) => DeviceKind::Nbd,
+        Err(_) => DeviceKind::Fuse,
     }
 }

@@ -2,11 +2,11 @@
 //! from the moment at which its attachment is over.
 
 use super::Helper;
-use crate::{Link, source::NoLink};
+use crate::{LinkState, source::ConnectFailure};
 use holdfast_block::{BlockDevice, BlockError, Completion, Geometry, Request, Session};
 use holdfast_frontend::{
     Relay,
-    nbd::{Agreed, Mode, proto::transmission_flag},
+    nbd::{AgreedExport, Mode, proto::transmission_flag},
 };
 use holdfast_io::{BufPool, net::Stream};
 use holdfast_types::IdMap;
@@ -33,7 +33,7 @@ pub(super) struct Uplink {
     /// With the relay, for all requests.
     session: Rc<Session>,
     first: Cell<Option<Stream>>,
-    patience: Option<Duration>,
+    io_timeout: Option<Duration>,
     /// Who waits for each request, and under which tag.
     asked: RefCell<IdMap<u64, (Rc<Session>, u64)>>,
     requests: Cell<u64>,
@@ -54,7 +54,7 @@ impl Uplink {
             session: relay.open(),
             relay,
             first: Cell::new(first),
-            patience: helper.patience(),
+            io_timeout: helper.io_timeout(),
             asked: RefCell::default(),
             requests: Cell::new(0),
             answers: Cell::new(0),
@@ -95,7 +95,7 @@ impl Uplink {
         }
         // The connection went with the relay's future: nothing is sent after it was said to have failed.
         self.session.close();
-        helper.link(Link::Over { why: self.over.borrow().clone().unwrap_or_default() });
+        helper.link(LinkState::Over { why: self.over.borrow().clone().unwrap_or_default() });
         for (session, tag) in self.asked.take().into_values() {
             session.complete(Completion { tag, result: Err(BlockError::Io) });
         }
@@ -113,19 +113,19 @@ impl Uplink {
             self.relay.set_geometry(geometry(&agreed));
             self.grows.notify_one();
         }
-        helper.link(Link::Connected);
+        helper.link(LinkState::Connected);
         Ok(stream)
     }
 
     /// Asks the node for the volume, and says why if it refuses.
-    async fn knock(&self, helper: &Helper) -> Result<(Stream, Agreed), String> {
+    async fn knock(&self, helper: &Helper) -> Result<(Stream, AgreedExport), String> {
         match helper.source().connect(Mode::Extended).await {
             Ok(connected) => Ok(connected),
-            Err(NoLink::Away(why)) => {
+            Err(ConnectFailure::Unavailable(why)) => {
                 helper.waits(why.clone());
                 Err(why)
             }
-            Err(NoLink::Over(why)) => {
+            Err(ConnectFailure::AttachmentEnded(why)) => {
                 self.give_up(why);
                 pending().await
             }
@@ -156,11 +156,11 @@ impl Uplink {
             let stands = || waited && self.answers.get() == answers && self.relay.is_connected();
             sleep(STANDSTILL).await;
             let is_refused = stands() && self.knock(helper).await.is_err() && stands();
-            if is_refused && self.patience.is_some() {
-                // Patience runs out only while there is no connection.
+            if is_refused && self.io_timeout.is_some() {
+                // I/O timeout runs out only while there is no connection.
                 self.relay.engine_moved();
             } else if !is_refused && self.relay.is_connected() {
-                helper.link(Link::Connected);
+                helper.link(LinkState::Connected);
             }
         }
     }
@@ -182,12 +182,12 @@ impl BlockDevice for Uplink {
         let tag = self.requests.replace(self.requests.get() + 1);
         self.asked.borrow_mut().insert(tag, (session.clone(), request.tag));
         request.tag = tag;
-        request.context.patience = self.patience;
+        request.context.io_timeout = self.io_timeout;
         self.relay.submit(&self.session, request);
     }
 }
 
-pub(super) fn geometry(agreed: &Agreed) -> Geometry {
+pub(super) fn geometry(agreed: &AgreedExport) -> Geometry {
     Geometry {
         size_bytes: agreed.size_bytes,
         logical_block_bytes: agreed.block_bytes,

@@ -152,7 +152,7 @@ fn escaped(bytes: &[u8]) -> String {
 async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
     let (mut client, server) = duplex(PIPE_BYTES);
     let serve = async {
-        let visit = holdfast_api::Origin::Socket(None).into();
+        let visit = holdfast_api::RequestOrigin::Socket(None).into();
         holdfast_api::server::connection(
             server,
             visit,

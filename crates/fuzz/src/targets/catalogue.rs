@@ -6,9 +6,9 @@
 
 use crate::{Input, Labels, Target};
 use holdfast_meta::{
-    Catalogue, Command, Disk, Duty, Expected, Member, Node, Outcome, Rejected, Volume,
-    VolumeChange, VolumeName,
-    fuzzing::{Answered, Machine, answer, request},
+    Catalogue, Command, CommandOutcome, Disk, Node, Precondition, Rejected, ReplicaMember,
+    SchedulingState, Volume, VolumeChange, VolumeName,
+    fuzzing::{FuzzStateMachine, ProposalResult, answer, request},
 };
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
@@ -53,7 +53,7 @@ const LATE_MAX: u64 = 1100;
 fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     match input.u8() % mode::COUNT {
-        mode::COMMANDS => commands(&mut input, Machine::default(), labels),
+        mode::COMMANDS => commands(&mut input, FuzzStateMachine::default(), labels),
         mode::SNAPSHOT => snapshot(&with_header(input.rest()), labels),
         mode::RAW => snapshot(input.rest(), labels),
         mode::REQUEST => {
@@ -98,7 +98,7 @@ fn with_header(body: &[u8]) -> Vec<u8> {
 }
 
 fn snapshot(bytes: &[u8], labels: &mut Labels) {
-    let machine = match Machine::load(bytes) {
+    let machine = match FuzzStateMachine::load(bytes) {
         Ok(machine) => machine,
         Err(why) => {
             let why = why.split([':', ';']).next().unwrap_or_default();
@@ -107,10 +107,10 @@ fn snapshot(bytes: &[u8], labels: &mut Labels) {
     };
     labels.see(format_args!("snapshot: taken"));
     let again = machine.snapshot();
-    let back = Machine::load(&again).map(|machine| machine.snapshot());
+    let back = FuzzStateMachine::load(&again).map(|machine| machine.snapshot());
     assert!(back.as_ref() == Ok(&again), "a snapshot comes back");
     // What it holds is worked with: every command, with the ids that it knows.
-    let known = Known::of(machine.catalogue());
+    let known = KnownIds::of(machine.catalogue());
     let mut machine = machine;
     for kind in 0..KINDS {
         let front = [kind, 0, 0, 0, 0, 0, 0, 0];
@@ -135,14 +135,14 @@ fn stored(bytes: &[u8], labels: &mut Labels) {
 }
 
 /// Ids to make commands of.
-struct Known {
+struct KnownIds {
     nodes: Vec<NodeId>,
     disks: Vec<(DiskId, NodeId)>,
     volumes: Vec<VolumeId>,
     replicas: Vec<ReplicaId>,
 }
 
-impl Known {
+impl KnownIds {
     fn few() -> Self {
         let nodes: Vec<NodeId> = (1..6).map(NodeId::from_u128).collect();
         Self {
@@ -175,7 +175,7 @@ const KINDS: u8 = 14;
 /// From this first byte on they are those that came later: so inputs that were kept mean what they did.
 const LATER: u8 = 240;
 
-fn node(input: &mut Input<'_>, known: &Known) -> Node {
+fn node(input: &mut Input<'_>, known: &KnownIds) -> Node {
     let id = input.pick(&known.nodes);
     let number = input.u8();
     let text = |front: &str| format!("{front}{}", number % 8);
@@ -189,11 +189,11 @@ fn node(input: &mut Input<'_>, known: &Known) -> Node {
     }
 }
 
-fn command(input: &mut Input<'_>, known: &Known) -> Command {
+fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
     let kind = input.u8();
     let volume = input.pick(&known.volumes);
     if kind >= LATER {
-        return care(kind, volume, input, known);
+        return repair_command(kind, volume, input, known);
     }
     match kind % KINDS {
         0 => Command::InitCluster { cluster: ClusterId::from_u128(u128::from(input.u8() % 2)) },
@@ -216,7 +216,7 @@ fn command(input: &mut Input<'_>, known: &Known) -> Command {
             let member = |number: u8| {
                 let (disk, node) = known.disks[usize::from(number) % known.disks.len()];
                 let replica = known.replicas[usize::from(number) % known.replicas.len()];
-                Member { replica, node, disk, ready: number.is_multiple_of(3) }
+                ReplicaMember { replica, node, disk, ready: number.is_multiple_of(3) }
             };
             let odd = input.u8();
             let name = format!("v{}", odd % 3);
@@ -261,24 +261,25 @@ fn command(input: &mut Input<'_>, known: &Known) -> Command {
 }
 
 /// What keeps volumes whole.
-fn care(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Known) -> Command {
+fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &KnownIds) -> Command {
     let generation = Generation::new(input.u8().into());
     let replica = input.pick(&known.replicas);
     match kind % 5 {
         0 => {
             let (disk, node) = input.pick(&known.disks);
-            let member = Member { replica, node, disk, ready: input.u8() % 2 == 1 };
+            let member = ReplicaMember { replica, node, disk, ready: input.u8() % 2 == 1 };
             Command::AddReplica { volume, generation, member }
         }
         1 => Command::DropReplica { volume, generation, replica },
         2 => {
             let node = Some(input.pick(&known.nodes)).filter(|_| !input.u8().is_multiple_of(4));
-            Command::Tend { volume, epoch: Epoch::new(generation.get()), node }
+            Command::MaintenanceAttach { volume, epoch: Epoch::new(generation.get()), node }
         }
         3 => {
-            let duties = [Duty::Full, Duty::Cordoned, Duty::Draining];
+            let duties =
+                [SchedulingState::Full, SchedulingState::Cordoned, SchedulingState::Draining];
             let duty = duties[usize::from(input.u8()) % duties.len()];
-            Command::SetDuty { node: input.pick(&known.nodes), duty }
+            Command::SetSchedulingState { node: input.pick(&known.nodes), state: duty }
         }
         // Numbers of replicas that nobody wants stand for what came later still.
         _ => match (input.u8(), input.u8()) {
@@ -298,7 +299,7 @@ fn care(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Known) -> Com
             (253, at) => {
                 let to = known.nodes[usize::from(at) % known.nodes.len()];
                 match generation.get() % 5 {
-                    4 => Command::Take { volume, node: to, read_only: at > 127 },
+                    4 => Command::AttachNumbered { volume, node: to, read_only: at > 127 },
                     0 => Command::MoveEngine { volume, to },
                     1 => Command::HandOver { volume, epoch: Epoch::new(u64::from(at / 16)), to },
                     relays => Command::Relay { volume, node: to, relays: relays == 2 },
@@ -307,7 +308,7 @@ fn care(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Known) -> Com
             (252, at) => {
                 let node = known.nodes[usize::from(at) % known.nodes.len()];
                 let number = generation.get();
-                let expected = Expected {
+                let expected = Precondition {
                     free: at & 16 != 0,
                     node: (at & 32 != 0).then_some(node),
                     attachment: (at & 64 != 0).then_some(AttachmentNo::new(number)),
@@ -333,8 +334,8 @@ fn care(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Known) -> Com
 
 /// A log of proposals, some of them repeated, on two nodes; the second starts over from a
 /// snapshot now and then.
-fn commands(input: &mut Input<'_>, mut first: Machine, labels: &mut Labels) {
-    let known = Known::few();
+fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Labels) {
+    let known = KnownIds::few();
     let mut second = first.clone();
     let (mut index, mut number) = (0u64, 0u128);
     let mut last: Option<(u128, u64, Command)> = None;
@@ -357,14 +358,14 @@ fn commands(input: &mut Input<'_>, mut first: Machine, labels: &mut Labels) {
         assert_eq!(said, second.apply(index, request, since, command.clone()), "nodes differ");
         assert!(first.catalogue() == second.catalogue(), "nodes hold different catalogues");
         match &said {
-            Answered::Done(result) => {
+            ProposalResult::Done(result) => {
                 see(&command, result, labels);
                 // The answer of a repetition is old.
                 if repeated.is_none() || result.is_err() {
                     judge(&before, &command, result, first.catalogue());
                 }
             }
-            Answered::Expired => labels.see(format_args!("expired")),
+            ProposalResult::Expired => labels.see(format_args!("expired")),
         }
         if repeated.is_some() {
             assert!(before == *first.catalogue(), "a repetition changed something");
@@ -372,7 +373,7 @@ fn commands(input: &mut Input<'_>, mut first: Machine, labels: &mut Labels) {
         if how % 16 == 2 {
             let snapshot = second.snapshot();
             assert_eq!(snapshot, first.snapshot(), "snapshots differ");
-            match Machine::load(&snapshot) {
+            match FuzzStateMachine::load(&snapshot) {
                 Ok(machine) => second = machine,
                 Err(why) => panic!("its own snapshot is refused: {why}"),
             }
@@ -385,7 +386,7 @@ fn commands(input: &mut Input<'_>, mut first: Machine, labels: &mut Labels) {
 fn judge(
     before: &Catalogue,
     command: &Command,
-    result: &Result<Outcome, Rejected>,
+    result: &Result<CommandOutcome, Rejected>,
     after: &Catalogue,
 ) {
     if result.is_err() {
@@ -399,10 +400,11 @@ fn judge(
         let asked = matches!(command, Command::RecoverVolume { volume, .. } if *volume == new.id);
         assert!(asked || !recovered, "a history begins by a command of its own");
         // An engine that counts on a replica where it was is over.
-        let moved = |copy: &Member| {
+        let moved = |copy: &ReplicaMember| {
             new.set.all().any(|now| now.replica == copy.replica && now.node != copy.node)
         };
-        let moved = old.phase == holdfast_meta::Phase::Active && old.set.members.iter().any(moved);
+        let moved =
+            old.phase == holdfast_meta::LifecyclePhase::Active && old.set.members.iter().any(moved);
         let brought = matches!(command, Command::MoveDisk { .. });
         assert!(brought || !moved, "a replica is elsewhere by a command of its own");
         let later = u64::from(granted || recovered || moved);
@@ -423,12 +425,12 @@ fn are_apart(volume: &Volume) -> bool {
     let mut nodes: Vec<NodeId> = volume.set.all().map(|copy| copy.node).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    volume.phase != holdfast_meta::Phase::Active || nodes.len() == volume.set.all().count()
+    volume.phase != holdfast_meta::LifecyclePhase::Active || nodes.len() == volume.set.all().count()
 }
 
 /// Any majority of the old members meets any of the new ones.
 fn one_member(old: &Volume, new: &Volume) {
-    if old.phase != holdfast_meta::Phase::Active || new.phase != old.phase {
+    if old.phase != holdfast_meta::LifecyclePhase::Active || new.phase != old.phase {
         return;
     }
     let ids = |volume: &Volume| volume.set.members.iter().map(|m| m.replica).collect::<Vec<_>>();
@@ -445,7 +447,7 @@ fn one_member(old: &Volume, new: &Volume) {
     assert!(!new_ids.is_empty(), "a set of none");
 }
 
-fn see(command: &Command, result: &Result<Outcome, Rejected>, labels: &mut Labels) {
+fn see(command: &Command, result: &Result<CommandOutcome, Rejected>, labels: &mut Labels) {
     let name = |debug: String| debug.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
     let asked = name(format!("{command:?}"));
     match result {
@@ -523,8 +525,8 @@ fn seeds() -> Vec<Vec<u8>> {
     step(&[1, 0, 1, 1]);
     let mut seeds = vec![life, vec![mode::COMMANDS, 0, 0, 0, 0, 1, 255, 0, 0, 0, 1, 241, 255, 4]];
 
-    let mut machine = Machine::default();
-    let known = Known::few();
+    let mut machine = FuzzStateMachine::default();
+    let known = KnownIds::few();
     let mut index = 0;
     for front in [[0u8, 0, 0, 0], [1, 0, 0, 0], [1, 0, 1, 1], [3, 0, 0, 0], [3, 0, 1, 0]] {
         index += 1;

@@ -4,9 +4,9 @@
 //! a certificate out of its time; tokens and sources come back as they were; no text around a
 //! token keeps it from being blanked out.
 
-use crate::parties::{MEMBER, NODE, STRANGER, block_on, sure};
+use crate::peers::{MEMBER, NODE, STRANGER, block_on, sure};
 use crate::{Input, Labels, Target};
-use holdfast_keys::{KeyError, Keyring, Source, wrapped_by};
+use holdfast_keys::{KeyError, KeySource, Keyring, wrapped_by};
 use holdfast_trust::{Fingerprint, SKEW_MAX_S, Token, check_issuer, redact};
 use rustls::pki_types::CertificateDer;
 
@@ -48,7 +48,7 @@ fn chain(input: &[u8], labels: &mut Labels) {
         der.splice(from..to, input.bytes(len).iter().copied());
         chain.push(CertificateDer::from(der));
     }
-    let roll = MEMBER.wallet.roll();
+    let roll = MEMBER.key_store.trust_store();
     let authority = roll.authority().map(|authority| authority.key);
     let is_good = check_issuer(&chain, authority.as_slice(), now_s).is_ok();
     assert_eq!(roll.identify(&chain, now_s).ok(), is_good.then_some(NODE));
@@ -103,7 +103,7 @@ fn wrapping_keys(input: &[u8], labels: &mut Labels) {
 
 /// Only parsed: nothing is read or called.
 fn source(input: &[u8], labels: &mut Labels) {
-    let Ok(source) = String::from_utf8_lossy(input).parse::<Source>() else {
+    let Ok(source) = String::from_utf8_lossy(input).parse::<KeySource>() else {
         return labels.see(format_args!("source: refused"));
     };
     assert_eq!(source.to_string().parse(), Ok(source));

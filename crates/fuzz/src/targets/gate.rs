@@ -5,16 +5,16 @@
 //! the key that it showed.
 
 use super::tls::say;
-use crate::parties::{MEMBER, NODE, STRANGER, block_on, connection, sure};
+use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, sure};
 use crate::{Input, Labels, Target};
 use holdfast_io::net::tls;
-use holdfast_link::gate::opening::{self, Applicant, Opening, Reply};
-use holdfast_link::gate::{Arrival, Gate};
+use holdfast_link::gate::admission::{self, AdmissionReply, AdmissionRequest, Applicant};
+use holdfast_link::gate::{InboundPeer, PeerGate};
 use holdfast_link::greeting::{self, GreetingError};
-use holdfast_trust::{Fingerprint, Possession, SERVER_NAME, Token, key_of};
+use holdfast_trust::{Fingerprint, KeyPossessionVerifier, SERVER_NAME, Token, key_of};
 use holdfast_types::NodeId;
 use holdfast_wire::Frame;
-use holdfast_wire::peer::{Hello, PROTOCOL_VERSION, Purpose};
+use holdfast_wire::peer::{Hello, HelloPurpose, PROTOCOL_VERSION};
 use std::sync::Arc;
 
 pub(super) const TARGET: Target = Target {
@@ -27,7 +27,7 @@ pub(super) const TARGET: Target = Target {
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Who {
+enum PeerIdentity {
     Plain,
     Nameless,
     Stranger,
@@ -36,24 +36,30 @@ enum Who {
     Answerer,
 }
 
-const ALL: [Who; 5] = [Who::Plain, Who::Nameless, Who::Stranger, Who::Member, Who::Answerer];
+const ALL: [PeerIdentity; 5] = [
+    PeerIdentity::Plain,
+    PeerIdentity::Nameless,
+    PeerIdentity::Stranger,
+    PeerIdentity::Member,
+    PeerIdentity::Answerer,
+];
 
 fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     let (who, said) = (input.pick(&ALL), input.rest());
     let shown = match who {
-        Who::Answerer => return reply(said, labels),
-        Who::Plain | Who::Nameless => None,
-        Who::Stranger => Some(STRANGER.shown.clone()),
-        Who::Member => Some(MEMBER.shown.clone()),
+        PeerIdentity::Answerer => return reply(said, labels),
+        PeerIdentity::Plain | PeerIdentity::Nameless => None,
+        PeerIdentity::Stranger => Some(STRANGER.shown.clone()),
+        PeerIdentity::Member => Some(MEMBER.shown.clone()),
     };
     let key = shown.as_ref().map(|shown| sure(key_of(&shown.cert)));
-    let gate = Gate::new(MEMBER.wallet.clone(), Vec::new(), false);
+    let gate = PeerGate::new(MEMBER.key_store.clone(), Vec::new(), false);
     let (arrival, ()) = block_on(async {
         let (mut near, mut far) = connection();
         let call = async {
-            if who != Who::Plain {
-                let config = tls::client_config(Arc::new(Possession), shown);
+            if who != PeerIdentity::Plain {
+                let config = tls::client_config(Arc::new(KeyPossessionVerifier), shown);
                 sure(far.connect_tls(config, sure(SERVER_NAME.try_into())).await);
             }
             say(&mut far, said).await;
@@ -61,11 +67,11 @@ fn run(input: &[u8], labels: &mut Labels) {
         tokio::join!(async move { gate.admit(&mut near, "host:1").await }, call)
     });
     let outcome = match arrival {
-        Ok(Arrival::Node(hello)) => {
-            assert_eq!((who, hello.from), (Who::Member, NODE), "let in");
+        Ok(InboundPeer::Node(hello)) => {
+            assert_eq!((who, hello.from), (PeerIdentity::Member, NODE), "let in");
             "let in"
         }
-        Ok(Arrival::Applicant(known_by, applicant)) => {
+        Ok(InboundPeer::Applicant(known_by, applicant)) => {
             assert_eq!(Some(known_by), key);
             applicant.map_or("asks for keys", |_| "asks to join")
         }
@@ -77,12 +83,12 @@ fn run(input: &[u8], labels: &mut Labels) {
 
 /// Whatever roll and keys it brings, a node can go by them.
 fn reply(mut said: &[u8], labels: &mut Labels) {
-    match block_on(opening::reply(&mut said)) {
-        Ok(Reply::Keys(roll, keys)) => {
-            let mut wallet = STRANGER.wallet.clone();
-            wallet.follow(NODE, &roll);
-            wallet.take_keys(keys);
-            sure(wallet.certify(&[], STRANGER.made_s));
+    match block_on(admission::reply(&mut said)) {
+        Ok(AdmissionReply::Keys(roll, keys)) => {
+            let mut key_store = STRANGER.key_store.clone();
+            key_store.follow(NODE, &roll);
+            key_store.take_keys(keys);
+            sure(key_store.certify(&[], STRANGER.made_s));
             labels.see(format_args!("reply: keys"));
         }
         Ok(_) => labels.see(format_args!("reply: words")),
@@ -92,13 +98,18 @@ fn reply(mut said: &[u8], labels: &mut Labels) {
 
 fn framed(message: &impl serde::Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
-    sure(block_on(opening::send(&mut bytes, message)));
+    sure(block_on(admission::send(&mut bytes, message)));
     bytes
 }
 
 fn hello(from: NodeId) -> Vec<u8> {
-    let hello =
-        Hello { version: PROTOCOL_VERSION, cluster: None, from, to: None, purpose: Purpose::Meta };
+    let hello = Hello {
+        version: PROTOCOL_VERSION,
+        cluster: None,
+        from,
+        to: None,
+        purpose: HelloPurpose::Meta,
+    };
     let mut bytes = Vec::new();
     sure(block_on(greeting::send(&mut bytes, &Frame::Hello(hello))));
     bytes
@@ -111,13 +122,16 @@ fn seeds() -> Vec<Vec<u8>> {
         Applicant { token, cluster: None, node: other, name: "n".into(), address: "h:1".into() };
     let messages = [
         hello(NODE),
-        [framed(&Opening::Node(NODE)), hello(NODE)].concat(),
-        [framed(&Opening::Node(NODE)), hello(other)].concat(),
-        [framed(&Opening::Node(other)), hello(other)].concat(),
-        framed(&Opening::Refusal("no".into())),
-        framed(&Opening::Application(None)),
-        framed(&Opening::Application(Some(Box::new(applicant)))),
-        framed(&Reply::Keys(Box::new(MEMBER.wallet.roll().clone()), MEMBER.wallet.shared_keys())),
+        [framed(&AdmissionRequest::Node(NODE)), hello(NODE)].concat(),
+        [framed(&AdmissionRequest::Node(NODE)), hello(other)].concat(),
+        [framed(&AdmissionRequest::Node(other)), hello(other)].concat(),
+        framed(&AdmissionRequest::Refusal("no".into())),
+        framed(&AdmissionRequest::Application(None)),
+        framed(&AdmissionRequest::Application(Some(Box::new(applicant)))),
+        framed(&AdmissionReply::Keys(
+            Box::new(MEMBER.key_store.trust_store().clone()),
+            MEMBER.key_store.shared_keys(),
+        )),
     ];
     let of = |who: u8| messages.iter().map(move |message| [&[who], &message[..]].concat());
     (0..ALL.len() as u8).flat_map(of).collect()

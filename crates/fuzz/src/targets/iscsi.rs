@@ -4,26 +4,26 @@
 //! Checked: what the target says is well-formed, in order, and no answer to something that nobody asked; each
 //! command has one end at most, and the window never closes for good; whoever ends leaves nothing behind.
 
-mod ear;
-mod mouth;
+mod pdu_generator;
+mod response_checker;
 mod samples;
 
-use super::nbd::{Far, Habits, SIZE_BYTES, device::Memory, geometry};
+use super::nbd::{FuzzPeer, SIZE_BYTES, TransportBehavior, device::MemoryDevice, geometry};
 use crate::{Input, Labels, Target};
-use ear::Ear;
 use holdfast_block::BlockDevice;
 use holdfast_frontend::{
     Export, Exports,
     iscsi::{
-        Credentials, Door, End, LoginEnd, Negotiated, Negotiation, Portal, Progress, Session,
-        Sessions, Target as Offered, Targets,
+        Credentials, IscsiSession, LoginEnd, LoginNegotiation, LoginProgress, NegotiatedSession,
+        Portal, SessionEnd, Sessions, Target as Offered, TargetContext, Targets,
     },
     nbd::Connections,
-    scsi::{Identity, Unit},
+    scsi::{Unit, UnitIdentity},
 };
 use holdfast_io::{BufPool, net::Hangup};
 use holdfast_types::VolumeId;
-use mouth::Mouth;
+use pdu_generator::PduGenerator;
+use response_checker::ResponseChecker;
 use std::{cell::Cell, io::Read, rc::Rc, time::Instant};
 
 pub(super) const TARGET: Target = Target {
@@ -44,17 +44,17 @@ const RAW: u8 = 1;
 /// They are so behind a login that succeeds.
 const RAW_REQUESTS: u8 = 2;
 
-struct One {
+struct SingleExport {
     has_secrets: bool,
 }
 
-impl Exports for One {
+impl Exports for SingleExport {
     fn list(&self) -> Vec<Export> {
         vec![Export { name: "one".into(), description: String::new(), geometry: geometry(false) }]
     }
 }
 
-impl Targets for One {
+impl Targets for SingleExport {
     fn portal_group(&self) -> u16 {
         1
     }
@@ -77,24 +77,24 @@ fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     let mode = input.u8();
     let traits = input.u8();
-    let habits = Habits {
+    let habits = TransportBehavior {
         piece: 1 + usize::from(input.u8()) * 97,
         held: usize::from(traits >> 4) * 8,
         newest_first: traits & 1 != 0,
         fails_every: if traits & 2 != 0 { 5 } else { 0 },
         deaf: false,
     };
-    let targets = One { has_secrets: traits & 4 != 0 };
+    let targets = SingleExport { has_secrets: traits & 4 != 0 };
     let mut said = Vec::new();
     if mode == RAW {
         said.extend_from_slice(input.rest());
     } else {
-        mouth::login(&mut input, &mut said);
+        pdu_generator::login(&mut input, &mut said);
     }
     let Some(negotiated) = log_in(&said, habits.piece, &targets, labels) else { return };
     let rest = match mode {
-        RAW | RAW_REQUESTS => Mouth::raw(input.rest()),
-        _ => Mouth::new(input, &negotiated),
+        RAW | RAW_REQUESTS => PduGenerator::raw(input.rest()),
+        _ => PduGenerator::new(input, &negotiated),
     };
     converse(*negotiated, rest, habits, labels);
 }
@@ -103,10 +103,10 @@ fn run(input: &[u8], labels: &mut Labels) {
 fn log_in(
     said: &[u8],
     piece: usize,
-    targets: &One,
+    targets: &SingleExport,
     labels: &mut Labels,
-) -> Option<Box<Negotiated>> {
-    let mut negotiation = Negotiation::new([7; 17]);
+) -> Option<Box<NegotiatedSession>> {
+    let mut negotiation = LoginNegotiation::new([7; 17]);
     let mut told = 0;
     let mut pieces = said.chunks(piece);
     loop {
@@ -116,15 +116,15 @@ fn log_in(
         negotiation.sent();
         let end = match progress {
             None => continue,
-            Some(Progress::NeedMore) => match pieces.next() {
+            Some(LoginProgress::NeedMore) => match pieces.next() {
                 Some(bytes) => {
                     negotiation.received(bytes);
                     continue;
                 }
                 None => LoginEnd::Closed,
             },
-            Some(Progress::Undecided(_)) => unreachable!("these exports admit everyone"),
-            Some(Progress::Done(mut negotiated)) => {
+            Some(LoginProgress::Undecided(_)) => unreachable!("these exports admit everyone"),
+            Some(LoginProgress::Done(mut negotiated)) => {
                 let parameters = &negotiated.parameters;
                 labels.see(format_args!(
                     "logged in: digests {} {}, asked {}, immediate {}",
@@ -137,7 +137,7 @@ fn log_in(
                 negotiated.leftover.extend(pieces.flatten());
                 return Some(negotiated);
             }
-            Some(Progress::End(end)) => end,
+            Some(LoginProgress::End(end)) => end,
         };
         match end {
             LoginEnd::Refused { refusal, .. } => {
@@ -150,21 +150,31 @@ fn log_in(
 }
 
 /// The session, and what must be true of it.
-fn converse(mut negotiated: Negotiated, mut mouth: Mouth<'_>, habits: Habits, labels: &mut Labels) {
+fn converse(
+    mut negotiated: NegotiatedSession,
+    mut mouth: PduGenerator<'_>,
+    habits: TransportBehavior,
+    labels: &mut Labels,
+) {
     let pool = BufPool::new(0);
-    let device = Rc::new(Memory::new(geometry(false), pool.clone(), habits));
-    let identity =
-        Identity { volume: VolumeId::from_u128(1), target: NAME.into(), port: 1, removable: true };
-    let door = Door {
+    let device = Rc::new(MemoryDevice::new(geometry(false), pool.clone(), habits));
+    let identity = UnitIdentity {
+        volume: VolumeId::from_u128(1),
+        target: NAME.into(),
+        port: 1,
+        removable: true,
+    };
+    let door = TargetContext {
         unit: Unit::new(identity, pool.clone()),
         device: device.clone() as Rc<dyn BlockDevice>,
         connections: Connections::new(),
         sessions: Sessions::default(),
     };
-    let mut ear = Ear::new(&negotiated);
+    let mut ear = ResponseChecker::new(&negotiated);
     // What came early is said first, as a socket would bring it.
     let early = std::mem::take(&mut negotiated.leftover);
-    let mut session = Session::new(negotiated, &door, Rc::new(Far(Cell::new(Hangup::No))), pool);
+    let mut session =
+        IscsiSession::new(negotiated, &door, Rc::new(FuzzPeer(Cell::new(Hangup::No))), pool);
     let end = drive(&mut session, &device, &early, &mut mouth, habits, &mut ear);
     labels.see(format_args!("end: {end}"));
     ear.labels(labels);
@@ -173,13 +183,13 @@ fn converse(mut negotiated: Negotiated, mut mouth: Mouth<'_>, habits: Habits, la
 }
 
 fn drive(
-    session: &mut Session,
-    device: &Memory,
+    session: &mut IscsiSession,
+    device: &MemoryDevice,
     early: &[u8],
-    mouth: &mut Mouth<'_>,
-    habits: Habits,
-    ear: &mut Ear,
-) -> End {
+    mouth: &mut PduGenerator<'_>,
+    habits: TransportBehavior,
+    ear: &mut ResponseChecker,
+) -> SessionEnd {
     let now = Instant::now();
     let mut said = early.to_vec();
     let mut at = 0;
@@ -217,11 +227,11 @@ fn drive(
                     device.release();
                     continue;
                 }
-                return End::Lost;
+                return SessionEnd::Lost;
             }
         }
         let mut piece = &said[at..(at + habits.piece).min(said.len())];
-        let received = piece.read_vectored(&mut session.room()).unwrap_or_default();
+        let received = piece.read_vectored(&mut session.read_buffers()).unwrap_or_default();
         session.received(received);
         at += received;
     }

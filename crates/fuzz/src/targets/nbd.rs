@@ -11,19 +11,20 @@ mod samples;
 mod starttls;
 
 use crate::{Input, Labels, Target};
-use client::{Answer, Conversation, Ending};
-use device::Memory;
+use client::{ClientScript, ExpectedEnd, ReplySummary};
+use device::MemoryDevice;
 use holdfast_block::Geometry;
-use holdfast_block::Peer;
+use holdfast_block::PeerProbe;
 use holdfast_frontend::{
     Export, Exports,
     nbd::{
-        Connections, End, HandshakeEnd, Mode, Negotiated, Negotiation, Progress, Transmission,
+        ConnectionEnd, Connections, HandshakeEnd, HandshakeProgress, Mode, Negotiated, Negotiation,
+        Transmission,
         proto::{INIT_MAGIC, OPTION_MAGIC, OPTION_REPLY_MAGIC},
     },
 };
 use holdfast_io::{BufPool, net::Hangup};
-use holdfast_sim::nbd::{Outcome, Replies};
+use holdfast_sim::nbd::{NbdReply, Replies};
 use std::{cell::Cell, io::Read, rc::Rc, time::Instant};
 
 pub(super) const TARGET: Target = Target {
@@ -65,11 +66,11 @@ pub(super) fn geometry(read_only: bool) -> Geometry {
     }
 }
 
-struct Offered {
+struct FuzzExports {
     read_only: bool,
 }
 
-impl Exports for Offered {
+impl Exports for FuzzExports {
     fn list(&self) -> Vec<Export> {
         let export = |name: &&str| Export {
             name: (*name).to_owned(),
@@ -80,9 +81,9 @@ impl Exports for Offered {
     }
 }
 
-pub(super) struct Far(pub(super) Cell<Hangup>);
+pub(super) struct FuzzPeer(pub(super) Cell<Hangup>);
 
-impl Peer for Far {
+impl PeerProbe for FuzzPeer {
     fn hangup(&self) -> Hangup {
         self.0.get()
     }
@@ -90,7 +91,7 @@ impl Peer for Far {
 
 /// How the bytes travel, and how the device answers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Habits {
+pub(super) struct TransportBehavior {
     /// Bytes that arrive, or leave, at once.
     pub(super) piece: usize,
     /// Requests that the device keeps to itself; it answers the newest first.
@@ -109,14 +110,14 @@ fn run(input: &[u8], labels: &mut Labels) {
         return starttls::run(input, labels);
     }
     let traits = input.u8();
-    let habits = Habits {
+    let habits = TransportBehavior {
         piece: 1 + usize::from(input.u8()) * 97,
         held: usize::from(traits >> 4) * 24,
         newest_first: traits & 1 != 0,
         fails_every: if traits & 2 != 0 { 5 } else { 0 },
         deaf: traits & 4 != 0,
     };
-    let exports = Offered { read_only: traits & 8 != 0 };
+    let exports = FuzzExports { read_only: traits & 8 != 0 };
     let mut said = Vec::new();
     if mode != RAW {
         client::greeting(&mut input, &mut said);
@@ -128,30 +129,30 @@ fn run(input: &[u8], labels: &mut Labels) {
             client::requests(&mut input, mode, &mut said);
         }
     }
-    let Some((negotiated, used)) = shake_hands(&said, habits.piece, &exports, labels) else {
+    let Some((negotiated, used)) = run_handshake(&said, habits.piece, &exports, labels) else {
         return;
     };
     converse(&negotiated, &said[used..], habits, &exports, labels);
 }
 
 /// What a handshake will agree on.
-fn agreed_mode(said: &[u8], exports: &Offered) -> Mode {
+fn agreed_mode(said: &[u8], exports: &FuzzExports) -> Mode {
     let mut negotiation = Negotiation::new(OPTIONS_MAX);
     negotiation.received(said);
     loop {
         match negotiation.step(exports) {
             None => {}
-            Some(Progress::Done(negotiated)) => return negotiated.mode,
+            Some(HandshakeProgress::Done(negotiated)) => return negotiated.mode,
             Some(_) => return Mode::Simple,
         }
     }
 }
 
 /// What was agreed on, and how many bytes that took of the client's.
-fn shake_hands(
+fn run_handshake(
     said: &[u8],
     piece: usize,
-    exports: &Offered,
+    exports: &FuzzExports,
     labels: &mut Labels,
 ) -> Option<(Negotiated, usize)> {
     let mut negotiation = Negotiation::new(OPTIONS_MAX);
@@ -164,17 +165,17 @@ fn shake_hands(
         negotiation.sent();
         match progress {
             None => {}
-            Some(Progress::NeedMore) => match pieces.next() {
+            Some(HandshakeProgress::NeedMore) => match pieces.next() {
                 Some(bytes) => {
                     received += bytes.len();
                     negotiation.received(bytes);
                 }
                 None => break Err(HandshakeEnd::Closed),
             },
-            Some(Progress::StartTls) => unreachable!("no TLS is offered"),
-            Some(Progress::Undecided(_)) => unreachable!("these exports admit everyone"),
-            Some(Progress::Done(negotiated)) => break Ok(negotiated),
-            Some(Progress::End(end)) => break Err(end),
+            Some(HandshakeProgress::StartTls) => unreachable!("no TLS is offered"),
+            Some(HandshakeProgress::Undecided(_)) => unreachable!("these exports admit everyone"),
+            Some(HandshakeProgress::Done(negotiated)) => break Ok(negotiated),
+            Some(HandshakeProgress::End(end)) => break Err(end),
         }
     };
     look_at_answers(&told, end.is_ok(), labels);
@@ -267,36 +268,36 @@ fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
 fn converse(
     negotiated: &Negotiated,
     said: &[u8],
-    habits: Habits,
-    exports: &Offered,
+    habits: TransportBehavior,
+    exports: &FuzzExports,
     labels: &mut Labels,
 ) {
-    let asked = Conversation::of(negotiated.mode, said);
+    let asked = ClientScript::of(negotiated.mode, said);
     let pool = BufPool::new(0);
-    let device = Rc::new(Memory::new(geometry(exports.read_only), pool.clone(), habits));
-    let far = Rc::new(Far(Cell::new(Hangup::No)));
+    let device = Rc::new(MemoryDevice::new(geometry(exports.read_only), pool.clone(), habits));
+    let far = Rc::new(FuzzPeer(Cell::new(Hangup::No)));
     let connections = Connections::new();
     let mut server = Transmission::new(negotiated, device.clone(), &connections, far, pool);
-    let mut listener = Listener::new(negotiated.mode, &asked);
+    let mut listener = ReplyChecker::new(negotiated.mode, &asked);
     let end = drive(&mut server, &device, &asked.bytes, habits, &mut listener);
     drop(server);
     assert!(connections.is_empty(), "it has left");
     let (ending, name) = match end {
-        End::Violation(what) => (Ending::Violation, what),
-        End::Disconnected => (Ending::Disconnected, "disconnected"),
-        End::Closed => (Ending::Closed, "closed"),
-        End::Lost
-        | End::Vanished
-        | End::Stalled
-        | End::SessionClosed
-        | End::Stopped
-        | End::Unidentified => {
+        ConnectionEnd::Violation(what) => (ExpectedEnd::Violation, what),
+        ConnectionEnd::Disconnected => (ExpectedEnd::Disconnected, "disconnected"),
+        ConnectionEnd::Closed => (ExpectedEnd::Closed, "closed"),
+        ConnectionEnd::Lost
+        | ConnectionEnd::Vanished
+        | ConnectionEnd::Stalled
+        | ConnectionEnd::SessionClosed
+        | ConnectionEnd::Stopped
+        | ConnectionEnd::Unidentified => {
             panic!("nobody ended it so: {end}")
         }
     };
     labels.see(format_args!("end: {name}"));
     assert_eq!(ending, asked.end, "both sides see the same end");
-    if ending != Ending::Violation {
+    if ending != ExpectedEnd::Violation {
         assert_eq!(listener.replies.missing(), 0, "answers are missing");
         assert!(listener.replies.is_drained(), "something is left over");
     }
@@ -309,11 +310,11 @@ fn converse(
 /// Moves bytes between a client that says `said` and the server, until the end.
 fn drive(
     server: &mut Transmission,
-    device: &Memory,
+    device: &MemoryDevice,
     mut said: &[u8],
-    habits: Habits,
-    listener: &mut Listener,
-) -> End {
+    habits: TransportBehavior,
+    listener: &mut ReplyChecker,
+) -> ConnectionEnd {
     let now = Instant::now();
     loop {
         server.complete();
@@ -342,10 +343,10 @@ fn drive(
             device.release();
         } else if said.is_empty() {
             server.hang_up();
-            server.leave(End::Closed);
+            server.leave(ConnectionEnd::Closed);
         } else {
             let mut piece = &said[..habits.piece.min(said.len())];
-            let received = piece.read_vectored(&mut server.room()).unwrap_or_default();
+            let received = piece.read_vectored(&mut server.read_buffers()).unwrap_or_default();
             server.received(received);
             said = &said[received..];
             if let Err(end) = server.take_requests(now) {
@@ -356,14 +357,14 @@ fn drive(
 }
 
 /// The client's ear.
-struct Listener {
+struct ReplyChecker {
     replies: Replies,
     /// By request: what it was answered.
-    outcomes: Vec<Option<Answer>>,
+    outcomes: Vec<Option<ReplySummary>>,
 }
 
-impl Listener {
-    fn new(mode: Mode, asked: &Conversation) -> Self {
+impl ReplyChecker {
+    fn new(mode: Mode, asked: &ClientScript) -> Self {
         let mut replies = Replies::new(mode, Vec::new());
         for (number, request) in asked.requests.iter().enumerate() {
             replies.expect(number as u64, request.header.offset, request.expected(mode));
@@ -377,10 +378,10 @@ impl Listener {
             match self.replies.take() {
                 Ok(Some((number, outcome))) => {
                     let answer = match outcome {
-                        Outcome::Done => Answer::Done,
-                        Outcome::Data(data) => Answer::Data(crc32fast::hash(&data)),
-                        Outcome::Extents(extents) => Answer::Extents(extents),
-                        Outcome::Error(error) => Answer::Error(error),
+                        NbdReply::Done => ReplySummary::Done,
+                        NbdReply::Data(data) => ReplySummary::Data(crc32fast::hash(&data)),
+                        NbdReply::Extents(extents) => ReplySummary::Extents(extents),
+                        NbdReply::Error(error) => ReplySummary::Error(error),
                     };
                     self.outcomes[number as usize] = Some(answer);
                 }

@@ -5,15 +5,16 @@
 //! so, and no more data than the initiator expects; what is read and written alone is what the
 //! device holds.
 
-use super::nbd::{Habits, SIZE_BYTES, device::Memory, geometry};
+use super::nbd::{SIZE_BYTES, TransportBehavior, device::MemoryDevice, geometry};
 use crate::{Input, Labels, Target, target::shared_pool};
 use holdfast_frontend::scsi::{
-    Answer, Attribute, Command, Decided, Ending, Event, Expected, Function, FunctionId, Identity,
-    Initiator, Lun, Nexus, Registry, Status, Tag, Undecided, Unit,
+    Attribute, Command, CommandResponse, DecisionCallback, DecisionError, ExpectedTransfer,
+    Function, FunctionId, Initiator, Lun, Nexus, NexusEvent, ReservationRegistry, Status, Tag,
+    TaskOutcome, Unit, UnitIdentity,
 };
 use holdfast_types::{
     VolumeId,
-    reservations::{Change, Claimant, Reservations},
+    reservations::{InitiatorNexus, ReservationChange, Reservations},
 };
 use std::{
     cell::RefCell,
@@ -44,8 +45,13 @@ struct Table {
     table: RefCell<Reservations>,
 }
 
-impl Registry for Table {
-    fn decide(&self, by: Claimant, change: Option<Change>, done: Decided) {
+impl ReservationRegistry for Table {
+    fn decide(
+        &self,
+        by: InitiatorNexus,
+        change: Option<ReservationChange>,
+        done: DecisionCallback,
+    ) {
         let mut table = self.table.borrow_mut();
         let result = change.map_or(Ok(()), |change| table.apply(&by, &change));
         let now = Arc::new(table.clone());
@@ -53,7 +59,7 @@ impl Registry for Table {
         if let Some(unit) = self.unit.upgrade() {
             unit.set_reservations(now);
         }
-        done(result.map_err(Undecided::Refused));
+        done(result.map_err(DecisionError::Refused));
     }
 }
 
@@ -69,7 +75,7 @@ struct Session {
 fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     let traits = input.u8();
-    let habits = Habits {
+    let habits = TransportBehavior {
         piece: 0,
         held: usize::from(traits >> 5),
         newest_first: traits & 1 != 0,
@@ -77,8 +83,8 @@ fn run(input: &[u8], labels: &mut Labels) {
         deaf: false,
     };
     let pool = shared_pool();
-    let device = Rc::new(Memory::new(geometry(traits & 4 != 0), pool.clone(), habits));
-    let identity = Identity {
+    let device = Rc::new(MemoryDevice::new(geometry(traits & 4 != 0), pool.clone(), habits));
+    let identity = UnitIdentity {
         volume: VolumeId::from_u128(7),
         target: "iqn.2026-01.test:v".to_owned(),
         port: 1,
@@ -138,13 +144,13 @@ fn cdb_bytes(opcode: u8) -> usize {
 }
 
 impl Session {
-    fn command(&mut self, input: &mut Input<'_>, device: &Memory, labels: &mut Labels) {
+    fn command(&mut self, input: &mut Input<'_>, device: &MemoryDevice, labels: &mut Labels) {
         let Some(tag) = (0..TASKS as u16).find(|tag| !self.tasks.contains(tag)) else { return };
         let (opcode, shape) = (input.u8(), input.u8());
         let mut cdb = vec![opcode];
         cdb.extend(input.bytes(cdb_bytes(opcode) - 1));
         if shape & 1 != 0 {
-            place(&mut cdb, input.u8(), input.u8());
+            clamp_block_range(&mut cdb, input.u8(), input.u8());
         }
         let attribute = match shape >> 5 {
             1 => Attribute::Ordered,
@@ -154,10 +160,10 @@ impl Session {
         };
         let amount = u32::from(input.u16());
         let expected = match shape >> 1 & 3 {
-            0 => Expected::Nothing,
-            1 => Expected::In(amount),
-            2 => Expected::Out(amount),
-            _ => Expected::Out(amount * SECTOR_BYTES as u32),
+            0 => ExpectedTransfer::Nothing,
+            1 => ExpectedTransfer::In(amount),
+            2 => ExpectedTransfer::Out(amount),
+            _ => ExpectedTransfer::Out(amount * SECTOR_BYTES as u32),
         };
         let lun = if shape & 0x18 == 0x18 { Lun([0, 9, 0, 0, 0, 0, 0, 0]) } else { Lun::ZERO };
         let is_alone = self.tasks.is_empty() && device.held() == 0;
@@ -193,8 +199,8 @@ impl Session {
         self.nexus.run(Tag(tag), data, Instant::now());
         if opcode == 0x2a && is_alone && cdb.len() == 10 && device.held() == 0 {
             let (before, range) = (self.tasks.len(), read_or_written(&cdb));
-            if let Some(Event::Ended { tag: ended, ending }) = self.nexus.next_event() {
-                let Ending::Answered(answer) = &ending else { panic!("nobody aborted it") };
+            if let Some(NexusEvent::Ended { tag: ended, ending }) = self.nexus.next_event() {
+                let TaskOutcome::Answered(answer) = &ending else { panic!("nobody aborted it") };
                 if let (Status::Good, Some(range)) = (answer.status, range) {
                     let written = range.start..range.start + sent.len();
                     assert_eq!(device.contents(written), sent, "{cdb:x?}");
@@ -222,8 +228,8 @@ impl Session {
     fn listen(&mut self, labels: &mut Labels) {
         while let Some(event) = self.nexus.next_event() {
             match event {
-                Event::Ended { tag, ending } => self.ended(tag, ending, labels),
-                Event::Managed { id, response } => {
+                NexusEvent::Ended { tag, ending } => self.ended(tag, ending, labels),
+                NexusEvent::Managed { id, response } => {
                     assert!(self.functions.remove(&id.0), "a function ends once");
                     labels.see(format_args!("{response:?}"));
                 }
@@ -231,9 +237,9 @@ impl Session {
         }
     }
 
-    fn ended(&mut self, tag: Tag, ending: Ending, labels: &mut Labels) {
+    fn ended(&mut self, tag: Tag, ending: TaskOutcome, labels: &mut Labels) {
         assert!(self.tasks.remove(&tag.0), "a task ends once");
-        let Ending::Answered(Answer { status, sense, data, .. }) = ending else {
+        let TaskOutcome::Answered(CommandResponse { status, sense, data, .. }) = ending else {
             return labels.see(format_args!("aborted"));
         };
         assert_eq!(sense.is_some(), status == Status::CheckCondition);
@@ -251,7 +257,7 @@ impl Session {
 }
 
 /// Makes the block addresses and counts of a command small.
-fn place(cdb: &mut [u8], lba: u8, count: u8) {
+fn clamp_block_range(cdb: &mut [u8], lba: u8, count: u8) {
     let fields = match cdb.len() {
         10 => (2..6, 7..9),
         12 => (2..6, 6..10),

@@ -12,15 +12,15 @@ use crate::{
     forge::{log, store},
     rig::Rig,
 };
-use base::{Base, COMMITTED, EPOCH, VOLUMES};
-use holdfast_replica::{ReadError, ShelfError, StoreError, inspect};
+use base::{BaseImage, COMMITTED, EPOCH, VOLUMES};
+use holdfast_replica::{DiskStoreError, ReadError, StoreError, inspect};
 use holdfast_types::{BlockNo, BlockRange, VolumeId};
 
 pub(super) const TARGET: Target = Target {
     name: "store",
     about: "superblocks, metadata pages and log records of a disk that is opened",
     run,
-    // The blocks that were changed or are written by a checkpoint, the caches that the shelf
+    // The blocks that were changed or are written by a checkpoint, the caches that the disk store
     // is given (512 KiB), the log's read-ahead, and reads of a few hundred KiB.
     heap_bytes_max: 8 << 20,
     seeds: base::seeds,
@@ -71,7 +71,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     open(image, forge, labels);
 }
 
-fn damage_once(input: &mut Input<'_>, base: &Base, image: &mut Image) {
+fn damage_once(input: &mut Input<'_>, base: &BaseImage, image: &mut Image) {
     match input.u8() % damage::COUNT {
         damage::SUPERBLOCK => {
             let copies = input.u8();
@@ -126,7 +126,7 @@ fn put(image: &mut Image, file: holdfast_io::FileId, block: u64, from: usize, by
     image.set_block(file, block, &all);
 }
 
-fn reseal(base: &Base, image: &mut Image) {
+fn reseal(base: &BaseImage, image: &mut Image) {
     for copy in [0, 1] {
         store::reseal(image, base.files, copy);
     }
@@ -162,7 +162,7 @@ fn look(image: &Image, labels: &mut Labels) {
 fn open(image: Image, forged: bool, labels: &mut Labels) {
     let (mut rig, report) = match Rig::open(MemDisk::new(image)) {
         Ok(opened) => opened,
-        Err(ShelfError::Damaged(why)) => return damaged("open", &why, labels),
+        Err(DiskStoreError::Damaged(why)) => return damaged("open", &why, labels),
         Err(error) => {
             return labels.see(format_args!("open: {}", name_of(&format!("{error:?}"))));
         }

@@ -4,13 +4,13 @@
 //! Checked: no recorded bytes pass for a handshake; what is read is the data that was sealed, up
 //! to the first record that was changed, and all of it where there was nothing but data.
 
-use crate::parties::{MEMBER, STRANGER, block_on, connection, sure};
+use crate::peers::{MEMBER, STRANGER, block_on, connection, sure};
 use crate::{Input, Labels, Target};
 use aws_lc_rs::aead::{
     AES_128_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey,
 };
 use holdfast_io::net::{Stream, tls};
-use holdfast_trust::{Possession, SERVER_NAME};
+use holdfast_trust::{KeyPossessionVerifier, SERVER_NAME};
 use rustls::{
     ClientConfig, ClientConnection, Connection, ConnectionTrafficSecrets, ServerConnection,
     crypto::cipher, version::TLS12,
@@ -79,7 +79,7 @@ fn run(input: &[u8], labels: &mut Labels) {
 }
 
 async fn shake(stream: &mut Stream, side: Side) -> io::Result<()> {
-    let (judge, own) = (Arc::new(Possession), MEMBER.shown.clone());
+    let (judge, own) = (Arc::new(KeyPossessionVerifier), MEMBER.shown.clone());
     match side {
         Side::Client => {
             stream
@@ -93,7 +93,7 @@ async fn shake(stream: &mut Stream, side: Side) -> io::Result<()> {
 
 /// The other side, by rustls alone.
 fn peer(side: Side) -> Connection {
-    let (judge, own) = (Arc::new(Possession), STRANGER.shown.clone());
+    let (judge, own) = (Arc::new(KeyPossessionVerifier), STRANGER.shown.clone());
     let config = match side {
         Side::Client => return sure(ServerConnection::new(tls::server_config(judge, own))).into(),
         Side::Server => tls::client_config(judge, Some(own)),

@@ -12,8 +12,8 @@ use crate::{
 };
 use holdfast_io::{BufPool, Completion, Disk, DiskError, FileId, IoQueue, Op, Token};
 use holdfast_wal::{
-    Config, End, Entry, EntryId, RecoverError, RecoveredEnd, RecoveredEntry, Ring,
-    SEGMENT_BYTES_MIN, Start, StreamId, Visitor, Wal, dump,
+    Entry, EntryId, LogEndKind, RecoverError, RecoveredEnd, RecoveredEntry, RecoveryStart, Ring,
+    RingConfig, SEGMENT_BYTES_MIN, StreamId, Visitor, Wal, dump,
 };
 use std::sync::OnceLock;
 
@@ -30,7 +30,7 @@ pub(super) const TARGET: Target = Target {
 const RING: Ring = Ring {
     file: FileId(0),
     base: 2 * BLOCK as u64,
-    config: Config { segment_bytes: SEGMENT_BYTES_MIN, segments: 4 },
+    config: RingConfig { segment_bytes: SEGMENT_BYTES_MIN, segments: 4 },
     stream: StreamId::from_bytes(*b"a log to damage!"),
     indexed: true,
 };
@@ -89,8 +89,8 @@ fn run(input: &[u8], labels: &mut Labels) {
 }
 
 /// An empty log, laid out once.
-fn blank() -> &'static (Image, Start) {
-    static BLANK: OnceLock<(Image, Start)> = OnceLock::new();
+fn blank() -> &'static (Image, RecoveryStart) {
+    static BLANK: OnceLock<(Image, RecoveryStart)> = OnceLock::new();
     BLANK.get_or_init(|| {
         uncounted(|| {
             let mut disk = MemDisk::new(Image::of("wal"));
@@ -105,7 +105,7 @@ struct Rig {
     disk: MemDisk,
     pool: BufPool,
     wal: Wal,
-    start: Start,
+    start: RecoveryStart,
     queue: IoQueue,
     in_flight: Vec<(Token, Op)>,
     /// The metas of all entries that the log has from its start on.
@@ -118,13 +118,13 @@ struct Rig {
 }
 
 /// What recovery shows.
-struct Seen {
+struct RecoveredEntries {
     metas: Vec<Vec<u8>>,
     ends: Vec<EntryId>,
     missing: Option<u8>,
 }
 
-impl Visitor for Seen {
+impl Visitor for RecoveredEntries {
     fn verify(&mut self, _: &mut dyn Disk, entry: &RecoveredEntry<'_>) -> Result<bool, DiskError> {
         assert!(entry.external, "only what is elsewhere is asked for");
         let first = entry.meta.first().copied();
@@ -276,7 +276,7 @@ impl Rig {
             Err(error) => panic!("a crash leaves a log that opens: {error}"),
         };
         labels.see(format_args!("restart: {}", end.finding));
-        assert_eq!(end.end, End::Tail, "a crash is no damage: {end}");
+        assert_eq!(end.end, LogEndKind::Tail, "a crash is no damage: {end}");
         let kept = self.metas.iter().take_while(|(id, _)| *id <= durable).count();
         assert!(seen.metas.len() >= kept, "{} of {kept} durable entries", seen.metas.len());
         self.is_front(&seen);
@@ -289,7 +289,7 @@ impl Rig {
     }
 
     /// What was shown is the front of what was logged.
-    fn is_front(&self, seen: &Seen) {
+    fn is_front(&self, seen: &RecoveredEntries) {
         let logged = self.metas.iter().map(|(_, meta)| meta);
         assert!(seen.metas.len() <= self.metas.len(), "more than was logged");
         assert!(seen.metas.iter().zip(logged).all(|(a, b)| a == b), "not what was logged");
@@ -356,7 +356,13 @@ impl Rig {
     }
 
     /// A log that was recovered takes an entry, which comes back behind the others.
-    fn goes_on(&mut self, wal: Wal, seen: &Seen, end: &RecoveredEnd, missing: Option<u8>) {
+    fn goes_on(
+        &mut self,
+        wal: Wal,
+        seen: &RecoveredEntries,
+        end: &RecoveredEnd,
+        missing: Option<u8>,
+    ) {
         self.wal = wal;
         let meta = b"\xffthe one behind";
         let entry = Entry { meta, crcs: &[], payload: None, external: false };
@@ -372,7 +378,7 @@ impl Rig {
         self.settle();
         let again = recover(&mut self.disk, &self.pool, self.start, missing);
         let Ok((_, again, end)) = again else { return };
-        assert_eq!(end.end, End::Tail, "what was sealed off is no damage: {end}");
+        assert_eq!(end.end, LogEndKind::Tail, "what was sealed off is no damage: {end}");
         let (last, front) = match again.metas.split_last() {
             Some(parts) => parts,
             None => panic!("what was logged is gone"),
@@ -384,10 +390,10 @@ impl Rig {
 fn recover(
     disk: &mut MemDisk,
     pool: &BufPool,
-    start: Start,
+    start: RecoveryStart,
     missing: Option<u8>,
-) -> Result<(Wal, Seen, RecoveredEnd), RecoverError> {
-    let mut seen = Seen { metas: Vec::new(), ends: Vec::new(), missing };
+) -> Result<(Wal, RecoveredEntries, RecoveredEnd), RecoverError> {
+    let mut seen = RecoveredEntries { metas: Vec::new(), ends: Vec::new(), missing };
     let (wal, end) = Wal::recover(disk, pool.clone(), RING, start, &mut seen)?;
     assert_eq!(end.entries, seen.metas.len() as u64);
     assert!(end.position >= start.position && end.position.get() < u64::MAX / 2);

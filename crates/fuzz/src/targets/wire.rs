@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_io::BufPool;
 use holdfast_types::BLOCK_BYTES;
-use holdfast_wire::{Decoder, Frame, FrameError, Kind, Kinds, SendQueue, plain};
+use holdfast_wire::{Decoder, Frame, FrameError, Kind, KindSet, SendQueue, plain};
 
 pub(super) const TARGET: Target = Target {
     name: "wire",
@@ -24,17 +24,17 @@ pub(super) const TARGET: Target = Target {
 };
 
 /// What the ends of connections take.
-const SIDES: [Kinds; 10] = [
-    Kinds::of(Kind::ALL),
-    Kinds::HELLO,
-    Kinds::WELCOME,
-    Kinds::META,
-    Kinds::RENEW,
-    Kinds::GRANT,
-    Kinds::TO_REPLICA,
-    Kinds::FROM_REPLICA,
-    Kinds::QUESTION,
-    Kinds::ANSWER,
+const SIDES: [KindSet; 10] = [
+    KindSet::of(Kind::ALL),
+    KindSet::HELLO,
+    KindSet::WELCOME,
+    KindSet::META,
+    KindSet::RENEW,
+    KindSet::GRANT,
+    KindSet::TO_REPLICA,
+    KindSet::FROM_REPLICA,
+    KindSet::QUESTION,
+    KindSet::ANSWER,
 ];
 /// Blocks of payload made for a frame at most.
 const FILLS_MAX: usize = 64;
@@ -97,7 +97,7 @@ fn plain_and_stream_agree(
     kind: Kind,
     labels: &mut Labels,
 ) {
-    let kinds = Kinds::of(&[kind]);
+    let kinds = KindSet::of(&[kind]);
     if plain::body_bytes(header, kinds) != Ok(body.len()) {
         return;
     }
@@ -130,7 +130,7 @@ fn plain_and_stream_agree(
 fn decode(
     mut stream: &[u8],
     chunk: usize,
-    kinds: Kinds,
+    kinds: KindSet,
     labels: &mut Labels,
 ) -> (Vec<u8>, Option<FrameError>) {
     let mut decoder = Decoder::new(BufPool::new(0), kinds);
@@ -158,7 +158,7 @@ fn decode(
 
 fn feed(decoder: &mut Decoder, stream: &mut &[u8], chunk: usize) {
     let mut received = 0;
-    for mut place in decoder.room() {
+    for mut place in decoder.read_slices() {
         let take = place.len().min(stream.len()).min(chunk - received);
         place[..take].copy_from_slice(&stream[..take]);
         *stream = &stream[take..];
@@ -183,7 +183,7 @@ fn encoded(frame: &Frame) -> Vec<u8> {
 }
 
 /// Different bytes may make the same message, but a message makes the same bytes.
-fn encodes_to_itself(bytes: &[u8], kinds: Kinds) {
+fn encodes_to_itself(bytes: &[u8], kinds: KindSet) {
     let mut decoder = Decoder::new(BufPool::new(0), kinds);
     let mut rest = bytes;
     loop {

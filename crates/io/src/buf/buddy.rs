@@ -19,7 +19,7 @@ const NONE: u32 = u32::MAX;
 const NO_BLOCK: u8 = u8::MAX;
 
 #[derive(Clone, Copy)]
-struct Page {
+struct BuddyPage {
     /// Order of the free block that starts here, or [`NO_BLOCK`].
     order: u8,
     /// Neighbours in the list of its order.
@@ -27,16 +27,16 @@ struct Page {
     prev: u32,
 }
 
-pub(super) struct Buddy {
-    pages: Box<[Page]>,
+pub(super) struct BuddyAllocator {
+    pages: Box<[BuddyPage]>,
     /// First free block of each order.
     heads: [u32; ORDER_MAX + 1],
     used: u32,
 }
 
-impl Buddy {
+impl BuddyAllocator {
     pub(super) fn new(pages: u32) -> Self {
-        let page = Page { order: NO_BLOCK, next: NONE, prev: NONE };
+        let page = BuddyPage { order: NO_BLOCK, next: NONE, prev: NONE };
         let mut buddy = Self {
             pages: vec![page; pages as usize].into_boxed_slice(),
             heads: [NONE; ORDER_MAX + 1],
@@ -90,7 +90,7 @@ impl Buddy {
             order += 1;
         }
         let next = self.heads[order];
-        self.pages[at as usize] = Page { order: order as u8, next, prev: NONE };
+        self.pages[at as usize] = BuddyPage { order: order as u8, next, prev: NONE };
         if next != NONE {
             self.pages[next as usize].prev = at;
         }
@@ -98,8 +98,8 @@ impl Buddy {
     }
 
     fn unlink(&mut self, at: u32) {
-        let Page { order, next, prev } = self.pages[at as usize];
-        self.pages[at as usize] = Page { order: NO_BLOCK, next: NONE, prev: NONE };
+        let BuddyPage { order, next, prev } = self.pages[at as usize];
+        self.pages[at as usize] = BuddyPage { order: NO_BLOCK, next: NONE, prev: NONE };
         match prev {
             NONE => self.heads[order as usize] = next,
             prev => self.pages[prev as usize].next = next,
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_rest_of_a_cut_block_stays_free() {
-        let mut buddy = Buddy::new(64);
+        let mut buddy = BuddyAllocator::new(64);
         let run = buddy.alloc(33).unwrap();
         assert_eq!(buddy.used(), 33);
         let rest = buddy.alloc(16).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn everything_merges_again_also_when_the_size_is_odd() {
         for pages in [1, 63, 64, 65, 200] {
-            let mut buddy = Buddy::new(pages);
+            let mut buddy = BuddyAllocator::new(pages);
             let mut runs = Vec::new();
             while let Some(first) = buddy.alloc(1) {
                 runs.push(first);
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "freed twice")]
     fn freeing_twice_is_noticed() {
-        let mut buddy = Buddy::new(64);
+        let mut buddy = BuddyAllocator::new(64);
         let (a, _b) = (buddy.alloc(1).unwrap(), buddy.alloc(1).unwrap());
         buddy.free(a, 1);
         buddy.free(a, 1);

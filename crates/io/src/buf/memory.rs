@@ -2,14 +2,14 @@
 //! arena of one mapping with a side table of reference counts, single buffers
 //! from the heap, and one shared region of zeroes.
 //!
-//! A [`Memory`] is one reference to a buffer of whole pages. All of a buffer's
+//! A [`BufferRef`] is one reference to a buffer of whole pages. All of a buffer's
 //! bytes are initialised from the start (mappings and `alloc_zeroed` are), so
-//! they can always be read. Who may write is decided by [`Memory::is_unique`].
+//! they can always be read. Who may write is decided by [`BufferRef::is_unique`].
 #![allow(unsafe_code)]
 
 use super::{
     ALIGN, ArenaId, PoolStats,
-    buddy::{Buddy, RUN_PAGES_MAX},
+    buddy::{BuddyAllocator, RUN_PAGES_MAX},
 };
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 use std::{
@@ -28,16 +28,16 @@ pub(super) struct Arena {
     id: ArenaId,
     base: NonNull<u8>,
     bytes: usize,
-    buddy: RefCell<Buddy>,
+    buddy: RefCell<BuddyAllocator>,
     /// Indexed by a run's first page.
-    runs: Box<[Run]>,
+    runs: Box<[PageRun]>,
     overflow_buffers: Cell<usize>,
     overflow_bytes: Cell<usize>,
     overflow_total: Cell<u64>,
 }
 
 #[derive(Default)]
-struct Run {
+struct PageRun {
     references: Cell<u32>,
     pages: Cell<u32>,
 }
@@ -75,8 +75,8 @@ impl Arena {
             id: ArenaId(NEXT_ID.fetch_add(1, Ordering::Relaxed)),
             base: if bytes == 0 { NonNull::dangling() } else { map(bytes) },
             bytes,
-            buddy: RefCell::new(Buddy::new(page_count)),
-            runs: (0..pages).map(|_| Run::default()).collect(),
+            buddy: RefCell::new(BuddyAllocator::new(page_count)),
+            runs: (0..pages).map(|_| PageRun::default()).collect(),
             overflow_buffers: Cell::new(0),
             overflow_bytes: Cell::new(0),
             overflow_total: Cell::new(0),
@@ -107,7 +107,7 @@ impl Arena {
     }
 
     /// The only reference to a buffer of `bytes` > 0, a multiple of [`ALIGN`].
-    pub(super) fn alloc(self: &Rc<Self>, bytes: usize) -> Memory {
+    pub(super) fn alloc(self: &Rc<Self>, bytes: usize) -> BufferRef {
         assert!(bytes > 0 && bytes.is_multiple_of(ALIGN), "not whole pages: {bytes} bytes");
         let pages = (bytes / ALIGN).try_into().ok().filter(|&pages| pages <= RUN_PAGES_MAX);
         if let Some(pages) = pages
@@ -117,9 +117,9 @@ impl Arena {
             assert_eq!(run.references.get(), 0, "page {first} handed out while in use");
             run.references.set(1);
             run.pages.set(pages);
-            return Memory(Home::Arena { arena: Rc::clone(self), first });
+            return BufferRef(BufferBacking::Arena { arena: Rc::clone(self), first });
         }
-        Memory(Home::Heap(Rc::new(Heap::new(bytes, self))))
+        BufferRef(BufferBacking::Heap(Rc::new(HeapBuffer::new(bytes, self))))
     }
 }
 
@@ -137,13 +137,13 @@ impl Drop for Arena {
 }
 
 /// A buffer that found no room in the arena.
-struct Heap {
+struct HeapBuffer {
     base: NonNull<u8>,
     bytes: usize,
     arena: Rc<Arena>,
 }
 
-impl Heap {
+impl HeapBuffer {
     fn new(bytes: usize, arena: &Rc<Arena>) -> Self {
         let layout = layout(bytes);
         // SAFETY: `alloc` asserts that the size is not zero.
@@ -156,7 +156,7 @@ impl Heap {
     }
 }
 
-impl Drop for Heap {
+impl Drop for HeapBuffer {
     fn drop(&mut self) {
         // SAFETY: allocated in `new` with this layout; the last reference goes here.
         unsafe { dealloc(self.base.as_ptr(), layout(self.bytes)) };
@@ -169,67 +169,69 @@ impl Drop for Heap {
 pub(super) const ZEROES_BYTES: usize = RUN_PAGES_MAX as usize * ALIGN;
 
 /// A mapping that is never written and never unmapped.
-struct Zeroes(NonNull<u8>);
+struct ZeroMapping(NonNull<u8>);
 
-// SAFETY: nothing ever writes to the mapping, `Memory::is_unique` denies it.
-unsafe impl Send for Zeroes {}
+// SAFETY: nothing ever writes to the mapping, `BufferRef::is_unique` denies it.
+unsafe impl Send for ZeroMapping {}
 // SAFETY: as above.
-unsafe impl Sync for Zeroes {}
+unsafe impl Sync for ZeroMapping {}
 
 fn zeroes() -> NonNull<u8> {
-    static ZEROES: OnceLock<Zeroes> = OnceLock::new();
-    ZEROES.get_or_init(|| Zeroes(map(ZEROES_BYTES))).0
+    static ZEROES: OnceLock<ZeroMapping> = OnceLock::new();
+    ZEROES.get_or_init(|| ZeroMapping(map(ZEROES_BYTES))).0
 }
 
 /// One reference to a buffer. Cloning and dropping count, and never allocate.
-pub(super) struct Memory(Home);
+pub(super) struct BufferRef(BufferBacking);
 
-enum Home {
+enum BufferBacking {
     Arena { arena: Rc<Arena>, first: u32 },
-    Heap(Rc<Heap>),
+    Heap(Rc<HeapBuffer>),
     Zeroes,
 }
 
-impl Memory {
+impl BufferRef {
     pub(super) fn zeroes() -> Self {
-        Self(Home::Zeroes)
+        Self(BufferBacking::Zeroes)
     }
 
     pub(super) fn base(&self) -> *mut u8 {
         match &self.0 {
             // SAFETY: `first` is a page of the arena, so the sum stays inside
             // its mapping.
-            Home::Arena { arena, first } => unsafe {
+            BufferBacking::Arena { arena, first } => unsafe {
                 arena.base.as_ptr().add(*first as usize * ALIGN)
             },
-            Home::Heap(heap) => heap.base.as_ptr(),
-            Home::Zeroes => zeroes().as_ptr(),
+            BufferBacking::Heap(heap) => heap.base.as_ptr(),
+            BufferBacking::Zeroes => zeroes().as_ptr(),
         }
     }
 
     pub(super) fn bytes(&self) -> usize {
         match &self.0 {
-            Home::Arena { arena, first } => {
+            BufferBacking::Arena { arena, first } => {
                 arena.runs[*first as usize].pages.get() as usize * ALIGN
             }
-            Home::Heap(heap) => heap.bytes,
-            Home::Zeroes => ZEROES_BYTES,
+            BufferBacking::Heap(heap) => heap.bytes,
+            BufferBacking::Zeroes => ZEROES_BYTES,
         }
     }
 
     pub(super) fn arena(&self) -> Option<ArenaId> {
         match &self.0 {
-            Home::Arena { arena, .. } => Some(arena.id),
-            Home::Heap(_) | Home::Zeroes => None,
+            BufferBacking::Arena { arena, .. } => Some(arena.id),
+            BufferBacking::Heap(_) | BufferBacking::Zeroes => None,
         }
     }
 
     /// Whether this is the only reference, so that its holder may write.
     pub(super) fn is_unique(&self) -> bool {
         match &self.0 {
-            Home::Arena { arena, first } => arena.runs[*first as usize].references.get() == 1,
-            Home::Heap(heap) => Rc::strong_count(heap) == 1,
-            Home::Zeroes => false,
+            BufferBacking::Arena { arena, first } => {
+                arena.runs[*first as usize].references.get() == 1
+            }
+            BufferBacking::Heap(heap) => Rc::strong_count(heap) == 1,
+            BufferBacking::Zeroes => false,
         }
     }
 
@@ -251,26 +253,26 @@ impl Memory {
     }
 }
 
-impl Clone for Memory {
+impl Clone for BufferRef {
     fn clone(&self) -> Self {
         Self(match &self.0 {
-            Home::Arena { arena, first } => {
+            BufferBacking::Arena { arena, first } => {
                 let references = &arena.runs[*first as usize].references;
                 let Some(count) = references.get().checked_add(1) else {
                     panic!("4 billion views of one buffer");
                 };
                 references.set(count);
-                Home::Arena { arena: Rc::clone(arena), first: *first }
+                BufferBacking::Arena { arena: Rc::clone(arena), first: *first }
             }
-            Home::Heap(heap) => Home::Heap(Rc::clone(heap)),
-            Home::Zeroes => Home::Zeroes,
+            BufferBacking::Heap(heap) => BufferBacking::Heap(Rc::clone(heap)),
+            BufferBacking::Zeroes => BufferBacking::Zeroes,
         })
     }
 }
 
-impl Drop for Memory {
+impl Drop for BufferRef {
     fn drop(&mut self) {
-        if let Home::Arena { arena, first } = &self.0 {
+        if let BufferBacking::Arena { arena, first } = &self.0 {
             let run = &arena.runs[*first as usize];
             let left = run.references.get() - 1;
             run.references.set(left);

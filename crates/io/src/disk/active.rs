@@ -4,9 +4,9 @@
 //! only in who makes the call.
 
 use super::{
-    Completion, DiskError, DiskErrorKind, FileId, Op, OpResult, Token, Unwritten,
+    Completion, DiskError, DiskErrorKind, FileId, Op, OpResult, Token, UnfinishedWrite,
     filesystem::Durability,
-    root::{OpenFile, Root},
+    root::{DiskRoot, OpenFile},
 };
 use crate::buf::{ALIGN, Buf, BufMut};
 use rustix::io::Errno;
@@ -25,9 +25,9 @@ const STEP_BYTES_MAX: u64 = 1 << 30;
 /// after a few rounds or never.
 const RETRIES_MAX: u32 = 1000;
 
-pub(super) struct Active {
+pub(super) struct ActiveOp {
     token: Token,
-    kind: Kind,
+    kind: ActiveOpKind,
     file: FileId,
     offset: u64,
     len: u64,
@@ -43,11 +43,11 @@ pub(super) struct Active {
     sync_after: bool,
     /// Parts of the file that its sync has reached.
     synced: u64,
-    /// What is left is a sync, which it shares ([`Syncs`](super::syncs::Syncs)).
+    /// What is left is a sync, which it shares ([`SyncCoalescer`](super::syncs::SyncCoalescer)).
     syncing: bool,
 }
 
-enum Kind {
+enum ActiveOpKind {
     Read(BufMut),
     Write { bufs: Vec<Buf>, durable: bool },
     Sync,
@@ -57,10 +57,10 @@ enum Kind {
 
 /// What to ask of the kernel next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Call {
-    /// Into the memory that [`Active::gather`] lists.
+pub(super) enum Syscall {
+    /// Into the memory that [`ActiveOp::gather`] lists.
     Read,
-    /// From the memory that [`Active::gather`] lists.
+    /// From the memory that [`ActiveOp::gather`] lists.
     Write { durable: bool },
     /// Flushes the file with `fdatasync`.
     Sync,
@@ -73,31 +73,31 @@ pub(super) enum Call {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Step {
-    pub(super) call: Call,
+pub(super) struct SyscallStep {
+    pub(super) call: Syscall,
     pub(super) file: FileId,
     pub(super) offset: u64,
     /// Bytes; 0 for a sync.
     pub(super) len: u64,
 }
 
-pub(super) enum Advance {
-    /// Make the call that [`Active::step`] now names.
+pub(super) enum OpProgress {
+    /// Make the call that [`ActiveOp::step`] now names.
     Again,
     /// All is written: it is durable with the next sync of the file to begin.
     Written,
     Ended(io::Result<()>),
 }
 
-impl Active {
+impl ActiveOp {
     /// # Panics
     /// If offset, length or a buffer's address is not a multiple of [`ALIGN`]:
     /// that is the submitter's fault, and O_DIRECT would refuse it.
-    pub(super) fn new(token: Token, op: Op, root: &Root) -> Self {
+    pub(super) fn new(token: Token, op: Op, root: &DiskRoot) -> Self {
         let (kind, file, offset, len) = match op {
             Op::Read { file, offset, buf } => {
                 let len = buf.len() as u64;
-                (Kind::Read(buf), file, offset, len)
+                (ActiveOpKind::Read(buf), file, offset, len)
             }
             Op::Write { file, offset, bufs, durable } => {
                 let mut len = 0;
@@ -107,17 +107,17 @@ impl Active {
                     assert!(buf.len().is_multiple_of(ALIGN), "write of {} bytes", buf.len());
                     len += buf.len() as u64;
                 }
-                (Kind::Write { bufs, durable }, file, offset, len)
+                (ActiveOpKind::Write { bufs, durable }, file, offset, len)
             }
-            Op::Sync { file } => (Kind::Sync, file, 0, 0),
-            Op::Allocate { file, offset, len } => (Kind::Allocate, file, offset, len),
-            Op::Discard { file, offset, len } => (Kind::Discard, file, offset, len),
+            Op::Sync { file } => (ActiveOpKind::Sync, file, 0, 0),
+            Op::Allocate { file, offset, len } => (ActiveOpKind::Allocate, file, offset, len),
+            Op::Discard { file, offset, len } => (ActiveOpKind::Discard, file, offset, len),
         };
         assert!(offset.is_multiple_of(ALIGN as u64), "operation at unaligned offset {offset}");
         assert!(len.is_multiple_of(ALIGN as u64), "operation of unaligned length {len}");
-        let durable = matches!(kind, Kind::Write { durable: true, .. });
+        let durable = matches!(kind, ActiveOpKind::Write { durable: true, .. });
         let sync_after = durable && root.durability(file) == Durability::Sync;
-        let syncing = matches!(kind, Kind::Sync);
+        let syncing = matches!(kind, ActiveOpKind::Sync);
         Self {
             token,
             kind,
@@ -137,23 +137,23 @@ impl Active {
     }
 
     /// The outcome, where it takes no system call.
-    pub(super) fn at_once(&self, root: &Root) -> Option<io::Result<()>> {
+    pub(super) fn at_once(&self, root: &DiskRoot) -> Option<io::Result<()>> {
         let file = root.file(self.file);
-        let changes = !matches!(self.kind, Kind::Read(_) | Kind::Sync);
+        let changes = !matches!(self.kind, ActiveOpKind::Read(_) | ActiveOpKind::Sync);
         if changes && file.read_only {
             return Some(Err(Errno::BADF.into()));
         }
-        if self.len == 0 && !matches!(self.kind, Kind::Sync) {
+        if self.len == 0 && !matches!(self.kind, ActiveOpKind::Sync) {
             return Some(Ok(()));
         }
         match self.kind {
             // A device has all its space from the start.
-            Kind::Allocate if self.on_device => {
+            ActiveOpKind::Allocate if self.on_device => {
                 let end = self.offset.saturating_add(self.len);
                 let fits = file.len().map(|bytes| end <= bytes);
                 Some(fits.and_then(|fits| if fits { Ok(()) } else { Err(Errno::NOSPC.into()) }))
             }
-            Kind::Allocate => match root.available_to(self.file) {
+            ActiveOpKind::Allocate => match root.available_to(self.file) {
                 Ok(free) if free < self.len => Some(Err(Errno::NOSPC.into())),
                 // What the file system does not say, the call will.
                 Ok(_) | Err(_) => None,
@@ -163,31 +163,35 @@ impl Active {
     }
 
     /// What to do next. Not for an operation that ends [`Self::at_once`].
-    pub(super) fn step(&self, root: &Root) -> Step {
+    pub(super) fn step(&self, root: &DiskRoot) -> SyscallStep {
         let call = match &self.kind {
-            Kind::Read(_) => Call::Read,
-            Kind::Write { .. } if self.syncing => Call::Sync,
-            Kind::Write { durable, .. } => Call::Write { durable: *durable && !self.sync_after },
-            Kind::Sync => Call::Sync,
-            Kind::Allocate => Call::Allocate,
-            Kind::Discard if self.on_device && self.discards_refused == 0 => Call::DiscardDevice,
-            Kind::Discard => Call::PunchHole,
+            ActiveOpKind::Read(_) => Syscall::Read,
+            ActiveOpKind::Write { .. } if self.syncing => Syscall::Sync,
+            ActiveOpKind::Write { durable, .. } => {
+                Syscall::Write { durable: *durable && !self.sync_after }
+            }
+            ActiveOpKind::Sync => Syscall::Sync,
+            ActiveOpKind::Allocate => Syscall::Allocate,
+            ActiveOpKind::Discard if self.on_device && self.discards_refused == 0 => {
+                Syscall::DiscardDevice
+            }
+            ActiveOpKind::Discard => Syscall::PunchHole,
         };
-        if call == Call::Sync {
+        if call == Syscall::Sync {
             let file = root.nth_part(self.file, self.synced);
-            return Step { call, file, offset: 0, len: 0 };
+            return SyscallStep { call, file, offset: 0, len: 0 };
         }
         let part = root.part_at(self.file, self.offset + self.done);
         let len = (self.len - self.done).min(part.bytes);
-        Step { call, file: part.file, offset: part.offset, len }
+        SyscallStep { call, file: part.file, offset: part.offset, len }
     }
 
     /// Buffers that it reads or writes.
     fn pieces(&self) -> usize {
         match &self.kind {
-            Kind::Read(_) => 1,
-            Kind::Write { bufs, .. } => bufs.len(),
-            Kind::Sync | Kind::Allocate | Kind::Discard => 0,
+            ActiveOpKind::Read(_) => 1,
+            ActiveOpKind::Write { bufs, .. } => bufs.len(),
+            ActiveOpKind::Sync | ActiveOpKind::Allocate | ActiveOpKind::Discard => 0,
         }
     }
 
@@ -200,12 +204,12 @@ impl Active {
         // The place keeps the list for operations to come: it gets few sizes in its life.
         iovecs.reserve(self.pieces().next_multiple_of(IOVECS_STEP).min(IOVECS_MAX));
         match &mut self.kind {
-            Kind::Read(buf) => {
+            ActiveOpKind::Read(buf) => {
                 let rest = &mut buf[self.done as usize..];
                 let len = rest.len().min(room as usize);
                 iovecs.push(libc::iovec { iov_base: rest.as_mut_ptr().cast(), iov_len: len });
             }
-            Kind::Write { bufs, .. } => {
+            ActiveOpKind::Write { bufs, .. } => {
                 let mut skip = self.done;
                 for buf in bufs {
                     let bytes = buf.len() as u64;
@@ -231,26 +235,30 @@ impl Active {
                     }
                 }
             }
-            Kind::Sync | Kind::Allocate | Kind::Discard => {}
+            ActiveOpKind::Sync | ActiveOpKind::Allocate | ActiveOpKind::Discard => {}
         }
     }
 
     /// Takes the answer to the step: bytes moved, or the error.
-    pub(super) fn advance(&mut self, answer: Result<usize, Errno>, root: &mut Root) -> Advance {
+    pub(super) fn advance(
+        &mut self,
+        answer: Result<usize, Errno>,
+        root: &mut DiskRoot,
+    ) -> OpProgress {
         let step = self.step(root);
         match answer {
-            Ok(_) if step.call == Call::Sync => {
+            Ok(_) if step.call == Syscall::Sync => {
                 self.synced += 1;
                 match root.file(step.file).has_more() {
-                    true => Advance::Again,
-                    false => Advance::Ended(Ok(())),
+                    true => OpProgress::Again,
+                    false => OpProgress::Ended(Ok(())),
                 }
             }
             Ok(bytes) => self.moved(bytes, step.len),
-            Err(Errno::FBIG) if step.call == Call::Allocate => {
+            Err(Errno::FBIG) if step.call == Syscall::Allocate => {
                 match root.add_part(self.file, self.offset + self.done) {
-                    true => Advance::Again,
-                    false => Advance::Ended(Err(Errno::FBIG.into())),
+                    true => OpProgress::Again,
+                    false => OpProgress::Ended(Err(Errno::FBIG.into())),
                 }
             }
             Err(errno) => self.refused(errno, step.call),
@@ -258,12 +266,12 @@ impl Active {
     }
 
     /// A step over `step_bytes` moved so many.
-    fn moved(&mut self, bytes: usize, step_bytes: u64) -> Advance {
+    fn moved(&mut self, bytes: usize, step_bytes: u64) -> OpProgress {
         self.retries = 0;
         let left = self.len - self.done;
         let bytes = (bytes as u64).min(left);
         match &mut self.kind {
-            Kind::Read(buf) => {
+            ActiveOpKind::Read(buf) => {
                 let end = self.done + step_bytes;
                 self.done += bytes;
                 // Nothing, or a part of a block, is what the end of a file gives.
@@ -273,57 +281,59 @@ impl Active {
                 }
             }
             // All that there is of the last block, which the device's end cuts.
-            Kind::Write { .. }
+            ActiveOpKind::Write { .. }
                 if left - bytes < ALIGN as u64
                     && self.device_bytes == Some(self.offset + self.done + bytes) =>
             {
                 self.done = self.len;
             }
-            Kind::Write { .. } => {
+            ActiveOpKind::Write { .. } => {
                 // Partial blocks are written again: O_DIRECT takes no other offset.
                 let whole = bytes - bytes % ALIGN as u64;
                 if whole == 0 {
-                    return Advance::Ended(Err(io::ErrorKind::WriteZero.into()));
+                    return OpProgress::Ended(Err(io::ErrorKind::WriteZero.into()));
                 }
                 self.done += whole;
             }
-            Kind::Sync | Kind::Allocate | Kind::Discard => self.done += step_bytes,
+            ActiveOpKind::Sync | ActiveOpKind::Allocate | ActiveOpKind::Discard => {
+                self.done += step_bytes
+            }
         }
         if self.done < self.len {
-            return Advance::Again;
+            return OpProgress::Again;
         }
         if self.sync_after {
             self.syncing = true;
-            return Advance::Written;
+            return OpProgress::Written;
         }
-        Advance::Ended(Ok(()))
+        OpProgress::Ended(Ok(()))
     }
 
-    fn refused(&mut self, errno: Errno, call: Call) -> Advance {
+    fn refused(&mut self, errno: Errno, call: Syscall) -> OpProgress {
         // A flush that ended early may have consumed the error that it would have
         // reported: it is never repeated.
         let again = match errno {
-            Errno::INTR => !matches!(call, Call::Sync | Call::Write { durable: true }),
-            Errno::AGAIN => call != Call::Sync,
+            Errno::INTR => !matches!(call, Syscall::Sync | Syscall::Write { durable: true }),
+            Errno::AGAIN => call != Syscall::Sync,
             _ => false,
         };
         if again && self.retries < RETRIES_MAX {
             self.retries += 1;
-            return Advance::Again;
+            return OpProgress::Again;
         }
         let unsupported = matches!(
             errno,
             Errno::OPNOTSUPP | Errno::INVAL | Errno::NOTTY | Errno::NOSYS | Errno::NOSPC
         );
-        if matches!(self.kind, Kind::Discard) && unsupported {
+        if matches!(self.kind, ActiveOpKind::Discard) && unsupported {
             // A discard is a hint. Where no way works, or giving space back takes some, the
             // range stays as it was.
             self.discards_refused += 1;
             let ways = if self.on_device { 2 } else { 1 };
             self.ignored = self.discards_refused == ways;
-            return if self.ignored { Advance::Ended(Ok(())) } else { Advance::Again };
+            return if self.ignored { OpProgress::Ended(Ok(())) } else { OpProgress::Again };
         }
-        Advance::Ended(Err(errno.into()))
+        OpProgress::Ended(Err(errno.into()))
     }
 
     pub(super) fn file(&self) -> FileId {
@@ -337,35 +347,37 @@ impl Active {
 
     /// Whether it writes more than one piece of memory.
     pub(super) fn is_long(&self) -> bool {
-        matches!(&self.kind, Kind::Write { bufs, .. } if bufs.len() > 1)
+        matches!(&self.kind, ActiveOpKind::Write { bufs, .. } if bufs.len() > 1)
     }
 
     /// What the submitter is told.
     pub(super) fn end(self, outcome: io::Result<()>, file: &OpenFile) -> Completion {
         let op = match &self.kind {
-            Kind::Read(_) => "read",
-            Kind::Write { .. } => "write",
-            Kind::Sync => "sync",
-            Kind::Allocate => "allocate",
-            Kind::Discard => "discard",
+            ActiveOpKind::Read(_) => "read",
+            ActiveOpKind::Write { .. } => "write",
+            ActiveOpKind::Sync => "sync",
+            ActiveOpKind::Allocate => "allocate",
+            ActiveOpKind::Discard => "discard",
         };
         let mut unwritten = None;
         let result = match (outcome, self.kind) {
-            (Ok(()), Kind::Read(buf)) => Ok(OpResult::Read(buf)),
-            (Ok(()), Kind::Write { bufs, .. }) => Ok(OpResult::Written(bufs)),
-            (Ok(()), Kind::Discard) if self.ignored => Ok(OpResult::Ignored),
-            (Ok(()), Kind::Sync | Kind::Allocate | Kind::Discard) => Ok(OpResult::Done),
+            (Ok(()), ActiveOpKind::Read(buf)) => Ok(OpResult::Read(buf)),
+            (Ok(()), ActiveOpKind::Write { bufs, .. }) => Ok(OpResult::Written(bufs)),
+            (Ok(()), ActiveOpKind::Discard) if self.ignored => Ok(OpResult::Ignored),
+            (Ok(()), ActiveOpKind::Sync | ActiveOpKind::Allocate | ActiveOpKind::Discard) => {
+                Ok(OpResult::Done)
+            }
             (Err(error), kind) => {
                 let no_space = match Errno::from_io_error(&error) {
                     // Past the largest file that there can be, or that the process may have.
                     Some(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => !self.syncing,
                     _ => false,
                 };
-                if let Kind::Write { bufs, durable } = kind
+                if let ActiveOpKind::Write { bufs, durable } = kind
                     && no_space
                 {
                     let (file, offset) = (self.file, self.offset);
-                    unwritten = Some(Box::new(Unwritten { file, offset, bufs, durable }));
+                    unwritten = Some(Box::new(UnfinishedWrite { file, offset, bufs, durable }));
                 }
                 Err(DiskError {
                     op: if self.syncing { "sync" } else { op },

@@ -4,7 +4,7 @@
 //! reports these faults. A [`BackingFile`] holds no descriptor and no lock. Another thread can
 //! therefore check it, and a file system that hangs does not block the shard.
 
-use super::{FileId, root::Root};
+use super::{FileId, root::DiskRoot};
 use crate::buf::{BufMut, BufPool};
 use rustix::{
     fs::{self, FileType, Mode, OFlags, SeekFrom, Stat},
@@ -113,7 +113,7 @@ fn open(path: &Path) -> Result<OwnedFd, Errno> {
     }
 }
 
-impl Root {
+impl DiskRoot {
     /// See [`Disk::backing`](super::Disk::backing).
     pub(super) fn backing(&self, file: FileId, mut needed_bytes: u64) -> Vec<BackingFile> {
         let mut parts = Vec::new();

@@ -2,7 +2,7 @@
 
 use super::{
     Disk,
-    root::Root,
+    root::DiskRoot,
     sectors,
     threads::ThreadsDisk,
     uring::{RingError, UringDisk},
@@ -84,7 +84,7 @@ pub fn open_disk_with_log(
 ) -> io::Result<Box<dyn Disk>> {
     pools.iter().for_each(BufPool::prefer_large_pages);
     [Some(root), log_disk].into_iter().flatten().try_for_each(sectors::check)?;
-    let root = Root::open(root, log_disk)?;
+    let root = DiskRoot::open(root, log_disk)?;
     let pools = (choice != BackendChoice::UringUnregistered).then_some(pools);
     if choice == BackendChoice::Threads {
         return Ok(Box::new(ThreadsDisk::open(root, "asked for".to_owned())?));

@@ -106,7 +106,7 @@ impl Directory {
 
     /// Bytes that data which is overwritten may take. What the file system does not say bounds
     /// nothing.
-    pub(super) fn room(&self) -> u64 {
+    pub(super) fn free_space(&self) -> u64 {
         let free = self.free_of_size().map_or(UNTOLD_BYTES, |(free, _)| free);
         free.saturating_sub(KEEP_FREE_BYTES)
     }

@@ -3,7 +3,7 @@
 //! SEEK_HOLE does not say it: space that was allocated and never written is a hole to it.
 #![allow(unsafe_code)]
 
-use super::{FileId, root::Root};
+use super::{FileId, root::DiskRoot};
 use std::{
     mem,
     ops::Range,
@@ -20,7 +20,7 @@ const EXTENTS: usize = 256;
 /// `struct fiemap_extent`.
 #[derive(Clone, Copy)]
 #[repr(C)]
-struct Extent {
+struct FiemapExtent {
     logical: u64,
     physical: u64,
     length: u64,
@@ -38,7 +38,7 @@ struct Fiemap {
     mapped_extents: u32,
     extent_count: u32,
     reserved: u32,
-    extents: [Extent; EXTENTS],
+    extents: [FiemapExtent; EXTENTS],
 }
 
 /// Parts of the first `bytes` of a file that have no space; `None` if the file system does not say.
@@ -72,7 +72,7 @@ fn holes_of(file: BorrowedFd<'_>, bytes: u64) -> Option<Vec<Range<u64>>> {
     Some(holes)
 }
 
-impl Root {
+impl DiskRoot {
     /// See [`Disk::holes`](super::Disk::holes). Neither a device has any, nor a file for which
     /// nothing can be set aside: there every write takes space, which is watched in another way.
     pub(super) fn holes(&self, mut file: FileId) -> Option<Vec<Range<u64>>> {

@@ -11,12 +11,12 @@
 
 use super::{
     FileId, OpenMode,
-    root::{OpenFile, Root},
+    root::{DiskRoot, OpenFile},
 };
 use std::io;
 
 /// Where a byte of a file lies.
-pub(super) struct Place {
+pub(super) struct PartLocation {
     pub(super) file: FileId,
     pub(super) offset: u64,
     /// Bytes from there to the end of that part.
@@ -25,7 +25,7 @@ pub(super) struct Place {
 
 /// What a file goes on in.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Next {
+pub(super) struct NextPart {
     /// Where this part ends, counted from its own start.
     pub(super) end: u64,
     pub(super) file: FileId,
@@ -38,14 +38,14 @@ impl OpenFile {
     }
 }
 
-impl Root {
+impl DiskRoot {
     /// Where a byte of `file` lies. The last part has no end.
-    pub(super) fn part_at(&self, mut file: FileId, mut offset: u64) -> Place {
+    pub(super) fn part_at(&self, mut file: FileId, mut offset: u64) -> PartLocation {
         loop {
             match self.file(file).next {
-                None => return Place { file, offset, bytes: u64::MAX },
+                None => return PartLocation { file, offset, bytes: u64::MAX },
                 Some(next) if offset < next.end => {
-                    return Place { file, offset, bytes: next.end - offset };
+                    return PartLocation { file, offset, bytes: next.end - offset };
                 }
                 Some(next) => (file, offset) = (next.file, offset - next.end),
             }
@@ -79,7 +79,7 @@ impl Root {
         let (mut last, mut last_start) = (file, 0);
         for start in starts {
             let next = self.open_one(&format!("{name}.{start}"), mode)?;
-            self.link(last, Next { end: start - last_start, file: next });
+            self.link(last, NextPart { end: start - last_start, file: next });
             (last, last_start) = (next, start);
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Root {
             .or_else(|_| self.open_one(&name, OpenMode::Existing));
         match made {
             Ok(next) => {
-                self.link(last, Next { end: at - start, file: next });
+                self.link(last, NextPart { end: at - start, file: next });
                 true
             }
             Err(_) => false,

@@ -12,7 +12,7 @@ use super::{
     FileId, FileIdentity, OpenMode,
     directory::{Directory, explain, when_free, writes_in_place},
     filesystem::{Durability, FileSystem},
-    parts::Next,
+    parts::NextPart,
 };
 use rustix::{
     fs::{self, FileType, Mode, OFlags, SeekFrom},
@@ -35,9 +35,9 @@ const FILES_MAX: usize = 64;
 /// mounted: who tries one that is in use should not have to wait long for the answer.
 const DEVICE_BUSY_WAIT: Duration = Duration::from_secs(5);
 
-pub(super) struct Root {
+pub(super) struct DiskRoot {
     path: PathBuf,
-    place: Place,
+    kind: RootKind,
     /// A device's length when it was opened.
     device_bytes: Option<u64>,
     /// Where files lie whose names begin with [`LOG_DISK_PREFIX`].
@@ -45,7 +45,7 @@ pub(super) struct Root {
     files: Vec<OpenFile>,
 }
 
-enum Place {
+enum RootKind {
     Directory(Box<Directory>),
     /// The device, opened exclusively unless it cannot be written.
     Device {
@@ -64,7 +64,7 @@ pub(super) struct OpenFile {
     on_log_disk: bool,
     /// What is overwritten in it takes space again.
     pub(super) copies: bool,
-    pub(super) next: Option<Next>,
+    pub(super) next: Option<NextPart>,
 }
 
 impl OpenFile {
@@ -84,14 +84,14 @@ impl OpenFile {
     }
 }
 
-impl Root {
+impl DiskRoot {
     pub(super) fn open(path: &Path, log_disk: Option<&Path>) -> io::Result<Self> {
         let cannot =
             |error: Errno| explain(error, format_args!("cannot open disk {}", path.display()));
         let stat = fs::stat(path).map_err(cannot)?;
         let place = match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
-                Place::Directory(Box::new(Directory::open(path).map_err(cannot)?))
+                RootKind::Directory(Box::new(Directory::open(path).map_err(cannot)?))
             }
             FileType::BlockDevice => {
                 let flags = OFlags::EXCL | OFlags::DIRECT | OFlags::CLOEXEC;
@@ -99,10 +99,10 @@ impl Root {
                     fs::open(path, flags | OFlags::RDWR, Mode::empty())
                 });
                 match writable {
-                    Ok(fd) => Place::Device { fd, read_only: false },
+                    Ok(fd) => RootKind::Device { fd, read_only: false },
                     Err(Errno::ACCESS | Errno::ROFS | Errno::PERM) => {
                         let fd = fs::open(path, flags | OFlags::RDONLY, Mode::empty());
-                        Place::Device { fd: fd.map_err(cannot)?, read_only: true }
+                        RootKind::Device { fd: fd.map_err(cannot)?, read_only: true }
                     }
                     Err(Errno::BUSY) => {
                         return Err(io::Error::new(
@@ -125,8 +125,8 @@ impl Root {
             }
         };
         let device_bytes = match &place {
-            Place::Directory(_) => None,
-            Place::Device { fd, .. } => Some(fs::seek(fd, SeekFrom::End(0)).map_err(cannot)?),
+            RootKind::Directory(_) => None,
+            RootKind::Device { fd, .. } => Some(fs::seek(fd, SeekFrom::End(0)).map_err(cannot)?),
         };
         let log_disk = log_disk.map(|path| {
             let cannot =
@@ -134,15 +134,15 @@ impl Root {
             Directory::open(path).map(Box::new).map_err(cannot)
         });
         let (path, files) = (path.to_owned(), Vec::new());
-        Ok(Self { path, place, device_bytes, log_disk: log_disk.transpose()?, files })
+        Ok(Self { path, kind: place, device_bytes, log_disk: log_disk.transpose()?, files })
     }
 
     /// Where files lie, unless that is the device: the log's, or all others.
     fn directory(&self, of_log: bool) -> Option<&Directory> {
-        match &self.place {
+        match &self.kind {
             _ if of_log => self.log_disk.as_deref(),
-            Place::Directory(directory) => Some(directory),
-            Place::Device { .. } => None,
+            RootKind::Directory(directory) => Some(directory),
+            RootKind::Device { .. } => None,
         }
     }
 
@@ -173,7 +173,7 @@ impl Root {
     }
 
     pub(super) fn is_device(&self) -> bool {
-        matches!(self.place, Place::Device { .. })
+        matches!(self.kind, RootKind::Device { .. })
     }
 
     pub(super) fn file(&self, file: FileId) -> &OpenFile {
@@ -209,7 +209,7 @@ impl Root {
         Ok(names)
     }
 
-    pub(super) fn link(&mut self, file: FileId, next: Next) {
+    pub(super) fn link(&mut self, file: FileId, next: NextPart) {
         self.files[file.0 as usize].next = Some(next);
     }
 
@@ -237,20 +237,20 @@ impl Root {
             )));
         }
         let on_log_disk = name.starts_with(LOG_DISK_PREFIX);
-        let directory = match (&mut self.place, &mut self.log_disk) {
+        let directory = match (&mut self.kind, &mut self.log_disk) {
             (_, Some(directory)) if on_log_disk => directory,
             _ if on_log_disk => {
                 let message = "no separate disk was specified for the log";
                 return Err(io::Error::new(io::ErrorKind::NotFound, message));
             }
-            (Place::Directory(directory), _) => directory,
-            (Place::Device { read_only: true, .. }, _) if !read_only => {
+            (RootKind::Directory(directory), _) => directory,
+            (RootKind::Device { read_only: true, .. }, _) if !read_only => {
                 return Err(explain(
                     Errno::ROFS,
                     format_args!("device {} cannot be written", self.path.display()),
                 ));
             }
-            (Place::Device { fd, .. }, _) => {
+            (RootKind::Device { fd, .. }, _) => {
                 let fd = fd.try_clone()?;
                 return Ok(self.add(OpenFile::new(fd, name, self.path.clone(), read_only)?));
             }
@@ -266,10 +266,10 @@ impl Root {
         FileId((self.files.len() - 1) as u32)
     }
 
-    /// See [`Disk::room`](super::Disk::room).
-    pub(super) fn room(&self) -> Option<u64> {
+    /// See [`Disk::free_space`](super::Disk::free_space).
+    pub(super) fn free_space(&self) -> Option<u64> {
         let copying = [false, true].into_iter().filter(|of_log| self.copies(*of_log));
-        copying.filter_map(|of_log| self.directory(of_log)).map(Directory::room).min()
+        copying.filter_map(|of_log| self.directory(of_log)).map(Directory::free_space).min()
     }
 
     /// See [`Disk::warning`](super::Disk::warning).

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use std::mem;
 
 #[derive(Default)]
-pub(super) struct Syncs {
+pub(super) struct SyncCoalescer {
     /// By file.
     files: Vec<FileSyncs>,
 }
@@ -26,14 +26,14 @@ struct FileSyncs {
 }
 
 /// What an operation that needs a sync does.
-pub(super) enum Wanted {
+pub(super) enum SyncAction {
     /// Makes the call.
     Call,
     Waits,
     Fails(Errno),
 }
 
-impl Syncs {
+impl SyncCoalescer {
     fn of(&mut self, file: FileId) -> &mut FileSyncs {
         let at = file.0 as usize;
         if self.files.len() <= at {
@@ -43,17 +43,17 @@ impl Syncs {
     }
 
     /// Operation `number` needs a sync that begins now or later.
-    pub(super) fn want(&mut self, file: FileId, number: u32) -> Wanted {
+    pub(super) fn want(&mut self, file: FileId, number: u32) -> SyncAction {
         let syncs = self.of(file);
         if let Some(errno) = syncs.failed {
-            return Wanted::Fails(errno);
+            return SyncAction::Fails(errno);
         }
         if !syncs.served.is_empty() {
             syncs.waiting.push(number);
-            return Wanted::Waits;
+            return SyncAction::Waits;
         }
         syncs.served.push(number);
-        Wanted::Call
+        SyncAction::Call
     }
 
     /// The sync under way has ended. Moves those that this ends to `ended`, and names the one
@@ -83,26 +83,26 @@ mod tests {
 
     #[test]
     fn what_was_written_during_a_sync_waits_for_the_next() {
-        let (mut syncs, mut ended) = (Syncs::default(), Vec::new());
-        assert!(matches!(syncs.want(FILE, 7), Wanted::Call));
-        assert!(matches!(syncs.want(FILE, 8), Wanted::Waits));
-        assert!(matches!(syncs.want(FILE, 9), Wanted::Waits));
-        assert!(matches!(syncs.want(FileId(0), 1), Wanted::Call), "another file");
+        let (mut syncs, mut ended) = (SyncCoalescer::default(), Vec::new());
+        assert!(matches!(syncs.want(FILE, 7), SyncAction::Call));
+        assert!(matches!(syncs.want(FILE, 8), SyncAction::Waits));
+        assert!(matches!(syncs.want(FILE, 9), SyncAction::Waits));
+        assert!(matches!(syncs.want(FileId(0), 1), SyncAction::Call), "another file");
         assert_eq!(syncs.ended(FILE, None, &mut ended), Some(8));
         assert_eq!(mem::take(&mut ended), [7]);
         assert_eq!(syncs.ended(FILE, None, &mut ended), None);
         assert_eq!(ended, [8, 9]);
-        assert!(matches!(syncs.want(FILE, 7), Wanted::Call));
+        assert!(matches!(syncs.want(FILE, 7), SyncAction::Call));
     }
 
     #[test]
     fn a_failed_sync_is_the_last() {
-        let (mut syncs, mut ended) = (Syncs::default(), Vec::new());
-        assert!(matches!(syncs.want(FILE, 1), Wanted::Call));
-        assert!(matches!(syncs.want(FILE, 2), Wanted::Waits));
+        let (mut syncs, mut ended) = (SyncCoalescer::default(), Vec::new());
+        assert!(matches!(syncs.want(FILE, 1), SyncAction::Call));
+        assert!(matches!(syncs.want(FILE, 2), SyncAction::Waits));
         assert_eq!(syncs.ended(FILE, Some(Errno::IO), &mut ended), None);
         assert_eq!(ended, [1, 2]);
-        assert!(matches!(syncs.want(FILE, 3), Wanted::Fails(Errno::IO)));
-        assert!(matches!(syncs.want(FileId(0), 1), Wanted::Call), "another file");
+        assert!(matches!(syncs.want(FILE, 3), SyncAction::Fails(Errno::IO)));
+        assert!(matches!(syncs.want(FileId(0), 1), SyncAction::Call), "another file");
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{
     Completion, FileId,
-    active::{Active, Advance},
-    root::Root,
-    syncs::{Syncs, Wanted},
+    active::{ActiveOp, OpProgress},
+    root::DiskRoot,
+    syncs::{SyncAction, SyncCoalescer},
 };
 use rustix::io::Errno;
 use std::{collections::VecDeque, io, mem};
@@ -12,20 +12,20 @@ use std::{collections::VecDeque, io, mem};
 /// The operations in flight, by a small number that travels through the kernel
 /// or a thread and back. Grows to the most that were ever in flight.
 #[derive(Default)]
-pub(super) struct Table {
-    slots: Vec<Slot>,
+pub(super) struct InFlightTable {
+    slots: Vec<InFlightEntry>,
     free: Vec<u32>,
     /// Free ones that have served writes of many pieces, and have long lists from them: only
     /// such writes get them, so that not every slot grows a long list one day.
     free_long: Vec<u32>,
-    syncs: Syncs,
+    syncs: SyncCoalescer,
     /// Those that a sync has ended; empty in between.
     synced: Vec<u32>,
 }
 
 #[derive(Default)]
-pub(super) struct Slot {
-    pub(super) active: Option<Active>,
+pub(super) struct InFlightEntry {
+    pub(super) active: Option<ActiveOp>,
     /// Memory of the current step; the capacity is kept for the next operation.
     pub(super) iovecs: Vec<libc::iovec>,
     /// Whether it is kept for writes of many pieces.
@@ -34,11 +34,11 @@ pub(super) struct Slot {
     pub(super) at_once: Option<io::Result<()>>,
 }
 
-impl Table {
-    fn insert(&mut self, active: Active, at_once: Option<io::Result<()>>) -> u32 {
+impl InFlightTable {
+    fn insert(&mut self, active: ActiveOp, at_once: Option<io::Result<()>>) -> u32 {
         let long = active.is_long();
         let number = self.free_of(long).pop().unwrap_or_else(|| {
-            self.slots.push(Slot { long, ..Slot::default() });
+            self.slots.push(InFlightEntry { long, ..InFlightEntry::default() });
             (self.slots.len() - 1) as u32
         });
         let slot = &mut self.slots[number as usize];
@@ -48,12 +48,12 @@ impl Table {
         number
     }
 
-    pub(super) fn slot(&mut self, number: u32) -> &mut Slot {
+    pub(super) fn slot(&mut self, number: u32) -> &mut InFlightEntry {
         &mut self.slots[number as usize]
     }
 
     /// Takes an operation. Its number goes to `start` once there is a call to make for it.
-    pub(super) fn begin(&mut self, active: Active, root: &Root, start: &mut VecDeque<u32>) {
+    pub(super) fn begin(&mut self, active: ActiveOp, root: &DiskRoot, start: &mut VecDeque<u32>) {
         let at_once = active.at_once(root);
         let (file, shares) = (active.file(), active.shares_sync() && at_once.is_none());
         let number = self.insert(active, at_once);
@@ -66,7 +66,7 @@ impl Table {
         &mut self,
         number: u32,
         answer: Result<usize, Errno>,
-        root: &mut Root,
+        root: &mut DiskRoot,
         start: &mut VecDeque<u32>,
         done: &mut Vec<Completion>,
     ) {
@@ -76,18 +76,18 @@ impl Table {
         let (active, _) = self.active(number);
         let (file, shares) = (active.file(), active.shares_sync());
         match active.advance(answer, root) {
-            Advance::Again => start.push_back(number),
-            Advance::Written => self.want_sync(number, file, start),
-            Advance::Ended(outcome) if shares => self.synced(file, &outcome, root, start, done),
-            Advance::Ended(outcome) => done.push(self.end(number, outcome, root)),
+            OpProgress::Again => start.push_back(number),
+            OpProgress::Written => self.want_sync(number, file, start),
+            OpProgress::Ended(outcome) if shares => self.synced(file, &outcome, root, start, done),
+            OpProgress::Ended(outcome) => done.push(self.end(number, outcome, root)),
         }
     }
 
     fn want_sync(&mut self, number: u32, file: FileId, start: &mut VecDeque<u32>) {
         match self.syncs.want(file, number) {
-            Wanted::Waits => return,
-            Wanted::Call => {}
-            Wanted::Fails(errno) => {
+            SyncAction::Waits => return,
+            SyncAction::Call => {}
+            SyncAction::Fails(errno) => {
                 self.slots[number as usize].at_once = Some(Err(errno.into()));
             }
         }
@@ -98,7 +98,7 @@ impl Table {
         &mut self,
         file: FileId,
         outcome: &io::Result<()>,
-        root: &Root,
+        root: &DiskRoot,
         start: &mut VecDeque<u32>,
         done: &mut Vec<Completion>,
     ) {
@@ -112,7 +112,7 @@ impl Table {
     }
 
     /// The operation of a slot, which must be in use, and its step's memory.
-    pub(super) fn active(&mut self, number: u32) -> (&mut Active, &mut Vec<libc::iovec>) {
+    pub(super) fn active(&mut self, number: u32) -> (&mut ActiveOp, &mut Vec<libc::iovec>) {
         let slot = &mut self.slots[number as usize];
         match &mut slot.active {
             Some(active) => (active, &mut slot.iovecs),
@@ -121,7 +121,7 @@ impl Table {
     }
 
     /// Ends the operation and frees its slot.
-    fn end(&mut self, number: u32, outcome: io::Result<()>, root: &Root) -> Completion {
+    fn end(&mut self, number: u32, outcome: io::Result<()>, root: &DiskRoot) -> Completion {
         let slot = &mut self.slots[number as usize];
         let Some(active) = slot.active.take() else {
             unreachable!("operation {number} ended twice");

@@ -8,9 +8,9 @@
 
 use super::{
     BackingFile, Completion, Disk, FileId, IoQueue, OpenMode,
-    active::{Active, Call, Step},
-    root::Root,
-    table::Table,
+    active::{ActiveOp, Syscall, SyscallStep},
+    root::DiskRoot,
+    table::InFlightTable,
 };
 use rustix::{
     event::{EventfdFlags, PollFd, PollFlags, eventfd, poll},
@@ -33,49 +33,49 @@ const THREADS: usize = 16;
 const BLKDISCARD: libc::Ioctl = 0x1277;
 
 pub(super) struct ThreadsDisk {
-    root: Root,
-    table: Table,
-    shared: Arc<Shared>,
+    root: DiskRoot,
+    table: InFlightTable,
+    shared: Arc<WorkerShared>,
     threads: Vec<JoinHandle<()>>,
     /// Swapped with the shared list, so that neither is ever allocated anew.
-    answers: Vec<Answer>,
+    answers: Vec<SyscallResult>,
     /// Operations with a call to make; empty in between.
     starting: VecDeque<u32>,
     why: String,
 }
 
-struct Shared {
-    queue: Mutex<Queue>,
+struct WorkerShared {
+    queue: Mutex<JobQueue>,
     work: Condvar,
-    answers: Mutex<Vec<Answer>>,
+    answers: Mutex<Vec<SyscallResult>>,
     wake: OwnedFd,
 }
 
 #[derive(Default)]
-struct Queue {
-    jobs: VecDeque<Job>,
+struct JobQueue {
+    jobs: VecDeque<SyscallJob>,
     stop: bool,
 }
 
 /// One step of an operation.
-struct Job {
+struct SyscallJob {
     number: u32,
     fd: RawFd,
-    step: Step,
-    memory: Memory,
+    step: SyscallStep,
+    memory: JobMemory,
 }
 
 /// The memory of a step, lent to a thread.
-struct Memory(Vec<libc::iovec>);
+struct JobMemory(Vec<libc::iovec>);
 
 // SAFETY: the addresses are of buffers that the disk's table owns and leaves
 // alone until the thread's answer was taken; the threads end before the table does.
-unsafe impl Send for Memory {}
+unsafe impl Send for JobMemory {}
 
-struct Answer {
+struct SyscallResult {
     number: u32,
     result: Result<usize, Errno>,
-    memory: Memory,
+    memory: JobMemory,
 }
 
 /// No thread panics while it holds a lock; if one did, the data is whole.
@@ -85,8 +85,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl ThreadsDisk {
     /// `why` says to users why this backend was chosen.
-    pub(super) fn open(root: Root, why: String) -> io::Result<Self> {
-        let shared = Arc::new(Shared {
+    pub(super) fn open(root: DiskRoot, why: String) -> io::Result<Self> {
+        let shared = Arc::new(WorkerShared {
             queue: Mutex::default(),
             work: Condvar::new(),
             answers: Mutex::default(),
@@ -94,7 +94,7 @@ impl ThreadsDisk {
         });
         let mut disk = Self {
             root,
-            table: Table::default(),
+            table: InFlightTable::default(),
             shared,
             threads: Vec::new(),
             answers: Vec::new(),
@@ -109,18 +109,18 @@ impl ThreadsDisk {
         Ok(disk)
     }
 
-    fn job(&mut self, number: u32) -> Job {
+    fn job(&mut self, number: u32) -> SyscallJob {
         let (active, iovecs) = self.table.active(number);
         let step = active.step(&self.root);
         active.gather(step.len, iovecs);
-        let memory = Memory(mem::take(iovecs));
-        Job { number, fd: self.root.file(step.file).fd().as_raw_fd(), step, memory }
+        let memory = JobMemory(mem::take(iovecs));
+        SyscallJob { number, fd: self.root.file(step.file).fd().as_raw_fd(), step, memory }
     }
 
     fn reap(&mut self, done: &mut Vec<Completion>) {
         mem::swap(&mut self.answers, &mut lock(&self.shared.answers));
         let mut answers = mem::take(&mut self.answers);
-        for Answer { number, result, memory } in answers.drain(..) {
+        for SyscallResult { number, result, memory } in answers.drain(..) {
             let (_, iovecs) = self.table.active(number);
             *iovecs = memory.0;
             self.table.answer(number, result, &mut self.root, &mut self.starting, done);
@@ -132,7 +132,11 @@ impl ThreadsDisk {
     fn start(&mut self) {
         while let Some(number) = self.starting.pop_front() {
             if self.table.slot(number).at_once.is_some() {
-                self.shared.answer(Answer { number, result: Ok(0), memory: Memory(Vec::new()) });
+                self.shared.answer(SyscallResult {
+                    number,
+                    result: Ok(0),
+                    memory: JobMemory(Vec::new()),
+                });
                 continue;
             }
             let job = self.job(number);
@@ -142,15 +146,15 @@ impl ThreadsDisk {
     }
 }
 
-impl Shared {
-    fn answer(&self, answer: Answer) {
+impl WorkerShared {
+    fn answer(&self, answer: SyscallResult) {
         lock(&self.answers).push(answer);
         // Fails only when 2^64 - 2 wakes were not taken: then it is readable.
         let _ = rustix::io::write(&self.wake, &1u64.to_ne_bytes());
     }
 }
 
-fn work(shared: &Shared) {
+fn work(shared: &WorkerShared) {
     block_signals();
     loop {
         let mut queue = lock(&shared.queue);
@@ -165,7 +169,7 @@ fn work(shared: &Shared) {
         };
         drop(queue);
         let result = call(job.fd, job.step, &job.memory.0);
-        shared.answer(Answer { number: job.number, result, memory: job.memory });
+        shared.answer(SyscallResult { number: job.number, result, memory: job.memory });
     }
 }
 
@@ -180,7 +184,7 @@ fn block_signals() {
 }
 
 /// Makes the step's system call.
-fn call(fd: RawFd, step: Step, iovecs: &[libc::iovec]) -> Result<usize, Errno> {
+fn call(fd: RawFd, step: SyscallStep, iovecs: &[libc::iovec]) -> Result<usize, Errno> {
     let (list, count) = (iovecs.as_ptr(), iovecs.len() as libc::c_int);
     let (Ok(offset), Ok(len)) = (step.offset.try_into(), step.len.try_into()) else {
         return Err(Errno::FBIG);
@@ -193,15 +197,15 @@ fn call(fd: RawFd, step: Step, iovecs: &[libc::iovec]) -> Result<usize, Errno> {
     // unique. BLKDISCARD reads two numbers from the array given.
     let result = unsafe {
         match step.call {
-            Call::Read => libc::preadv64(fd, list, count, offset),
-            Call::Write { durable } => {
+            Syscall::Read => libc::preadv64(fd, list, count, offset),
+            Syscall::Write { durable } => {
                 let flags = if durable { libc::RWF_DSYNC } else { 0 };
                 libc::pwritev64v2(fd, list, count, offset, flags)
             }
-            Call::Sync => libc::fdatasync(fd) as isize,
-            Call::Allocate => libc::fallocate64(fd, 0, offset, len) as isize,
-            Call::PunchHole => libc::fallocate64(fd, punch, offset, len) as isize,
-            Call::DiscardDevice => {
+            Syscall::Sync => libc::fdatasync(fd) as isize,
+            Syscall::Allocate => libc::fallocate64(fd, 0, offset, len) as isize,
+            Syscall::PunchHole => libc::fallocate64(fd, punch, offset, len) as isize,
+            Syscall::DiscardDevice => {
                 let range = [step.offset, step.len];
                 libc::ioctl(fd, BLKDISCARD, range.as_ptr()) as isize
             }
@@ -237,8 +241,8 @@ impl Disk for ThreadsDisk {
         self.root.available(false)
     }
 
-    fn room(&mut self) -> Option<u64> {
-        self.root.room()
+    fn free_space(&mut self) -> Option<u64> {
+        self.root.free_space()
     }
 
     fn holes(&mut self, file: FileId) -> Option<Vec<Range<u64>>> {
@@ -255,7 +259,7 @@ impl Disk for ThreadsDisk {
 
     fn submit(&mut self, queue: &mut IoQueue) {
         for (token, op) in queue.drain() {
-            let active = Active::new(token, op, &self.root);
+            let active = ActiveOp::new(token, op, &self.root);
             self.table.begin(active, &self.root, &mut self.starting);
         }
         self.start();

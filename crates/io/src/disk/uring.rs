@@ -15,14 +15,14 @@
 //!
 //! **Memory in flight.** The kernel reads and writes a buffer until the
 //! operation's completion has been seen. Until then the buffer is owned by the
-//! [`Table`]; dropping the disk waits for all of them first.
+//! [`InFlightTable`]; dropping the disk waits for all of them first.
 #![allow(unsafe_code)]
 
 use super::{
     BackingFile, Completion, Disk, FileId, IoQueue, OpenMode,
-    active::{Active, Call, Step},
-    root::Root,
-    table::Table,
+    active::{ActiveOp, Syscall, SyscallStep},
+    root::DiskRoot,
+    table::InFlightTable,
 };
 use crate::buf::BufPool;
 use io_uring::{IoUring, Probe, cqueue, opcode, squeue, types};
@@ -54,8 +54,8 @@ const BLOCK_URING_CMD_DISCARD: u32 = 0x1200;
 
 pub(super) struct UringDisk {
     ring: IoUring,
-    root: Root,
-    table: Table,
+    root: DiskRoot,
+    table: InFlightTable,
     /// Operations that wait for room in the ring, or for their next step.
     backlog: VecDeque<u32>,
     /// Submission entries without a completion seen.
@@ -88,7 +88,10 @@ pub(super) enum RingError {
 impl UringDisk {
     /// Takes `root` over, or gives it back when there is no ring to be had.
     /// Registers the arenas of `pools`, if that is wanted.
-    pub(super) fn open(root: Root, pools: Option<&[BufPool]>) -> Result<Self, (Root, RingError)> {
+    pub(super) fn open(
+        root: DiskRoot,
+        pools: Option<&[BufPool]>,
+    ) -> Result<Self, (DiskRoot, RingError)> {
         let (ring, vectored_fixed) = match set_up() {
             Ok(ring) => ring,
             Err(error) => return Err((root, error)),
@@ -96,7 +99,7 @@ impl UringDisk {
         let mut disk = Self {
             ring,
             root,
-            table: Table::default(),
+            table: InFlightTable::default(),
             backlog: VecDeque::new(),
             in_kernel: 0,
             fixed: Vec::new(),
@@ -169,11 +172,11 @@ impl UringDisk {
             return opcode::Nop::new().build();
         }
         let (active, iovecs) = self.table.active(number);
-        let Step { call, file, offset, len } = active.step(&self.root);
+        let SyscallStep { call, file, offset, len } = active.step(&self.root);
         // It stays open as long as `root`, and so beyond every operation.
         let fd = types::Fd(self.root.file(file).fd().as_raw_fd());
         match call {
-            Call::Read => {
+            Syscall::Read => {
                 active.gather(len, iovecs);
                 let iovec = iovecs[0];
                 match Self::fixed_index(&self.fixed, iovecs) {
@@ -189,7 +192,7 @@ impl UringDisk {
                     }
                 }
             }
-            Call::Write { durable } => {
+            Syscall::Write { durable } => {
                 active.gather(len, iovecs);
                 let flags = if durable { libc::RWF_DSYNC } else { 0 };
                 let iovec = iovecs[0];
@@ -210,13 +213,13 @@ impl UringDisk {
                     }
                 }
             }
-            Call::Sync => opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build(),
-            Call::Allocate => opcode::Fallocate::new(fd, len).offset(offset).build(),
-            Call::PunchHole => {
+            Syscall::Sync => opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build(),
+            Syscall::Allocate => opcode::Fallocate::new(fd, len).offset(offset).build(),
+            Syscall::PunchHole => {
                 let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
                 opcode::Fallocate::new(fd, len).offset(offset).mode(mode).build()
             }
-            Call::DiscardDevice => {
+            Syscall::DiscardDevice => {
                 let mut cmd = [0; 16];
                 cmd[..8].copy_from_slice(&len.to_ne_bytes());
                 let discard = opcode::UringCmd16::new(fd, BLOCK_URING_CMD_DISCARD);
@@ -344,8 +347,8 @@ impl Disk for UringDisk {
         self.root.available(false)
     }
 
-    fn room(&mut self) -> Option<u64> {
-        self.root.room()
+    fn free_space(&mut self) -> Option<u64> {
+        self.root.free_space()
     }
 
     fn holes(&mut self, file: FileId) -> Option<Vec<Range<u64>>> {
@@ -362,7 +365,7 @@ impl Disk for UringDisk {
 
     fn submit(&mut self, queue: &mut IoQueue) {
         for (token, op) in queue.drain() {
-            let active = Active::new(token, op, &self.root);
+            let active = ActiveOp::new(token, op, &self.root);
             self.table.begin(active, &self.root, &mut self.backlog);
         }
         self.start();

@@ -26,7 +26,7 @@ pub struct FaultConfig {
     /// Keep unflushed writes in memory.
     pub withhold: bool,
     /// Operations that fail or are slow.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<FaultRule>,
     /// Longest that a slow operation takes longer.
     pub hold_ms: u64,
     /// Completions are held back for fewer than so many polls; 0: never.
@@ -47,18 +47,18 @@ const HOLD_MS_DEFAULT: u64 = 100;
 
 /// One rule of what goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rule {
+pub struct FaultRule {
     /// To which operations it happens.
     pub kind: OpKind,
     /// The condition that triggers the fault.
-    pub when: When,
+    pub when: FaultTrigger,
     /// What happens.
-    pub fault: Fault,
+    pub fault: InjectedFault,
 }
 
 /// What happens to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum InjectedFault {
     /// It fails with EIO.
     Io,
     /// It fails with ENOSPC.
@@ -67,7 +67,7 @@ pub enum Fault {
     Slow,
 }
 
-impl Fault {
+impl InjectedFault {
     const ALL: [Self; 3] = [Self::Io, Self::NoSpace, Self::Slow];
 
     fn name(self) -> &'static str {
@@ -81,7 +81,7 @@ impl Fault {
 
 /// To which of the operations of a kind it happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum FaultTrigger {
     /// The nth, from 1.
     Nth(u64),
     /// From the first number, from 1, to before the second.
@@ -156,16 +156,16 @@ impl FaultConfig {
             "hold" => self.hold_ms = value.parse().ok()?,
             _ => {
                 let (fault, op) = name.split_once('-')?;
-                let fault = *Fault::ALL.iter().find(|one| one.name() == fault)?;
+                let fault = *InjectedFault::ALL.iter().find(|one| one.name() == fault)?;
                 let kind = *OpKind::ALL.iter().find(|kind| kind.name() == op)?;
-                self.rules.push(Rule { kind, when: When::parse(value)?, fault });
+                self.rules.push(FaultRule { kind, when: FaultTrigger::parse(value)?, fault });
             }
         }
         Some(())
     }
 }
 
-impl When {
+impl FaultTrigger {
     fn parse(text: &str) -> Option<Self> {
         let when = if let Some(chance) = text.strip_prefix("1/") {
             Self::OneIn(chance.parse().ok()?)
@@ -182,7 +182,7 @@ impl When {
     }
 }
 
-impl fmt::Display for When {
+impl fmt::Display for FaultTrigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nth(n) => write!(f, "{n}"),
@@ -212,7 +212,7 @@ impl fmt::Display for FaultConfig {
         if self.hold_ms != HOLD_MS_DEFAULT {
             write!(f, ",hold={}", self.hold_ms)?;
         }
-        for Rule { kind, when, fault } in &self.rules {
+        for FaultRule { kind, when, fault } in &self.rules {
             write!(f, ",{}-{}={when}", fault.name(), kind.name())?;
         }
         Ok(())
@@ -229,10 +229,10 @@ mod tests {
             "seed=7,withhold,delay=8,hold=40,eio-write=1/1000,enospc-allocate=3,slow-sync=5..9";
         let config = FaultConfig::parse(text).unwrap();
         assert_eq!(config.to_string(), text);
-        assert_eq!(config.rules[1].when, When::Nth(3));
-        assert_eq!(config.rules[2].when, When::Between(5, 9));
+        assert_eq!(config.rules[1].when, FaultTrigger::Nth(3));
+        assert_eq!(config.rules[2].when, FaultTrigger::Between(5, 9));
         let faults = config.rules.iter().map(|rule| rule.fault);
-        assert!(faults.eq([Fault::Io, Fault::NoSpace, Fault::Slow]));
+        assert!(faults.eq([InjectedFault::Io, InjectedFault::NoSpace, InjectedFault::Slow]));
         assert!(FaultConfig::parse("withhold").unwrap().withhold);
     }
 

@@ -12,11 +12,11 @@ const RUN_BLOCKS_MAX: usize = 256;
 pub(super) struct Seq(pub(super) u64);
 
 #[derive(Default)]
-pub(super) struct Withheld {
+pub(super) struct WithheldWrites {
     blocks: BTreeMap<u64, (Seq, Buf)>,
 }
 
-impl Withheld {
+impl WithheldWrites {
     /// Keeps a copy, so that the writer gets its buffers back unshared.
     pub(super) fn write(&mut self, pool: &BufPool, seq: Seq, mut offset: u64, bufs: &[Buf]) {
         for block in bufs.iter().flat_map(|buf| buf.chunks_exact(ALIGN)) {

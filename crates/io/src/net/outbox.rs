@@ -10,10 +10,10 @@ use std::{collections::VecDeque, convert::Infallible, io::IoSlice};
 const PIECES_MAX: usize = 128;
 
 /// Pieces of one gathered write.
-pub type Pieces<'a> = SmallVec<[IoSlice<'a>; PIECES_MAX]>;
+pub type WriteSlices<'a> = SmallVec<[IoSlice<'a>; PIECES_MAX]>;
 
 #[derive(Debug)]
-enum Part<M> {
+enum OutboxPart<M> {
     /// As many bytes, from the front of the ring.
     Inline(usize),
     /// These bytes.
@@ -26,7 +26,7 @@ enum Part<M> {
 #[derive(Debug)]
 pub struct Outbox<M = Infallible> {
     ring: VecDeque<u8>,
-    parts: VecDeque<Part<M>>,
+    parts: VecDeque<OutboxPart<M>>,
     bytes: usize,
 }
 
@@ -54,8 +54,8 @@ impl<M> Outbox<M> {
         self.ring.extend(bytes);
         self.bytes += bytes.len();
         match self.parts.back_mut() {
-            Some(Part::Inline(len)) => *len += bytes.len(),
-            _ => self.parts.push_back(Part::Inline(bytes.len())),
+            Some(OutboxPart::Inline(len)) => *len += bytes.len(),
+            _ => self.parts.push_back(OutboxPart::Inline(bytes.len())),
         }
     }
 
@@ -63,33 +63,33 @@ impl<M> Outbox<M> {
     pub fn push_shared(&mut self, bytes: Buf) {
         if !bytes.is_empty() {
             self.bytes += bytes.len();
-            self.parts.push_back(Part::Shared(bytes));
+            self.parts.push_back(OutboxPart::Shared(bytes));
         }
     }
 
     /// Adds a mark, which [`Self::advance`] gives back when everything before it is sent.
     pub fn push_mark(&mut self, mark: M) {
-        self.parts.push_back(Part::Mark(mark));
+        self.parts.push_back(OutboxPart::Mark(mark));
     }
 
     /// What one write should send, in order, and how many bytes that is. Copied bytes with only
     /// marks between them are one piece (two where the ring wraps).
     #[must_use]
-    pub fn gather(&self) -> (Pieces<'_>, usize) {
-        let mut pieces = Pieces::new();
+    pub fn gather(&self) -> (WriteSlices<'_>, usize) {
+        let mut pieces = WriteSlices::new();
         let mut total = 0;
         let (mut ring_at, mut run) = (0, 0);
         for part in &self.parts {
             match part {
-                Part::Inline(len) => run += len,
-                Part::Shared(buf) => {
+                OutboxPart::Inline(len) => run += len,
+                OutboxPart::Shared(buf) => {
                     self.gather_ring(ring_at, run, &mut pieces);
                     ring_at += run;
                     total += run + buf.len();
                     run = 0;
                     pieces.push(IoSlice::new(buf));
                 }
-                Part::Mark(_) => {}
+                OutboxPart::Mark(_) => {}
             }
             // The next part may add three pieces.
             if pieces.len() + 3 > PIECES_MAX {
@@ -100,7 +100,7 @@ impl<M> Outbox<M> {
         (pieces, total + run)
     }
 
-    fn gather_ring<'a>(&'a self, at: usize, len: usize, pieces: &mut Pieces<'a>) {
+    fn gather_ring<'a>(&'a self, at: usize, len: usize, pieces: &mut WriteSlices<'a>) {
         let (first, second) = self.ring.as_slices();
         let end = at + len;
         if at < first.len() && len > 0 {
@@ -121,7 +121,7 @@ impl<M> Outbox<M> {
         self.bytes -= sent;
         while let Some(part) = self.parts.front_mut() {
             match part {
-                Part::Inline(len) => {
+                OutboxPart::Inline(len) => {
                     let taken = sent.min(*len);
                     self.ring.drain(..taken);
                     sent -= taken;
@@ -130,7 +130,7 @@ impl<M> Outbox<M> {
                         return;
                     }
                 }
-                Part::Shared(buf) => {
+                OutboxPart::Shared(buf) => {
                     if sent < buf.len() {
                         if sent > 0 {
                             *buf = buf.slice(sent..buf.len());
@@ -139,9 +139,9 @@ impl<M> Outbox<M> {
                     }
                     sent -= buf.len();
                 }
-                Part::Mark(_) => {}
+                OutboxPart::Mark(_) => {}
             }
-            if let Some(Part::Mark(mark)) = self.parts.pop_front() {
+            if let Some(OutboxPart::Mark(mark)) = self.parts.pop_front() {
                 passed(mark);
             }
         }

@@ -11,9 +11,9 @@
 //! After a TLS handshake the same calls read and write what is inside the records.
 
 use super::{
-    Address, Cutter,
+    Address, ShutdownHandle,
     silence::silence,
-    tls::{self, Session},
+    tls::{self, TlsSession},
 };
 use crate::watch::{watch, watch_shared};
 use rustix::{
@@ -54,15 +54,15 @@ pub struct Stream {
     /// Registered for what there is to read.
     socket: AsyncFd<Arc<OwnedFd>>,
     /// The same socket, registered for room since the first time that it had none.
-    room: OnceLock<AsyncFd<OwnedFd>>,
-    tls: Option<Box<Session>>,
+    writable_fd: OnceLock<AsyncFd<OwnedFd>>,
+    tls: Option<Box<TlsSession>>,
 }
 
 /// A connected socket between two runtimes: may be sent to another thread.
 #[derive(Debug)]
-pub struct Detached {
+pub struct DetachedStream {
     socket: Arc<OwnedFd>,
-    tls: Option<Box<Session>>,
+    tls: Option<Box<TlsSession>>,
 }
 
 /// What the peer did to its side of the connection.
@@ -117,7 +117,7 @@ impl Stream {
         sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE)?;
         sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
         sockopt::set_tcp_keepcnt(&stream, KEEPALIVE_PROBES)?;
-        Detached { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
+        DetachedStream { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
     }
 
     /// A unix connection.
@@ -125,7 +125,7 @@ impl Stream {
     /// # Errors
     /// The runtime's reactor refuses the socket.
     pub fn unix(stream: UnixStream) -> io::Result<Self> {
-        Detached { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
+        DetachedStream { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
     }
 
     /// Goes on with TLS, as its client. `config` comes from [`tls::client_config`]. The caller
@@ -180,7 +180,7 @@ impl Stream {
 
     /// What the peer showed in the TLS handshake, its own first; none without TLS.
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
-        self.tls.as_deref().map_or(&[], Session::certificates)
+        self.tls.as_deref().map_or(&[], TlsSession::certificates)
     }
 
     /// The user who made the other end of a unix socket; `None` for TCP.
@@ -194,8 +194,8 @@ impl Stream {
     }
 
     /// What ends this connection from elsewhere.
-    pub fn cutter(&self) -> Cutter {
-        Cutter(Arc::downgrade(self.socket()))
+    pub fn cutter(&self) -> ShutdownHandle {
+        ShutdownHandle(Arc::downgrade(self.socket()))
     }
 
     /// Closes the connection with a reset, so that the kernel does not retransmit unsent data later.
@@ -210,8 +210,8 @@ impl Stream {
 
     /// Takes the socket off this thread's runtime.
     #[must_use]
-    pub fn detach(self) -> Detached {
-        Detached { socket: self.socket.into_inner(), tls: self.tls }
+    pub fn detach(self) -> DetachedStream {
+        DetachedStream { socket: self.socket.into_inner(), tls: self.tls }
     }
 
     /// Ready when reading may yield something. Spurious readiness is possible.
@@ -228,7 +228,7 @@ impl Stream {
 
     /// Whether TLS may have something to read that the kernel will not announce.
     fn has_more(&self) -> bool {
-        self.tls.as_deref().is_some_and(Session::has_more)
+        self.tls.as_deref().is_some_and(TlsSession::has_more)
     }
 
     /// Ready when the socket, which took less than it was given, may take more. Spurious
@@ -237,7 +237,7 @@ impl Stream {
     /// # Errors
     /// The runtime is shutting down, or there are no file descriptors left.
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.room()?.poll_write_ready(cx).map_ok(drop)
+        self.watch_writable()?.poll_write_ready(cx).map_ok(drop)
     }
 
     /// The next [`Self::poll_readable`] waits for news from the kernel. For who has just read
@@ -250,19 +250,19 @@ impl Stream {
     /// The next [`Self::poll_writable`] waits for news from the kernel. For who has just
     /// written less than it had, as [`Self::forget_readable`].
     pub fn forget_writable(&self) {
-        if let Some(room) = self.room.get() {
+        if let Some(room) = self.writable_fd.get() {
             forget(room, Interest::WRITABLE);
         }
     }
 
     /// Begins to watch for room, unless that has begun. The reactor also reports room that there is
     /// by then.
-    fn room(&self) -> io::Result<&AsyncFd<OwnedFd>> {
-        match self.room.get() {
+    fn watch_writable(&self) -> io::Result<&AsyncFd<OwnedFd>> {
+        match self.writable_fd.get() {
             Some(room) => Ok(room),
             None => {
                 let room = watch(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?;
-                Ok(self.room.get_or_init(|| room))
+                Ok(self.writable_fd.get_or_init(|| room))
             }
         }
     }
@@ -300,7 +300,7 @@ impl Stream {
             outcome => return Poll::Ready(outcome),
         }
         loop {
-            let mut writable = ready!(self.room()?.poll_write_ready(cx))?;
+            let mut writable = ready!(self.watch_writable()?.poll_write_ready(cx))?;
             if let Ok(outcome) = writable.try_io(|_| send()) {
                 return Poll::Ready(outcome);
             }
@@ -322,7 +322,7 @@ impl Stream {
 
     /// What the peer has done by now, unread bytes notwithstanding.
     pub fn hangup(&self) -> Hangup {
-        self.socket_hangup().max(self.tls.as_deref().map_or(Hangup::No, Session::hangup))
+        self.socket_hangup().max(self.tls.as_deref().map_or(Hangup::No, TlsSession::hangup))
     }
 
     fn socket_hangup(&self) -> Hangup {
@@ -342,7 +342,7 @@ impl Stream {
     }
 }
 
-impl Detached {
+impl DetachedStream {
     /// Registers the socket with the runtime of the calling thread.
     ///
     /// # Errors
@@ -352,7 +352,7 @@ impl Detached {
     /// Outside a tokio runtime.
     pub fn attach(self) -> io::Result<Stream> {
         let socket = watch_shared(self.socket, Interest::READABLE)?;
-        Ok(Stream { socket, room: OnceLock::new(), tls: self.tls })
+        Ok(Stream { socket, writable_fd: OnceLock::new(), tls: self.tls })
     }
 }
 

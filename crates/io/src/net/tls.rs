@@ -5,21 +5,21 @@
 //! without an allocation or a copy (ADR 0035).
 
 mod aead;
-mod carrier;
 mod handshake;
 mod incoming;
 mod keys;
 mod memory;
 mod messages;
 mod outgoing;
-mod pieces;
 mod record;
+mod record_buffer;
 mod session;
-mod spool;
+mod transport;
+mod vectored;
 
 pub(super) use handshake::{accept, connect};
-pub use memory::MemoryEnd;
-pub(super) use session::Session;
+pub use memory::MemoryEndpoint;
+pub(super) use session::TlsSession;
 
 use rustls::{
     ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, SupportedProtocolVersion, WantsVerifier,

@@ -20,9 +20,9 @@ use std::{
 /// A device from when it was attached to when it goes, or the machine stops. What has its name
 /// later is another one, a copy of it byte for byte included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Attachment(pub(super) u128);
+pub struct DeviceInstance(pub(super) u128);
 
-impl Attachment {
+impl DeviceInstance {
     /// That of the device at `path`. Anything else has none, and all of them are equal.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ const PARTITIONS_MAX: i32 = 255;
 
 /// `struct blkpg_partition`, <linux/blkpg.h>.
 #[repr(C)]
-struct Partition {
+struct BlkpgPartition {
     start: i64,
     length: i64,
     number: i32,
@@ -68,11 +68,11 @@ struct Partition {
 
 /// `struct blkpg_ioctl_arg`, the same.
 #[repr(C)]
-struct Request {
+struct BlkpgRequest {
     op: i32,
     flags: i32,
     len: i32,
-    data: *mut Partition,
+    data: *mut BlkpgPartition,
 }
 
 /// Has the kernel give up the partitions of a device whose table is gone: until then it offers
@@ -99,10 +99,10 @@ pub fn forget_partitions(device: &Path) -> io::Result<()> {
 }
 
 fn delete_partition(device: &OwnedFd, number: i32) -> Result<(), Errno> {
-    let mut partition = Partition { start: 0, length: 0, number, names: [0; 128] };
+    let mut partition = BlkpgPartition { start: 0, length: 0, number, names: [0; 128] };
     let len = size_of_val(&partition) as i32;
     // BLKPG_DEL_PARTITION.
-    let mut request = Request { op: 2, flags: 0, len, data: from_mut(&mut partition) };
+    let mut request = BlkpgRequest { op: 2, flags: 0, len, data: from_mut(&mut partition) };
     // SAFETY: BLKPG (<linux/fs.h>) reads the request and the partition that it points to; both
     // live until the call has returned, have the kernel's layout, and the descriptor is open.
     match unsafe { libc::ioctl(device.as_raw_fd(), 0x1269, from_mut(&mut request)) } {

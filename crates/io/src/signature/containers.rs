@@ -1,8 +1,8 @@
 //! What other storage is made of: volume groups, pools, caches, encrypted volumes.
 
 use super::{
-    Ends, Magic,
-    Usage::{Encrypted, Member},
+    HeadAndTail, Magic,
+    SignatureUsage::{Encrypted, Member},
 };
 
 const LVM: &[u8] = b"LVM2 001";
@@ -69,7 +69,7 @@ const fn luks2(kib: u64) -> Magic {
 
 /// An early bcachefs has bcache's constant; its superblock says in another place in which
 /// sector it is, and of how many devices.
-fn is_bcachefs(ends: &Ends, at: u64) -> bool {
+fn is_bcachefs(ends: &HeadAndTail, at: u64) -> bool {
     let start = at - 24;
     ends.le64(start + 104) == start / 512 && ends.byte(start + 123) > 0
 }
@@ -82,7 +82,7 @@ const ZFS_RING: u64 = 128 << 10;
 
 /// The description begins with the format of a list in which there is a device's id; an
 /// uberblock with a constant. Either tells a label.
-fn is_zfs(ends: &Ends, label: u64) -> bool {
+fn is_zfs(ends: &HeadAndTail, label: u64) -> bool {
     let config = ends.get(label + ZFS_CONFIG, 4096).unwrap_or_default();
     // XDR, from a machine of either byte order.
     let described =

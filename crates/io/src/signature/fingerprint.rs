@@ -1,7 +1,7 @@
 //! A number that stands for what a device holds, so that leave to destroy it is leave to
 //! destroy that, and nothing else that has the same device name one day.
 
-use super::{Attachment, Ends};
+use super::{DeviceInstance, HeadAndTail};
 use std::{fmt, str::FromStr};
 
 /// Stands for what a device holds, and for the device until the machine stops.
@@ -10,9 +10,9 @@ pub struct Fingerprint(u128);
 
 /// Leave to destroy what a device holds.
 #[derive(Clone, Debug, Default)]
-pub struct Leave {
+pub struct WipeConsent {
     /// The device.
-    pub device: Attachment,
+    pub device: DeviceInstance,
     /// What it may hold.
     pub given: Vec<Fingerprint>,
 }
@@ -37,18 +37,18 @@ impl Fingerprint {
     /// Of a device's size and both its ends: any two disks that were ever used differ in them,
     /// but for copies, and so does a disk from what it was before it was used.
     #[must_use]
-    pub fn of(ends: &Ends, device: Attachment) -> Self {
+    pub fn of(ends: &HeadAndTail, device: DeviceInstance) -> Self {
         let [head, tail] = ends.parts().map(|part| hash([ends.size()], part));
         Self::new(device, [head, tail])
     }
 
     /// Of a device whose ends change while it is used, by an id that it has.
     #[must_use]
-    pub fn of_id(id: [u8; 16], device: Attachment) -> Self {
+    pub fn of_id(id: [u8; 16], device: DeviceInstance) -> Self {
         Self::new(device, [u128::from_be_bytes(id), 0])
     }
 
-    fn new(device: Attachment, parts: [u128; 2]) -> Self {
+    fn new(device: DeviceInstance, parts: [u128; 2]) -> Self {
         let words = [device.0, parts[0], parts[1]].into_iter();
         Self(hash(words.flat_map(|word| [word as u64, (word >> 64) as u64]), &[]))
     }

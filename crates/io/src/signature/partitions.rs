@@ -1,6 +1,6 @@
 //! Partition tables.
 
-use super::{Ends, Magic, Usage::Partitions, files};
+use super::{HeadAndTail, Magic, SignatureUsage::Partitions, filesystems};
 
 const GPT: &[u8] = b"EFI PART";
 
@@ -43,23 +43,23 @@ const fn dasd(label: u64) -> Magic {
 }
 
 /// The four entries of a boot sector's partition table: whether it is active, and its type.
-fn entries(ends: &Ends) -> [(u8, u8); 4] {
+fn entries(ends: &HeadAndTail) -> [(u8, u8); 4] {
     [446, 462, 478, 494].map(|entry| (ends.byte(entry), ends.byte(entry + 4)))
 }
 
 /// Whether the boot sector only says that the disk has another table.
-fn is_protective(ends: &Ends, _: u64) -> bool {
+fn is_protective(ends: &HeadAndTail, _: u64) -> bool {
     entries(ends).iter().any(|(_, kind)| *kind == 0xee)
 }
 
 /// Boot sectors of file systems end as those of disks do.
-fn is_mbr(ends: &Ends, at: u64) -> bool {
+fn is_mbr(ends: &HeadAndTail, at: u64) -> bool {
     let plausible = entries(ends).iter().all(|(active, _)| matches!(active, 0 | 0x80));
-    plausible && !is_protective(ends, at) && !files::has_boot_sector(ends)
+    plausible && !is_protective(ends, at) && !filesystems::has_boot_sector(ends)
 }
 
 /// There is no constant: four partitions with names of three letters within the disk's size.
-fn is_atari(ends: &Ends, _: u64) -> bool {
+fn is_atari(ends: &HeadAndTail, _: u64) -> bool {
     let sectors = ends.size() / 512;
     let fits = |number: u32| number > 0 && u64::from(number) <= sectors;
     let all = ends.be32(0x1c2);

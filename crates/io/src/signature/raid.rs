@@ -1,7 +1,7 @@
 //! Members of RAIDs: Linux' own, and those of controllers and their firmware, which keep
 //! what they know in a disk's last sectors.
 
-use super::{Ends, Magic, Usage::Member};
+use super::{HeadAndTail, Magic, SignatureUsage::Member};
 
 /// 0xa92b4efc, little-endian; version 0.90 has it as the machine has it.
 const MD: &[u8] = &[0xfc, 0x4e, 0x2b, 0xa9];
@@ -55,31 +55,31 @@ const fn promise(sectors: u64) -> Magic {
 }
 
 /// Version 0 says that it is version 0.
-fn md_0(ends: &Ends, at: u64) -> bool {
+fn md_0(ends: &HeadAndTail, at: u64) -> bool {
     ends.get(at + 4, 4) == Some(&[0; 4])
 }
 
 /// Version 1 says where it is, in sectors.
-fn md_1(ends: &Ends, at: u64) -> bool {
+fn md_1(ends: &HeadAndTail, at: u64) -> bool {
     ends.le32(at + 4) == 1 && ends.le64(at + 144) == at / 512
 }
 
-fn via(ends: &Ends, at: u64) -> bool {
+fn via(ends: &HeadAndTail, at: u64) -> bool {
     let bytes = ends.get(at, 51).unwrap_or(&[0; 51]);
     let sum = bytes[..50].iter().fold(0u8, |sum, byte| sum.wrapping_add(*byte));
     bytes[2] <= 2 && sum == bytes[50]
 }
 
 /// The sum of `words` little-endian words of 16 bits.
-fn sum16(ends: &Ends, at: u64, words: u64) -> u16 {
+fn sum16(ends: &HeadAndTail, at: u64, words: u64) -> u16 {
     (0..words).fold(0, |sum, word| sum.wrapping_add(ends.le16(at + 2 * word)))
 }
 
-fn silicon(ends: &Ends, at: u64) -> bool {
+fn silicon(ends: &HeadAndTail, at: u64) -> bool {
     let start = at - 0x60;
     ends.byte(start + 0x116) < 8 && sum16(ends, start, 0x13e / 2 + 1) == 0
 }
 
-fn jmicron(ends: &Ends, at: u64) -> bool {
+fn jmicron(ends: &HeadAndTail, at: u64) -> bool {
     ends.byte(at + 0x30) <= 5 && sum16(ends, at, 64) <= 1
 }

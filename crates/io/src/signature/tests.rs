@@ -111,7 +111,7 @@ fn look(device: &[u8]) -> Vec<&'static str> {
         bytes[..there.len()].copy_from_slice(there);
         Ok::<_, Infallible>(bytes)
     };
-    let Ok(ends) = Ends::read(device.len() as u64, read);
+    let Ok(ends) = HeadAndTail::read(device.len() as u64, read);
     find(&ends).into_iter().map(|found| found.name).collect()
 }
 
@@ -181,14 +181,14 @@ fn devices_of_any_size_can_be_looked_at() {
     }
 }
 
-/// Nobody looks where [`Ends`] has nothing.
+/// Nobody looks where [`HeadAndTail`] has nothing.
 #[test]
 fn every_place_is_within_the_ends() {
     let size = 1 << 40;
-    let tables = [partitions::TABLE, raid::TABLE, containers::TABLE, files::TABLE];
+    let tables = [partitions::TABLE, raid::TABLE, containers::TABLE, filesystems::TABLE];
     for magic in tables.into_iter().flatten() {
         let at = magic.offset(size).unwrap();
-        let inside = at + (256 << 10) <= HEAD_BYTES || at >= Ends::tail_at(size);
+        let inside = at + (256 << 10) <= HEAD_BYTES || at >= HeadAndTail::tail_at(size);
         assert!(inside, "{}: {at}", magic.name);
     }
 }
@@ -198,8 +198,8 @@ fn a_fingerprint_is_of_what_is_there() {
     let mut device = vec![0; SIZE];
     let of = |device: &[u8]| {
         let read = |at: u64, len| Ok::<_, Infallible>(device[at as usize..][..len].to_vec());
-        let Ok(ends) = Ends::read(device.len() as u64, read);
-        Fingerprint::of(&ends, Attachment(7))
+        let Ok(ends) = HeadAndTail::read(device.len() as u64, read);
+        Fingerprint::of(&ends, DeviceInstance(7))
     };
     let blank = of(&device);
     assert_ne!(blank, of(&device[..SIZE - 4096]), "another size");
@@ -210,11 +210,11 @@ fn a_fingerprint_is_of_what_is_there() {
     }
     assert_eq!(of(&device), blank);
     let read = |at: u64, len| Ok::<_, Infallible>(device[at as usize..][..len].to_vec());
-    let Ok(ends) = Ends::read(device.len() as u64, read);
-    assert_ne!(Fingerprint::of(&ends, Attachment(8)), blank, "a copy on another device");
+    let Ok(ends) = HeadAndTail::read(device.len() as u64, read);
+    assert_ne!(Fingerprint::of(&ends, DeviceInstance(8)), blank, "a copy on another device");
     assert_ne!(
-        Fingerprint::of_id([1; 16], Attachment(7)),
-        Fingerprint::of_id([1; 16], Attachment(8))
+        Fingerprint::of_id([1; 16], DeviceInstance(7)),
+        Fingerprint::of_id([1; 16], DeviceInstance(8))
     );
     assert_eq!(blank.to_string().parse(), Ok(blank));
     assert_eq!(Fingerprint::from_bytes(blank.to_bytes()), blank);

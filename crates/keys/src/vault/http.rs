@@ -1,7 +1,7 @@
 //! One request to Vault, on a connection of its own.
 
 use super::Transit;
-use crate::outside::{self, Environment};
+use crate::secret_input::{self, Environment};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
@@ -19,12 +19,12 @@ use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
 /// From looking up the name to the last byte. Vault needs milliseconds, and a volume waits.
-const ANSWER_TIME: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An answer has a few hundred bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
-type Answer = (StatusCode, Bytes);
+type HttpResponse = (StatusCode, Bytes);
 
 /// The error is cause and remedy.
 pub(super) async fn post(
@@ -33,7 +33,7 @@ pub(super) async fn post(
     verb: &str,
     token: &str,
     body: Zeroizing<String>,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     let mut request = Request::post(format!("/v1/{}", to.path(verb)))
         .header("host", &to.authority)
         .header("content-type", "application/json")
@@ -46,8 +46,8 @@ pub(super) async fn post(
     let request = request
         .body(Full::new(Bytes::from_owner(body)))
         .map_err(|_| "the token and VAULT_NAMESPACE must be one line of text each")?;
-    tokio::time::timeout(ANSWER_TIME, send(to, environment, request)).await.map_err(|_| {
-        format!("no answer within {ANSWER_TIME:?}; check that Vault is running and reachable from this node")
+    tokio::time::timeout(RESPONSE_TIMEOUT, send(to, environment, request)).await.map_err(|_| {
+        format!("no answer within {RESPONSE_TIMEOUT:?}; check that Vault is running and reachable from this node")
     })?
 }
 
@@ -55,7 +55,7 @@ async fn send(
     to: &Transit,
     environment: &Environment,
     request: Request<Full<Bytes>>,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     let stream = TcpStream::connect((to.host.as_str(), to.port)).await.map_err(|error| {
         format!("{error}; check that Vault is running and reachable from this node")
     })?;
@@ -77,7 +77,7 @@ async fn secure(
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, BoxError> {
     let authorities = match environment.get("VAULT_CACERT") {
         Some(path) => {
-            let text = outside::read(Path::new(&*path)).await?;
+            let text = secret_input::read(Path::new(&*path)).await?;
             CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect()
         }
         None => tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await?.certs,
@@ -96,12 +96,12 @@ async fn secure(
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<Full<Bytes>>,
-) -> Result<Answer, BoxError> {
+) -> Result<HttpResponse, BoxError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let answer = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?;
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?;
         Ok((status, body.to_bytes()))
     };
     // The connection only moves while it is polled. If it fails, so does the answer.

@@ -10,8 +10,8 @@ mod url;
 pub(crate) use url::{Transit, is_name};
 
 use crate::KEY_BYTES;
-use crate::outside::{self, Environment};
-use crate::wrapped::Wrapped;
+use crate::secret_input::{self, Environment};
+use crate::wrapped::WrappedKey;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::StatusCode;
 use serde::Deserialize;
@@ -23,13 +23,13 @@ const WORDS_CHARS_MAX: usize = 200;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Answer {
-    data: Option<Data>,
+struct VaultResponse {
+    data: Option<VaultResponseData>,
     errors: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
-struct Data {
+struct VaultResponseData {
     #[serde(rename = "ciphertext", alias = "plaintext")]
     text: String,
 }
@@ -45,7 +45,7 @@ impl Transit {
         let plain = Zeroizing::new([&volume.to_be_bytes()[..], key].concat());
         let plain = Zeroizing::new(BASE64_STANDARD.encode(&plain));
         let ciphertext = self.call(environment, "encrypt", "plaintext", &plain).await?;
-        Wrapped::from_vault(self.name(), &ciphertext).ok_or_else(|| {
+        WrappedKey::from_vault(self.name(), &ciphertext).ok_or_else(|| {
             "the ciphertext is too long or not Vault's; use a key of type aes256-gcm96".into()
         })
     }
@@ -76,7 +76,7 @@ impl Transit {
         let token = token(environment).await?;
         let body = Zeroizing::new(["{\"", field, "\":\"", value, "\"}"].concat());
         let (status, body) = http::post(self, environment, verb, token.trim(), body).await?;
-        let answer: Answer = serde_json::from_slice(&body).unwrap_or_default();
+        let answer: VaultResponse = serde_json::from_slice(&body).unwrap_or_default();
         if let (StatusCode::OK, Some(data)) = (status, answer.data) {
             return Ok(Zeroizing::new(data.text));
         }
@@ -108,7 +108,7 @@ impl Transit {
 /// The file comes first: an agent renews what it holds.
 async fn token(environment: &Environment) -> Result<Zeroizing<String>, String> {
     let token = match environment.get("VAULT_TOKEN_FILE") {
-        Some(path) => Some(outside::read(Path::new(&*path)).await.map_err(|error| {
+        Some(path) => Some(secret_input::read(Path::new(&*path)).await.map_err(|error| {
             format!("VAULT_TOKEN_FILE: {error}; name a file that the node's user may read")
         })?),
         None => environment.get("VAULT_TOKEN"),

@@ -1,7 +1,7 @@
 //! Draining disks, and moves of replicas between the disks of one node (ADR 0040).
 
-use super::{Catalogue, Member};
-use crate::{Outcome, Rejected};
+use super::{Catalogue, ReplicaMember};
+use crate::{CommandOutcome, Rejected};
 use holdfast_types::{DiskId, Generation, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -34,7 +34,11 @@ impl Catalogue {
         self.drains.in_use
     }
 
-    pub(super) fn drain_disk(&mut self, disk: DiskId, draining: bool) -> Result<Outcome, Rejected> {
+    pub(super) fn drain_disk(
+        &mut self,
+        disk: DiskId,
+        draining: bool,
+    ) -> Result<CommandOutcome, Rejected> {
         let known = self.disks.get(&disk).cloned().ok_or(Rejected::NoDisk(disk))?;
         self.drains.in_use = true;
         if draining {
@@ -43,20 +47,20 @@ impl Catalogue {
             // Unfinished moves are cancelled; the repair controller then drops their learners.
             let members = self.volumes.values().flat_map(|volume| &volume.set.members);
             for copy in members.filter(|copy| copy.disk == disk) {
-                self.places.forget_replica(copy.replica);
+                self.placement.forget_replica(copy.replica);
             }
         }
-        Ok(Outcome::Disk(known))
+        Ok(CommandOutcome::Disk(known))
     }
 
     pub(super) fn move_within_node(
         &mut self,
         volume: VolumeId,
         generation: Generation,
-        member: Member,
-    ) -> Result<Outcome, Rejected> {
+        member: ReplicaMember,
+    ) -> Result<CommandOutcome, Rejected> {
         let others = self.active(volume)?.set.all().filter(|copy| copy.replica != member.replica);
-        let on_node: Vec<Member> =
+        let on_node: Vec<ReplicaMember> =
             others.filter(|copy| copy.node == member.node).copied().collect();
         let old = match on_node.as_slice() {
             [old] if old.disk != member.disk => old.replica,

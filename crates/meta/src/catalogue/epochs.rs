@@ -15,8 +15,8 @@ impl Catalogue {
             volume.epoch = volume.epoch.max(floor);
         }
         // Where none was counted, none can come again.
-        if !self.tenures.is_empty() {
-            self.tenures.pass(AttachmentNo::new(floor.get()));
+        if !self.attachment_generations.is_empty() {
+            self.attachment_generations.skip_past(AttachmentNo::new(floor.get()));
         }
     }
 }

@@ -99,6 +99,6 @@ pub(super) fn check_limits(limits: FillLimits) -> Result<(), Rejected> {
     }
 }
 
-pub(super) fn check_room(held: usize, most: usize, what: &str) -> Result<(), Rejected> {
+pub(super) fn check_capacity(held: usize, most: usize, what: &str) -> Result<(), Rejected> {
     if held < most { Ok(()) } else { Err(Rejected::Full(format!("{most} {what}"))) }
 }

@@ -1,45 +1,47 @@
 //! The state machine.
 
-mod care;
-mod claims;
-mod doubt;
+mod attachment_generations;
+mod disk_relocation;
 mod drains;
 mod epochs;
-mod expected;
 mod limits;
-mod moved;
 mod nodes;
-mod places;
+mod placement_state;
+mod preconditions;
 mod recover;
+mod repair_state;
+mod reservations;
 mod retired;
 mod routes;
 mod security;
 mod set;
-mod tenures;
-mod uses;
+mod unconfirmed;
+mod usage;
 mod volumes;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use care::Care;
-pub use care::{Dropped, Duty};
-pub(crate) use claims::Claims;
-pub use doubt::Doubt;
-pub(crate) use doubt::Doubts;
+pub use attachment_generations::AttachmentGeneration;
+pub(crate) use attachment_generations::AttachmentGenerations;
 pub(crate) use drains::Drains;
-pub use expected::{Expected, VolumeChange};
-pub(crate) use places::Places;
-pub use places::{Carrier, FillLimits, Fullness, PlaceRules, Rebalance, ReplicaMove, Zones};
-pub use retired::{ReplicaState, Retain};
-pub(crate) use routes::Routes;
-pub(crate) use security::Security;
+pub(crate) use placement_state::PlacementState;
+pub use placement_state::{
+    FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
+};
+pub use preconditions::{Precondition, VolumeChange};
+pub(crate) use repair_state::RepairState;
+pub use repair_state::{DroppedReplica, SchedulingState};
+pub(crate) use reservations::ReservationTables;
+pub use retired::{ReplicaState, RetainReason};
+pub(crate) use routes::RoutingState;
 pub use security::SecurityChange;
-pub use tenures::Tenure;
-pub(crate) use tenures::Tenures;
-pub(crate) use uses::Uses;
+pub(crate) use security::SecurityState;
+pub use unconfirmed::UnconfirmedVolume;
+pub(crate) use unconfirmed::UnconfirmedVolumes;
+pub(crate) use usage::VolumeUsers;
 
-use crate::{Command, Outcome, Rejected, VolumeName};
+use crate::{Command, CommandOutcome, Rejected, VolumeName};
 use holdfast_types::{
     ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
@@ -78,7 +80,7 @@ pub struct Disk {
 
 /// One copy of a volume: a member of its replica set, or a learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct ReplicaMember {
     /// The copy.
     pub replica: ReplicaId,
     /// The node it is on.
@@ -95,14 +97,14 @@ pub struct ReplicaSet {
     /// Counts the changes of the set.
     pub generation: Generation,
     /// Those that count.
-    pub members: Vec<Member>,
+    pub members: Vec<ReplicaMember>,
     /// Those that receive the log but do not count (yet, or any more).
-    pub learners: Vec<Member>,
+    pub learners: Vec<ReplicaMember>,
 }
 
 impl ReplicaSet {
     /// Members, then learners.
-    pub fn all(&self) -> impl Iterator<Item = &Member> {
+    pub fn all(&self) -> impl Iterator<Item = &ReplicaMember> {
         self.members.iter().chain(&self.learners)
     }
 }
@@ -118,7 +120,7 @@ pub struct Attachment {
 
 /// Where a volume is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
+pub enum LifecyclePhase {
     /// In use.
     Active,
     /// Given up; its set lists the replicas that are not confirmed gone.
@@ -149,7 +151,7 @@ pub struct Volume {
     /// The engine keeps at least so many members in the set, but for those with a damaged log.
     pub min_replicas: u8,
     /// Where it is in its life.
-    pub phase: Phase,
+    pub phase: LifecyclePhase,
 }
 
 impl Volume {
@@ -160,7 +162,13 @@ impl Volume {
             members: self.set.members.clone(),
             learners: Vec::new(),
         };
-        Self { epoch: Epoch::ZERO, attached: None, phase: Phase::Active, set, ..self.clone() }
+        Self {
+            epoch: Epoch::ZERO,
+            attached: None,
+            phase: LifecyclePhase::Active,
+            set,
+            ..self.clone()
+        }
     }
 }
 
@@ -175,28 +183,28 @@ pub struct Catalogue {
     removed: VecDeque<NodeId>,
     /// Stored apart.
     #[serde(skip)]
-    pub(crate) care: Care,
+    pub(crate) repair_state: RepairState,
     /// Stored apart.
     #[serde(skip)]
-    pub(crate) routes: Routes,
+    pub(crate) routes: RoutingState,
     /// Stored behind that.
     #[serde(skip)]
-    pub(crate) claims: Claims,
+    pub(crate) reservation_tables: ReservationTables,
     /// Stored apart.
     #[serde(skip)]
-    pub(crate) doubts: Doubts,
+    pub(crate) unconfirmed: UnconfirmedVolumes,
     /// Stored apart.
     #[serde(skip)]
-    pub(crate) places: Places,
+    pub(crate) placement: PlacementState,
     /// Stored apart.
     #[serde(skip)]
-    pub(crate) tenures: Tenures,
+    pub(crate) attachment_generations: AttachmentGenerations,
     /// Stored apart.
     #[serde(skip)]
-    pub(crate) uses: Uses,
+    pub(crate) usage: VolumeUsers,
     /// Stored apart.
     #[serde(skip)]
-    pub(crate) security: Security,
+    pub(crate) security: SecurityState,
     /// Stored apart.
     #[serde(skip)]
     pub(crate) drains: Drains,
@@ -264,7 +272,7 @@ impl Catalogue {
     /// The volume in use that has this name.
     #[must_use]
     pub fn by_name(&self, name: &VolumeName) -> Option<&Volume> {
-        self.volumes().find(|volume| volume.name == *name && volume.phase == Phase::Active)
+        self.volumes().find(|volume| volume.name == *name && volume.phase == LifecyclePhase::Active)
     }
 
     /// Carries a command out, or changes nothing.
@@ -272,10 +280,10 @@ impl Catalogue {
     /// Deterministic: the same commands in the same order give the same catalogue and the
     /// same answers on every node. Repeating a command whose effect is there already is
     /// accepted, except for [`Command::CreateVolume`] and [`Command::GrantEpoch`].
-    pub fn apply(&mut self, command: &Command) -> Result<Outcome, Rejected> {
+    pub fn apply(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
         match command {
             Command::InitCluster { cluster } => self.init_cluster(*cluster),
-            Command::PutNode(node) if !self.roll().has_room_for(node.id) => Err(Rejected::NoKey),
+            Command::PutNode(node) if !self.trust_store().admits(node.id) => Err(Rejected::NoKey),
             Command::PutNode(node) => self.put_node(node),
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::PutDisk(disk) => self.put_disk(disk),
@@ -304,7 +312,7 @@ impl Catalogue {
                 },
                 replicas: *replicas,
                 min_replicas: *min_replicas,
-                phase: Phase::Active,
+                phase: LifecyclePhase::Active,
             }),
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
             Command::ReplicaReady { volume, replica } => self.replica_ready(*volume, *replica),
@@ -312,7 +320,7 @@ impl Catalogue {
             Command::Attach { volume, node, read_only } => {
                 self.attach(*volume, Attachment { node: *node, read_only: *read_only })
             }
-            Command::Take { volume, node, read_only } => {
+            Command::AttachNumbered { volume, node, read_only } => {
                 self.take(*volume, Attachment { node: *node, read_only: *read_only })
             }
             Command::Change { volume, expected, change } => self.change(*volume, expected, *change),
@@ -330,8 +338,12 @@ impl Catalogue {
             Command::DropReplica { volume, generation, replica } => {
                 self.drop_replica(*volume, *generation, *replica)
             }
-            Command::Tend { volume, epoch, node } => self.tend(*volume, *epoch, *node),
-            Command::SetDuty { node, duty } => self.set_duty(*node, *duty),
+            Command::MaintenanceAttach { volume, epoch, node } => {
+                self.attach_for_maintenance(*volume, *epoch, *node)
+            }
+            Command::SetSchedulingState { node, state: duty } => {
+                self.set_scheduling_state(*node, *duty)
+            }
             Command::SetReplicas { volume, replicas, min_replicas } => {
                 self.set_replicas(*volume, *replicas, *min_replicas)
             }
@@ -339,17 +351,27 @@ impl Catalogue {
             Command::HandOver { volume, epoch, to } => self.hand_over(*volume, *epoch, *to),
             Command::Relay { volume, node, relays } => self.set_relay(*volume, *node, *relays),
             Command::MoveDisk { disk, from } => self.move_disk(disk, *from),
-            Command::Reserve { volume, by, change } => self.change_claims(*volume, by, change),
+            Command::Reserve { volume, by, change } => {
+                self.change_reservations(*volume, by, change)
+            }
             Command::Enforce { volume, epoch, fence } => self.enforce(*volume, *epoch, *fence),
             Command::RecoverVolume { volume, epoch, generation, replica, history } => {
                 self.recover_volume(*volume, *epoch, *generation, *replica, *history)
             }
-            Command::Remind { disk, replicas } => self.remind(disk, replicas),
-            Command::Adopt { reminder, member, floor } => self.adopt(reminder, *member, *floor),
-            Command::DeclareTags { carrier, tags } => self.declare_tags(*carrier, tags),
-            Command::GiveTags { carrier, add, remove } => self.give_tags(*carrier, add, remove),
-            Command::CreatePlaced { volume, rules } => self.create_placed(volume.as_new(), rules),
-            Command::SetPlaceRules { volume, rules } => self.set_place_rules(*volume, rules),
+            Command::ReportReplicas { disk, replicas } => self.report_replicas(disk, replicas),
+            Command::Adopt { report: reminder, member, floor } => {
+                self.adopt(reminder, *member, *floor)
+            }
+            Command::DeclareTags { owner: carrier, tags } => self.declare_tags(*carrier, tags),
+            Command::ChangeTags { owner: carrier, add, remove } => {
+                self.change_tags(*carrier, add, remove)
+            }
+            Command::CreateWithPlacement { volume, rules } => {
+                self.create_with_placement(volume.as_new(), rules)
+            }
+            Command::SetPlacementRules { volume, rules } => {
+                self.set_placement_rules(*volume, rules)
+            }
             Command::MoveReplica { volume, generation, replica, to } => {
                 self.move_replica(*volume, *generation, *replica, *to)
             }
@@ -369,7 +391,7 @@ impl Catalogue {
     fn active(&mut self, id: VolumeId) -> Result<&mut Volume, Rejected> {
         match self.volumes.get_mut(&id) {
             None => Err(Rejected::NoVolume(id)),
-            Some(volume) if volume.phase == Phase::Deleting => Err(Rejected::Deleting(id)),
+            Some(volume) if volume.phase == LifecyclePhase::Deleting => Err(Rejected::Deleting(id)),
             Some(volume) => Ok(volume),
         }
     }

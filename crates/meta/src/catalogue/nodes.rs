@@ -1,8 +1,8 @@
 //! The cluster, its nodes and their disks.
 
-use super::limits::{DISKS_MAX, NODES_MAX, REMOVED_MAX, check_disk, check_node, check_room};
-use super::{Catalogue, Member, Phase, Volume};
-use crate::{Disk, Node, Outcome, Rejected};
+use super::limits::{DISKS_MAX, NODES_MAX, REMOVED_MAX, check_capacity, check_disk, check_node};
+use super::{Catalogue, LifecyclePhase, ReplicaMember, Volume};
+use crate::{CommandOutcome, Disk, Node, Rejected};
 use holdfast_types::{ClusterId, DiskId, NodeId};
 
 /// How many volumes a rejection names.
@@ -14,17 +14,17 @@ pub(super) fn lost_name(node: NodeId) -> String {
 }
 
 impl Catalogue {
-    pub(super) fn init_cluster(&mut self, cluster: ClusterId) -> Result<Outcome, Rejected> {
+    pub(super) fn init_cluster(&mut self, cluster: ClusterId) -> Result<CommandOutcome, Rejected> {
         match self.cluster {
             Some(held) if held != cluster => Err(Rejected::Cluster(held)),
             _ => {
                 self.cluster = Some(cluster);
-                Ok(Outcome::Cluster(cluster))
+                Ok(CommandOutcome::Cluster(cluster))
             }
         }
     }
 
-    pub(super) fn put_node(&mut self, node: &Node) -> Result<Outcome, Rejected> {
+    pub(super) fn put_node(&mut self, node: &Node) -> Result<CommandOutcome, Rejected> {
         check_node(node)?;
         if self.was_removed(node.id) {
             return Err(Rejected::Removed(node.id));
@@ -40,19 +40,23 @@ impl Catalogue {
             }
         };
         if !self.nodes.contains_key(&node.id) {
-            check_room(self.nodes.len(), NODES_MAX, "nodes")?;
+            check_capacity(self.nodes.len(), NODES_MAX, "nodes")?;
         }
         if let Some(old) = replaced.and_then(|id| self.nodes.get_mut(&id)) {
             // Whole ids never collide. A node's name is a label, not its identity.
             old.name = lost_name(old.id);
         }
         self.nodes.insert(node.id, node.clone());
-        Ok(Outcome::Node(node.clone()))
+        Ok(CommandOutcome::Node(node.clone()))
     }
 
-    pub(super) fn remove_node(&mut self, node: NodeId, force: bool) -> Result<Outcome, Rejected> {
+    pub(super) fn remove_node(
+        &mut self,
+        node: NodeId,
+        force: bool,
+    ) -> Result<CommandOutcome, Rejected> {
         if !self.nodes.contains_key(&node) {
-            return Ok(Outcome::Gone);
+            return Ok(CommandOutcome::Gone);
         }
         let holds = |volume: &&Volume| {
             volume.attached.is_some_and(|at| at.node == node)
@@ -61,24 +65,24 @@ impl Catalogue {
         if let Some(volume) = self.volumes().find(holds) {
             return Err(Rejected::HoldsAttachment(volume.name.clone()));
         }
-        let on_node = |member: &Member| member.node == node;
+        let on_node = |member: &ReplicaMember| member.node == node;
         self.check_unused(on_node, force)?;
-        self.give_up(on_node);
+        self.abandon_replicas(on_node);
         let disks: Vec<DiskId> =
             self.disks().filter(|disk| disk.node == node).map(|disk| disk.id).collect();
         disks.into_iter().for_each(|disk| self.forget_disk(disk));
         self.nodes.remove(&node);
-        self.places.forget_node(node);
-        self.care.forget_node(node);
+        self.placement.forget_node(node);
+        self.repair_state.forget_node(node);
         self.routes.forget_node(node);
         if self.removed.len() == REMOVED_MAX {
             self.removed.pop_front();
         }
         self.removed.push_back(node);
-        Ok(Outcome::Gone)
+        Ok(CommandOutcome::Gone)
     }
 
-    pub(super) fn put_disk(&mut self, disk: &Disk) -> Result<Outcome, Rejected> {
+    pub(super) fn put_disk(&mut self, disk: &Disk) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
         if !self.nodes.contains_key(&disk.node) {
             return Err(Rejected::NoNode(disk.node));
@@ -88,32 +92,37 @@ impl Catalogue {
                 return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
             }
             Some(_) => {}
-            None => check_room(self.disks.len(), DISKS_MAX, "disks")?,
+            None => check_capacity(self.disks.len(), DISKS_MAX, "disks")?,
         }
         if self.disks.insert(disk.id, disk.clone()).is_none() {
-            self.settle_places();
+            self.resolve_replica_locations();
         }
-        Ok(Outcome::Disk(disk.clone()))
+        Ok(CommandOutcome::Disk(disk.clone()))
     }
 
-    pub(super) fn remove_disk(&mut self, disk: DiskId) -> Result<Outcome, Rejected> {
-        let on_disk = |member: &Member| member.disk == disk;
+    pub(super) fn remove_disk(&mut self, disk: DiskId) -> Result<CommandOutcome, Rejected> {
+        let on_disk = |member: &ReplicaMember| member.disk == disk;
         self.check_unused(on_disk, true)?;
-        self.give_up(on_disk);
+        self.abandon_replicas(on_disk);
         self.forget_disk(disk);
-        Ok(Outcome::Gone)
+        Ok(CommandOutcome::Gone)
     }
 
     fn forget_disk(&mut self, disk: DiskId) {
         self.disks.remove(&disk);
-        self.places.forget_disk(disk);
+        self.placement.forget_disk(disk);
         self.drains.forget_disk(disk);
     }
 
     /// Whether what `on` selects holds no member of a set (unless `spare`: nor anything else).
-    fn check_unused(&self, on: impl Fn(&Member) -> bool, spare: bool) -> Result<(), Rejected> {
+    fn check_unused(
+        &self,
+        on: impl Fn(&ReplicaMember) -> bool,
+        spare: bool,
+    ) -> Result<(), Rejected> {
         let held = self.volumes().filter(|volume| {
-            let counts = volume.phase == Phase::Active && volume.set.members.iter().any(&on);
+            let counts =
+                volume.phase == LifecyclePhase::Active && volume.set.members.iter().any(&on);
             counts || (!spare && volume.set.all().any(&on))
         });
         let names: Vec<_> = held.map(|volume| volume.name.as_str()).take(NAMED_MAX + 1).collect();
@@ -128,19 +137,19 @@ impl Catalogue {
     }
 
     /// Drops learners and unconfirmed replicas of deleted volumes that `on` selects.
-    fn give_up(&mut self, on: impl Fn(&Member) -> bool) {
-        self.care.give_up(&on);
+    fn abandon_replicas(&mut self, on: impl Fn(&ReplicaMember) -> bool) {
+        self.repair_state.abandon_dropped(&on);
         for copy in self.volumes.values().flat_map(|volume| volume.set.all()) {
             if on(copy) {
-                self.places.forget_replica(copy.replica);
+                self.placement.forget_replica(copy.replica);
             }
         }
         self.volumes.retain(|_, volume| {
             volume.set.learners.retain(|member| !on(member));
-            if volume.phase == Phase::Deleting {
+            if volume.phase == LifecyclePhase::Deleting {
                 volume.set.members.retain(|member| !on(member));
             }
-            volume.phase == Phase::Active || volume.set.all().next().is_some()
+            volume.phase == LifecyclePhase::Active || volume.set.all().next().is_some()
         });
     }
 }

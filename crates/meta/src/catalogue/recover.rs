@@ -6,9 +6,10 @@
 //! then no engine asks it, and it would refuse the new history.
 
 use super::{
-    Catalogue, Dropped, Member, ReplicaSet, Volume, limits::DROPPED_MAX, limits::check_room,
+    Catalogue, DroppedReplica, ReplicaMember, ReplicaSet, Volume, limits::DROPPED_MAX,
+    limits::check_capacity,
 };
-use crate::{Command, Memo, Outcome, Rejected, Reminder};
+use crate::{Command, CommandOutcome, LabelReport, Rejected, ReplicaLabel};
 use holdfast_types::{
     Epoch, Generation, HistoryId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -24,7 +25,7 @@ impl Catalogue {
     pub fn recovery_steps(
         &self,
         volume: VolumeId,
-        from: Member,
+        from: ReplicaMember,
         history: HistoryId,
     ) -> Result<Vec<Command>, Rejected> {
         let (mut after, replica) = (self.clone(), from.replica);
@@ -48,18 +49,18 @@ impl Catalogue {
     }
 
     /// The commands that make an existing, unlisted replica a ready learner.
-    fn relist(&self, held: &Volume, member: Member) -> Result<Vec<Command>, Rejected> {
+    fn relist(&self, held: &Volume, member: ReplicaMember) -> Result<Vec<Command>, Rejected> {
         let (volume, replica, mut generation) = (held.id, member.replica, held.set.generation);
-        if let Some(doubt) = self.doubt(volume) {
+        if let Some(doubt) = self.unconfirmed_volume(volume) {
             // The set of an unconfirmed volume changes only when a replica reports a later one.
             let disk = self.disk(member.disk).ok_or(Rejected::NoDisk(member.disk))?.clone();
             let mut later = held.clone();
             later.set.generation = generation.next();
             later.set.learners.push(member);
             let (history, promised) = (held.history, Epoch::ZERO);
-            let memo = Memo::of(self, &later, doubt.lineage);
-            let said = Reminder { volume, replica, history, promised, blocks: 0, memo };
-            return Ok(vec![Command::Remind { disk, replicas: vec![said] }]);
+            let replica_label = ReplicaLabel::of(self, &later, doubt.incarnation);
+            let said = LabelReport { volume, replica, history, promised, blocks: 0, replica_label };
+            return Ok(vec![Command::ReportReplicas { disk, replicas: vec![said] }]);
         }
         // A node holds one listed replica of a volume, and the recovery gives up all others anyway.
         let mut steps = Vec::new();
@@ -84,12 +85,12 @@ impl Catalogue {
         generation: Generation,
         replica: ReplicaId,
         history: HistoryId,
-    ) -> Result<Outcome, Rejected> {
-        let dropped = self.care.dropped().count();
+    ) -> Result<CommandOutcome, Rejected> {
+        let dropped = self.repair_state.dropped().count();
         let held = self.active(volume)?;
         if held.history == history {
             // A repetition: ids of histories are drawn, and never come again.
-            return Ok(Outcome::Volume(held.clone()));
+            return Ok(CommandOutcome::Volume(held.clone()));
         }
         if held.epoch != epoch {
             return Err(Rejected::EpochMoved { held: held.epoch, expected: epoch });
@@ -107,7 +108,7 @@ impl Catalogue {
         }
         let lost: Vec<_> = held.set.all().filter(|copy| copy.replica != replica).copied().collect();
         let room_for = (dropped + lost.len()).saturating_sub(1);
-        check_room(room_for, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
+        check_capacity(room_for, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
         held.history = history;
         // Nobody is granted this one: the replica promises it when it takes the history.
         held.epoch = epoch.next();
@@ -119,15 +120,17 @@ impl Catalogue {
         held.set = ReplicaSet { generation, members: vec![kept], learners };
         let now = held.clone();
         // People have decided.
-        self.doubts.forget(volume);
-        self.care.let_go(volume);
-        self.places.stay(volume);
+        self.unconfirmed.forget(volume);
+        self.repair_state.end_maintenance(volume);
+        self.placement.cancel_moves(volume);
         // Whoever had the volume open knows data that is gone now.
-        if let (Some(tenure), true) = (self.tenure(volume), now.attached.is_some()) {
-            self.tenures.begin(volume, tenure.node, now.epoch);
+        if let (Some(attachment_generation), true) =
+            (self.attachment_generation(volume), now.attached.is_some())
+        {
+            self.attachment_generations.begin(volume, attachment_generation.node, now.epoch);
             self.renumber_shares(volume);
         }
-        self.care.drop_all(lost.into_iter().map(|copy| Dropped { volume, copy }));
-        Ok(Outcome::Volume(now))
+        self.repair_state.drop_all(lost.into_iter().map(|copy| DroppedReplica { volume, copy }));
+        Ok(CommandOutcome::Volume(now))
     }
 }

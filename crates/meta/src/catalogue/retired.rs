@@ -3,7 +3,7 @@
 //! The catalogue alone is not enough: it records that the replica was superseded, but the replicas that
 //! superseded it may have been lost since. So the node first asks the volume's members what they hold.
 
-use super::{Catalogue, Dropped, Phase};
+use super::{Catalogue, DroppedReplica, LifecyclePhase};
 use holdfast_types::{
     DiskId, HistoryId, Lsn, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -26,7 +26,7 @@ pub struct ReplicaState {
 
 /// Why a retired replica is not deleted yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Retain {
+pub enum RetainReason {
     /// A volume recovery, or the correction of a restored catalogue, has listed it again.
     #[error("the volume lists it again")]
     Listed,
@@ -48,16 +48,16 @@ pub enum Retain {
 
 impl Catalogue {
     /// Whether a replica found on `disk` is a candidate for deletion: it was dropped from its volume, or
-    /// it is a [`Self::revenant`]. [`Self::may_delete`] has the last word.
+    /// it is a [`Self::reappeared_replica`]. [`Self::may_delete`] has the last word.
     #[must_use]
     pub fn retired(
         &self,
         disk: DiskId,
         (volume, replica): (VolumeId, ReplicaId),
         suspect: bool,
-    ) -> Option<Dropped> {
+    ) -> Option<DroppedReplica> {
         let dropped = self.dropped().find(|it| (it.copy.disk, it.copy.replica) == (disk, replica));
-        dropped.copied().or_else(|| self.revenant(disk, (volume, replica), suspect))
+        dropped.copied().or_else(|| self.reappeared_replica(disk, (volume, replica), suspect))
     }
 
     /// Whether the `retired` replica of `volume` may be deleted, given the state that `others` of its
@@ -73,19 +73,20 @@ impl Catalogue {
         volume: VolumeId,
         retired: &ReplicaState,
         others: &[ReplicaState],
-    ) -> Result<(), Retain> {
-        let Some(volume) = self.volume(volume).filter(|it| it.phase == Phase::Active) else {
+    ) -> Result<(), RetainReason> {
+        let Some(volume) = self.volume(volume).filter(|it| it.phase == LifecyclePhase::Active)
+        else {
             // The user has deleted the volume.
             return Ok(());
         };
         if volume.set.all().any(|copy| copy.replica == retired.replica) {
-            return Err(Retain::Listed);
+            return Err(RetainReason::Listed);
         }
         if mutant::active(Mutant::DeletesWithoutEvidence) {
             return Ok(());
         }
-        if self.doubt(volume.id).is_some() {
-            return Err(Retain::Unconfirmed);
+        if self.unconfirmed_volume(volume.id).is_some() {
+            return Err(RetainReason::Unconfirmed);
         }
         let members = &volume.set.members;
         let intact: Vec<_> = members
@@ -94,11 +95,11 @@ impl Catalogue {
             .filter(|state| state.intact && state.history == volume.history)
             .collect();
         if 2 * intact.len() <= members.len() {
-            return Err(Retain::NoQuorum { intact: intact.len(), members: members.len() });
+            return Err(RetainReason::NoQuorum { intact: intact.len(), members: members.len() });
         }
         // The user has given up the writes of an earlier history, and its LSNs are not comparable.
         let is_ahead = retired.history == volume.history
             && intact.iter().all(|state| state.last < retired.commit);
-        if is_ahead { Err(Retain::Ahead) } else { Ok(()) }
+        if is_ahead { Err(RetainReason::Ahead) } else { Ok(()) }
     }
 }

@@ -6,7 +6,7 @@
 //! from then on it relays. To attach a volume anew shuts all others out.
 
 use super::{Attachment, Catalogue, Volume};
-use crate::{Outcome, Rejected};
+use crate::{CommandOutcome, Rejected};
 use holdfast_types::{Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The nodes that relay each volume, and pending engine moves. This is an optional trailing section
 /// of the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Routes {
+pub(crate) struct RoutingState {
     /// Who relays each volume.
     relays: BTreeMap<VolumeId, BTreeSet<NodeId>>,
     /// Where engines shall go.
     moves: BTreeMap<VolumeId, NodeId>,
 }
 
-impl Routes {
+impl RoutingState {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -65,7 +65,11 @@ impl Catalogue {
     /// first: clients are there, and a host with several paths keeps one that is optimized. Then one with a
     /// replica, and then the one with the fewest engines.
     #[must_use]
-    pub fn next_home(&self, volume: &Volume, able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub fn next_engine_node(
+        &self,
+        volume: &Volume,
+        able: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let home = |volume: &Volume| volume.attached.map(|attached| attached.node);
         let engines = |node: NodeId| {
             let is_there = |other: &&Volume| self.moves_to(other.id).or(home(other)) == Some(node);
@@ -90,7 +94,7 @@ impl Catalogue {
         &mut self,
         volume: VolumeId,
         to: NodeId,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         if !self.nodes.contains_key(&to) {
             return Err(Rejected::NoNode(to));
         }
@@ -99,7 +103,7 @@ impl Catalogue {
         } else {
             self.routes.moves.insert(volume, to);
         }
-        Ok(Outcome::Volume(self.active(volume)?.clone()))
+        Ok(CommandOutcome::Volume(self.active(volume)?.clone()))
     }
 
     pub(super) fn hand_over(
@@ -107,7 +111,7 @@ impl Catalogue {
         volume: VolumeId,
         epoch: Epoch,
         to: NodeId,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         let Attachment { node: from, read_only } = self.attachment(volume)?;
         let held = self.active(volume)?;
         if held.epoch != epoch {
@@ -122,7 +126,7 @@ impl Catalogue {
             self.routes.set_relays(volume, to, false);
             self.routes.set_relays(volume, from, self.keeps_clients(volume, from));
         }
-        Ok(Outcome::Volume(self.active(volume)?.clone()))
+        Ok(CommandOutcome::Volume(self.active(volume)?.clone()))
     }
 
     pub(super) fn set_relay(
@@ -130,7 +134,7 @@ impl Catalogue {
         volume: VolumeId,
         node: NodeId,
         relays: bool,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         if relays && !self.nodes.contains_key(&node) {
             return Err(Rejected::NoNode(node));
         }
@@ -140,6 +144,6 @@ impl Catalogue {
         } else if !relays {
             return Err(Rejected::Attached(node));
         }
-        Ok(Outcome::Volume(self.active(volume)?.clone()))
+        Ok(CommandOutcome::Volume(self.active(volume)?.clone()))
     }
 }

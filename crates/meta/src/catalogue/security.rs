@@ -1,8 +1,8 @@
 //! Who is let in, and the wrapped keys of encrypted volumes. None of it is secret: it is in every export.
 
-use super::{Catalogue, Node, PlaceRules, Volume};
-use crate::{Outcome, Rejected};
-use holdfast_trust::{Fingerprint, Grant, Grants, Refusal, Roll, RollChange};
+use super::{Catalogue, Node, PlacementRules, Volume};
+use crate::{CommandOutcome, Rejected};
+use holdfast_trust::{Fingerprint, Grant, Grants, TrustError, TrustStore, TrustStoreChange};
 use holdfast_types::VolumeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ const WRAPPED_BYTES_MAX: usize = 256;
 /// The trust store, access grants and wrapped volume keys. This is an optional trailing section of
 /// the stored catalogue, omitted when empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Security {
-    pub(crate) roll: Roll,
+pub(crate) struct SecurityState {
+    pub(crate) trust_store: TrustStore,
     pub(crate) grants: Grants,
     pub(super) wrapped: BTreeMap<VolumeId, String>,
 }
 
-impl Security {
+impl SecurityState {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -29,19 +29,19 @@ impl Security {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecurityChange {
     /// Of the nodes' keys.
-    Roll(RollChange),
+    TrustStore(TrustStoreChange),
     /// A node joins with this key. One step, so that no key is listed whose node is not.
     Enrol(Node, Fingerprint),
     /// A token or client of this name.
     Grant(String, Grant),
     /// It is good for nothing any more.
     Revoke(String),
-    /// As [`Command::CreatePlaced`](crate::Command::CreatePlaced), with a key.
+    /// As [`Command::CreateWithPlacement`](crate::Command::CreateWithPlacement), with a key.
     CreateEncrypted {
         /// The volume.
         volume: Box<Volume>,
         /// Its rules.
-        rules: PlaceRules,
+        rules: PlacementRules,
         /// Its key.
         wrapped: String,
     },
@@ -56,8 +56,8 @@ pub enum SecurityChange {
     },
 }
 
-impl From<Refusal> for Rejected {
-    fn from(refusal: Refusal) -> Self {
+impl From<TrustError> for Rejected {
+    fn from(refusal: TrustError) -> Self {
         Self::Security(refusal.0)
     }
 }
@@ -65,8 +65,8 @@ impl From<Refusal> for Rejected {
 impl Catalogue {
     /// The keys of the nodes.
     #[must_use]
-    pub fn roll(&self) -> &Roll {
-        &self.security.roll
+    pub fn trust_store(&self) -> &TrustStore {
+        &self.security.trust_store
     }
 
     /// Tokens and clients.
@@ -95,28 +95,31 @@ impl Catalogue {
         self.delete_volume(id).is_ok()
     }
 
-    pub(super) fn change_security(&mut self, change: &SecurityChange) -> Result<Outcome, Rejected> {
+    pub(super) fn change_security(
+        &mut self,
+        change: &SecurityChange,
+    ) -> Result<CommandOutcome, Rejected> {
         match change {
-            SecurityChange::Roll(change) => {
+            SecurityChange::TrustStore(change) => {
                 let members: Vec<_> = self.nodes.keys().copied().collect();
-                let listed = self.security.roll.nodes();
-                self.security.roll.apply(change, &members)?;
+                let listed = self.security.trust_store.nodes();
+                self.security.trust_store.apply(change, &members)?;
                 // It may still have the token that it came by.
-                if matches!(change, RollChange::Strike(node) if listed.contains(node)) {
+                if matches!(change, TrustStoreChange::RemoveNode(node) if listed.contains(node)) {
                     self.security.grants.revoke_joins();
                 }
             }
             SecurityChange::Enrol(node, key) => {
-                let mut roll = self.security.roll.clone();
+                let mut roll = self.security.trust_store.clone();
                 roll.enrol(node.id, *key)?;
                 self.put_node(node)?;
-                self.security.roll = roll;
+                self.security.trust_store = roll;
             }
             SecurityChange::Grant(name, grant) => self.security.grants.add(name, grant)?,
             SecurityChange::Revoke(name) => self.security.grants.revoke(name),
             SecurityChange::CreateEncrypted { volume, rules, wrapped } => {
                 check_wrapped(wrapped)?;
-                let created = self.create_placed(volume.as_new(), rules)?;
+                let created = self.create_with_placement(volume.as_new(), rules)?;
                 self.security.wrapped.insert(volume.id, wrapped.clone());
                 return Ok(created);
             }
@@ -132,7 +135,7 @@ impl Catalogue {
                 held.clone_from(new);
             }
         }
-        Ok(Outcome::Done)
+        Ok(CommandOutcome::Done)
     }
 }
 

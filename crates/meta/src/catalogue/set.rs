@@ -5,8 +5,8 @@
 //! How small a set may get is the engine's to judge: of `min_replicas` it excepts members
 //! whose log is damaged, and only it knows of them. Nothing that is safe depends on it.
 
-use super::{Catalogue, Member, ReplicaSet};
-use crate::{Outcome, Rejected};
+use super::{Catalogue, ReplicaMember, ReplicaSet};
+use crate::{CommandOutcome, Rejected};
 use holdfast_types::{
     Epoch, Generation, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -20,8 +20,8 @@ impl Catalogue {
         epoch: Epoch,
         generation: Generation,
         members: &[ReplicaId],
-    ) -> Result<Outcome, Rejected> {
-        self.must_be_certain(volume)?;
+    ) -> Result<CommandOutcome, Rejected> {
+        self.require_confirmed(volume)?;
         let held = self.active(volume)?;
         if held.epoch != epoch && !mutant::active(Mutant::StaleProposalAccepted) {
             return Err(Rejected::EpochMoved { held: held.epoch, expected: epoch });
@@ -33,14 +33,14 @@ impl Catalogue {
             // one change at a time. The node of a damaged replica proposes as well, always the
             // set as it is: it reads the generation anew before it does, so that whoever moved
             // this one on did so after that.
-            return Ok(Outcome::Volume(held.clone()));
+            return Ok(CommandOutcome::Volume(held.clone()));
         }
         if held.set.generation != generation {
             let (held, expected) = (held.set.generation, generation);
             return Err(Rejected::GenerationMoved { held, expected });
         }
         held.set = changed(&held.set, volume, &wanted, &present)?;
-        Ok(Outcome::Volume(held.clone()))
+        Ok(CommandOutcome::Volume(held.clone()))
     }
 }
 
@@ -64,12 +64,13 @@ fn changed(
     if let Some(&replica) = wanted.iter().find(|id| set.all().all(|m| m.replica != **id)) {
         return Err(Rejected::NoReplica { volume, replica });
     }
-    let counts = |member: &&Member| wanted.contains(&member.replica);
-    let members: Vec<Member> = set.all().filter(counts).copied().collect();
+    let counts = |member: &&ReplicaMember| wanted.contains(&member.replica);
+    let members: Vec<ReplicaMember> = set.all().filter(counts).copied().collect();
     if members.iter().any(|m| !m.ready && !present.contains(&m.replica)) {
         return no("a new member must be created before it can vote");
     }
-    let shares_node = |new: &Member| members.iter().filter(|m| m.node == new.node).count() > 1;
+    let shares_node =
+        |new: &ReplicaMember| members.iter().filter(|m| m.node == new.node).count() > 1;
     if members.iter().any(|m| !present.contains(&m.replica) && shares_node(m)) {
         return no("each member must be on a different node");
     }

@@ -1,16 +1,16 @@
 //! What the catalogue accepts, and what it does then.
 
-mod care;
-mod claims;
-mod doubt;
-mod expected;
-mod moved;
-mod places;
+mod attachment_generations;
+mod disk_relocation;
+mod placement_state;
+mod preconditions;
 mod recover;
+mod repair_state;
+mod reservations;
 mod retired;
 mod routes;
-mod tenures;
-mod uses;
+mod unconfirmed;
+mod usage;
 
 use super::*;
 use crate::placement;
@@ -45,11 +45,11 @@ fn disk(n: u128) -> Disk {
     Disk { id: disk_id(n), node: node_id(n), path: "/d".to_owned(), capacity_bytes: 1 << 40 }
 }
 
-fn member(n: u128) -> Member {
-    Member { replica: replica(n), node: node_id(n), disk: disk_id(n), ready: true }
+fn member(n: u128) -> ReplicaMember {
+    ReplicaMember { replica: replica(n), node: node_id(n), disk: disk_id(n), ready: true }
 }
 
-fn create(name: &str, id: u128, members: Vec<Member>) -> Command {
+fn create(name: &str, id: u128, members: Vec<ReplicaMember>) -> Command {
     Command::CreateVolume {
         volume: VolumeId::from_u128(id),
         name: name.parse().unwrap(),
@@ -90,9 +90,9 @@ fn change(epoch: u64, generation: u64, members: &[u128]) -> Command {
     }
 }
 
-fn volume(outcome: Result<Outcome, Rejected>) -> Volume {
+fn volume(outcome: Result<CommandOutcome, Rejected>) -> Volume {
     match outcome {
-        Ok(Outcome::Volume(volume)) => volume,
+        Ok(CommandOutcome::Volume(volume)) => volume,
         other => panic!("{other:?}"),
     }
 }
@@ -172,7 +172,7 @@ fn a_set_changes_by_one_member_under_the_epoch_in_force() {
 #[test]
 fn a_refused_change_is_closed_by_the_same_set_under_the_next_generation() {
     let mut catalogue = sample();
-    let unready = Member { ready: false, ..member(3) };
+    let unready = ReplicaMember { ready: false, ..member(3) };
     let demo = catalogue.volumes.get_mut(&VOLUME).unwrap();
     (demo.set.members, demo.set.learners) = (vec![member(1)], vec![unready]);
     demo.epoch = Epoch::new(1);
@@ -196,8 +196,9 @@ fn a_refused_change_is_closed_by_the_same_set_under_the_next_generation() {
 #[test]
 fn a_set_shrinks_to_one_member_at_the_engines_word_and_takes_only_those_that_exist() {
     let mut catalogue = sample();
-    let unready = Member { ready: false, replica: replica(14), ..member(4) };
-    let mut command = create("two", 2, vec![Member { replica: replica(11), ..member(1) }, unready]);
+    let unready = ReplicaMember { ready: false, replica: replica(14), ..member(4) };
+    let mut command =
+        create("two", 2, vec![ReplicaMember { replica: replica(11), ..member(1) }, unready]);
     if let Command::CreateVolume { min_replicas, .. } = &mut command {
         *min_replicas = 2;
     }
@@ -227,10 +228,12 @@ fn a_deleted_volume_stays_until_every_replica_is_gone() {
     let gone = |n: u128| Command::ReplicaGone { volume: VOLUME, replica: replica(n) };
     assert_eq!(reject(&mut catalogue, &gone(1)), Rejected::InUse(VOLUME));
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
-    assert_eq!(volume(catalogue.apply(&delete)).phase, Phase::Deleting);
+    assert_eq!(volume(catalogue.apply(&delete)).phase, LifecyclePhase::Deleting);
     catalogue.apply(&delete).unwrap();
     assert!(catalogue.by_name(&"demo".parse().unwrap()).is_none(), "the name is free");
-    catalogue.apply(&create("demo", 2, vec![Member { replica: replica(5), ..member(1) }])).unwrap();
+    catalogue
+        .apply(&create("demo", 2, vec![ReplicaMember { replica: replica(5), ..member(1) }]))
+        .unwrap();
     for command in [
         attach(1),
         Command::Detach { volume: VOLUME },
@@ -242,12 +245,12 @@ fn a_deleted_volume_stays_until_every_replica_is_gone() {
         assert_eq!(reject(&mut catalogue, &command), Rejected::Deleting(VOLUME));
     }
     for n in [1, 1, 3] {
-        assert_eq!(catalogue.apply(&gone(n)), Ok(Outcome::Gone));
+        assert_eq!(catalogue.apply(&gone(n)), Ok(CommandOutcome::Gone));
         assert!(catalogue.volume(VOLUME).is_some());
     }
-    assert_eq!(catalogue.apply(&gone(2)), Ok(Outcome::Gone));
+    assert_eq!(catalogue.apply(&gone(2)), Ok(CommandOutcome::Gone));
     assert!(catalogue.volume(VOLUME).is_none());
-    assert_eq!(catalogue.apply(&gone(2)), Ok(Outcome::Gone), "again");
+    assert_eq!(catalogue.apply(&gone(2)), Ok(CommandOutcome::Gone), "again");
 }
 
 #[test]
@@ -263,7 +266,7 @@ fn a_node_is_removed_when_nothing_counts_on_it() {
     catalogue.apply(&remove(3, true)).unwrap();
     assert!(catalogue.volume(VOLUME).unwrap().set.learners.is_empty());
     assert!(catalogue.node(node_id(3)).is_none() && catalogue.disk(disk_id(3)).is_none());
-    assert_eq!(catalogue.apply(&remove(3, true)), Ok(Outcome::Gone), "again");
+    assert_eq!(catalogue.apply(&remove(3, true)), Ok(CommandOutcome::Gone), "again");
 
     catalogue.apply(&attach(4)).unwrap();
     let rejected = reject(&mut catalogue, &remove(4, true));
@@ -347,7 +350,8 @@ fn a_volume_grows_only() {
 #[test]
 fn bad_volumes_are_not_created() {
     let mut catalogue = sample();
-    let three = || (1..=3).map(|n| Member { replica: replica(n + 10), ..member(n) }).collect();
+    let three =
+        || (1..=3).map(|n| ReplicaMember { replica: replica(n + 10), ..member(n) }).collect();
     let name = reject(&mut catalogue, &create("demo", 2, three()));
     assert!(matches!(name, Rejected::NameTaken(_)));
     assert!(matches!(reject(&mut catalogue, &create("other", 1, three())), Rejected::Exists(_)));
@@ -355,12 +359,12 @@ fn bad_volumes_are_not_created() {
     assert!(matches!(none, Rejected::Members(_)));
     let own = reject(&mut catalogue, &create("x", 5, vec![member(4), member(1)]));
     assert!(matches!(own, Rejected::Members(_)), "a replica id of another volume");
-    let same = Member { replica: replica(20), ..member(4) };
+    let same = ReplicaMember { replica: replica(20), ..member(4) };
     let same_node = reject(&mut catalogue, &create("x", 5, vec![same, member(4)]));
     assert!(matches!(same_node, Rejected::Members(_)));
     let unknown = reject(&mut catalogue, &create("x", 5, vec![member(8)]));
     assert_eq!(unknown, Rejected::NoDisk(disk_id(8)));
-    let foreign = Member { node: node_id(3), ..member(4) };
+    let foreign = ReplicaMember { node: node_id(3), ..member(4) };
     let foreign = reject(&mut catalogue, &create("x", 5, vec![foreign]));
     assert!(matches!(foreign, Rejected::DiskElsewhere { .. }));
     let mut cases: Vec<Command> = Vec::new();
@@ -406,14 +410,15 @@ fn texts_have_bounds() {
 }
 
 /// A volume of 1 GiB that may be anywhere.
-fn request(replicas: u8) -> placement::Request<'static> {
-    static ANYWHERE: PlaceRules = PlaceRules { tags: BTreeSet::new(), zones: Zones::Soft };
-    placement::Request { replicas, size_bytes: 1 << 30, rules: &ANYWHERE }
+fn request(replicas: u8) -> placement::PlacementRequest<'static> {
+    static ANYWHERE: PlacementRules =
+        PlacementRules { tags: BTreeSet::new(), zones: ZonePolicy::Soft };
+    placement::PlacementRequest { replicas, size_bytes: 1 << 30, rules: &ANYWHERE }
 }
 
 /// The nodes that get a new volume of 1 GiB.
 fn placed(catalogue: &Catalogue, replicas: u8) -> Vec<NodeId> {
-    let places = placement::places(catalogue, request(replicas), &|_| true).unwrap();
+    let places = placement::select_disks(catalogue, request(replicas), &|_| true).unwrap();
     places.into_iter().map(|(node, _)| node).collect()
 }
 
@@ -423,15 +428,15 @@ fn placement_takes_different_nodes_with_most_room() {
     assert_eq!(placed(&catalogue, 1), [node_id(4)], "the others hold demo");
     let big = Disk { id: disk_id(12), capacity_bytes: 2 << 40, ..disk(2) };
     catalogue.apply(&Command::PutDisk(big)).unwrap();
-    let places = placement::places(&catalogue, request(4), &|_| true).unwrap();
+    let places = placement::select_disks(&catalogue, request(4), &|_| true).unwrap();
     let first = (node_id(2), disk_id(12));
     assert_eq!(places[..2], [first, (node_id(4), disk_id(4))]);
     let nodes: BTreeSet<_> = places.iter().map(|(node, _)| node).collect();
     assert_eq!(nodes.len(), 4);
-    let few = placement::places(&catalogue, request(5), &|_| true);
+    let few = placement::select_disks(&catalogue, request(5), &|_| true);
     assert_eq!(few, Err(Rejected::TooFewNodes { have: 4, wanted: 5 }));
     let dead = |disk: &Disk| disk.node != node_id(2);
-    let places = placement::places(&catalogue, request(1), &dead).unwrap();
+    let places = placement::select_disks(&catalogue, request(1), &dead).unwrap();
     assert_eq!(places, [(node_id(4), disk_id(4))]);
     let members = placement::choose(&catalogue, request(3), None, &|_| true).unwrap();
     catalogue.apply(&create("placed", 7, members)).unwrap();

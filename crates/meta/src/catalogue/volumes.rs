@@ -1,9 +1,9 @@
 //! A volume's life: creation, attachment, epochs, growth, deletion.
 
-use super::care::check_numbers;
-use super::limits::{VOLUMES_MAX, check_block, check_room, check_size};
-use super::{Attachment, Catalogue, Phase, Tenure, Volume};
-use crate::{Outcome, Rejected};
+use super::limits::{VOLUMES_MAX, check_block, check_capacity, check_size};
+use super::repair_state::check_numbers;
+use super::{Attachment, AttachmentGeneration, Catalogue, LifecyclePhase, Volume};
+use crate::{CommandOutcome, Rejected};
 use holdfast_types::{
     Epoch, NodeId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -11,7 +11,7 @@ use holdfast_types::{
 use std::collections::BTreeSet;
 
 impl Catalogue {
-    pub(super) fn create_volume(&mut self, volume: Volume) -> Result<Outcome, Rejected> {
+    pub(super) fn create_volume(&mut self, volume: Volume) -> Result<CommandOutcome, Rejected> {
         if self.volumes.contains_key(&volume.id) {
             return Err(Rejected::Exists(volume.id));
         }
@@ -21,9 +21,9 @@ impl Catalogue {
         check_size(volume.size_bytes)?;
         check_block(volume.logical_block_bytes)?;
         self.check_first_set(&volume)?;
-        check_room(self.volumes.len(), VOLUMES_MAX, "volumes")?;
+        check_capacity(self.volumes.len(), VOLUMES_MAX, "volumes")?;
         self.volumes.insert(volume.id, volume.clone());
-        Ok(Outcome::Volume(volume))
+        Ok(CommandOutcome::Volume(volume))
     }
 
     fn check_first_set(&self, volume: &Volume) -> Result<(), Rejected> {
@@ -54,57 +54,57 @@ impl Catalogue {
         Ok(())
     }
 
-    pub(super) fn delete_volume(&mut self, id: VolumeId) -> Result<Outcome, Rejected> {
+    pub(super) fn delete_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
         let Some(volume) = self.volumes.get_mut(&id) else { return Err(Rejected::NoVolume(id)) };
         if let Some(attached) = volume.attached {
             return Err(Rejected::Attached(attached.node));
         }
-        volume.phase = Phase::Deleting;
+        volume.phase = LifecyclePhase::Deleting;
         let deleted = volume.clone();
-        self.care.let_go(id);
+        self.repair_state.end_maintenance(id);
         self.routes.forget_volume(id);
-        self.doubts.forget(id);
-        self.places.forget_volume(id);
-        self.tenures.forget_volume(id);
-        self.uses.forget_volume(id);
+        self.unconfirmed.forget(id);
+        self.placement.forget_volume(id);
+        self.attachment_generations.forget_volume(id);
+        self.usage.forget_volume(id);
         self.security.wrapped.remove(&id);
-        Ok(Outcome::Volume(deleted))
+        Ok(CommandOutcome::Volume(deleted))
     }
 
     pub(super) fn replica_ready(
         &mut self,
         volume: VolumeId,
         replica: ReplicaId,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         let held = self.active(volume)?;
         let all = held.set.members.iter_mut().chain(&mut held.set.learners);
         match all.into_iter().find(|member| member.replica == replica) {
             Some(member) => member.ready = true,
             None => return Err(Rejected::NoReplica { volume, replica }),
         }
-        Ok(Outcome::Volume(held.clone()))
+        Ok(CommandOutcome::Volume(held.clone()))
     }
 
     pub(super) fn replica_gone(
         &mut self,
         volume: VolumeId,
         replica: ReplicaId,
-    ) -> Result<Outcome, Rejected> {
-        if self.care.confirm_gone(volume, replica) {
-            return Ok(Outcome::Gone);
+    ) -> Result<CommandOutcome, Rejected> {
+        if self.repair_state.confirm_gone(volume, replica) {
+            return Ok(CommandOutcome::Gone);
         }
         match self.volumes.get_mut(&volume) {
             // The last confirmation took the volume away.
-            None => Ok(Outcome::Gone),
-            Some(held) if held.phase == Phase::Active => Err(Rejected::InUse(volume)),
+            None => Ok(CommandOutcome::Gone),
+            Some(held) if held.phase == LifecyclePhase::Active => Err(Rejected::InUse(volume)),
             Some(held) => {
                 held.set.members.retain(|member| member.replica != replica);
                 held.set.learners.retain(|member| member.replica != replica);
                 if held.set.all().next().is_none() {
                     self.volumes.remove(&volume);
-                    self.claims.forget_volume(volume);
+                    self.reservation_tables.forget_volume(volume);
                 }
-                Ok(Outcome::Gone)
+                Ok(CommandOutcome::Gone)
             }
         }
     }
@@ -113,11 +113,11 @@ impl Catalogue {
         &mut self,
         volume: VolumeId,
         attachment: Attachment,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         if !self.nodes.contains_key(&attachment.node) {
             return Err(Rejected::NoNode(attachment.node));
         }
-        match self.tenures.is_empty() {
+        match self.attachment_generations.is_empty() {
             true => self.put_attachment(volume, attachment),
             false => self.take(volume, attachment),
         }
@@ -128,15 +128,17 @@ impl Catalogue {
         &mut self,
         volume: VolumeId,
         attachment: Attachment,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         if !self.nodes.contains_key(&attachment.node) {
             return Err(Rejected::NoNode(attachment.node));
         }
         let held = self.active(volume)?;
         let (was_attached, epoch) = (held.attached.is_some(), held.epoch);
-        let same = |tenure: Tenure| was_attached && tenure.node == attachment.node;
-        if self.is_shared(volume) || !self.tenure(volume).is_some_and(same) {
-            self.tenures.begin(volume, attachment.node, epoch);
+        let same = |attachment_generation: AttachmentGeneration| {
+            was_attached && attachment_generation.node == attachment.node
+        };
+        if self.is_shared(volume) || !self.attachment_generation(volume).is_some_and(same) {
+            self.attachment_generations.begin(volume, attachment.node, epoch);
         }
         self.put_attachment(volume, attachment)
     }
@@ -145,23 +147,23 @@ impl Catalogue {
         &mut self,
         volume: VolumeId,
         attachment: Attachment,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         let held = self.active(volume)?;
         held.attached = Some(attachment);
         let attached = held.clone();
-        self.care.let_go(volume);
+        self.repair_state.end_maintenance(volume);
         self.routes.forget_volume(volume);
-        self.uses.end_shares(volume);
-        Ok(Outcome::Volume(attached))
+        self.usage.end_shares(volume);
+        Ok(CommandOutcome::Volume(attached))
     }
 
-    pub(super) fn detach(&mut self, volume: VolumeId) -> Result<Outcome, Rejected> {
+    pub(super) fn detach(&mut self, volume: VolumeId) -> Result<CommandOutcome, Rejected> {
         let held = self.active(volume)?;
         held.attached = None;
         let detached = held.clone();
         self.routes.forget_volume(volume);
-        self.uses.end_shares(volume);
-        Ok(Outcome::Volume(detached))
+        self.usage.end_shares(volume);
+        Ok(CommandOutcome::Volume(detached))
     }
 
     /// Epochs are what makes one writer (I1): each is given out once, by compare-and-swap.
@@ -170,7 +172,7 @@ impl Catalogue {
         volume: VolumeId,
         node: NodeId,
         expected: Epoch,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         let at = self.volumes.get(&volume).and_then(|held| self.engine_node(held));
         let held = self.active(volume)?;
         if at != Some(node) {
@@ -179,25 +181,25 @@ impl Catalogue {
         if held.epoch != expected {
             return Err(Rejected::EpochMoved { held: held.epoch, expected });
         }
-        self.must_be_certain(volume)?;
+        self.require_confirmed(volume)?;
         let held = self.active(volume)?;
         if held.epoch == Epoch::ZERO || !mutant::active(Mutant::EpochGrantedTwice) {
             held.epoch = held.epoch.next();
         }
-        Ok(Outcome::Volume(held.clone()))
+        Ok(CommandOutcome::Volume(held.clone()))
     }
 
     pub(super) fn resize(
         &mut self,
         volume: VolumeId,
         size_bytes: u64,
-    ) -> Result<Outcome, Rejected> {
+    ) -> Result<CommandOutcome, Rejected> {
         check_size(size_bytes)?;
         let held = self.active(volume)?;
         if size_bytes < held.size_bytes {
             return Err(Rejected::Shrinks { held_bytes: held.size_bytes });
         }
         held.size_bytes = size_bytes;
-        Ok(Outcome::Volume(held.clone()))
+        Ok(CommandOutcome::Volume(held.clone()))
     }
 }

@@ -5,7 +5,7 @@
 //! ballot among them accepted, or else a new cluster of those that promised; what a majority
 //! accepts is chosen for ever. This module is the two roles without their input and output.
 
-use crate::store::Incarnation;
+use crate::store::StoreId;
 use holdfast_types::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,28 +21,28 @@ pub(crate) struct Ballot {
 
 /// What is agreed on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Founding {
+pub(crate) struct InitialMembership {
     /// The cluster's id.
     pub(crate) cluster: ClusterId,
     /// Its first voters.
-    pub(crate) voters: BTreeMap<NodeId, Founder>,
+    pub(crate) voters: BTreeMap<NodeId, InitialVoter>,
 }
 
 /// One of a cluster's first voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Founder {
+pub(crate) struct InitialVoter {
     /// Where it is reached.
     pub(crate) address: String,
     /// The store that made the promise: only with it does the node take its vote up, so that one
     /// that lost its store does not vote a second time.
-    pub(crate) incarnation: Incarnation,
+    pub(crate) store_id: StoreId,
 }
 
 /// What a node has promised and accepted. Durable before it is answered (I8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     promised: Option<Ballot>,
-    accepted: Option<(Ballot, Founding)>,
+    accepted: Option<(Ballot, InitialMembership)>,
 }
 
 impl Acceptor {
@@ -50,7 +50,10 @@ impl Acceptor {
     ///
     /// # Errors
     /// The higher ballot that was promised.
-    pub(crate) fn prepare(&mut self, ballot: Ballot) -> Result<Option<(Ballot, Founding)>, Ballot> {
+    pub(crate) fn prepare(
+        &mut self,
+        ballot: Ballot,
+    ) -> Result<Option<(Ballot, InitialMembership)>, Ballot> {
         self.reach(ballot)?;
         Ok(self.accepted.clone())
     }
@@ -59,7 +62,11 @@ impl Acceptor {
     ///
     /// # Errors
     /// The higher ballot that was promised.
-    pub(crate) fn accept(&mut self, ballot: Ballot, founding: Founding) -> Result<(), Ballot> {
+    pub(crate) fn accept(
+        &mut self,
+        ballot: Ballot,
+        founding: InitialMembership,
+    ) -> Result<(), Ballot> {
         self.reach(ballot)?;
         self.accepted = Some((ballot, founding));
         Ok(())
@@ -84,8 +91,8 @@ impl Acceptor {
 /// The promises of one ballot.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
-    founders: BTreeMap<NodeId, Founder>,
-    accepted: Option<(Ballot, Founding)>,
+    founders: BTreeMap<NodeId, InitialVoter>,
+    accepted: Option<(Ballot, InitialMembership)>,
 }
 
 impl Promises {
@@ -93,11 +100,12 @@ impl Promises {
     pub(crate) fn add(
         &mut self,
         node: NodeId,
-        founder: Founder,
-        accepted: Option<(Ballot, Founding)>,
+        founder: InitialVoter,
+        accepted: Option<(Ballot, InitialMembership)>,
     ) {
         self.founders.insert(node, founder);
-        let rank = |accepted: &Option<(Ballot, Founding)>| accepted.as_ref().map(|(b, _)| *b);
+        let rank =
+            |accepted: &Option<(Ballot, InitialMembership)>| accepted.as_ref().map(|(b, _)| *b);
         if rank(&accepted) > rank(&self.accepted) {
             self.accepted = accepted;
         }
@@ -110,12 +118,12 @@ impl Promises {
 
     /// What a proposer with a majority of promises must propose: what may have been chosen
     /// already, else a cluster of those that promised, `voters` of them at most.
-    pub(crate) fn proposal(self, fresh: ClusterId, voters: usize) -> Founding {
+    pub(crate) fn proposal(self, fresh: ClusterId, voters: usize) -> InitialMembership {
         match self.accepted {
             Some((_, founding)) => founding,
             None => {
                 let voters = self.founders.into_iter().take(voters).collect();
-                Founding { cluster: fresh, voters }
+                InitialMembership { cluster: fresh, voters }
             }
         }
     }
@@ -133,8 +141,8 @@ mod tests {
         ClusterId::from_u128(n)
     }
 
-    fn founder(address: &str) -> Founder {
-        Founder { address: address.to_owned(), incarnation: Incarnation(1) }
+    fn founder(address: &str) -> InitialVoter {
+        InitialVoter { address: address.to_owned(), store_id: StoreId(1) }
     }
 
     /// One proposer's way through both phases, with the acceptors it reaches in each.
@@ -143,7 +151,7 @@ mod tests {
         me: usize,
         fresh: u128,
         reach: (&[usize], &[usize]),
-    ) -> Option<Founding> {
+    ) -> Option<InitialMembership> {
         let majority = all.len() / 2 + 1;
         let ballot = all[me].next(node(me as u128));
         let mut promises = Promises::default();
@@ -178,7 +186,7 @@ mod tests {
         let high = Ballot { round: 1, node: node(1) };
         all[2].prepare(low).unwrap();
         all[2].prepare(high).unwrap();
-        let founding = Founding { cluster: cluster(1), voters: BTreeMap::new() };
+        let founding = InitialMembership { cluster: cluster(1), voters: BTreeMap::new() };
         assert_eq!(all[2].accept(low, founding.clone()), Err(high));
         assert_eq!(all[2].prepare(low), Err(high));
         all[2].accept(high, founding).unwrap();

@@ -1,12 +1,14 @@
 //! Answering other nodes.
 
-use super::Lineage;
-use super::bootstrap::{Acceptor, Ballot, Founder};
-use super::inner::Inner;
-use super::message::{self, Answer, AppendForm, Envelope, Refused, Request};
-use super::recall;
-use super::receive::Piece;
-use crate::raft::forms::{EntryForm, LogIdForm};
+use super::Incarnation;
+use super::bootstrap::{Acceptor, Ballot, InitialVoter};
+use super::inner::GroupInner;
+use super::message::{
+    self, AppendResultRepr, Envelope, GroupRequest, GroupResponse, RefusalReason,
+};
+use super::peer_history;
+use super::receive::ChunkOutcome;
+use crate::raft::repr::{EntryRepr, LogIdRepr};
 use crate::raft::{Entry, LogId, Proposal, RaftId, Types};
 use crate::store::key;
 use holdfast_types::NodeId;
@@ -18,80 +20,81 @@ use tokio::time::Instant;
 
 /// How long a leader works on one proposal or change before it says that it does not know. A
 /// quorum that is there answers in milliseconds.
-pub(super) const WORK: Duration = Duration::from_secs(2);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most members, learners included: as many as the catalogue has nodes.
 const MEMBERS_MAX: usize = 1024;
 
-impl Inner {
+impl GroupInner {
     /// The answer to another node's request.
     pub(crate) async fn handle(&self, request: &[u8]) -> Vec<u8> {
-        let heard = Lineage::hear(request);
+        let heard = Incarnation::strip_from(request);
         let heard = heard.and_then(|(said, request)| Ok((said, message::decode(request)?)));
         let answer = match heard {
             Ok(_) if *self.stop.borrow() => {
-                Answer::Refused(Refused::Stopped("it was shut down".to_owned()))
+                GroupResponse::Refused(RefusalReason::Stopped("it was shut down".to_owned()))
             }
-            Ok(_) if self.shared.first.borrow().is_some() => Answer::Refused(Refused::Stopped(
-                "another process is running with this node's id".to_owned(),
-            )),
+            Ok(_) if self.shared.first.borrow().is_some() => GroupResponse::Refused(
+                RefusalReason::Stopped("another process is running with this node's id".to_owned()),
+            ),
             Ok((said, envelope)) => match self.check(said, &envelope) {
                 Ok(()) => self.answer(envelope.from, envelope.request).await,
-                Err(refused) => Answer::Refused(refused),
+                Err(refused) => GroupResponse::Refused(refused),
             },
-            Err(refused) => Answer::Refused(refused),
+            Err(refused) => GroupResponse::Refused(refused),
         };
-        self.shared.lineage.borrow().say(message::encode(&answer))
+        self.shared.incarnation.borrow().prepend_to(message::encode(&answer))
     }
 
     /// Whether the sender may ask that.
-    fn check(&self, said: Lineage, envelope: &Envelope) -> Result<(), Refused> {
+    fn check(&self, said: Incarnation, envelope: &Envelope) -> Result<(), RefusalReason> {
         let of_members = match envelope.request {
-            Request::Discover
-            | Request::Prepare { .. }
-            | Request::Accept { .. }
-            | Request::Process => false,
-            Request::Append { .. }
-            | Request::Vote { .. }
-            | Request::Snapshot { .. }
-            | Request::Propose(_)
-            | Request::ReadPoint
-            | Request::Join { .. }
-            | Request::Fetch { .. }
-            | Request::Succeed
-            | Request::Recall => true,
+            GroupRequest::Discover
+            | GroupRequest::Prepare { .. }
+            | GroupRequest::Accept { .. }
+            | GroupRequest::Process => false,
+            GroupRequest::Append { .. }
+            | GroupRequest::Vote { .. }
+            | GroupRequest::Snapshot { .. }
+            | GroupRequest::Propose(_)
+            | GroupRequest::ReadPoint
+            | GroupRequest::Join { .. }
+            | GroupRequest::Fetch { .. }
+            | GroupRequest::Succeed
+            | GroupRequest::Recall => true,
         };
         let mine = *self.shared.cluster.borrow();
         if of_members && (mine.is_none() || envelope.cluster != mine) {
-            return Err(Refused::OtherCluster(mine));
+            return Err(RefusalReason::OtherCluster(mine));
         }
         // Only from a group that counts on this node. Whoever else asks may be a copy that was
         // recovered for a trial, beside a group that works.
         if matches!(
             envelope.request,
-            Request::Append { .. } | Request::Vote { .. } | Request::Snapshot { .. }
+            GroupRequest::Append { .. } | GroupRequest::Vote { .. } | GroupRequest::Snapshot { .. }
         ) {
-            self.shared.hear_of(said);
+            self.shared.observe_group(said);
         }
         if self.shared.later.borrow().is_some() {
-            return Err(Refused::Stopped(
+            return Err(RefusalReason::Stopped(
                 "it is leaving a metadata group that was replaced by a recovery".to_owned(),
             ));
         }
-        if of_members && said != *self.shared.lineage.borrow() {
-            return Err(Refused::Superseded);
+        if of_members && said != *self.shared.incarnation.borrow() {
+            return Err(RefusalReason::Superseded);
         }
         // A leader that takes itself out sends entries to the end; nothing else is its right.
-        let asks = matches!(envelope.request, Request::Vote { .. } | Request::Join { .. });
+        let asks =
+            matches!(envelope.request, GroupRequest::Vote { .. } | GroupRequest::Join { .. });
         if asks && self.catalogue.borrow().was_removed(envelope.from) {
-            return Err(Refused::Removed);
+            return Err(RefusalReason::Removed);
         }
         Ok(())
     }
 
-    async fn answer(&self, from: NodeId, request: Request) -> Answer {
+    async fn answer(&self, from: NodeId, request: GroupRequest) -> GroupResponse {
         match request {
-            Request::Succeed => self.succeed(from).await,
-            Request::Append { vote, prev, entries, commit } => {
+            GroupRequest::Succeed => self.succeed(from).await,
+            GroupRequest::Append { vote, prev, entries, commit } => {
                 let rpc = match append_request(prev, entries) {
                     Ok((prev_log_id, entries)) => AppendEntriesRequest {
                         vote: vote.into(),
@@ -99,35 +102,35 @@ impl Inner {
                         entries,
                         leader_commit: commit.map(Into::into),
                     },
-                    Err(refused) => return Answer::Refused(refused),
+                    Err(refused) => return GroupResponse::Refused(refused),
                 };
                 match self.raft.append_entries(rpc).await {
                     Ok(response) => {
                         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                            self.shared.led.note();
+                            self.shared.leader_contact.note();
                         }
-                        Answer::Appended(match response {
-                            AppendEntriesResponse::Success => AppendForm::Success,
+                        GroupResponse::Appended(match response {
+                            AppendEntriesResponse::Success => AppendResultRepr::Success,
                             AppendEntriesResponse::PartialSuccess(upto) => {
-                                AppendForm::Partial(upto.map(Into::into))
+                                AppendResultRepr::Partial(upto.map(Into::into))
                             }
-                            AppendEntriesResponse::Conflict => AppendForm::Conflict,
+                            AppendEntriesResponse::Conflict => AppendResultRepr::Conflict,
                             AppendEntriesResponse::HigherVote(vote) => {
-                                AppendForm::HigherVote(vote.into())
+                                AppendResultRepr::HigherVote(vote.into())
                             }
                         })
                     }
                     Err(error) => stopped(error),
                 }
             }
-            Request::Vote { vote, last } => {
+            GroupRequest::Vote { vote, last } => {
                 let rpc = VoteRequest { vote: vote.into(), last_log_id: last.map(Into::into) };
                 if !self.may_vote_for(rpc.last_log_id) {
                     let cause = "both this voter and the candidate have lost metadata that this voter had acknowledged";
                     return stopped(cause);
                 }
                 match self.raft.vote(rpc).await {
-                    Ok(response) => Answer::Voted {
+                    Ok(response) => GroupResponse::Voted {
                         vote: response.vote.into(),
                         granted: response.vote_granted,
                         last: response.last_log_id.map(Into::into),
@@ -135,44 +138,47 @@ impl Inner {
                     Err(error) => stopped(error),
                 }
             }
-            Request::Snapshot { vote, id, offset, data, done, .. } => {
-                let piece = self.receiving.lock().await.piece(&id, offset, &data, done);
+            GroupRequest::Snapshot { vote, id, offset, data, done, .. } => {
+                let piece = self.receiving.lock().await.receive_chunk(&id, offset, &data, done);
                 // What the snapshot itself says counts: a restart knows nothing else.
                 let (bytes, last_log_id, last_membership) = match piece {
-                    Piece::Kept => return Answer::Received { vote },
-                    Piece::Misplaced => return Answer::Misplaced,
-                    Piece::Bad(cause) => return Answer::Refused(Refused::Malformed(cause)),
-                    Piece::Whole(bytes, last, membership) => (bytes, last, membership),
+                    ChunkOutcome::Kept => return GroupResponse::Received { vote },
+                    ChunkOutcome::Misplaced => return GroupResponse::Misplaced,
+                    ChunkOutcome::Bad(cause) => {
+                        return GroupResponse::Refused(RefusalReason::Malformed(cause));
+                    }
+                    ChunkOutcome::Complete(bytes, last, membership) => (bytes, last, membership),
                 };
                 let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id: id };
                 let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) };
                 match self.raft.install_full_snapshot(vote.into(), snapshot).await {
-                    Ok(response) => Answer::Received { vote: response.vote.into() },
+                    Ok(response) => GroupResponse::Received { vote: response.vote.into() },
                     Err(error) => stopped(error),
                 }
             }
-            Request::Propose(proposal) => self.propose_here(proposal, WORK).await,
-            Request::ReadPoint => self.read_point_here(WORK).await,
-            Request::Join { .. } if from == self.me() => {
-                Answer::Unsure("another process is running with this node's id".to_owned())
+            GroupRequest::Propose(proposal) => self.propose_here(proposal, LEADER_TIMEOUT).await,
+            GroupRequest::ReadPoint => self.read_point_here(LEADER_TIMEOUT).await,
+            GroupRequest::Join { .. } if from == self.me() => {
+                GroupResponse::Unsure("another process is running with this node's id".to_owned())
             }
-            Request::Join { address } => {
-                self.note_place(from, &address);
-                self.let_join(from, address).await
+            GroupRequest::Join { address } => {
+                self.record_address(from, &address);
+                self.admit_learner(from, address).await
             }
-            Request::Fetch { index, id, offset } => self.part(index, &id, offset).await,
-            Request::Recall => recall::answer(self.shared.recall.of(from)),
-            Request::Process => {
-                Answer::Process { process: self.shared.process, counts: self.counts() }
-            }
-            Request::Discover => Answer::Discovered(self.discovery().await),
-            Request::Prepare { seeds, ballot } => {
+            GroupRequest::Fetch { index, id, offset } => self.part(index, &id, offset).await,
+            GroupRequest::Recall => peer_history::answer(self.shared.peer_history.of(from)),
+            GroupRequest::Process => GroupResponse::Process {
+                process: self.shared.process,
+                counts: self.is_active_member(),
+            },
+            GroupRequest::Discover => GroupResponse::Discovered(self.discovery().await),
+            GroupRequest::Prepare { seeds, ballot } => {
                 self.vote_on_founding(from, &seeds, |acceptor| self.promise(acceptor, ballot)).await
             }
-            Request::Accept { seeds, ballot, founding } => {
+            GroupRequest::Accept { seeds, ballot, founding } => {
                 self.vote_on_founding(from, &seeds, |acceptor| {
                     acceptor.accept(ballot, founding)?;
-                    Ok(Answer::Accepted { node: self.me() })
+                    Ok(GroupResponse::Accepted { node: self.me() })
                 })
                 .await
             }
@@ -180,30 +186,34 @@ impl Inner {
     }
 
     /// Has a proposal agreed on if this node leads.
-    pub(crate) async fn propose_here(&self, proposal: Proposal, within: Duration) -> Answer {
+    pub(crate) async fn propose_here(&self, proposal: Proposal, within: Duration) -> GroupResponse {
         if !self.leads() {
-            return Answer::NotLeader(self.leader());
+            return GroupResponse::NotLeader(self.leader());
         }
         match tokio::time::timeout(within, self.raft.client_write(proposal)).await {
-            Ok(Ok(done)) => Answer::Proposed { index: done.log_id.index, applied: done.data },
+            Ok(Ok(done)) => {
+                GroupResponse::Proposed { index: done.log_id.index, applied: done.data }
+            }
             // It led when it was asked: the entry may be in logs that will lead.
-            Ok(Err(error)) => Answer::Unsure(error.to_string()),
-            Err(_) => Answer::Unsure("no quorum of voters answered in time".to_owned()),
+            Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
+            Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
     }
 
     /// Up to where a read must see the log, if this node leads.
-    pub(crate) async fn read_point_here(&self, within: Duration) -> Answer {
+    pub(crate) async fn read_point_here(&self, within: Duration) -> GroupResponse {
         if !self.leads() {
-            return Answer::NotLeader(self.leader());
+            return GroupResponse::NotLeader(self.leader());
         }
         match tokio::time::timeout(within, self.raft.get_read_log_id()).await {
-            Ok(Ok((point, _))) => Answer::ReadPoint { index: point.map_or(0, |point| point.index) },
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {
-                Answer::Unsure("too few of the voters answer".to_owned())
+            Ok(Ok((point, _))) => {
+                GroupResponse::ReadPoint { index: point.map_or(0, |point| point.index) }
             }
-            Ok(Err(error)) => Answer::Unsure(error.to_string()),
-            Err(_) => Answer::Unsure("no quorum of voters answered in time".to_owned()),
+            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {
+                GroupResponse::Unsure("too few of the voters answer".to_owned())
+            }
+            Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
+            Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
     }
 
@@ -212,19 +222,19 @@ impl Inner {
     }
 
     /// Takes a node in as a learner, or notes its new address.
-    pub(crate) async fn let_join(&self, node: NodeId, address: String) -> Answer {
+    pub(crate) async fn admit_learner(&self, node: NodeId, address: String) -> GroupResponse {
         if !self.leads() {
-            return Answer::NotLeader(self.leader());
+            return GroupResponse::NotLeader(self.leader());
         }
         let members = self.members();
         let held = members.get(&node);
         if held == Some(&address) {
-            return Answer::Joined;
+            return GroupResponse::Joined;
         }
         if held.is_none() && members.len() >= MEMBERS_MAX {
             let text =
                 format!("the metadata group already has the maximum of {MEMBERS_MAX} members");
-            return Answer::Refused(Refused::Stopped(text));
+            return GroupResponse::Refused(RefusalReason::Stopped(text));
         }
         let place = BTreeMap::from([(RaftId(node), BasicNode { addr: address.clone() })]);
         let change = match held {
@@ -233,10 +243,11 @@ impl Inner {
             Some(_) => ChangeMembers::SetNodes(place),
         };
         tracing::info!(%node, address, "a node joins the metadata group");
-        match tokio::time::timeout(WORK, self.raft.change_membership(change, true)).await {
-            Ok(Ok(_)) => Answer::Joined,
-            Ok(Err(error)) => Answer::Unsure(error.to_string()),
-            Err(_) => Answer::Unsure("no quorum of voters answered in time".to_owned()),
+        match tokio::time::timeout(LEADER_TIMEOUT, self.raft.change_membership(change, true)).await
+        {
+            Ok(Ok(_)) => GroupResponse::Joined,
+            Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
+            Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
     }
 
@@ -245,11 +256,11 @@ impl Inner {
         &self,
         acceptor: &mut Acceptor,
         ballot: Ballot,
-    ) -> Result<Answer, Ballot> {
+    ) -> Result<GroupResponse, Ballot> {
         let accepted = acceptor.prepare(ballot)?;
         let address = self.shared.config.advertise.clone();
-        let founder = Founder { address, incarnation: self.store.incarnation() };
-        Ok(Answer::Promised { node: self.me(), founder, accepted })
+        let founder = InitialVoter { address, store_id: self.store.store_id() };
+        Ok(GroupResponse::Promised { node: self.me(), founder, accepted })
     }
 
     /// One step of the acceptor; durable before it is answered (I8).
@@ -257,36 +268,38 @@ impl Inner {
         &self,
         proposer: NodeId,
         seeds: &[String],
-        step: impl FnOnce(&mut Acceptor) -> Result<Answer, Ballot>,
-    ) -> Answer {
+        step: impl FnOnce(&mut Acceptor) -> Result<GroupResponse, Ballot>,
+    ) -> GroupResponse {
         let mut bootstrap = self.bootstrap.lock().await;
         let cluster = *self.shared.cluster.borrow();
         if cluster.is_some() {
             let founding = bootstrap.founding.clone();
             drop(bootstrap);
-            let (node, members) = (self.me(), self.places());
-            let lineage = *self.shared.lineage.borrow();
-            return Answer::Discovered(message::Discovery {
+            let (node, members) = (self.me(), self.member_addresses());
+            let incarnation = *self.shared.incarnation.borrow();
+            return GroupResponse::Discovered(message::Discovery {
                 node,
                 cluster,
                 members,
                 founding,
-                lineage,
+                incarnation,
             });
         }
         if self.shared.config.only_joins {
             let cause = "it holds volumes of an existing cluster and will not form a new one";
-            return Answer::Refused(Refused::Stopped(cause.to_owned()));
+            return GroupResponse::Refused(RefusalReason::Stopped(cause.to_owned()));
         }
-        if self.shared.config.forms == super::Forms::Never {
-            return Answer::Refused(Refused::Stopped(
+        if self.shared.config.bootstrap_mode == super::BootstrapMode::Never {
+            return GroupResponse::Refused(RefusalReason::Stopped(
                 "it is configured not to form a cluster".to_owned(),
             ));
         }
         match &bootstrap.seeds {
             Some(mine) if mine == seeds => {}
-            Some(mine) => return Answer::Refused(Refused::OtherSeeds(mine.clone())),
-            None => return Answer::Refused(Refused::Stopped("it is starting".to_owned())),
+            Some(mine) => return GroupResponse::Refused(RefusalReason::OtherSeeds(mine.clone())),
+            None => {
+                return GroupResponse::Refused(RefusalReason::Stopped("it is starting".to_owned()));
+            }
         }
         if proposer != self.me() {
             bootstrap.heard = Some(Instant::now());
@@ -294,7 +307,7 @@ impl Inner {
         let mut acceptor = bootstrap.acceptor.clone();
         let answer = match step(&mut acceptor) {
             Ok(answer) => answer,
-            Err(higher) => return Answer::Preempted(higher),
+            Err(higher) => return GroupResponse::Preempted(higher),
         };
         let stored = acceptor.clone();
         let saved = self.store.run(move |store| store.put(key::BALLOT, &stored)).await;
@@ -303,20 +316,20 @@ impl Inner {
                 bootstrap.acceptor = acceptor;
                 answer
             }
-            Err(error) => Answer::Refused(Refused::Stopped(error.to_string())),
+            Err(error) => GroupResponse::Refused(RefusalReason::Stopped(error.to_string())),
         }
     }
 }
 
-fn stopped(error: impl std::fmt::Display) -> Answer {
-    Answer::Refused(Refused::Stopped(error.to_string()))
+fn stopped(error: impl std::fmt::Display) -> GroupResponse {
+    GroupResponse::Refused(RefusalReason::Stopped(error.to_string()))
 }
 
 /// The entries of an append, if they follow each other.
 fn append_request(
-    prev: Option<LogIdForm>,
-    entries: Vec<EntryForm>,
-) -> Result<(Option<LogId>, Vec<Entry>), Refused> {
+    prev: Option<LogIdRepr>,
+    entries: Vec<EntryRepr>,
+) -> Result<(Option<LogId>, Vec<Entry>), RefusalReason> {
     let prev: Option<LogId> = prev.map(Into::into);
     let entries: Vec<openraft::Entry<Types>> = entries.into_iter().map(Into::into).collect();
     let first = prev.map_or(0, |prev| prev.index.saturating_add(1));
@@ -324,6 +337,6 @@ fn append_request(
     if (first..).zip(&mut indices).all(|(wanted, index)| wanted == index) {
         Ok((prev, entries))
     } else {
-        Err(Refused::Malformed("the log entries are not consecutive".to_owned()))
+        Err(RefusalReason::Malformed("the log entries are not consecutive".to_owned()))
     }
 }

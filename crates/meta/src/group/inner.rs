@@ -1,16 +1,16 @@
 //! A running group: Raft, its store, and what watches it.
 
-use super::bootstrap::{Acceptor, Founding};
-use super::message::{Discovery, Place};
-use super::network::{Network, Shared};
-use super::recall;
-use super::receive::Receiving;
-use super::stored::{Stored, stopped};
+use super::bootstrap::{Acceptor, InitialMembership};
+use super::message::{Discovery, NodeAddress};
+use super::network::{Network, NetworkContext};
+use super::peer_history;
+use super::receive::SnapshotReceiver;
+use super::startup::{StartupState, stopped};
 use super::timing;
 use super::{MetaConfig, MetaError, MetaStatus, Transport, Tuning};
-use crate::raft::{LogId, Metrics, Raft, RaftId, State};
-use crate::store::{Store, key};
-use crate::{Catalogue, Export};
+use crate::raft::{LogId, Metrics, Raft, RaftId, ReplicatedState};
+use crate::store::{MetaStore, key};
+use crate::{Catalogue, CatalogueExport};
 use holdfast_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{
@@ -21,19 +21,19 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// One group on one node.
-pub(crate) struct Inner {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) store: Store,
+pub(crate) struct GroupInner {
+    pub(crate) shared: Arc<NetworkContext>,
+    pub(crate) store: MetaStore,
     pub(crate) raft: Raft,
     pub(crate) catalogue: watch::Receiver<Arc<Catalogue>>,
     pub(crate) applied: watch::Receiver<u64>,
     pub(crate) status: watch::Sender<MetaStatus>,
     pub(crate) bootstrap: tokio::sync::Mutex<Bootstrap>,
-    pub(crate) receiving: tokio::sync::Mutex<Receiving>,
+    pub(crate) receiving: tokio::sync::Mutex<SnapshotReceiver>,
     /// Where members may be found, as far as the user said.
     pub(crate) contacts: Mutex<BTreeSet<String>>,
     /// What this node had of the log and has forgotten, by what others say.
-    pub(crate) owed: Option<LogId>,
+    pub(crate) lost_log_id: Option<LogId>,
     /// True from shutdown on.
     pub(crate) stop: watch::Sender<bool>,
 }
@@ -44,14 +44,14 @@ pub(crate) struct Bootstrap {
     /// As stored.
     pub(crate) acceptor: Acceptor,
     /// As stored, when chosen.
-    pub(crate) founding: Option<Founding>,
+    pub(crate) founding: Option<InitialMembership>,
     /// The list that this node was given; nothing is promised before.
     pub(crate) seeds: Option<Vec<String>>,
     /// When another node's proposal was last heard; time is left to it.
     pub(crate) heard: Option<Instant>,
 }
 
-impl Inner {
+impl GroupInner {
     pub(crate) async fn open(
         config: MetaConfig,
         tuning: Tuning,
@@ -59,27 +59,32 @@ impl Inner {
     ) -> Result<Arc<Self>, MetaError> {
         let raft_config = raft_config(&config, tuning)?;
         let (dir, node) = (config.dir.clone(), config.node);
-        let opened = tokio::task::spawn_blocking(move || Store::open(&dir, node)).await;
+        let opened = tokio::task::spawn_blocking(move || MetaStore::open(&dir, node)).await;
         let store = match opened {
             Ok(opened) => opened?,
             Err(error) => return Err(MetaError::Stopped(error.to_string())),
         };
-        let mut stored = Stored::read(store.clone()).await?;
-        let (cluster, lineage) = (store.get(key::CLUSTER)?, store.get(key::LINEAGE)?);
-        let shared = Arc::new(Shared::new(config, transport, cluster, lineage.unwrap_or_default()));
+        let mut stored = StartupState::read(store.clone()).await?;
+        let (cluster, incarnation) = (store.get(key::CLUSTER)?, store.get(key::INCARNATION)?);
+        let shared = Arc::new(NetworkContext::new(
+            config,
+            transport,
+            cluster,
+            incarnation.unwrap_or_default(),
+        ));
         if let Some(later) = store.get(key::LATER)? {
-            shared.hear_of(later);
+            shared.observe_group(later);
         }
-        let found = shared.insist_alone(&stored.members, &stored.contacts).await?;
+        let found = shared.ensure_single_instance(&stored.members, &stored.contacts).await?;
         let later = *shared.later.borrow();
         if let Some(later) = later {
-            stored = stored.begin_anew(later, found).await?;
-            shared.begin_anew(later);
+            stored = stored.reset_for_new_group(later, found).await?;
+            shared.switch_group(later);
         }
         stored.heal(&shared).await?;
-        let said = shared.ask_what_i_said(&stored.members).await;
-        let owed = recall::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
-        let Stored { log, machine, bootstrap, contacts, .. } = stored;
+        let said = shared.fetch_own_history(&stored.members).await;
+        let owed = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
+        let StartupState { log, machine, bootstrap, contacts, .. } = stored;
         let (id, network) = (RaftId(node), Network(shared.clone()));
         let (catalogue, applied) = (machine.catalogue(), machine.applied());
         let raft = Raft::new(id, Arc::new(raft_config), network, log, machine)
@@ -95,7 +100,7 @@ impl Inner {
             bootstrap: tokio::sync::Mutex::new(bootstrap),
             receiving: tokio::sync::Mutex::default(),
             contacts: Mutex::new(contacts),
-            owed,
+            lost_log_id: owed,
             stop: watch::Sender::new(false),
         };
         inner.status.send_replace(inner.read_status());
@@ -114,11 +119,11 @@ impl Inner {
     }
 
     /// Who leads, as far as known, and where.
-    pub(crate) fn leader(&self) -> Option<Place> {
+    pub(crate) fn leader(&self) -> Option<NodeAddress> {
         let metrics = self.metrics();
         let leader = metrics.current_leader?;
         let node = metrics.membership_config.membership().get_node(&leader)?;
-        Some((leader.0, self.shared.places.of(leader.0, &node.addr)))
+        Some((leader.0, self.shared.address_overrides.of(leader.0, &node.addr)))
     }
 
     /// The members that Raft knows here.
@@ -134,8 +139,8 @@ impl Inner {
     }
 
     /// Where each member is, as far as this node knows.
-    pub(crate) fn places(&self) -> BTreeMap<NodeId, String> {
-        let now = |(id, listed): (_, String)| (id, self.shared.places.of(id, &listed));
+    pub(crate) fn member_addresses(&self) -> BTreeMap<NodeId, String> {
+        let now = |(id, listed): (_, String)| (id, self.shared.address_overrides.of(id, &listed));
         self.members().into_iter().map(now).collect()
     }
 
@@ -149,8 +154,14 @@ impl Inner {
     pub(crate) async fn discovery(&self) -> Discovery {
         let founding = self.bootstrap.lock().await.founding.clone();
         let cluster = *self.shared.cluster.borrow();
-        let lineage = *self.shared.lineage.borrow();
-        Discovery { node: self.me(), cluster, members: self.places(), founding, lineage }
+        let incarnation = *self.shared.incarnation.borrow();
+        Discovery {
+            node: self.me(),
+            cluster,
+            members: self.member_addresses(),
+            founding,
+            incarnation,
+        }
     }
 
     /// Waits until the catalogue here has the log up to `index`; `false` if it does not in time.
@@ -178,7 +189,7 @@ impl Inner {
             return Some(text.to_owned());
         }
         if let Some(address) = self.shared.first.borrow().clone() {
-            return Some(self.shared.runs_twice(address).to_string());
+            return Some(self.shared.duplicate_instance_error(address).to_string());
         }
         if self.shared.later.borrow().is_some() {
             return Some(MetaError::Superseded.to_string());
@@ -187,12 +198,12 @@ impl Inner {
     }
 
     /// Why this node takes no part at the moment, if so: also when that can pass.
-    pub(crate) fn ailing(&self) -> Option<String> {
-        self.failed().or_else(|| self.store.ails())
+    pub(crate) fn metadata_fault(&self) -> Option<String> {
+        self.failed().or_else(|| self.store.fault())
     }
 
     pub(crate) fn read_status(&self) -> MetaStatus {
-        let failed = self.ailing();
+        let failed = self.metadata_fault();
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let nodes = membership.nodes();
@@ -203,7 +214,7 @@ impl Inner {
         let at = metrics.membership_config.log_id().map(|at| at.index);
         MetaStatus {
             cluster: *self.shared.cluster.borrow(),
-            lineage: *self.shared.lineage.borrow(),
+            incarnation: *self.shared.incarnation.borrow(),
             leader: metrics.current_leader.map(|id| id.0),
             term: metrics.current_term,
             voters: voters.into_iter().map(|id| id.0).collect(),
@@ -218,29 +229,29 @@ impl Inner {
     }
 
     /// See [`MetaGroup::export`](super::MetaGroup::export).
-    pub(crate) fn export(&self, written: String) -> Option<Export> {
+    pub(crate) fn export(&self, written: String) -> Option<CatalogueExport> {
         // Before the catalogue, which is never behind it.
         let log_index = *self.applied.borrow();
         let catalogue = self.catalogue.borrow().clone();
         let metrics = self.metrics();
-        let state = State {
+        let state = ReplicatedState {
             last: metrics.last_applied,
             membership: (*metrics.membership_config).clone(),
             catalogue,
-            ..State::default()
+            ..ReplicatedState::default()
         };
         let (cluster, node) = (state.catalogue.cluster()?, self.me());
-        Some(Export {
+        Some(CatalogueExport {
             cluster,
             written,
             node,
-            lineage: *self.shared.lineage.borrow(),
+            incarnation: *self.shared.incarnation.borrow(),
             log_index,
             state,
         })
     }
 
-    /// Keeps [`Inner::status`] up to date until the group stops.
+    /// Keeps [`GroupInner::status`] up to date until the group stops.
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         let mut cluster = self.shared.cluster.subscribe();

@@ -1,10 +1,10 @@
 //! What the leader sees to: the cluster's id in the catalogue, as many voters as wanted that work, and
 //! nobody left in the group who was removed.
 
-use super::handle::WORK;
-use super::inner::Inner;
-use super::message::{Answer, Request};
-use super::silence::Silences;
+use super::handle::LEADER_TIMEOUT;
+use super::inner::GroupInner;
+use super::message::{GroupRequest, GroupResponse};
+use super::silence::SilenceTracker;
 use crate::Command;
 use crate::raft::{Proposal, RaftId, RequestId};
 use holdfast_types::NodeId;
@@ -18,17 +18,17 @@ use std::{
 /// How often it looks.
 const MANAGE_MS: u64 = 400;
 /// How long a learner may take to say that it is there.
-const ASK: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A learner that lags by no more entries than this is close enough to vote.
 const CLOSE_ENTRIES: u64 = 64;
 /// A node that has moved is found at its new address by then.
 const MOVED_MAX: Duration = Duration::from_secs(5);
 /// How long a change of voters may take; it goes on in the background when it takes longer.
-const CHANGE: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What decides about the next change.
 #[derive(Clone, Debug, Default)]
-struct View {
+struct MembershipView {
     /// Who votes, after the change that is under way, if one is.
     voters: BTreeSet<NodeId>,
     /// Whether a change was begun and not ended.
@@ -36,9 +36,9 @@ struct View {
     /// Where every member is reached.
     addresses: BTreeMap<NodeId, String>,
     /// Who does not vote, has nearly the whole log, and answers.
-    fit: BTreeSet<NodeId>,
+    promotable: BTreeSet<NodeId>,
     /// Voters that answer although a learner is listed at their address: nodes that moved.
-    there: BTreeSet<NodeId>,
+    responsive: BTreeSet<NodeId>,
     /// Members that the catalogue has removed.
     removed: BTreeSet<NodeId>,
     /// Members that do not answer now.
@@ -62,7 +62,7 @@ pub(super) fn voters_wanted(said: Option<u8>, nodes: usize) -> usize {
 
 /// A change of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Change {
+enum MembershipChange {
     /// These vote; others that did are dropped.
     Voters(BTreeSet<NodeId>),
     /// These vote; another that did was silent for long, and is a learner when it returns.
@@ -71,18 +71,18 @@ enum Change {
     Drop(BTreeSet<NodeId>),
 }
 
-impl View {
+impl MembershipView {
     /// The next change, if one is due. Adds one voter at most: each must first carry its part.
-    fn next(&self) -> Option<Change> {
+    fn next(&self) -> Option<MembershipChange> {
         let mut voters: BTreeSet<_> = self.voters.difference(&self.removed).copied().collect();
-        let mut fit = self.fit.iter().filter(|id| !self.removed.contains(id));
+        let mut fit = self.promotable.iter().filter(|id| !self.removed.contains(id));
         // A voter that is found nowhere, and at whose address another node answers, is gone: its machine
         // was wiped and came back as that node, which takes its place.
         let swap = fit.clone().find_map(|new| {
             let at = self.addresses.get(new).filter(|at| !at.is_empty())?;
             let is_gone = |old: &&NodeId| {
                 self.addresses.get(old) == Some(at)
-                    && !self.there.contains(old)
+                    && !self.responsive.contains(old)
                     && self.unfound.contains(old)
             };
             let old = voters.iter().find(is_gone)?;
@@ -91,8 +91,8 @@ impl View {
         if let Some((old, new)) = swap {
             voters.remove(&old);
             voters.insert(new);
-        } else if let Some(relieved) = self.relieved().filter(|_| voters == self.voters) {
-            return Some(Change::Relieve(relieved));
+        } else if let Some(relieved) = self.without_lost_voter().filter(|_| voters == self.voters) {
+            return Some(MembershipChange::Relieve(relieved));
         } else if voters.len() < self.target {
             voters.extend(fit.next());
         }
@@ -100,20 +100,20 @@ impl View {
             return None;
         }
         if self.joint || voters != self.voters {
-            return Some(Change::Voters(voters));
+            return Some(MembershipChange::Voters(voters));
         }
         let gone: BTreeSet<_> =
             self.removed.iter().filter(|id| self.addresses.contains_key(id)).copied().collect();
-        (!gone.is_empty()).then_some(Change::Drop(gone))
+        (!gone.is_empty()).then_some(MembershipChange::Drop(gone))
     }
 
     /// The voters without one that is lost: with another in its place, or as they are when enough are left.
     /// Only while most of those before and after answer: the change has to be agreed on by both.
-    fn relieved(&self) -> Option<BTreeSet<NodeId>> {
+    fn without_lost_voter(&self) -> Option<BTreeSet<NodeId>> {
         let lost = self.voters.intersection(&self.lost).next().filter(|_| !self.joint)?;
         let mut voters = self.voters.clone();
         voters.remove(lost);
-        let mut fit = self.fit.iter().filter(|id| !self.removed.contains(id));
+        let mut fit = self.promotable.iter().filter(|id| !self.removed.contains(id));
         match fit.next() {
             Some(new) => voters.extend([*new]),
             None if voters.len() < self.target => return None,
@@ -124,18 +124,18 @@ impl View {
     }
 }
 
-impl Inner {
+impl GroupInner {
     /// Runs on every node; acts on the leader.
     pub(crate) async fn manage(self: Arc<Self>) {
-        let mut silences = Silences::default();
+        let mut silences = SilenceTracker::default();
         while !self.pause(MANAGE_MS).await {
             if self.leads() {
                 self.name_cluster().await;
                 let others = self.members().into_keys().filter(|id| *id != self.me());
-                silences.count(&self.shared.heard, others, Instant::now());
+                silences.count(&self.shared.responders, others, Instant::now());
                 self.change_group(&silences).await;
             } else {
-                silences = Silences::default();
+                silences = SilenceTracker::default();
             }
         }
     }
@@ -148,23 +148,28 @@ impl Inner {
         let since = *self.applied.borrow();
         let command = Command::InitCluster { cluster };
         let proposal = Proposal { request: RequestId::random(), since, command };
-        match self.propose_here(proposal, WORK).await {
-            Answer::Proposed { .. } => {}
+        match self.propose_here(proposal, LEADER_TIMEOUT).await {
+            GroupResponse::Proposed { .. } => {}
             other => tracing::debug!(?other, "the cluster's id is not in the catalogue yet"),
         }
     }
 
-    async fn change_group(&self, silences: &Silences) {
+    async fn change_group(&self, silences: &SilenceTracker) {
         let view = self.view(silences).await;
         let Some(change) = view.next() else { return };
         tracing::info!(?change, voters = ?view.voters, "changing the membership of the metadata group");
         let ids = |ids: BTreeSet<NodeId>| ids.into_iter().map(RaftId).collect();
         let (change, stay) = match change {
-            Change::Voters(voters) => (ChangeMembers::ReplaceAllVoters(ids(voters)), false),
-            Change::Relieve(voters) => (ChangeMembers::ReplaceAllVoters(ids(voters)), true),
-            Change::Drop(gone) => (ChangeMembers::RemoveNodes(ids(gone)), false),
+            MembershipChange::Voters(voters) => {
+                (ChangeMembers::ReplaceAllVoters(ids(voters)), false)
+            }
+            MembershipChange::Relieve(voters) => {
+                (ChangeMembers::ReplaceAllVoters(ids(voters)), true)
+            }
+            MembershipChange::Drop(gone) => (ChangeMembers::RemoveNodes(ids(gone)), false),
         };
-        match tokio::time::timeout(CHANGE, self.raft.change_membership(change, stay)).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, stay)).await
+        {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
                 tracing::debug!(%error, "the membership of the metadata group was not changed")
@@ -175,16 +180,16 @@ impl Inner {
         }
     }
 
-    async fn view(&self, silences: &Silences) -> View {
+    async fn view(&self, silences: &SilenceTracker) -> MembershipView {
         let config = &self.shared.config;
         let mut close = Vec::new();
-        let mut view = View {
+        let mut view = MembershipView {
             addresses: self.members(),
             // As long as a leader may be silent.
             silent: silences.of(Duration::from_millis(config.election_ms.1)),
             unfound: silences.of(MOVED_MAX),
             lost: silences.of(Duration::from_millis(config.replace_after_ms)),
-            ..View::default()
+            ..MembershipView::default()
         };
         let metrics = self.metrics();
         let configs = metrics.membership_config.membership().get_joint_config();
@@ -205,22 +210,22 @@ impl Inner {
         let works = |id: &&NodeId| !view.removed.contains(id) && !view.lost.contains(id);
         view.target = voters_wanted(config.voters, view.addresses.keys().filter(works).count());
         // Whether a learner is wanted at all shows before anyone is asked.
-        let wanted = View { fit: close.iter().copied().collect(), ..view.clone() };
+        let wanted = MembershipView { promotable: close.iter().copied().collect(), ..view.clone() };
         if wanted.next() == view.next() {
             return view;
         }
         for id in close {
             if self.answers(id, &view.addresses).await {
-                view.fit.insert(id);
+                view.promotable.insert(id);
             }
         }
         let taken = |voter: &&NodeId| {
             let at = view.addresses.get(voter);
-            view.fit.iter().any(|id| view.addresses.get(id) == at)
+            view.promotable.iter().any(|id| view.addresses.get(id) == at)
         };
         for voter in view.voters.iter().filter(taken).copied().collect::<Vec<_>>() {
             if self.answers(voter, &view.addresses).await {
-                view.there.insert(voter);
+                view.responsive.insert(voter);
             }
         }
         view
@@ -229,8 +234,9 @@ impl Inner {
     /// Whether the member is there: nobody is made a voter who would only be counted.
     async fn answers(&self, id: NodeId, addresses: &BTreeMap<NodeId, String>) -> bool {
         let Some(address) = addresses.get(&id) else { return false };
-        let answer = self.shared.ask(Some(id), address, Request::Discover, ASK).await;
-        matches!(answer, Ok(Answer::Discovered(found)) if found.node == id)
+        let answer =
+            self.shared.ask(Some(id), address, GroupRequest::Discover, PROBE_TIMEOUT).await;
+        matches!(answer, Ok(GroupResponse::Discovered(found)) if found.node == id)
     }
 }
 
@@ -242,20 +248,20 @@ mod tests {
         ids.iter().copied().map(NodeId::from_u128).collect()
     }
 
-    fn view(voters: &[u128], fit: &[u128]) -> View {
+    fn view(voters: &[u128], fit: &[u128]) -> MembershipView {
         let all = voters.iter().chain(fit);
         let place = |id: &u128| (NodeId::from_u128(*id), format!("h{id}"));
-        View {
+        MembershipView {
             voters: ids(voters),
-            fit: ids(fit),
+            promotable: ids(fit),
             addresses: all.map(place).collect(),
             target: 3,
-            ..View::default()
+            ..MembershipView::default()
         }
     }
 
-    fn voters(list: &[u128]) -> Option<Change> {
-        Some(Change::Voters(ids(list)))
+    fn voters(list: &[u128]) -> Option<MembershipChange> {
+        Some(MembershipChange::Voters(ids(list)))
     }
 
     #[test]
@@ -271,10 +277,10 @@ mod tests {
         let mut view = view(&[1, 2, 3], &[4, 5]);
         view.removed = ids(&[3, 4]);
         assert_eq!(view.next(), voters(&[1, 2, 5]));
-        view.fit.clear();
+        view.promotable.clear();
         assert_eq!(view.next(), voters(&[1, 2]));
         view.voters = ids(&[1, 2]);
-        assert_eq!(view.next(), Some(Change::Drop(ids(&[3, 4]))));
+        assert_eq!(view.next(), Some(MembershipChange::Drop(ids(&[3, 4]))));
         view.voters = ids(&[3]);
         assert_eq!(view.next(), None, "nobody would be left");
     }
@@ -286,21 +292,21 @@ mod tests {
         assert_eq!(view.next(), None, "it may have moved, and be found soon");
         view.unfound = ids(&[3]);
         assert_eq!(view.next(), voters(&[1, 2, 5]));
-        view.there = ids(&[3]);
+        view.responsive = ids(&[3]);
         assert_eq!(view.next(), None, "it moved, and another node got its address");
-        view.there.clear();
-        view.fit = ids(&[4]);
+        view.responsive.clear();
+        view.promotable = ids(&[4]);
         assert_eq!(view.next(), None, "it is not there yet");
     }
 
-    fn relieve(list: &[u128]) -> Option<Change> {
-        Some(Change::Relieve(ids(list)))
+    fn relieve(list: &[u128]) -> Option<MembershipChange> {
+        Some(MembershipChange::Relieve(ids(list)))
     }
 
     /// All of them silent at least for a moment.
-    fn lost(voters: &[u128], fit: &[u128], lost: &[u128], silent: &[u128]) -> View {
+    fn lost(voters: &[u128], fit: &[u128], lost: &[u128], silent: &[u128]) -> MembershipView {
         let silent = ids(lost).union(&ids(silent)).copied().collect();
-        View { lost: ids(lost), silent, ..view(voters, fit) }
+        MembershipView { lost: ids(lost), silent, ..view(voters, fit) }
     }
 
     #[test]
@@ -309,7 +315,8 @@ mod tests {
         assert_eq!(lost(&[1, 2, 3], &[4, 5], &[], &[3]).next(), None, "it may be back at once");
         assert_eq!(lost(&[1, 2, 3], &[], &[3], &[]).next(), None, "nobody can");
         // One at a time.
-        let five = |fit, gone| View { target: 5, ..lost(&[1, 2, 3, 4, 5], fit, gone, &[]) };
+        let five =
+            |fit, gone| MembershipView { target: 5, ..lost(&[1, 2, 3, 4, 5], fit, gone, &[]) };
         assert_eq!(five(&[6, 7], &[4, 5]).next(), relieve(&[1, 2, 3, 5, 6]));
     }
 
@@ -318,7 +325,7 @@ mod tests {
         assert_eq!(lost(&[1, 2, 3], &[4], &[3], &[2]).next(), None);
         assert_eq!(lost(&[1, 2, 3], &[4], &[2, 3], &[]).next(), None);
         // A change that is under way goes first.
-        let under_way = View { joint: true, ..lost(&[1, 2, 3], &[4], &[3], &[]) };
+        let under_way = MembershipView { joint: true, ..lost(&[1, 2, 3], &[4], &[3], &[]) };
         assert_eq!(under_way.next(), voters(&[1, 2, 3]));
     }
 

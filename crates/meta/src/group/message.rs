@@ -1,10 +1,10 @@
 //! What nodes of a group ask each other. One byte of version, then serde's form of an
-//! [`Envelope`] or an [`Answer`]; variants and fields are appended, never reordered or removed.
+//! [`Envelope`] or an [`GroupResponse`]; variants and fields are appended, never reordered or removed.
 
-use super::Lineage;
-use super::bootstrap::{Ballot, Founder, Founding};
-use crate::raft::forms::{EntryForm, LogIdForm, StoredMembershipForm, VoteForm};
-use crate::raft::{Applied, Proposal};
+use super::Incarnation;
+use super::bootstrap::{Ballot, InitialMembership, InitialVoter};
+use crate::raft::repr::{EntryRepr, LogIdRepr, StoredMembershipRepr, VoteRepr};
+use crate::raft::{ApplyResult, Proposal};
 use holdfast_types::{ClusterId, NodeId, codec};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
@@ -23,29 +23,29 @@ pub(crate) struct Envelope {
     /// Its cluster; must be the receiver's, except where a cluster is only being looked for.
     pub(crate) cluster: Option<ClusterId>,
     /// What it asks.
-    pub(crate) request: Request,
+    pub(crate) request: GroupRequest,
 }
 
 /// Where a node is reached.
-pub(crate) type Place = (NodeId, String);
+pub(crate) type NodeAddress = (NodeId, String);
 
 /// A question.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Request {
+pub(crate) enum GroupRequest {
     /// Raft: these entries follow `prev`.
     Append {
-        vote: VoteForm,
-        prev: Option<LogIdForm>,
-        entries: Vec<EntryForm>,
-        commit: Option<LogIdForm>,
+        vote: VoteRepr,
+        prev: Option<LogIdRepr>,
+        entries: Vec<EntryRepr>,
+        commit: Option<LogIdRepr>,
     },
     /// Raft: vote for me.
-    Vote { vote: VoteForm, last: Option<LogIdForm> },
+    Vote { vote: VoteRepr, last: Option<LogIdRepr> },
     /// Raft: a piece of a snapshot.
     Snapshot {
-        vote: VoteForm,
-        last: Option<LogIdForm>,
-        membership: StoredMembershipForm,
+        vote: VoteRepr,
+        last: Option<LogIdRepr>,
+        membership: StoredMembershipRepr,
         id: String,
         offset: u64,
         data: Vec<u8>,
@@ -62,7 +62,7 @@ pub(crate) enum Request {
     /// Bootstrap, first phase.
     Prepare { seeds: Vec<String>, ballot: Ballot },
     /// Bootstrap, second phase.
-    Accept { seeds: Vec<String>, ballot: Ballot, founding: Founding },
+    Accept { seeds: Vec<String>, ballot: Ballot, founding: InitialMembership },
     /// To this very node, elsewhere: which process are you?
     Process,
     /// A part of your snapshot, which must reach up to `index`: from `offset` of the one called `id`,
@@ -84,69 +84,69 @@ pub(crate) struct Discovery {
     /// The members it knows.
     pub(crate) members: BTreeMap<NodeId, String>,
     /// With whom the cluster began, if it took part.
-    pub(crate) founding: Option<Founding>,
+    pub(crate) founding: Option<InitialMembership>,
     /// Which group of that cluster: it stands before the message.
     #[serde(skip)]
-    pub(crate) lineage: Lineage,
+    pub(crate) incarnation: Incarnation,
 }
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
-    /// To [`Request::Append`].
-    Appended(AppendForm),
-    /// To [`Request::Vote`].
-    Voted { vote: VoteForm, granted: bool, last: Option<LogIdForm> },
-    /// To [`Request::Snapshot`].
-    Received { vote: VoteForm },
-    /// To [`Request::Snapshot`]: the piece does not follow what is here; begin anew.
+pub(crate) enum GroupResponse {
+    /// To [`GroupRequest::Append`].
+    Appended(AppendResultRepr),
+    /// To [`GroupRequest::Vote`].
+    Voted { vote: VoteRepr, granted: bool, last: Option<LogIdRepr> },
+    /// To [`GroupRequest::Snapshot`].
+    Received { vote: VoteRepr },
+    /// To [`GroupRequest::Snapshot`]: the piece does not follow what is here; begin anew.
     Misplaced,
-    /// To [`Request::Propose`].
-    Proposed { index: u64, applied: Applied },
-    /// To [`Request::ReadPoint`].
+    /// To [`GroupRequest::Propose`].
+    Proposed { index: u64, applied: ApplyResult },
+    /// To [`GroupRequest::ReadPoint`].
     ReadPoint { index: u64 },
-    /// To [`Request::Join`].
+    /// To [`GroupRequest::Join`].
     Joined,
     /// The leader is another one, if that is known. Nothing was done.
-    NotLeader(Option<Place>),
+    NotLeader(Option<NodeAddress>),
     /// It may have been done, or be done yet.
     Unsure(String),
-    /// To [`Request::Discover`]; and to the bootstrap's phases when there is a cluster already.
+    /// To [`GroupRequest::Discover`]; and to the bootstrap's phases when there is a cluster already.
     Discovered(Discovery),
-    /// To [`Request::Prepare`]: no lower ballot will be accepted by this node.
-    Promised { node: NodeId, founder: Founder, accepted: Option<(Ballot, Founding)> },
-    /// To [`Request::Accept`].
+    /// To [`GroupRequest::Prepare`]: no lower ballot will be accepted by this node.
+    Promised { node: NodeId, founder: InitialVoter, accepted: Option<(Ballot, InitialMembership)> },
+    /// To [`GroupRequest::Accept`].
     Accepted { node: NodeId },
     /// To both: a higher ballot was promised.
     Preempted(Ballot),
     /// Not answered at all. Nothing was done.
-    Refused(Refused),
-    /// To [`Request::Process`]; and whether the group lists it where it is, and leads it.
+    Refused(RefusalReason),
+    /// To [`GroupRequest::Process`]; and whether the group lists it where it is, and leads it.
     Process { process: u128, counts: bool },
-    /// To [`Request::Fetch`].
+    /// To [`GroupRequest::Fetch`].
     Part { id: String, data: Vec<u8>, done: bool },
-    /// To [`Request::Succeed`].
+    /// To [`GroupRequest::Succeed`].
     Succeeds,
-    /// To [`Request::Recall`]: the latest of each that was said to this process.
-    Recalled { last: Option<LogIdForm>, vote: Option<VoteForm> },
+    /// To [`GroupRequest::Recall`]: the latest of each that was said to this process.
+    Recalled { last: Option<LogIdRepr>, vote: Option<VoteRepr> },
 }
 
 /// openraft's answer to an append.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum AppendForm {
+pub(crate) enum AppendResultRepr {
     /// All of it is durable.
     Success,
     /// Up to there it is.
-    Partial(Option<LogIdForm>),
+    Partial(Option<LogIdRepr>),
     /// `prev` is missing or another.
     Conflict,
     /// Another leader was voted for.
-    HigherVote(VoteForm),
+    HigherVote(VoteRepr),
 }
 
 /// Why a request was not answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum RefusalReason {
     /// It makes no sense.
     #[error("the message is damaged or malformed: {0}")]
     Malformed(String),
@@ -176,16 +176,16 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refused> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RefusalReason> {
     match bytes.split_first() {
         Some((&VERSION, body)) if bytes.len() <= MESSAGE_BYTES_MAX => {
             // An entry takes more memory than bytes; the factor is far above any real message's.
             codec::decode::<_, { 16 * MESSAGE_BYTES_MAX }>(body)
-                .map_err(|error| Refused::Malformed(error.to_string()))
+                .map_err(|error| RefusalReason::Malformed(error.to_string()))
         }
-        Some((&VERSION, _)) => Err(Refused::Malformed(format!("{} bytes", bytes.len()))),
-        Some((&version, _)) => Err(Refused::Version(version)),
-        None => Err(Refused::Malformed("empty".to_owned())),
+        Some((&VERSION, _)) => Err(RefusalReason::Malformed(format!("{} bytes", bytes.len()))),
+        Some((&version, _)) => Err(RefusalReason::Version(version)),
+        None => Err(RefusalReason::Malformed("empty".to_owned())),
     }
 }
 
@@ -193,25 +193,28 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refused> {
 mod tests {
     use super::*;
     use crate::raft::{RequestId, StoredMembership, Vote};
-    use crate::store::Incarnation;
-    use crate::{Command, Outcome};
+    use crate::store::StoreId;
+    use crate::{Command, CommandOutcome};
 
     const NODE: NodeId = NodeId::from_u128(0x11);
 
-    fn founding() -> Founding {
-        let founder = Founder { address: "h:1".to_owned(), incarnation: Incarnation(5) };
-        Founding { cluster: ClusterId::from_u128(0x66), voters: BTreeMap::from([(NODE, founder)]) }
+    fn founding() -> InitialMembership {
+        let founder = InitialVoter { address: "h:1".to_owned(), store_id: StoreId(5) };
+        InitialMembership {
+            cluster: ClusterId::from_u128(0x66),
+            voters: BTreeMap::from([(NODE, founder)]),
+        }
     }
 
-    fn requests() -> Vec<Request> {
+    fn requests() -> Vec<GroupRequest> {
         let vote = Vote::new(3, crate::raft::RaftId(NODE)).into();
         let ballot = Ballot { round: 2, node: NODE };
         let command = Command::InitCluster { cluster: ClusterId::from_u128(0x66) };
         let proposal = Proposal { request: RequestId(7), since: 8, command };
         vec![
-            Request::Append { vote, prev: None, entries: vec![], commit: None },
-            Request::Vote { vote, last: None },
-            Request::Snapshot {
+            GroupRequest::Append { vote, prev: None, entries: vec![], commit: None },
+            GroupRequest::Vote { vote, last: None },
+            GroupRequest::Snapshot {
                 vote,
                 last: None,
                 membership: (&StoredMembership::default()).into(),
@@ -220,64 +223,67 @@ mod tests {
                 data: vec![1, 2, 3],
                 done: true,
             },
-            Request::Propose(proposal),
-            Request::ReadPoint,
-            Request::Join { address: "h:1".to_owned() },
-            Request::Discover,
-            Request::Prepare { seeds: vec!["h:1".to_owned()], ballot },
-            Request::Accept { seeds: vec!["h:1".to_owned()], ballot, founding: founding() },
-            Request::Process,
-            Request::Fetch { index: 9, id: "s".to_owned(), offset: 10 },
-            Request::Succeed,
-            Request::Recall,
+            GroupRequest::Propose(proposal),
+            GroupRequest::ReadPoint,
+            GroupRequest::Join { address: "h:1".to_owned() },
+            GroupRequest::Discover,
+            GroupRequest::Prepare { seeds: vec!["h:1".to_owned()], ballot },
+            GroupRequest::Accept { seeds: vec!["h:1".to_owned()], ballot, founding: founding() },
+            GroupRequest::Process,
+            GroupRequest::Fetch { index: 9, id: "s".to_owned(), offset: 10 },
+            GroupRequest::Succeed,
+            GroupRequest::Recall,
         ]
     }
 
-    fn answers() -> Vec<Answer> {
+    fn answers() -> Vec<GroupResponse> {
         let vote = Vote::new_committed(3, crate::raft::RaftId(NODE)).into();
         let ballot = Ballot { round: 2, node: NODE };
         let cluster = ClusterId::from_u128(0x66);
-        let Founder { address, incarnation } = founding().voters[&NODE].clone();
-        let refused = |refused| Answer::Refused(refused);
+        let InitialVoter { address, store_id: incarnation } = founding().voters[&NODE].clone();
+        let refused = |refused| GroupResponse::Refused(refused);
         vec![
-            Answer::Appended(AppendForm::Success),
-            Answer::Appended(AppendForm::Partial(None)),
-            Answer::Appended(AppendForm::Conflict),
-            Answer::Appended(AppendForm::HigherVote(vote)),
-            Answer::Voted { vote, granted: true, last: None },
-            Answer::Received { vote },
-            Answer::Misplaced,
-            Answer::Proposed { index: 4, applied: Applied::Done(Ok(Outcome::Gone)) },
-            Answer::Proposed { index: 4, applied: Applied::Expired },
-            Answer::ReadPoint { index: 5 },
-            Answer::Joined,
-            Answer::NotLeader(Some((NODE, "h:1".to_owned()))),
-            Answer::Unsure("u".to_owned()),
-            Answer::Discovered(Discovery {
+            GroupResponse::Appended(AppendResultRepr::Success),
+            GroupResponse::Appended(AppendResultRepr::Partial(None)),
+            GroupResponse::Appended(AppendResultRepr::Conflict),
+            GroupResponse::Appended(AppendResultRepr::HigherVote(vote)),
+            GroupResponse::Voted { vote, granted: true, last: None },
+            GroupResponse::Received { vote },
+            GroupResponse::Misplaced,
+            GroupResponse::Proposed {
+                index: 4,
+                applied: ApplyResult::Done(Ok(CommandOutcome::Gone)),
+            },
+            GroupResponse::Proposed { index: 4, applied: ApplyResult::Expired },
+            GroupResponse::ReadPoint { index: 5 },
+            GroupResponse::Joined,
+            GroupResponse::NotLeader(Some((NODE, "h:1".to_owned()))),
+            GroupResponse::Unsure("u".to_owned()),
+            GroupResponse::Discovered(Discovery {
                 node: NODE,
                 cluster: Some(cluster),
                 members: BTreeMap::from([(NODE, "h:1".to_owned())]),
                 founding: Some(founding()),
-                lineage: Lineage::FIRST,
+                incarnation: Incarnation::FIRST,
             }),
-            Answer::Promised {
+            GroupResponse::Promised {
                 node: NODE,
-                founder: Founder { address, incarnation },
+                founder: InitialVoter { address, store_id: incarnation },
                 accepted: Some((ballot, founding())),
             },
-            Answer::Accepted { node: NODE },
-            Answer::Preempted(ballot),
-            refused(Refused::Malformed("m".to_owned())),
-            refused(Refused::Version(2)),
-            refused(Refused::OtherCluster(Some(cluster))),
-            refused(Refused::Removed),
-            refused(Refused::OtherSeeds(vec!["h:1".to_owned()])),
-            refused(Refused::Stopped("s".to_owned())),
-            Answer::Process { process: 7, counts: true },
-            Answer::Part { id: "s".to_owned(), data: vec![1, 2, 3], done: true },
-            refused(Refused::Superseded),
-            Answer::Succeeds,
-            Answer::Recalled { last: None, vote: Some(vote) },
+            GroupResponse::Accepted { node: NODE },
+            GroupResponse::Preempted(ballot),
+            refused(RefusalReason::Malformed("m".to_owned())),
+            refused(RefusalReason::Version(2)),
+            refused(RefusalReason::OtherCluster(Some(cluster))),
+            refused(RefusalReason::Removed),
+            refused(RefusalReason::OtherSeeds(vec!["h:1".to_owned()])),
+            refused(RefusalReason::Stopped("s".to_owned())),
+            GroupResponse::Process { process: 7, counts: true },
+            GroupResponse::Part { id: "s".to_owned(), data: vec![1, 2, 3], done: true },
+            refused(RefusalReason::Superseded),
+            GroupResponse::Succeeds,
+            GroupResponse::Recalled { last: None, vote: Some(vote) },
         ]
     }
 
@@ -297,7 +303,7 @@ mod tests {
         }
         for answer in answers() {
             let bytes = encode(&answer);
-            assert_eq!(decode::<Answer>(&bytes).unwrap(), answer);
+            assert_eq!(decode::<GroupResponse>(&bytes).unwrap(), answer);
             line(bytes);
         }
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/messages-v1.hex");
@@ -309,12 +315,12 @@ mod tests {
     fn what_is_cut_or_of_another_version_is_refused() {
         let good = encode(&answers()[13]);
         for len in 0..good.len() {
-            assert!(decode::<Answer>(&good[..len]).is_err(), "{len} bytes");
+            assert!(decode::<GroupResponse>(&good[..len]).is_err(), "{len} bytes");
         }
         let mut newer = good;
         newer[0] = 9;
-        assert_eq!(decode::<Answer>(&newer), Err(Refused::Version(9)));
+        assert_eq!(decode::<GroupResponse>(&newer), Err(RefusalReason::Version(9)));
         let huge = vec![VERSION; MESSAGE_BYTES_MAX + 1];
-        assert!(matches!(decode::<Answer>(&huge), Err(Refused::Malformed(_))));
+        assert!(matches!(decode::<GroupResponse>(&huge), Err(RefusalReason::Malformed(_))));
     }
 }

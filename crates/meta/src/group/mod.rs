@@ -1,37 +1,39 @@
 //! The Raft group, as the daemon uses it.
 
-mod alone;
-mod attend;
+mod address_overrides;
 mod bootstrap;
+mod discovery;
 mod erase;
-mod form;
+mod formation;
 mod handle;
-mod heal;
+mod incarnation;
 mod inner;
-mod lineage;
 mod manager;
 pub(crate) mod message;
 mod network;
-mod places;
+mod peer_history;
 mod propose;
-mod recall;
 mod receive;
 mod resign;
 mod silence;
-mod stored;
+mod single_instance;
+mod snapshot_fetch;
+mod startup;
 mod timing;
 mod types;
 
 #[cfg(test)]
 mod tests;
 
-pub use lineage::Lineage;
+pub use incarnation::Incarnation;
 pub use message::MESSAGE_BYTES_MAX;
-pub use types::{BoxFuture, Forms, MetaConfig, MetaError, MetaStatus, ProposeError, Transport};
+pub use types::{
+    BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaStatus, ProposeError, Transport,
+};
 
-use crate::{Catalogue, Command, Export, Outcome, Rejected};
+use crate::{Catalogue, CatalogueExport, Command, CommandOutcome, Rejected};
 use holdfast_types::{ClusterId, NodeId};
-use inner::Inner;
+use inner::GroupInner;
 use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -61,7 +63,7 @@ impl Default for Tuning {
 /// This node's part in the metadata group. Clones are the same one.
 #[derive(Clone)]
 pub struct MetaGroup {
-    inner: Arc<Inner>,
+    inner: Arc<GroupInner>,
     /// What runs beside Raft; ends with the last clone.
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
@@ -85,14 +87,14 @@ impl MetaGroup {
         tuning: Tuning,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, MetaError> {
-        let inner = Inner::open(config, tuning, transport).await?;
+        let inner = GroupInner::open(config, tuning, transport).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(inner.clone().follow());
-        tasks.spawn(inner.clone().attend());
+        tasks.spawn(inner.clone().run_discovery());
         tasks.spawn(inner.clone().manage());
         let leaving = inner.clone();
         tasks.spawn(async move { drop(leaving.is_superseded().await) });
-        tasks.spawn(inner.clone().make_good());
+        tasks.spawn(inner.clone().campaign_when_caught_up());
         tasks.spawn(inner.clone().erase());
         Ok(Self { inner, tasks: Arc::new(Mutex::new(tasks)) })
     }
@@ -113,7 +115,7 @@ impl MetaGroup {
         &self,
         command: Command,
         within: Duration,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandOutcome, ProposeError> {
         self.inner.propose(command, within).await
     }
 
@@ -148,13 +150,13 @@ impl MetaGroup {
     /// # Errors
     /// The next start would not find the store, and it cannot be written back.
     pub async fn restore_store(&self) -> Result<bool, MetaError> {
-        Ok(self.inner.store.run(crate::store::Store::restore).await?)
+        Ok(self.inner.store.run(crate::store::MetaStore::restore).await?)
     }
 
     /// The catalogue as applied here, for a file that is `written` at that time (RFC 3339). `None` while
     /// this node knows none.
     #[must_use]
-    pub fn export(&self, written: String) -> Option<Export> {
+    pub fn export(&self, written: String) -> Option<CatalogueExport> {
         self.inner.export(written)
     }
 
@@ -179,7 +181,7 @@ impl MetaGroup {
     /// Returns when another process runs as this node, with a copy of its data, and this one takes
     /// part no longer: it must end.
     pub async fn is_second(&self) -> MetaError {
-        self.inner.is_second().await
+        self.inner.wait_until_duplicate().await
     }
 
     /// Returns when another group has taken the place of this node's, and this one takes part no longer:
@@ -228,7 +230,7 @@ impl MetaGroup {
             std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
         // Raft may be in the middle of a write that waits.
-        self.inner.store.room().allow_waiting(false);
+        self.inner.store.space_gate().allow_waiting(false);
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the metadata group did not stop cleanly");
         }

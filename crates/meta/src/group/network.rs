@@ -1,10 +1,12 @@
 //! Raft's messages over the [`Transport`].
 
-use super::message::{self, Answer, AppendForm, Discovery, Envelope, Refused, Request};
-use super::places::Places;
-use super::recall::{Recall, Said};
-use super::silence::{Heard, Led};
-use super::{Lineage, MetaConfig, Transport};
+use super::address_overrides::AddressOverrides;
+use super::message::{
+    self, AppendResultRepr, Discovery, Envelope, GroupRequest, GroupResponse, RefusalReason,
+};
+use super::peer_history::{PeerHistory, ReportedRaftState};
+use super::silence::{LeaderContact, RecentResponders};
+use super::{Incarnation, MetaConfig, Transport};
 use crate::raft::{RaftId, Types};
 use holdfast_types::{ClusterId, NodeId};
 use openraft::error::{
@@ -24,15 +26,15 @@ use tokio::sync::watch;
 const UNREACHABLE_MS: u64 = 200;
 
 /// What every part of the group needs to ask others.
-pub(crate) struct Shared {
+pub(crate) struct NetworkContext {
     pub(crate) config: MetaConfig,
     pub(crate) transport: Arc<dyn Transport>,
     /// The cluster, as the store has it.
     pub(crate) cluster: watch::Sender<Option<ClusterId>>,
     /// Which group of that cluster, as the store has it.
-    pub(crate) lineage: watch::Sender<Lineage>,
+    pub(crate) incarnation: watch::Sender<Incarnation>,
     /// A later group of the cluster that was heard of.
-    pub(crate) later: watch::Sender<Option<Lineage>>,
+    pub(crate) later: watch::Sender<Option<Incarnation>>,
     /// Whether a member said that this node was removed.
     pub(crate) removed: watch::Sender<bool>,
     /// Drawn at random: tells this process from another one with a copy of its data.
@@ -40,47 +42,47 @@ pub(crate) struct Shared {
     /// Where the other process is that is this node, once this one has given way to it.
     pub(crate) first: watch::Sender<Option<String>>,
     /// Where members are that have moved.
-    pub(crate) places: Places,
+    pub(crate) address_overrides: AddressOverrides,
     /// What members have said.
-    pub(crate) recall: Recall,
+    pub(crate) peer_history: PeerHistory,
     /// Members that answer Raft's messages.
-    pub(crate) heard: Heard,
+    pub(crate) responders: RecentResponders,
     /// Whether there is a leader: who only learns knows the last one for ever.
-    pub(crate) led: Led,
+    pub(crate) leader_contact: LeaderContact,
 }
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct NoAnswer(pub(crate) String, pub(crate) Option<Refused>);
+pub(crate) struct CallError(pub(crate) String, pub(crate) Option<RefusalReason>);
 
-impl NoAnswer {
+impl CallError {
     /// Whether somebody is there who does not know such questions: an earlier release.
     pub(crate) fn is_not_understood(&self) -> bool {
-        matches!(self.1, Some(Refused::Malformed(_)))
+        matches!(self.1, Some(RefusalReason::Malformed(_)))
     }
 }
 
-impl Shared {
+impl NetworkContext {
     pub(crate) fn new(
         config: MetaConfig,
         transport: Arc<dyn Transport>,
         cluster: Option<ClusterId>,
-        lineage: Lineage,
+        incarnation: Incarnation,
     ) -> Self {
         Self {
             config,
             transport,
             cluster: watch::Sender::new(cluster),
-            lineage: watch::Sender::new(lineage),
+            incarnation: watch::Sender::new(incarnation),
             later: watch::Sender::new(None),
             removed: watch::Sender::new(false),
             process: uuid::Uuid::new_v4().as_u128(),
             first: watch::Sender::new(None),
-            places: Places::default(),
-            recall: Recall::default(),
-            heard: Heard::default(),
-            led: Led::default(),
+            address_overrides: AddressOverrides::default(),
+            peer_history: PeerHistory::default(),
+            responders: RecentResponders::default(),
+            leader_contact: LeaderContact::default(),
         }
     }
 
@@ -89,16 +91,16 @@ impl Shared {
         &self,
         to: Option<NodeId>,
         address: &str,
-        request: Request,
+        request: GroupRequest,
         within: Duration,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<GroupResponse, CallError> {
         let cluster = *self.cluster.borrow();
         let envelope = Envelope { from: self.config.node, cluster, request };
         let address = match to {
-            Some(node) => self.places.of(node, address),
+            Some(node) => self.address_overrides.of(node, address),
             None => address.to_owned(),
         };
-        let request = self.lineage.borrow().say(message::encode(&envelope));
+        let request = self.incarnation.borrow().prepend_to(message::encode(&envelope));
         let call = self.transport.call(to, &address, request);
         let answered = match tokio::time::timeout(within, call).await {
             Ok(answered) => answered,
@@ -108,48 +110,48 @@ impl Shared {
             Ok(bytes) => bytes,
             Err(cause) => {
                 if let Some(node) = to {
-                    self.places.lost(node, &address);
+                    self.address_overrides.lost(node, &address);
                 }
-                return Err(NoAnswer(format!("{address}: {cause}"), None));
+                return Err(CallError(format!("{address}: {cause}"), None));
             }
         };
-        let heard = Lineage::hear(&bytes);
-        match heard.and_then(|(lineage, answer)| Ok((lineage, message::decode(answer)?))) {
-            Ok((lineage, Answer::Discovered(found))) => {
+        let heard = Incarnation::strip_from(&bytes);
+        match heard.and_then(|(incarnation, answer)| Ok((incarnation, message::decode(answer)?))) {
+            Ok((incarnation, GroupResponse::Discovered(found))) => {
                 if cluster.is_some() && found.cluster == cluster {
-                    self.hear_of(lineage);
+                    self.observe_group(incarnation);
                 }
-                Ok(Answer::Discovered(Discovery { lineage, ..found }))
+                Ok(GroupResponse::Discovered(Discovery { incarnation, ..found }))
             }
-            Ok((lineage, Answer::Refused(refused))) => {
-                if refused == Refused::Superseded {
-                    self.hear_of(lineage);
+            Ok((incarnation, GroupResponse::Refused(refused))) => {
+                if refused == RefusalReason::Superseded {
+                    self.observe_group(incarnation);
                 }
-                if refused == Refused::Removed && !self.removed.send_replace(true) {
+                if refused == RefusalReason::Removed && !self.removed.send_replace(true) {
                     tracing::error!(
                         node = %self.config.node,
                         "this node was removed from the cluster; to rejoin, it needs an empty data directory"
                     );
                 }
-                Err(NoAnswer(format!("{address}: {refused}"), Some(refused)))
+                Err(CallError(format!("{address}: {refused}"), Some(refused)))
             }
             Ok((_, answer)) => Ok(answer),
-            Err(refused) => Err(NoAnswer(format!("{address}: {refused}"), None)),
+            Err(refused) => Err(CallError(format!("{address}: {refused}"), None)),
         }
     }
 
-    /// Another node of this cluster speaks for the group of `lineage`.
-    pub(crate) fn hear_of(&self, lineage: Lineage) {
-        let is_news = |later: &mut Option<Lineage>| {
-            let known = later.unwrap_or(*self.lineage.borrow());
-            let is_news = lineage > known;
-            *later = if is_news { Some(lineage) } else { *later };
+    /// Another node of this cluster speaks for the group of `incarnation`.
+    pub(crate) fn observe_group(&self, incarnation: Incarnation) {
+        let is_news = |later: &mut Option<Incarnation>| {
+            let known = later.unwrap_or(*self.incarnation.borrow());
+            let is_news = incarnation > known;
+            *later = if is_news { Some(incarnation) } else { *later };
             is_news
         };
         if self.later.send_if_modified(is_news) {
             tracing::warn!(
                 node = %self.config.node,
-                %lineage,
+                %incarnation,
                 "the metadata group was recovered on another node; this node is leaving the old \
                  group to join the new one"
             );
@@ -157,26 +159,26 @@ impl Shared {
     }
 
     /// This node's store is of that group now.
-    pub(crate) fn begin_anew(&self, lineage: Lineage) {
-        self.lineage.send_replace(lineage);
+    pub(crate) fn switch_group(&self, incarnation: Incarnation) {
+        self.incarnation.send_replace(incarnation);
         self.later.send_replace(None);
     }
 }
 
-/// Makes a [`Peer`] for each other member.
-pub(crate) struct Network(pub(crate) Arc<Shared>);
+/// Makes a [`RaftPeer`] for each other member.
+pub(crate) struct Network(pub(crate) Arc<NetworkContext>);
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Peer;
+    type Network = RaftPeer;
 
-    async fn new_client(&mut self, target: RaftId, node: &BasicNode) -> Peer {
-        Peer { shared: self.0.clone(), target, address: node.addr.clone() }
+    async fn new_client(&mut self, target: RaftId, node: &BasicNode) -> RaftPeer {
+        RaftPeer { shared: self.0.clone(), target, address: node.addr.clone() }
     }
 }
 
 /// Another member.
-pub(crate) struct Peer {
-    shared: Arc<Shared>,
+pub(crate) struct RaftPeer {
+    shared: Arc<NetworkContext>,
     target: RaftId,
     /// Where the group lists it.
     address: String,
@@ -184,54 +186,60 @@ pub(crate) struct Peer {
 
 type RpcError<E> = RPCError<RaftId, BasicNode, E>;
 
-impl Peer {
+impl RaftPeer {
     async fn ask<E: std::error::Error>(
         &self,
-        request: Request,
+        request: GroupRequest,
         option: &RPCOption,
-    ) -> Result<Answer, RpcError<E>> {
+    ) -> Result<GroupResponse, RpcError<E>> {
         let to = Some(self.target.0);
         match self.shared.ask(to, &self.address, request, option.hard_ttl()).await {
             Ok(answer) => {
-                self.shared.heard.note(self.target.0);
+                self.shared.responders.note(self.target.0);
                 Ok(answer)
             }
             Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
         }
     }
 
-    fn unexpected<E: std::error::Error>(&self, answer: &Answer) -> RpcError<E> {
-        let error = NoAnswer(format!("{}: unexpected reply: {answer:?}", self.address), None);
+    fn unexpected<E: std::error::Error>(&self, answer: &GroupResponse) -> RpcError<E> {
+        let error = CallError(format!("{}: unexpected reply: {answer:?}", self.address), None);
         RPCError::Unreachable(Unreachable::new(&error))
     }
 }
 
-impl RaftNetwork<Types> for Peer {
+impl RaftNetwork<Types> for RaftPeer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<RaftId>, RpcError<RaftError<RaftId>>> {
         let all = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let request = Request::Append {
+        let request = GroupRequest::Append {
             vote: rpc.vote.into(),
             prev: rpc.prev_log_id.map(Into::into),
             entries: rpc.entries.into_iter().map(Into::into).collect(),
             commit: rpc.leader_commit.map(Into::into),
         };
         match self.ask(request, &option).await? {
-            Answer::Appended(form) => Ok(match form {
-                AppendForm::Success => {
-                    self.shared.recall.note(self.target.0, Said { last: all, vote: None });
+            GroupResponse::Appended(form) => Ok(match form {
+                AppendResultRepr::Success => {
+                    self.shared
+                        .peer_history
+                        .note(self.target.0, ReportedRaftState { last: all, vote: None });
                     AppendEntriesResponse::Success
                 }
-                AppendForm::Partial(upto) => {
+                AppendResultRepr::Partial(upto) => {
                     let last = upto.map(Into::into);
-                    self.shared.recall.note(self.target.0, Said { last, vote: None });
+                    self.shared
+                        .peer_history
+                        .note(self.target.0, ReportedRaftState { last, vote: None });
                     AppendEntriesResponse::PartialSuccess(last)
                 }
-                AppendForm::Conflict => AppendEntriesResponse::Conflict,
-                AppendForm::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+                AppendResultRepr::Conflict => AppendEntriesResponse::Conflict,
+                AppendResultRepr::HigherVote(vote) => {
+                    AppendEntriesResponse::HigherVote(vote.into())
+                }
             }),
             other => Err(self.unexpected(&other)),
         }
@@ -244,7 +252,7 @@ impl RaftNetwork<Types> for Peer {
     ) -> Result<InstallSnapshotResponse<RaftId>, RpcError<RaftError<RaftId, InstallSnapshotError>>>
     {
         let place = SnapshotSegmentId { id: rpc.meta.snapshot_id.clone(), offset: rpc.offset };
-        let request = Request::Snapshot {
+        let request = GroupRequest::Snapshot {
             vote: rpc.vote.into(),
             last: rpc.meta.last_log_id.map(Into::into),
             membership: (&rpc.meta.last_membership).into(),
@@ -254,8 +262,8 @@ impl RaftNetwork<Types> for Peer {
             done: rpc.done,
         };
         match self.ask(request, &option).await? {
-            Answer::Received { vote } => Ok(InstallSnapshotResponse { vote: vote.into() }),
-            Answer::Misplaced => {
+            GroupResponse::Received { vote } => Ok(InstallSnapshotResponse { vote: vote.into() }),
+            GroupResponse::Misplaced => {
                 let expect = SnapshotSegmentId { id: place.id.clone(), offset: 0 };
                 let mismatch = SnapshotMismatch { expect, got: place };
                 let error = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
@@ -271,11 +279,12 @@ impl RaftNetwork<Types> for Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<RaftId>, RpcError<RaftError<RaftId>>> {
         let last = rpc.last_log_id.map(Into::into);
-        let request = Request::Vote { vote: rpc.vote.into(), last };
+        let request = GroupRequest::Vote { vote: rpc.vote.into(), last };
         match self.ask(request, &option).await? {
-            Answer::Voted { vote, granted, last } => {
-                let said = Said { last: last.map(Into::into), vote: Some(vote.into()) };
-                self.shared.recall.note(self.target.0, said);
+            GroupResponse::Voted { vote, granted, last } => {
+                let said =
+                    ReportedRaftState { last: last.map(Into::into), vote: Some(vote.into()) };
+                self.shared.peer_history.note(self.target.0, said);
                 Ok(VoteResponse {
                     vote: vote.into(),
                     vote_granted: granted,

@@ -1,11 +1,11 @@
 //! Proposing and reading from any node: the leader is found, and asked again when it changes.
 
-use super::handle::WORK;
-use super::inner::Inner;
-use super::message::{Answer, Place, Request};
+use super::handle::LEADER_TIMEOUT;
+use super::inner::GroupInner;
+use super::message::{GroupRequest, GroupResponse, NodeAddress};
 use super::{ProposeError, RETRY};
-use crate::raft::{Applied, Proposal, RequestId};
-use crate::{Command, Outcome, Rejected};
+use crate::raft::{ApplyResult, Proposal, RequestId};
+use crate::{Command, CommandOutcome, Rejected};
 use holdfast_types::{NodeId, codec};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -13,22 +13,22 @@ use tokio::time::Instant;
 /// Largest command, encoded: bounds an entry. The longest texts fit many times.
 const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// What a remote leader's answer may take beyond its own time limit.
-const TRAVEL: Duration = Duration::from_millis(500);
+const NETWORK_ALLOWANCE: Duration = Duration::from_millis(500);
 
 /// One question to the leader, asked until it is answered.
-struct Asking<'a> {
-    inner: &'a Inner,
+struct LeaderCall<'a> {
+    inner: &'a GroupInner,
     until: Instant,
     /// Where to ask next, said by one who knew better.
-    hint: Option<Place>,
+    hint: Option<NodeAddress>,
     /// Why there is no answer yet.
     cause: String,
     /// Whether anything may have come of it.
     unsure: bool,
 }
 
-impl<'a> Asking<'a> {
-    fn new(inner: &'a Inner, within: Duration) -> Self {
+impl<'a> LeaderCall<'a> {
+    fn new(inner: &'a GroupInner, within: Duration) -> Self {
         let cause = match *inner.shared.cluster.borrow() {
             Some(_) => "no leader is known; a majority of the voters is needed",
             None => "this node has not joined a cluster yet",
@@ -40,40 +40,40 @@ impl<'a> Asking<'a> {
     /// The leader's answer to one attempt, or `None` when another one may do better.
     async fn attempt(
         &mut self,
-        here: impl AsyncFnOnce(Duration) -> Answer,
-        request: impl FnOnce() -> Request,
-    ) -> Option<Answer> {
+        here: impl AsyncFnOnce(Duration) -> GroupResponse,
+        request: impl FnOnce() -> GroupRequest,
+    ) -> Option<GroupResponse> {
         let left = self.until.saturating_duration_since(Instant::now());
         let hint = self.hint.take();
         let leader = hint.or_else(|| self.inner.leader());
         let answer = match leader {
             None => None,
-            Some((id, _)) if id == self.inner.me() => Some(here(left.min(WORK)).await),
+            Some((id, _)) if id == self.inner.me() => Some(here(left.min(LEADER_TIMEOUT)).await),
             Some((id, address)) => {
-                let within = left.min(WORK + TRAVEL);
+                let within = left.min(LEADER_TIMEOUT + NETWORK_ALLOWANCE);
                 let asked = self.inner.shared.ask(Some(id), &address, request(), within);
                 tokio::select! {
                     answer = asked => match answer {
                         Ok(answer) => Some(answer),
-                        Err(error) => Some(Answer::Unsure(error.to_string())),
+                        Err(error) => Some(GroupResponse::Unsure(error.to_string())),
                     },
                     // One that stands still answers nothing; whoever is elected meanwhile does.
                     () = self.inner.led_by_another(id) => {
-                        Some(Answer::Unsure("the leader has changed".to_owned()))
+                        Some(GroupResponse::Unsure("the leader has changed".to_owned()))
                     }
                 }
             }
         };
         match answer {
-            Some(Answer::NotLeader(Some(place))) if place.0 != self.inner.me() => {
+            Some(GroupResponse::NotLeader(Some(place))) if place.0 != self.inner.me() => {
                 self.hint = Some(place);
             }
-            Some(Answer::NotLeader(_)) | None => {}
-            Some(Answer::Unsure(cause)) => {
+            Some(GroupResponse::NotLeader(_)) | None => {}
+            Some(GroupResponse::Unsure(cause)) => {
                 self.unsure = true;
                 self.cause = cause;
             }
-            Some(answer @ (Answer::Proposed { .. } | Answer::ReadPoint { .. })) => {
+            Some(answer @ (GroupResponse::Proposed { .. } | GroupResponse::ReadPoint { .. })) => {
                 return Some(answer);
             }
             Some(other) => {
@@ -95,12 +95,12 @@ impl<'a> Asking<'a> {
         if self.unsure {
             ProposeError::Unknown
         } else {
-            ProposeError::Unavailable(self.inner.ailing().unwrap_or(self.cause))
+            ProposeError::Unavailable(self.inner.metadata_fault().unwrap_or(self.cause))
         }
     }
 }
 
-impl Inner {
+impl GroupInner {
     /// Returns when another node than `id` is known to lead.
     async fn led_by_another(&self, id: NodeId) {
         let mut metrics = self.raft.metrics();
@@ -115,7 +115,7 @@ impl Inner {
         &self,
         command: Command,
         within: Duration,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandOutcome, ProposeError> {
         if codec::encode(&command).len() > COMMAND_BYTES_MAX {
             let text = format!("a command must not exceed {COMMAND_BYTES_MAX} bytes");
             return Err(Rejected::Text(text).into());
@@ -123,14 +123,14 @@ impl Inner {
         self.check_able()?;
         let since = *self.applied.borrow();
         let mut proposal = Proposal { request: RequestId::random(), since, command };
-        let mut asking = Asking::new(self, within);
+        let mut asking = LeaderCall::new(self, within);
         while !asking.is_over() {
             let here = async |within| self.propose_here(proposal.clone(), within).await;
             let first = !asking.unsure;
-            let answer = asking.attempt(here, || Request::Propose(proposal.clone())).await;
+            let answer = asking.attempt(here, || GroupRequest::Propose(proposal.clone())).await;
             let Some(answer) = answer else { continue };
             match answer {
-                Answer::Proposed { index, applied: Applied::Done(result) } => {
+                GroupResponse::Proposed { index, applied: ApplyResult::Done(result) } => {
                     // The caller reads its own write; if this node is cut off meanwhile, the
                     // answer is known all the same.
                     self.wait_applied(index, asking.until).await;
@@ -138,7 +138,7 @@ impl Inner {
                 }
                 // This node was far behind: `since` was too low. Only one copy was ever sent, and
                 // it was not carried out.
-                Answer::Proposed { index, applied: Applied::Expired } if first => {
+                GroupResponse::Proposed { index, applied: ApplyResult::Expired } if first => {
                     proposal.since = index;
                     proposal.request = RequestId::random();
                 }
@@ -151,7 +151,7 @@ impl Inner {
 
     /// A leader whose store waits would only find out, in the end, that it does not know.
     fn check_able(&self) -> Result<(), ProposeError> {
-        match self.ailing().filter(|_| self.leads()) {
+        match self.metadata_fault().filter(|_| self.leads()) {
             Some(cause) => Err(ProposeError::Unavailable(cause)),
             None => Ok(()),
         }
@@ -159,14 +159,14 @@ impl Inner {
 
     pub(crate) async fn read_barrier(&self, within: Duration) -> Result<(), ProposeError> {
         self.check_able()?;
-        let mut asking = Asking::new(self, within);
+        let mut asking = LeaderCall::new(self, within);
         while !asking.is_over() {
             let here = async |within| self.read_point_here(within).await;
-            let answer = asking.attempt(here, || Request::ReadPoint).await;
+            let answer = asking.attempt(here, || GroupRequest::ReadPoint).await;
             // Nothing comes of asking.
             asking.unsure = false;
             match answer {
-                Some(Answer::ReadPoint { index }) => {
+                Some(GroupResponse::ReadPoint { index }) => {
                     if self.wait_applied(index, asking.until).await {
                         return Ok(());
                     }

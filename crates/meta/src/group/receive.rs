@@ -6,45 +6,53 @@ use crate::raft::{LogId, StoredMembership};
 
 /// The pieces so far of the snapshot that is under way.
 #[derive(Debug, Default)]
-pub(crate) struct Receiving {
+pub(crate) struct SnapshotReceiver {
     id: String,
     bytes: Vec<u8>,
 }
 
 /// What a piece was good for.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Piece {
+pub(crate) enum ChunkOutcome {
     /// More are to come.
     Kept,
     /// It does not follow what is here.
     Misplaced,
     /// The snapshot is whole and sound; it reaches up to there, with this membership.
-    Whole(Vec<u8>, Option<LogId>, StoredMembership),
+    Complete(Vec<u8>, Option<LogId>, StoredMembership),
     /// What came is no snapshot.
     Bad(String),
 }
 
-impl Receiving {
-    pub(crate) fn piece(&mut self, id: &str, offset: u64, data: &[u8], done: bool) -> Piece {
+impl SnapshotReceiver {
+    pub(crate) fn receive_chunk(
+        &mut self,
+        id: &str,
+        offset: u64,
+        data: &[u8],
+        done: bool,
+    ) -> ChunkOutcome {
         if offset == 0 {
             id.clone_into(&mut self.id);
             self.bytes.clear();
         }
         if self.id != id || self.bytes.len() as u64 != offset {
-            return Piece::Misplaced;
+            return ChunkOutcome::Misplaced;
         }
         if self.bytes.len() + data.len() > SNAPSHOT_BYTES_MAX {
             *self = Self::default();
-            return Piece::Bad(format!("a snapshot must not exceed {SNAPSHOT_BYTES_MAX} bytes"));
+            return ChunkOutcome::Bad(format!(
+                "a snapshot must not exceed {SNAPSHOT_BYTES_MAX} bytes"
+            ));
         }
         self.bytes.extend_from_slice(data);
         if !done {
-            return Piece::Kept;
+            return ChunkOutcome::Kept;
         }
         let bytes = std::mem::take(self).bytes;
         match snapshot::decode(&bytes) {
-            Ok(state) => Piece::Whole(bytes, state.last, state.membership),
-            Err(error) => Piece::Bad(error.to_string()),
+            Ok(state) => ChunkOutcome::Complete(bytes, state.last, state.membership),
+            Err(error) => ChunkOutcome::Bad(error.to_string()),
         }
     }
 }
@@ -52,22 +60,26 @@ impl Receiving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::State;
+    use crate::raft::ReplicatedState;
 
     #[test]
     fn pieces_make_a_snapshot_in_their_order_only() {
-        let bytes = snapshot::encode(&State::default());
-        let whole = || Piece::Whole(bytes.clone(), None, StoredMembership::default());
-        let mut receiving = Receiving::default();
-        assert_eq!(receiving.piece("a", 0, &bytes[..9], false), Piece::Kept);
-        assert_eq!(receiving.piece("b", 9, &bytes[9..], true), Piece::Misplaced);
-        assert_eq!(receiving.piece("a", 8, &bytes[8..], true), Piece::Misplaced);
-        assert_eq!(receiving.piece("a", 9, &bytes[9..], true), whole());
-        assert_eq!(receiving.piece("a", 9, &bytes[9..], true), Piece::Misplaced, "again");
-        assert_eq!(receiving.piece("b", 0, &bytes[..9], false), Piece::Kept);
-        assert_eq!(receiving.piece("c", 0, &bytes, true), whole(), "anew");
+        let bytes = snapshot::encode(&ReplicatedState::default());
+        let whole = || ChunkOutcome::Complete(bytes.clone(), None, StoredMembership::default());
+        let mut receiving = SnapshotReceiver::default();
+        assert_eq!(receiving.receive_chunk("a", 0, &bytes[..9], false), ChunkOutcome::Kept);
+        assert_eq!(receiving.receive_chunk("b", 9, &bytes[9..], true), ChunkOutcome::Misplaced);
+        assert_eq!(receiving.receive_chunk("a", 8, &bytes[8..], true), ChunkOutcome::Misplaced);
+        assert_eq!(receiving.receive_chunk("a", 9, &bytes[9..], true), whole());
+        assert_eq!(
+            receiving.receive_chunk("a", 9, &bytes[9..], true),
+            ChunkOutcome::Misplaced,
+            "again"
+        );
+        assert_eq!(receiving.receive_chunk("b", 0, &bytes[..9], false), ChunkOutcome::Kept);
+        assert_eq!(receiving.receive_chunk("c", 0, &bytes, true), whole(), "anew");
         let mut bad = bytes.clone();
         *bad.last_mut().unwrap() ^= 1;
-        assert!(matches!(receiving.piece("d", 0, &bad, true), Piece::Bad(_)));
+        assert!(matches!(receiving.receive_chunk("d", 0, &bad, true), ChunkOutcome::Bad(_)));
     }
 }

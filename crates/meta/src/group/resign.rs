@@ -1,7 +1,7 @@
 //! A leader that is about to stop has another voter take its place, so that nobody waits for an election.
 
-use super::inner::Inner;
-use super::message::{Answer, Request};
+use super::inner::GroupInner;
+use super::message::{GroupRequest, GroupResponse};
 use holdfast_types::NodeId;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 /// further voters refuse until they have missed the leader for a time.
 const RESIGN_MAX: Duration = Duration::from_millis(300);
 
-impl Inner {
+impl GroupInner {
     /// From here on this node stands for no election: it still asks for a while, and is not asked any more.
     pub(crate) async fn resign(&self) {
         self.raft.runtime_config().elect(false);
@@ -18,8 +18,8 @@ impl Inner {
             return;
         }
         let Some((next, address)) = self.successor() else { return };
-        let asked = self.shared.ask(Some(next), &address, Request::Succeed, RESIGN_MAX).await;
-        if !matches!(asked, Ok(Answer::Succeeds)) {
+        let asked = self.shared.ask(Some(next), &address, GroupRequest::Succeed, RESIGN_MAX).await;
+        if !matches!(asked, Ok(GroupResponse::Succeeds)) {
             return tracing::debug!(?asked, "the successor did not accept the leadership transfer");
         }
         let mut metrics = self.raft.metrics();
@@ -41,13 +41,13 @@ impl Inner {
     }
 
     /// Stands for election, if the leader asks.
-    pub(super) async fn succeed(&self, from: NodeId) -> Answer {
+    pub(super) async fn succeed(&self, from: NodeId) -> GroupResponse {
         if self.leader().is_none_or(|(leader, _)| leader != from) {
-            return Answer::NotLeader(None);
+            return GroupResponse::NotLeader(None);
         }
         match self.raft.trigger().elect().await {
-            Ok(()) => Answer::Succeeds,
-            Err(error) => Answer::Unsure(error.to_string()),
+            Ok(()) => GroupResponse::Succeeds,
+            Err(error) => GroupResponse::Unsure(error.to_string()),
         }
     }
 }

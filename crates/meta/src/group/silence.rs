@@ -13,9 +13,9 @@ const STEP_MAX: Duration = Duration::from_secs(2);
 
 /// Who has answered since the last look.
 #[derive(Debug, Default)]
-pub(crate) struct Heard(Mutex<BTreeSet<NodeId>>);
+pub(crate) struct RecentResponders(Mutex<BTreeSet<NodeId>>);
 
-impl Heard {
+impl RecentResponders {
     pub(crate) fn note(&self, node: NodeId) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
     }
@@ -27,9 +27,9 @@ impl Heard {
 
 /// When this node last heard of a leader.
 #[derive(Debug, Default)]
-pub(crate) struct Led(Mutex<Option<Instant>>);
+pub(crate) struct LeaderContact(Mutex<Option<Instant>>);
 
-impl Led {
+impl LeaderContact {
     pub(crate) fn note(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
@@ -42,16 +42,16 @@ impl Led {
 
 /// What a leader remembers from one look to the next.
 #[derive(Debug, Default)]
-pub(super) struct Silences {
+pub(super) struct SilenceTracker {
     looked: Option<Instant>,
     lasting: BTreeMap<NodeId, Duration>,
 }
 
-impl Silences {
+impl SilenceTracker {
     /// Counts on. To be called at every look, and to be begun anew by a new leader.
     pub(super) fn count(
         &mut self,
-        heard: &Heard,
+        heard: &RecentResponders,
         members: impl IntoIterator<Item = NodeId>,
         now: Instant,
     ) {
@@ -78,8 +78,9 @@ mod tests {
     #[test]
     fn silence_grows_from_look_to_look_and_ends_with_an_answer() {
         let [a, b] = [1, 2].map(NodeId::from_u128);
-        let (heard, mut silences, start) = (Heard::default(), Silences::default(), Instant::now());
-        let long = |silences: &Silences| silences.of(Duration::from_secs(3));
+        let (heard, mut silences, start) =
+            (RecentResponders::default(), SilenceTracker::default(), Instant::now());
+        let long = |silences: &SilenceTracker| silences.of(Duration::from_secs(3));
         for second in 0..=3 {
             heard.note(a);
             assert!(long(&silences).is_empty(), "second {second}");

@@ -1,6 +1,6 @@
 //! What passes between the group and the daemon.
 
-use super::Lineage;
+use super::Incarnation;
 use crate::Rejected;
 use holdfast_types::{ClusterId, NodeId};
 use std::{collections::BTreeMap, path::PathBuf, pin::Pin};
@@ -32,12 +32,12 @@ pub struct MetaConfig {
     /// The node holds volumes of a cluster: it looks for that, and forms no new one.
     pub only_joins: bool,
     /// How it forms one otherwise.
-    pub forms: Forms,
+    pub bootstrap_mode: BootstrapMode,
 }
 
 /// What a node without a cluster does when none of its seeds knows one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Forms {
+pub enum BootstrapMode {
     /// It forms one with a majority of them. All have the same list.
     #[default]
     Together,
@@ -68,7 +68,7 @@ pub struct MetaStatus {
     /// The cluster, when it is part of one.
     pub cluster: Option<ClusterId>,
     /// Which group of that cluster it is.
-    pub lineage: Lineage,
+    pub incarnation: Incarnation,
     /// The leader, as far as known.
     pub leader: Option<NodeId>,
     /// The Raft term.

@@ -1,7 +1,7 @@
 //! openraft's view of the group: the types it is given, the forms in which its values are
 //! stored and sent, and the state that it replicates.
 
-pub(crate) mod forms;
+pub(crate) mod repr;
 pub(crate) mod snapshot;
 pub(crate) mod state;
 
@@ -10,7 +10,7 @@ use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::{fmt, io::Cursor};
 
-pub(crate) use state::{Applied, State};
+pub(crate) use state::{ApplyResult, ReplicatedState};
 
 /// A node, as openraft counts it.
 #[derive(
@@ -58,7 +58,7 @@ openraft::declare_raft_types!(
     /// What openraft is told about its values.
     pub(crate) Types:
         D = Proposal,
-        R = Applied,
+        R = ApplyResult,
         NodeId = RaftId,
         Node = openraft::BasicNode,
         Entry = openraft::Entry<Types>,

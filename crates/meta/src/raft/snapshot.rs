@@ -4,11 +4,14 @@
 //! body u32 | body`, integers little-endian, the body serde's through
 //! [`holdfast_types::codec`]. Enums in it are append-only; a changed struct raises the version.
 
-use super::forms::{LogIdForm, StoredMembershipForm};
-use super::state::{Answered, State};
+use super::repr::{LogIdRepr, StoredMembershipRepr};
+use super::state::{CachedResponse, ReplicatedState};
 use crate::{
     Catalogue,
-    catalogue::{Care, Claims, Doubts, Drains, Places, Routes, Security, Tenures, Uses},
+    catalogue::{
+        AttachmentGenerations, Drains, PlacementState, RepairState, ReservationTables,
+        RoutingState, SecurityState, UnconfirmedVolumes, VolumeUsers,
+    },
 };
 use holdfast_types::codec;
 use serde::{Deserialize, Serialize};
@@ -18,21 +21,21 @@ use std::{borrow::Cow, collections::VecDeque, sync::Arc};
 const MAGIC: [u8; 8] = *b"HFcatlg\0";
 /// Version of a catalogue that needs no care; 1 was a file of one node alone.
 const PLAIN: u32 = 2;
-/// Version with what the catalogue has of [`Care`].
-const WITH_CARE: u32 = 3;
-/// Version with [`Routes`] behind that.
+/// Version with what the catalogue has of [`RepairState`].
+const WITH_REPAIR_STATE: u32 = 3;
+/// Version with [`RoutingState`] behind that.
 const WITH_ROUTES: u32 = 4;
-/// Version with [`Claims`] behind that.
-const WITH_CLAIMS: u32 = 5;
-/// Version with [`Doubts`] behind that.
-const WITH_DOUBTS: u32 = 6;
-/// Version with [`Places`] behind that.
-const WITH_PLACES: u32 = 7;
-/// Version with [`Tenures`] behind that.
-const WITH_TENURES: u32 = 8;
-/// Version with [`Uses`] behind that.
-const WITH_USES: u32 = 9;
-/// Version with [`Security`] behind that.
+/// Version with [`ReservationTables`] behind that.
+const WITH_RESERVATIONS: u32 = 5;
+/// Version with [`UnconfirmedVolumes`] behind that.
+const WITH_UNCONFIRMED: u32 = 6;
+/// Version with [`PlacementState`] behind that.
+const WITH_PLACEMENT: u32 = 7;
+/// Version with [`AttachmentGenerations`] behind that.
+const WITH_ATTACHMENT_GENERATIONS: u32 = 8;
+/// Version with [`VolumeUsers`] behind that.
+const WITH_USAGE: u32 = 9;
+/// Version with [`SecurityState`] behind that.
 const WITH_SECURITY: u32 = 10;
 /// Version with [`Drains`] behind that; the highest that is understood.
 const VERSION: u32 = 11;
@@ -73,17 +76,27 @@ pub(crate) enum DecodeError {
 /// The body of [`PLAIN`]. Those of later versions have more behind it.
 #[derive(Serialize, Deserialize)]
 struct Body<'a> {
-    last: Option<LogIdForm>,
-    membership: StoredMembershipForm,
+    last: Option<LogIdRepr>,
+    membership: StoredMembershipRepr,
     catalogue: Cow<'a, Catalogue>,
-    answers: Cow<'a, VecDeque<Answered>>,
+    answers: Cow<'a, VecDeque<CachedResponse>>,
 }
 
 /// The snapshot of `state`.
 #[must_use]
-pub(crate) fn encode(state: &State) -> Vec<u8> {
-    let Catalogue { care, routes, claims, doubts, places, tenures, uses, security, drains, .. } =
-        state.catalogue.as_ref();
+pub(crate) fn encode(state: &ReplicatedState) -> Vec<u8> {
+    let Catalogue {
+        repair_state: care,
+        routes,
+        reservation_tables: claims,
+        unconfirmed: doubts,
+        placement: places,
+        attachment_generations,
+        usage: uses,
+        security,
+        drains,
+        ..
+    } = state.catalogue.as_ref();
     let mut body = codec::encode(&Body {
         last: state.last.map(Into::into),
         membership: (&state.membership).into(),
@@ -94,34 +107,34 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     let version = match (care.is_empty(), routes.is_empty(), claims.is_empty()) {
         _ if drains.in_use => VERSION,
         _ if !security.is_empty() => WITH_SECURITY,
-        _ if !uses.is_empty() => WITH_USES,
-        _ if !tenures.is_empty() => WITH_TENURES,
-        _ if !places.is_empty() => WITH_PLACES,
-        _ if !doubts.is_empty() => WITH_DOUBTS,
-        (_, _, false) => WITH_CLAIMS,
+        _ if !uses.is_empty() => WITH_USAGE,
+        _ if !attachment_generations.is_empty() => WITH_ATTACHMENT_GENERATIONS,
+        _ if !places.is_empty() => WITH_PLACEMENT,
+        _ if !doubts.is_empty() => WITH_UNCONFIRMED,
+        (_, _, false) => WITH_RESERVATIONS,
         (_, false, true) => WITH_ROUTES,
-        (false, true, true) => WITH_CARE,
+        (false, true, true) => WITH_REPAIR_STATE,
         (true, true, true) => PLAIN,
     };
-    if version >= WITH_CARE {
+    if version >= WITH_REPAIR_STATE {
         body.extend(codec::encode(care));
     }
     if version >= WITH_ROUTES {
         body.extend(codec::encode(routes));
     }
-    if version >= WITH_CLAIMS {
+    if version >= WITH_RESERVATIONS {
         body.extend(codec::encode(claims));
     }
-    if version >= WITH_DOUBTS {
+    if version >= WITH_UNCONFIRMED {
         body.extend(codec::encode(doubts));
     }
-    if version >= WITH_PLACES {
+    if version >= WITH_PLACEMENT {
         body.extend(codec::encode(places));
     }
-    if version >= WITH_TENURES {
-        body.extend(codec::encode(tenures));
+    if version >= WITH_ATTACHMENT_GENERATIONS {
+        body.extend(codec::encode(attachment_generations));
     }
-    if version >= WITH_USES {
+    if version >= WITH_USAGE {
         body.extend(codec::encode(uses));
     }
     if version >= WITH_SECURITY {
@@ -141,7 +154,7 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
 }
 
 /// The state in `snapshot`.
-pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
+pub(crate) fn decode(snapshot: &[u8]) -> Result<ReplicatedState, DecodeError> {
     let Some((header, body)) = snapshot.split_at_checked(HEADER_BYTES) else {
         return Err(DecodeError::Foreign);
     };
@@ -167,38 +180,48 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
     let damaged = |error: codec::CodecError| DecodeError::Damaged(error.to_string());
     // What a version has behind the one before, and what there is none of in it. Pairs are stored as what is
     // in them, one behind the other.
-    type Parts = ((Care, Routes), (Claims, Doubts), (Places, Tenures, Uses));
-    let (mut security, mut drains) = (Security::default(), Drains::default());
-    let (body, parts): (Body<'static>, Parts) = match version {
-        PLAIN => (codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?, Parts::default()),
-        WITH_CARE => {
+    type OptionalSections = (
+        (RepairState, RoutingState),
+        (ReservationTables, UnconfirmedVolumes),
+        (PlacementState, AttachmentGenerations, VolumeUsers),
+    );
+    let (mut security, mut drains) = (SecurityState::default(), Drains::default());
+    let (body, parts): (Body<'static>, OptionalSections) = match version {
+        PLAIN => (
+            codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?,
+            OptionalSections::default(),
+        ),
+        WITH_REPAIR_STATE => {
             let (body, care) = codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
-            (body, ((care, Routes::default()), Default::default(), Default::default()))
+            (body, ((care, RoutingState::default()), Default::default(), Default::default()))
         }
         WITH_ROUTES => {
             let (body, cared) = codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
             (body, (cared, Default::default(), Default::default()))
         }
-        WITH_CLAIMS => {
+        WITH_RESERVATIONS => {
             let (body, cared, claims) =
                 codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
-            (body, (cared, (claims, Doubts::default()), Default::default()))
+            (body, (cared, (claims, UnconfirmedVolumes::default()), Default::default()))
         }
-        WITH_DOUBTS => {
+        WITH_UNCONFIRMED => {
             let (body, cared, said) = codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
             (body, (cared, said, Default::default()))
         }
-        WITH_PLACES => {
+        WITH_PLACEMENT => {
             let (body, cared, said, places) =
                 codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
-            (body, (cared, said, (places, Tenures::default(), Uses::default())))
+            (
+                body,
+                (cared, said, (places, AttachmentGenerations::default(), VolumeUsers::default())),
+            )
         }
-        WITH_TENURES => {
-            let (body, cared, said, places, tenures) =
+        WITH_ATTACHMENT_GENERATIONS => {
+            let (body, cared, said, places, attachment_generations) =
                 codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
-            (body, (cared, said, (places, tenures, Uses::default())))
+            (body, (cared, said, (places, attachment_generations, VolumeUsers::default())))
         }
-        WITH_USES => codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?,
+        WITH_USAGE => codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?,
         WITH_SECURITY => {
             let before;
             (before, security) = codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
@@ -213,11 +236,11 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<State, DecodeError> {
     };
     let mut catalogue = body.catalogue.into_owned();
     let (cared, said, placed) = parts;
-    (catalogue.care, catalogue.routes) = cared;
-    (catalogue.claims, catalogue.doubts) = said;
-    (catalogue.places, catalogue.tenures, catalogue.uses) = placed;
+    (catalogue.repair_state, catalogue.routes) = cared;
+    (catalogue.reservation_tables, catalogue.unconfirmed) = said;
+    (catalogue.placement, catalogue.attachment_generations, catalogue.usage) = placed;
     (catalogue.security, catalogue.drains) = (security, drains);
-    Ok(State {
+    Ok(ReplicatedState {
         last: body.last.map(Into::into),
         membership: body.membership.into(),
         catalogue: Arc::new(catalogue),

@@ -10,18 +10,18 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Between two attempts.
-const AGAIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How often it is said.
-const SAY_AGAIN: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether there is room for what is to be written. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Room {
-    shared: Arc<(Mutex<Waiting>, Condvar)>,
+pub(crate) struct FreeSpaceGate {
+    shared: Arc<(Mutex<SpaceWaitState>, Condvar)>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct SpaceWaitState {
     /// Since when a write waits.
     since: Option<Instant>,
     /// Whether one may wait: not while the store is opened, nor when it is closed.
@@ -31,9 +31,9 @@ struct Waiting {
     faults: u32,
 }
 
-impl Room {
+impl FreeSpaceGate {
     /// For how long a write has been waiting.
-    pub(crate) fn missed(&self) -> Option<Duration> {
+    pub(crate) fn blocked_for(&self) -> Option<Duration> {
         self.waiting().since.map(|since| since.elapsed())
     }
 
@@ -50,7 +50,7 @@ impl Room {
 
     /// Waits for so long, or until nobody may wait any more; `false` then.
     pub(super) fn pause(&self, within: Duration) -> bool {
-        let allowed = |waiting: &mut Waiting| waiting.allowed;
+        let allowed = |waiting: &mut SpaceWaitState| waiting.allowed;
         let waited = self.shared.1.wait_timeout_while(self.waiting(), within, allowed);
         waited.unwrap_or_else(PoisonError::into_inner).0.allowed
     }
@@ -78,7 +78,7 @@ impl Room {
         Ok(())
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, SpaceWaitState> {
         self.shared.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -101,7 +101,7 @@ impl Room {
                 }
             };
             waiting.since.get_or_insert_with(Instant::now);
-            if said.is_none_or(|said| said.elapsed() > SAY_AGAIN) {
+            if said.is_none_or(|said| said.elapsed() > LOG_INTERVAL) {
                 said = Some(Instant::now());
                 tracing::error!(
                     %error,
@@ -109,7 +109,7 @@ impl Room {
                      changes until space is freed in the data directory"
                 );
             }
-            let waited = self.shared.1.wait_timeout(waiting, AGAIN);
+            let waited = self.shared.1.wait_timeout(waiting, RETRY_DELAY);
             drop(waited.unwrap_or_else(PoisonError::into_inner));
         }
     }
@@ -119,12 +119,12 @@ impl Room {
 #[derive(Debug)]
 pub(super) struct StoreFile {
     file: FileBackend,
-    room: Room,
+    space_gate: FreeSpaceGate,
 }
 
 impl StoreFile {
-    pub(super) fn new(file: File, room: Room) -> Result<Self, DatabaseError> {
-        Ok(Self { file: FileBackend::new(file)?, room })
+    pub(super) fn new(file: File, room: FreeSpaceGate) -> Result<Self, DatabaseError> {
+        Ok(Self { file: FileBackend::new(file)?, space_gate: room })
     }
 }
 
@@ -138,19 +138,19 @@ impl StorageBackend for StoreFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.room.write(|| self.file.set_len(len))
+        self.space_gate.write(|| self.file.set_len(len))
     }
 
     /// Never tried again: after one that failed nothing is known of what was to be flushed.
     fn sync_data(&self) -> io::Result<()> {
-        self.room.fault()?;
+        self.space_gate.fault()?;
         self.file.sync_data()
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.room.fault()?;
+        self.space_gate.fault()?;
         // A part that was written is written again.
-        self.room.write(|| self.file.write(offset, data))
+        self.space_gate.write(|| self.file.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_write_waits_for_room_and_for_nothing_else() {
-        let (room, mut tries) = (Room::default(), 0);
+        let (room, mut tries) = (FreeSpaceGate::default(), 0);
         assert_eq!(room.write(full).unwrap_err().kind(), ErrorKind::StorageFull);
         room.allow_waiting(true);
         let written = room.write(|| {
@@ -204,24 +204,24 @@ mod tests {
             if tries < 3 { full() } else { Ok(()) }
         });
         assert!(written.is_ok());
-        assert_eq!((tries, room.missed()), (3, None));
+        assert_eq!((tries, room.blocked_for()), (3, None));
         let read_only = || Err(io::Error::from(ErrorKind::ReadOnlyFilesystem));
         assert_eq!(room.write(read_only).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     }
 
     #[test]
     fn nobody_waits_for_room_at_the_end() {
-        let room = Room::default();
+        let room = FreeSpaceGate::default();
         room.allow_waiting(true);
         let waits = {
             let room = room.clone();
             std::thread::spawn(move || room.write(full))
         };
-        while room.missed().is_none() {
+        while room.blocked_for().is_none() {
             std::thread::yield_now();
         }
         room.allow_waiting(false);
         assert_eq!(waits.join().unwrap().unwrap_err().kind(), ErrorKind::StorageFull);
-        assert_eq!(room.missed(), None);
+        assert_eq!(room.blocked_for(), None);
     }
 }

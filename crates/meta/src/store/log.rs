@@ -1,8 +1,8 @@
 //! The Raft log and vote.
 
-use super::snapshots::Reach;
-use super::{LOG, ONE, Store, StoreError, key, value};
-use crate::raft::forms::{EntryForm, LogIdForm, VoteForm};
+use super::snapshots::SnapshotCoverage;
+use super::{LOG, MetaStore, SINGLETONS, StoreError, key, value};
+use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
 use crate::raft::{Entry, LogId, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader, StorageIOError};
@@ -17,33 +17,34 @@ const READ_BYTES: usize = 1 << 20;
 /// The log, as openraft writes and reads it. Clones are the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    store: Store,
+    store: MetaStore,
     /// How far the stored snapshot reaches: nothing beyond is purged.
-    reach: watch::Receiver<Reach>,
+    snapshot_coverage: watch::Receiver<SnapshotCoverage>,
 }
 
 impl LogStore {
     /// The log of `store`, whose machine says how far its snapshot reaches.
-    pub(crate) fn new(store: Store, reach: watch::Receiver<Reach>) -> Self {
-        Self { store, reach }
+    pub(crate) fn new(store: MetaStore, reach: watch::Receiver<SnapshotCoverage>) -> Self {
+        Self { store, snapshot_coverage: reach }
     }
 
     /// A log without a machine, which purges whatever it is told to.
     #[cfg(test)]
-    pub(crate) fn alone(store: Store) -> Self {
+    pub(crate) fn alone(store: MetaStore) -> Self {
         let leader_id = openraft::LeaderId { term: u64::MAX, ..Default::default() };
         let (_, reach) = watch::channel(Ok(Some(LogId { leader_id, index: u64::MAX })));
         Self::new(store, reach)
     }
 
     fn log_id(&self, key: &'static str) -> Result<Option<LogId>, StoreError> {
-        Ok(self.store.get::<LogIdForm>(key)?.map(Into::into))
+        Ok(self.store.get::<LogIdRepr>(key)?.map(Into::into))
     }
 
     /// Returns when the stored snapshot reaches up to `upto`.
     async fn wait_covered(&self, upto: LogId) -> Result<(), StoreError> {
-        let mut reach = self.reach.clone();
-        let far_enough = |reach: &Reach| reach.as_ref().map_or(true, |at| *at >= Some(upto));
+        let mut reach = self.snapshot_coverage.clone();
+        let far_enough =
+            |reach: &SnapshotCoverage| reach.as_ref().map_or(true, |at| *at >= Some(upto));
         match reach.wait_for(far_enough).await {
             Ok(reach) => reach.clone().map(|_| ()),
             Err(_) => {
@@ -55,11 +56,12 @@ impl LogStore {
     fn state(&self) -> Result<LogState<Types>, StoreError> {
         // As of one moment.
         let (purged, last) = self.store.read(|txn| {
-            let purged = txn.open_table(ONE)?.get(key::PURGED)?.map(|id| id.value().to_vec());
+            let purged =
+                txn.open_table(SINGLETONS)?.get(key::PURGED)?.map(|id| id.value().to_vec());
             let last = txn.open_table(LOG)?.last()?.map(|(_, entry)| entry.value().to_vec());
             Ok((purged, last))
         })?;
-        let purged = purged.map(|bytes| value::decode::<LogIdForm>(&bytes)).transpose();
+        let purged = purged.map(|bytes| value::decode::<LogIdRepr>(&bytes)).transpose();
         let purged =
             purged.map_err(|cause| self.store.error(format!("{}: {cause}", key::PURGED)))?;
         let purged = purged.map(Into::into);
@@ -103,7 +105,7 @@ impl LogStore {
     }
 
     fn entry(&self, bytes: &[u8]) -> Result<Entry, StoreError> {
-        let form: Result<EntryForm, _> = value::decode(bytes);
+        let form: Result<EntryRepr, _> = value::decode(bytes);
         form.map(Into::into).map_err(|cause| self.store.error(format!("a log entry: {cause}")))
     }
 }
@@ -137,24 +139,24 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let form = VoteForm::from(*vote);
+        let form = VoteRepr::from(*vote);
         let saved = self.store.run(move |store| store.put(key::VOTE, &form)).await;
         saved.map_err(|error| StorageIOError::write_vote(&error).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let form = self.store.get::<VoteForm>(key::VOTE);
+        let form = self.store.get::<VoteRepr>(key::VOTE);
         form.map(|vote| vote.map(Into::into))
             .map_err(|error| StorageIOError::read_vote(&error).into())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let Some(committed) = committed else { return Ok(()) };
-        let bytes = value::encode(&LogIdForm::from(committed));
+        let bytes = value::encode(&LogIdRepr::from(committed));
         // A hint, from which a restart begins to apply: it becomes durable with the next write.
         let saved = self.store.run(move |store| {
             store.write(Durability::None, |txn| {
-                txn.open_table(ONE)?.insert(key::COMMITTED, bytes.as_slice())?;
+                txn.open_table(SINGLETONS)?.insert(key::COMMITTED, bytes.as_slice())?;
                 Ok(())
             })
         });
@@ -174,7 +176,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encode = |entry: Entry| (entry.log_id.index, value::encode(&EntryForm::from(entry)));
+        let encode = |entry: Entry| (entry.log_id.index, value::encode(&EntryRepr::from(entry)));
         let entries: Vec<(u64, Vec<u8>)> = entries.into_iter().map(encode).collect();
         let written = self.store.run(move |store| {
             store.write(Durability::Immediate, |txn| {
@@ -213,11 +215,11 @@ impl RaftLogStorage<Types> for LogStore {
         // the disk: without both, a restart would have neither the entries nor their effect.
         let covered = self.wait_covered(upto).await;
         covered.map_err(|error| StorageIOError::write_logs(&error))?;
-        let bytes = value::encode(&LogIdForm::from(upto));
+        let bytes = value::encode(&LogIdRepr::from(upto));
         let purged = self.store.run(move |store| {
             // Both in one transaction: the log never begins in a gap.
             store.write(Durability::Immediate, |txn| {
-                txn.open_table(ONE)?.insert(key::PURGED, bytes.as_slice())?;
+                txn.open_table(SINGLETONS)?.insert(key::PURGED, bytes.as_slice())?;
                 txn.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
                 Ok(())
             })

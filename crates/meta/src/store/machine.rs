@@ -1,29 +1,31 @@
 //! The state machine and its snapshots. The state itself is in memory: a restart begins with the
 //! snapshot and applies the log behind it.
 
-use super::snapshots::{Reach, Snapshots, Stored};
-use super::{Store, StoreError, key};
+use super::snapshots::{SnapshotCoverage, SnapshotStore, StoredSnapshot};
+use super::{MetaStore, StoreError, key};
 use crate::Catalogue;
-use crate::raft::{Applied, Entry, LogId, State, StorageError, StoredMembership, Types, snapshot};
+use crate::raft::{
+    ApplyResult, Entry, LogId, ReplicatedState, StorageError, StoredMembership, Types, snapshot,
+};
 use openraft::storage::RaftStateMachine;
 use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError};
 use std::{io::Cursor, sync::Arc};
 use tokio::sync::watch;
 
 /// The state machine, as openraft feeds it.
-pub(crate) struct Machine {
-    store: Store,
-    snapshots: Snapshots,
-    state: State,
+pub(crate) struct StateMachine {
+    store: MetaStore,
+    snapshots: SnapshotStore,
+    state: ReplicatedState,
     /// Set before `applied`: who sees an index there sees its effect here.
     catalogue: watch::Sender<Arc<Catalogue>>,
     applied: watch::Sender<u64>,
 }
 
-impl Machine {
+impl StateMachine {
     /// The state in the store's snapshot, or an empty one.
-    pub(crate) fn load(store: Store) -> Result<Self, StoreError> {
-        let (snapshots, state) = Snapshots::load(store.clone())?;
+    pub(crate) fn load(store: MetaStore) -> Result<Self, StoreError> {
+        let (snapshots, state) = SnapshotStore::load(store.clone())?;
         let applied = state.last.map_or(0, |last| last.index);
         Ok(Self {
             catalogue: watch::Sender::new(state.catalogue.clone()),
@@ -52,8 +54,8 @@ impl Machine {
     }
 
     /// Follows how far the stored snapshot reaches.
-    pub(crate) fn reach(&self) -> watch::Receiver<Reach> {
-        self.snapshots.reach()
+    pub(crate) fn snapshot_coverage(&self) -> watch::Receiver<SnapshotCoverage> {
+        self.snapshots.coverage()
     }
 
     /// Follows the catalogue.
@@ -80,7 +82,7 @@ impl Machine {
     }
 }
 
-fn as_snapshot(id: String, bytes: Vec<u8>, state: &State) -> Snapshot<Types> {
+fn as_snapshot(id: String, bytes: Vec<u8>, state: &ReplicatedState) -> Snapshot<Types> {
     let meta = SnapshotMeta {
         last_log_id: state.last,
         last_membership: state.membership.clone(),
@@ -91,9 +93,9 @@ fn as_snapshot(id: String, bytes: Vec<u8>, state: &State) -> Snapshot<Types> {
 
 /// A state that is to become a snapshot.
 pub(crate) struct Builder {
-    store: Store,
-    snapshots: Snapshots,
-    state: State,
+    store: MetaStore,
+    snapshots: SnapshotStore,
+    state: ReplicatedState,
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
@@ -110,14 +112,14 @@ impl RaftSnapshotBuilder<Types> for Builder {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         Ok((self.state.last, self.state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResult>, StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -167,6 +169,6 @@ impl RaftStateMachine<Types> for Machine {
         let snapshots = self.snapshots.clone();
         let held = self.store.run(move |_| snapshots.current()).await;
         let held = held.map_err(|error| StorageIOError::read_snapshot(None, &error))?;
-        Ok(held.map(|Stored { id, bytes, state }| as_snapshot(id, bytes, &state)))
+        Ok(held.map(|StoredSnapshot { id, bytes, state }| as_snapshot(id, bytes, &state)))
     }
 }

@@ -4,12 +4,12 @@
 //! what is committed, which is a hint. One that finds no room waits for it; after one that fails the store goes on
 //! in a new file. The bytes are described in `docs/format/meta.md`.
 
-mod anew;
+mod database;
 mod erase;
 mod file;
-mod held;
 mod log;
 mod machine;
+mod reset;
 mod snapshots;
 mod value;
 
@@ -22,13 +22,13 @@ mod testdisk;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use anew::Known;
 pub(crate) use log::LogStore;
-pub(crate) use machine::Machine;
+pub(crate) use machine::StateMachine;
+pub(crate) use reset::ReplayedState;
 
 use crate::MetaError;
-use file::Room;
-use held::{CACHE_BYTES, Held};
+use database::{CACHE_BYTES, DatabaseHandle};
+use file::FreeSpaceGate;
 use holdfast_io::crashsafe;
 use holdfast_types::NodeId;
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition, WriteTransaction};
@@ -38,17 +38,17 @@ use std::path::{Path, PathBuf};
 /// The file's name in its directory.
 const FILE: &str = "meta.redb";
 /// Version of everything in the file.
-const FORM: u32 = 1;
+const FORMAT: u32 = 1;
 
 /// Entries by index.
 const LOG: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("log");
 /// Everything of which there is one, by the names in [`key`].
-const ONE: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("one");
+const SINGLETONS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("one");
 
-/// Names in [`ONE`].
+/// Names in [`SINGLETONS`].
 pub(crate) mod key {
     /// Version of the file, whose it is, and its incarnation.
-    pub(crate) const FORM: &str = "form";
+    pub(crate) const FORMAT: &str = "form";
     /// The Raft vote.
     pub(crate) const VOTE: &str = "vote";
     /// All up to this log id is known to be committed; may be behind.
@@ -66,7 +66,7 @@ pub(crate) mod key {
     /// What this node promised and accepted while the cluster was formed.
     pub(crate) const BALLOT: &str = "ballot";
     /// Which group of the cluster this node takes part in, if that was ever recovered.
-    pub(crate) const LINEAGE: &str = "lineage";
+    pub(crate) const INCARNATION: &str = "lineage";
     /// A group that has taken the place of this one; the next start begins anew in it.
     pub(crate) const LATER: &str = "later";
     /// Where members may be found, while the log lists none.
@@ -91,25 +91,25 @@ impl From<StoreError> for MetaError {
 
 /// What a store says of itself.
 #[derive(Serialize, Deserialize)]
-struct Form {
+struct StoreHeader {
     version: u32,
     node: NodeId,
-    incarnation: Incarnation,
+    store_id: StoreId,
 }
 
 /// Drawn when a store is made: tells it from another one that the same node had and lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Incarnation(pub(crate) u128);
+pub(crate) struct StoreId(pub(crate) u128);
 
 /// The open file. Clones are the same one.
 #[derive(Clone)]
-pub(crate) struct Store {
+pub(crate) struct MetaStore {
     path: PathBuf,
-    incarnation: Incarnation,
-    held: Held,
+    store_id: StoreId,
+    database: DatabaseHandle,
 }
 
-impl Store {
+impl MetaStore {
     /// Opens the store in `dir`, or makes both.
     pub(crate) fn open(dir: &Path, node: NodeId) -> Result<Self, MetaError> {
         let path = dir.join(FILE);
@@ -118,28 +118,28 @@ impl Store {
         if !path.exists() {
             create(dir, &path, |db| fill(db, node)).map_err(fail)?;
         }
-        let room = Room::default();
-        let db = held::open(&path, &room).map_err(fail)?;
-        let store = Self::of(path.clone(), Held::new(db, Some(path), room), node)?;
-        store.room().allow_waiting(true);
+        let room = FreeSpaceGate::default();
+        let db = database::open(&path, &room).map_err(fail)?;
+        let store = Self::of(path.clone(), DatabaseHandle::new(db, Some(path), room), node)?;
+        store.space_gate().allow_waiting(true);
         Ok(store)
     }
 
     /// Whether there is room for what is to be written.
-    pub(crate) fn room(&self) -> &Room {
-        &self.held.room
+    pub(crate) fn space_gate(&self) -> &FreeSpaceGate {
+        &self.database.space_gate
     }
 
     /// Why it cannot be written at the moment, if so.
-    pub(crate) fn ails(&self) -> Option<String> {
-        let full = self.held.room.missed().map(|since| {
+    pub(crate) fn fault(&self) -> Option<String> {
+        let full = self.database.space_gate.blocked_for().map(|since| {
             format!(
                 "its metadata store has been out of space for {} s; free space in the data directory",
                 since.as_secs()
             )
         });
         full.or_else(|| {
-            let (since, cause) = self.held.ails()?;
+            let (since, cause) = self.database.fault()?;
             let since = since.as_secs();
             Some(format!("its metadata store has been unwritable for {since} s: {cause}"))
         })
@@ -148,23 +148,25 @@ impl Store {
     /// A store that stays as it is when it fails.
     #[cfg(test)]
     fn over(path: PathBuf, db: Database, node: NodeId) -> Result<Self, MetaError> {
-        Self::of(path, Held::new(db, None, Room::default()), node)
+        Self::of(path, DatabaseHandle::new(db, None, FreeSpaceGate::default()), node)
     }
 
     /// The store in `held`, if it is this node's and of a form that is understood.
-    fn of(path: PathBuf, held: Held, node: NodeId) -> Result<Self, MetaError> {
-        let mut store = Self { path, incarnation: Incarnation(0), held };
-        match store.get::<Form>(key::FORM)? {
-            Some(Form { version: FORM, node: held, incarnation }) if held == node => {
-                store.incarnation = incarnation;
+    fn of(path: PathBuf, held: DatabaseHandle, node: NodeId) -> Result<Self, MetaError> {
+        let mut store = Self { path, store_id: StoreId(0), database: held };
+        match store.get::<StoreHeader>(key::FORMAT)? {
+            Some(StoreHeader { version: FORMAT, node: held, store_id: incarnation })
+                if held == node =>
+            {
+                store.store_id = incarnation;
                 Ok(store)
             }
-            Some(Form { version: FORM, node: held, .. }) => {
+            Some(StoreHeader { version: FORMAT, node: held, .. }) => {
                 Err(MetaError::OtherNode { path: store.path, held })
             }
-            Some(Form { version, .. }) => {
+            Some(StoreHeader { version, .. }) => {
                 let cause = format!(
-                    "its format version is {version}, expected {FORM}; use the release that wrote it"
+                    "its format version is {version}, expected {FORMAT}; use the release that wrote it"
                 );
                 Err(store.error(cause).into())
             }
@@ -172,20 +174,20 @@ impl Store {
         }
     }
 
-    /// See [`Held::restore`].
+    /// See [`DatabaseHandle::restore`].
     pub(crate) fn restore(&self) -> Result<bool, StoreError> {
-        self.held.restore().map_err(|cause| self.error(cause))
+        self.database.restore().map_err(|cause| self.error(cause))
     }
 
     /// Which of this node's stores it is.
-    pub(crate) fn incarnation(&self) -> Incarnation {
-        self.incarnation
+    pub(crate) fn store_id(&self) -> StoreId {
+        self.store_id
     }
 
     /// Closes the file when what is under way is done, or has failed for want of room. Every later
     /// call fails.
     pub(crate) fn close(&self) {
-        self.held.close();
+        self.database.close();
     }
 
     /// Runs `work` where it may block.
@@ -218,14 +220,14 @@ impl Store {
     ) -> Result<(), StoreError> {
         let bytes = value::encode(value);
         self.write(Durability::Immediate, |txn| {
-            txn.open_table(ONE)?.insert(key, bytes.as_slice())?;
+            txn.open_table(SINGLETONS)?.insert(key, bytes.as_slice())?;
             Ok(())
         })
     }
 
     fn get_bytes(&self, key: &'static str) -> Result<Option<Vec<u8>>, StoreError> {
         self.read(|txn| {
-            let table = txn.open_table(ONE)?;
+            let table = txn.open_table(SINGLETONS)?;
             Ok(table.get(key)?.map(|value| value.value().to_vec()))
         })
     }
@@ -234,7 +236,7 @@ impl Store {
         &self,
         work: impl Fn(&redb::ReadTransaction) -> Result<T, redb::Error>,
     ) -> Result<T, StoreError> {
-        self.held.with(|db| work(&db.begin_read()?)).map_err(|cause| self.error(cause))
+        self.database.with(|db| work(&db.begin_read()?)).map_err(|cause| self.error(cause))
     }
 
     /// One transaction. With [`Durability::Immediate`] it is on stable storage on return. `work` may be
@@ -251,11 +253,11 @@ impl Store {
             txn.commit()?;
             Ok(done)
         };
-        self.held.with(write).map_err(|cause| self.error(cause))
+        self.database.with(write).map_err(|cause| self.error(cause))
     }
 
     /// Its log begins behind its snapshot, and nobody has what is between.
-    pub(crate) fn lacks_a_part(&self, cause: &str) -> StoreError {
+    pub(crate) fn log_gap_error(&self, cause: &str) -> StoreError {
         self.error(format!(
             "there is a gap between its snapshot and its log, and no other member could provide a \
              newer snapshot ({cause}); restart this node when another member runs this release"
@@ -299,11 +301,11 @@ fn publish(new: &Path, dir: &Path, path: &Path) -> Result<(), String> {
 
 /// What every store has from the beginning on.
 fn fill(db: &Database, node: NodeId) -> Result<(), redb::Error> {
-    let incarnation = Incarnation(uuid::Uuid::new_v4().as_u128());
-    let form = value::encode(&Form { version: FORM, node, incarnation });
+    let incarnation = StoreId(uuid::Uuid::new_v4().as_u128());
+    let form = value::encode(&StoreHeader { version: FORMAT, node, store_id: incarnation });
     let txn = db.begin_write()?;
     txn.open_table(LOG)?;
-    txn.open_table(ONE)?.insert(key::FORM, form.as_slice())?;
+    txn.open_table(SINGLETONS)?.insert(key::FORMAT, form.as_slice())?;
     txn.commit()?;
     Ok(())
 }

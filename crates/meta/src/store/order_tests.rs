@@ -3,7 +3,7 @@
 //! left must start again, with all that was answered.
 
 use super::testdisk::{Disk, NODE, create, log_id, open};
-use super::{LogStore, Machine, Store, testdisk};
+use super::{LogStore, MetaStore, StateMachine, testdisk};
 use crate::raft::{Entry, LogId, RaftId, Types, Vote};
 use openraft::storage::{
     RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _, StorageHelper,
@@ -41,9 +41,9 @@ fn blank(log_id: LogId) -> Entry {
 }
 
 /// Starts as openraft does; the last entry that is applied, and the last that is there.
-async fn start(store: Store) -> Result<(u64, u64), String> {
-    let mut machine = Machine::load(store.clone()).map_err(|error| error.to_string())?;
-    let mut log = LogStore::new(store, machine.reach());
+async fn start(store: MetaStore) -> Result<(u64, u64), String> {
+    let mut machine = StateMachine::load(store.clone()).map_err(|error| error.to_string())?;
+    let mut log = LogStore::new(store, machine.snapshot_coverage());
     let state = StorageHelper::<Types, _, _>::new(&mut log, &mut machine).get_initial_state().await;
     state.map_err(|error| error.to_string())?;
     let (applied, _) = machine.applied_state().await.unwrap();
@@ -63,8 +63,8 @@ async fn run(order: [Event; 3], applied: u64, at: LogId, tail: u64, seed: u64) -
     let what = format!("{order:?}, applied {applied}, installed {at}, log of term {tail}");
     let disk = Disk::new(Vec::new(), seed);
     let store = create(disk.clone());
-    let mut machine = Machine::load(store.clone()).unwrap();
-    let mut log = LogStore::new(store.clone(), machine.reach());
+    let mut machine = StateMachine::load(store.clone()).unwrap();
+    let mut log = LogStore::new(store.clone(), machine.snapshot_coverage());
     let term = |index| if index > applied { tail } else { 1 };
     let entries = (0..10).map(|index| blank(log_id(term(index), index)));
     log.blocking_append(entries.clone()).await.unwrap();
@@ -137,8 +137,8 @@ async fn every_order_of_snapshots_and_purges_leaves_a_store_that_starts_again() 
 #[tokio::test]
 async fn a_purge_that_waits_for_a_snapshot_ends_with_the_machine() {
     let store = create(Disk::new(Vec::new(), 1));
-    let machine = Machine::load(store.clone()).unwrap();
-    let mut log = LogStore::new(store, machine.reach());
+    let machine = StateMachine::load(store.clone()).unwrap();
+    let mut log = LogStore::new(store, machine.snapshot_coverage());
     log.blocking_append([blank(log_id(1, 1))]).await.unwrap();
     let purge = tokio::spawn(async move { log.purge(log_id(1, 1)).await });
     drop(machine);

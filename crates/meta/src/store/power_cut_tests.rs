@@ -2,8 +2,8 @@
 //! opened again. Unsynced writes are there, or not, or in part.
 
 use super::testdisk::{Disk, create, install, log_id, open};
-use super::{Incarnation, LogStore, Machine, Store, key};
-use crate::raft::forms::VoteForm;
+use super::{LogStore, MetaStore, StateMachine, StoreId, key};
+use crate::raft::repr::VoteRepr;
 use crate::raft::{Entry, Vote};
 use holdfast_types::ClusterId;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
@@ -17,33 +17,33 @@ const STEPS: usize = 25;
 
 /// What the store holds, or must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Held {
-    vote: Option<VoteForm>,
+struct StoreContents {
+    vote: Option<VoteRepr>,
     log: BTreeMap<u64, u64>,
     purged: Option<u64>,
     cluster: Option<ClusterId>,
     snapshot: Option<String>,
-    incarnation: Option<Incarnation>,
+    incarnation: Option<StoreId>,
 }
 
-async fn held(store: &Store) -> Held {
+async fn held(store: &MetaStore) -> StoreContents {
     let mut log = LogStore::alone(store.clone());
     let entries = log.try_get_log_entries(0..).await.unwrap();
     let state = log.get_log_state().await.unwrap();
-    let mut machine = Machine::load(store.clone()).unwrap();
+    let mut machine = StateMachine::load(store.clone()).unwrap();
     let snapshot = machine.get_current_snapshot().await.unwrap();
-    Held {
+    StoreContents {
         vote: log.read_vote().await.unwrap().map(Into::into),
         log: entries.iter().map(|e| (e.log_id.index, e.log_id.leader_id.term)).collect(),
         purged: state.last_purged_log_id.map(|id| id.index),
         cluster: store.get(key::CLUSTER).unwrap(),
         snapshot: snapshot.map(|snapshot| snapshot.meta.snapshot_id),
-        incarnation: Some(store.incarnation()),
+        incarnation: Some(store.store_id()),
     }
 }
 
 /// One change, done to the store and to what it must hold afterwards.
-async fn step(store: &Store, held: &mut Held, term: u64, random: &mut ChaCha8Rng) {
+async fn step(store: &MetaStore, held: &mut StoreContents, term: u64, random: &mut ChaCha8Rng) {
     let mut log = LogStore::alone(store.clone());
     let last = held.log.keys().next_back().copied().or(held.purged).unwrap_or(0);
     match random.random_range(0..8) {
@@ -69,7 +69,7 @@ async fn step(store: &Store, held: &mut Held, term: u64, random: &mut ChaCha8Rng
             held.cluster = Some(cluster);
         }
         4 => {
-            let mut machine = Machine::load(store.clone()).unwrap();
+            let mut machine = StateMachine::load(store.clone()).unwrap();
             let id = format!("snapshot {term}");
             install(&mut machine, &id, log_id(term, last + 1)).await;
             held.snapshot = Some(id);

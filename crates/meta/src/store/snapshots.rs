@@ -5,48 +5,48 @@
 //! a newer one was installed. And it has the log purged up to a snapshot that is still being
 //! installed. Both orders are put right here, whatever the two tasks do.
 
-use super::{LOG, ONE, Store, StoreError, key, value};
-use crate::raft::forms::{EntryForm, LogIdForm};
-use crate::raft::{LogId, State, snapshot};
+use super::{LOG, MetaStore, SINGLETONS, StoreError, key, value};
+use crate::raft::repr::{EntryRepr, LogIdRepr};
+use crate::raft::{LogId, ReplicatedState, snapshot};
 use redb::{Durability, ReadableTable as _, WriteTransaction};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// How far the stored snapshot reaches; or why none can be stored any more.
-pub(crate) type Reach = Result<Option<LogId>, StoreError>;
+pub(crate) type SnapshotCoverage = Result<Option<LogId>, StoreError>;
 
 /// A snapshot as it is stored.
-pub(super) struct Stored {
+pub(super) struct StoredSnapshot {
     /// Its name.
     pub(super) id: String,
     pub(super) bytes: Vec<u8>,
     /// What is in it.
-    pub(super) state: State,
+    pub(super) state: ReplicatedState,
 }
 
 /// The store's snapshot. Clones are the same one.
 #[derive(Clone)]
-pub(super) struct Snapshots {
-    store: Store,
+pub(super) struct SnapshotStore {
+    store: MetaStore,
     /// Held while one is written: what is compared is still so when the write is done.
     writing: Arc<Mutex<()>>,
-    reach: Arc<watch::Sender<Reach>>,
+    coverage: Arc<watch::Sender<SnapshotCoverage>>,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// The store's snapshots, and the state in the present one.
-    pub(super) fn load(store: Store) -> Result<(Self, State), StoreError> {
-        let state = read(&store)?.map_or_else(State::default, |stored| stored.state);
+    pub(super) fn load(store: MetaStore) -> Result<(Self, ReplicatedState), StoreError> {
+        let state = read(&store)?.map_or_else(ReplicatedState::default, |stored| stored.state);
         let reach = Arc::new(watch::Sender::new(Ok(state.last)));
-        Ok((Self { store, writing: Arc::default(), reach }, state))
+        Ok((Self { store, writing: Arc::default(), coverage: reach }, state))
     }
 
     /// Follows how far the stored one reaches. Ends with the last clone.
-    pub(super) fn reach(&self) -> watch::Receiver<Reach> {
-        self.reach.subscribe()
+    pub(super) fn coverage(&self) -> watch::Receiver<SnapshotCoverage> {
+        self.coverage.subscribe()
     }
 
-    pub(super) fn current(&self) -> Result<Option<Stored>, StoreError> {
+    pub(super) fn current(&self) -> Result<Option<StoredSnapshot>, StoreError> {
         read(&self.store)
     }
 
@@ -54,7 +54,7 @@ impl Snapshots {
     /// return: only then may the log that it covers be purged.
     pub(super) fn keep(&self, id: &str, bytes: &[u8], at: Option<LogId>) -> Result<(), StoreError> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let held = self.reach.borrow().clone()?;
+        let held = self.coverage.borrow().clone()?;
         if held.is_some() && at <= held {
             return Ok(());
         }
@@ -72,14 +72,14 @@ impl Snapshots {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.write(id, bytes, at, |txn| {
             let Some(at) = at else { return Ok(()) };
-            let new = value::encode(&LogIdForm::from(at));
-            let mut one = txn.open_table(ONE)?;
+            let new = value::encode(&LogIdRepr::from(at));
+            let mut one = txn.open_table(SINGLETONS)?;
             // Nobody knows what was deleted by the entries that this node never sees.
             one.insert(key::UNERASED, value::encode(&at.index).as_slice())?;
             let purged = one.insert(key::PURGED, new.as_slice())?.map(|old| old.value().to_vec());
             let mut log = txn.open_table(LOG)?;
             // What comes behind stays only if it follows the very entry that the snapshot ends with.
-            let same = |held: &[u8]| value::decode(held).is_ok_and(|e: EntryForm| e.id() == at);
+            let same = |held: &[u8]| value::decode(held).is_ok_and(|e: EntryRepr| e.id() == at);
             let follows = log.get(at.index)?.is_some_and(|held| same(held.value()));
             let follows = follows || purged.is_some_and(|old| old == new);
             log.retain(|index, _| follows && index > at.index)?;
@@ -96,22 +96,22 @@ impl Snapshots {
     ) -> Result<(), StoreError> {
         let (id, bytes) = (value::encode(&id), value::encode(&bytes));
         let written = self.store.write(Durability::Immediate, |txn| {
-            let mut one = txn.open_table(ONE)?;
+            let mut one = txn.open_table(SINGLETONS)?;
             one.insert(key::SNAPSHOT_ID, id.as_slice())?;
             one.insert(key::SNAPSHOT, bytes.as_slice())?;
             drop(one);
             and(txn)
         });
         let reach = written.clone().map(|()| at);
-        self.reach.send_modify(|held| *held = reach);
+        self.coverage.send_modify(|held| *held = reach);
         written
     }
 }
 
 /// Name and bytes are read as of one moment.
-fn read(store: &Store) -> Result<Option<Stored>, StoreError> {
+fn read(store: &MetaStore) -> Result<Option<StoredSnapshot>, StoreError> {
     let raw = store.read(|txn| {
-        let one = txn.open_table(ONE)?;
+        let one = txn.open_table(SINGLETONS)?;
         let get = |key| one.get(key).map(|held| held.map(|held| held.value().to_vec()));
         Ok((get(key::SNAPSHOT_ID)?, get(key::SNAPSHOT)?))
     })?;
@@ -120,5 +120,5 @@ fn read(store: &Store) -> Result<Option<Stored>, StoreError> {
     let id: String = value::decode(&id).map_err(damaged)?;
     let bytes: Vec<u8> = value::decode(&bytes).map_err(damaged)?;
     let state = snapshot::decode(&bytes).map_err(|error| damaged(error.to_string()))?;
-    Ok(Some(Stored { id, bytes, state }))
+    Ok(Some(StoredSnapshot { id, bytes, state }))
 }

@@ -1,9 +1,9 @@
 //! A device whose power is cut: after a change, and in the middle of it, what it holds is opened
 //! again. Unsynced writes are there, or not, or in part.
 
-use super::{Store, fill};
-use crate::raft::{LogId, RaftId, State, snapshot};
-use crate::store::Machine;
+use super::{MetaStore, fill};
+use crate::raft::{LogId, RaftId, ReplicatedState, snapshot};
+use crate::store::StateMachine;
 use holdfast_types::NodeId;
 use openraft::storage::RaftStateMachine as _;
 use openraft::{LeaderId, SnapshotMeta};
@@ -109,16 +109,16 @@ impl StorageBackend for Disk {
 }
 
 /// The store on `disk`.
-pub(super) fn open(disk: Disk) -> Store {
+pub(super) fn open(disk: Disk) -> MetaStore {
     let db = Database::builder().create_with_backend(disk).unwrap();
-    Store::over(PathBuf::from("simulated"), db, NODE).unwrap()
+    MetaStore::over(PathBuf::from("simulated"), db, NODE).unwrap()
 }
 
 /// A new store on `disk`.
-pub(super) fn create(disk: Disk) -> Store {
+pub(super) fn create(disk: Disk) -> MetaStore {
     let db = Database::builder().create_with_backend(disk).unwrap();
     fill(&db, NODE).unwrap();
-    Store::over(PathBuf::from("simulated"), db, NODE).unwrap()
+    MetaStore::over(PathBuf::from("simulated"), db, NODE).unwrap()
 }
 
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
@@ -126,8 +126,8 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// Installs an empty state as of `at`.
-pub(super) async fn install(machine: &mut Machine, id: &str, at: LogId) {
-    let state = State { last: Some(at), ..State::default() };
+pub(super) async fn install(machine: &mut StateMachine, id: &str, at: LogId) {
+    let state = ReplicatedState { last: Some(at), ..ReplicatedState::default() };
     let received = Box::new(io::Cursor::new(snapshot::encode(&state)));
     let meta = SnapshotMeta {
         last_log_id: state.last,

@@ -11,7 +11,7 @@ pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
 
 /// What a family's values mean.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Kind {
+pub(super) enum MetricKind {
     /// They only grow, from zero when what is counted begins anew.
     Counter,
     /// They go up and down.
@@ -22,29 +22,34 @@ pub(super) enum Kind {
 
 /// A page of metrics.
 #[derive(Debug, Default)]
-pub(super) struct Page(pub(super) String);
+pub(super) struct MetricsPage(pub(super) String);
 
 /// The series of one name.
-pub(super) struct Family<'a> {
+pub(super) struct MetricFamily<'a> {
     out: &'a mut String,
     name: &'a str,
 }
 
-impl Page {
+impl MetricsPage {
     /// Begins a family. All of its series follow at once.
-    pub(super) fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &str) -> Family<'a> {
+    pub(super) fn family<'a>(
+        &'a mut self,
+        name: &'a str,
+        kind: MetricKind,
+        help: &str,
+    ) -> MetricFamily<'a> {
         let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+            MetricKind::Histogram => "histogram",
         };
         // Writing to a String cannot fail, here and below.
         let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        Family { out: &mut self.0, name }
+        MetricFamily { out: &mut self.0, name }
     }
 }
 
-impl Family<'_> {
+impl MetricFamily<'_> {
     /// A series.
     pub(super) fn add(&mut self, labels: Labels<'_>, value: impl Display) {
         self.line("", labels, None, value);
@@ -107,8 +112,8 @@ mod tests {
 
     #[test]
     fn names_from_outside_cannot_break_out_of_their_quotes() {
-        let mut page = Page::default();
-        let mut family = page.family("x_bytes", Kind::Gauge, "What it is.");
+        let mut page = MetricsPage::default();
+        let mut family = page.family("x_bytes", MetricKind::Gauge, "What it is.");
         family.add(&[], 1);
         family.add(&[("path", "/a\\b\"} 7\n# c"), ("id", "ä")], 0.5);
         let expected = "# HELP x_bytes What it is.\n# TYPE x_bytes gauge\nx_bytes 1\n\
@@ -121,8 +126,8 @@ mod tests {
         let mut histogram = Histogram::default();
         (histogram.counts[0], histogram.counts[2], histogram.counts[15]) = (2, 3, 1);
         histogram.sum_us = 1_500_000;
-        let mut page = Page::default();
-        page.family("t_seconds", Kind::Histogram, "T.").histogram(&[("v", "a")], &histogram);
+        let mut page = MetricsPage::default();
+        page.family("t_seconds", MetricKind::Histogram, "T.").histogram(&[("v", "a")], &histogram);
         let said: Vec<&str> = page.0.lines().skip(2).collect();
         assert_eq!(said.len(), 18);
         assert_eq!(said[0], "t_seconds_bucket{v=\"a\",le=\"0.00005\"} 2");

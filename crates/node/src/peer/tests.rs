@@ -1,16 +1,16 @@
 //! Links and listener over real sockets.
 
 use super::*;
-use crate::relay::Passer;
+use crate::frontends::relay::RelayOrigin;
 use holdfast_engine::runtime::{Shard, ShardHandle, ShardParts};
 use holdfast_io::{
     BufPool,
     net::{Address, Listener, Stream},
 };
-use holdfast_link::gate::opening::{Applicant, Reply};
+use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_link::greeting;
 use holdfast_meta::{BoxFuture, Transport};
-use holdfast_trust::{Fingerprint, Wallet};
+use holdfast_trust::{Fingerprint, KeyStore};
 use holdfast_types::VolumeId;
 use holdfast_wire::peer::Welcome;
 use std::{
@@ -28,19 +28,19 @@ struct Echo {
     asked: AtomicUsize,
 }
 
-impl Answers for Echo {
+impl PeerHandler for Echo {
     fn meta(&self, mut request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
         self.asked.fetch_add(1, Ordering::Relaxed);
         request.reverse();
         Box::pin(async { request })
     }
 
-    fn ask(&self, question: Ask) -> BoxFuture<'_, Answer> {
+    fn ask(&self, question: PeerQuery) -> BoxFuture<'_, PeerResponse> {
         self.asked.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             match question {
-                Ask::Digest { count, .. } => Answer::Corrupt(count),
-                _ => Answer::Failed("asked for it".to_owned()),
+                PeerQuery::Digest { count, .. } => PeerResponse::Corrupt(count),
+                _ => PeerResponse::Failed("asked for it".to_owned()),
             }
         })
     }
@@ -50,11 +50,11 @@ impl Answers for Echo {
         _: Fingerprint,
         _: Option<Box<Applicant>>,
         _: SocketAddr,
-    ) -> BoxFuture<'_, Reply> {
-        Box::pin(async { Reply::No(String::new()) })
+    ) -> BoxFuture<'_, AdmissionReply> {
+        Box::pin(async { AdmissionReply::No(String::new()) })
     }
 
-    fn admit_relay(&self, stream: Stream, _: Passer, _: VolumeId) -> BoxFuture<'_, ()> {
+    fn admit_relay(&self, stream: Stream, _: RelayOrigin, _: VolumeId) -> BoxFuture<'_, ()> {
         drop(stream);
         Box::pin(std::future::ready(()))
     }
@@ -62,7 +62,7 @@ impl Answers for Echo {
 
 /// A node that answers.
 struct Other {
-    identity: Identity,
+    identity: NodeIdentity,
     address: String,
     echo: Arc<Echo>,
     stopping: watch::Sender<bool>,
@@ -104,43 +104,43 @@ impl Other {
     }
 }
 
-fn identity(node: u128, cluster: Option<u128>) -> Identity {
-    let gate = Gate::new(Wallet::generate().unwrap(), Vec::new(), false);
-    let identity = Identity::new(NodeId::from_u128(node), gate);
+fn identity(node: u128, cluster: Option<u128>) -> NodeIdentity {
+    let gate = PeerGate::new(KeyStore::generate().unwrap(), Vec::new(), false);
+    let identity = NodeIdentity::new(NodeId::from_u128(node), gate);
     if let Some(cluster) = cluster {
         identity.set_cluster(ClusterId::from_u128(cluster));
     }
     identity
 }
 
-fn question(count: u64) -> Ask {
+fn question(count: u64) -> PeerQuery {
     use holdfast_types::{Lsn, ReplicaId, SlotNo, VolumeId};
     let (volume, replica) = (VolumeId::from_u128(1), ReplicaId::from_u128(2));
-    Ask::Digest { volume, replica, at: Lsn::new(9), from: SlotNo::new(0), count }
+    PeerQuery::Digest { volume, replica, at: Lsn::new(9), from: SlotNo::new(0), count }
 }
 
 #[tokio::test]
 async fn questions_of_both_kinds_are_answered_over_connections_that_are_kept() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
-    let links = Links::new(identity(1, Some(7)));
+    let links = PeerPool::new(identity(1, Some(7)));
     let node = other.identity.node;
     for count in 0..20 {
-        let answer = links.ask(node, &other.address, &question(count), SOON).await;
-        assert_eq!(answer, Ok(Answer::Corrupt(count)));
+        let answer = links.query(node, &other.address, &question(count), SOON).await;
+        assert_eq!(answer, Ok(PeerResponse::Corrupt(count)));
         let meta = links.call(Some(node), &other.address, vec![1, 2, count as u8]).await;
         assert_eq!(meta.unwrap(), [count as u8, 2, 1]);
     }
     assert_eq!(links.idle_connections(&other.address), 1, "one after the other needs one");
     let many = (0..10).map(|count| {
         let (links, address) = (links.clone(), other.address.clone());
-        tokio::spawn(async move { links.ask(node, &address, &question(count), SOON).await })
+        tokio::spawn(async move { links.query(node, &address, &question(count), SOON).await })
     });
     for (count, asked) in many.collect::<Vec<_>>().into_iter().enumerate() {
-        assert_eq!(asked.await.unwrap(), Ok(Answer::Corrupt(count as u64)));
+        assert_eq!(asked.await.unwrap(), Ok(PeerResponse::Corrupt(count as u64)));
     }
     assert!(links.idle_connections(&other.address) <= 4, "few are kept");
     assert_eq!(other.echo.asked.load(Ordering::Relaxed), 50);
-    let refused = links.ask(node, &other.address, &Ask::Report, SOON).await;
+    let refused = links.query(node, &other.address, &PeerQuery::Report, SOON).await;
     assert_eq!(refused, Err("asked for it".to_owned()));
     other.stop().await;
 }
@@ -149,17 +149,17 @@ async fn questions_of_both_kinds_are_answered_over_connections_that_are_kept() {
 async fn a_node_that_came_back_is_found_again() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let (node, address) = (other.identity.node, other.address.clone());
-    let links = Links::new(identity(1, Some(7)));
-    links.ask(node, &address, &question(1), SOON).await.unwrap();
+    let links = PeerPool::new(identity(1, Some(7)));
+    links.query(node, &address, &question(1), SOON).await.unwrap();
     other.stop().await;
-    let gone = links.ask(node, &address, &question(1), SOON).await;
+    let gone = links.query(node, &address, &question(1), SOON).await;
     assert!(gone.is_err(), "{gone:?}");
     let again = Other::start(2, Some(7), &address).await;
-    links.ask(node, &address, &question(1), SOON).await.unwrap();
+    links.query(node, &address, &question(1), SOON).await.unwrap();
     again.stop().await;
     // A connection is kept that died with its node; nobody notices.
     let again = Other::start(2, Some(7), &address).await;
-    links.ask(node, &address, &question(1), SOON).await.unwrap();
+    links.query(node, &address, &question(1), SOON).await.unwrap();
     again.stop().await;
 }
 
@@ -167,17 +167,17 @@ async fn a_node_that_came_back_is_found_again() {
 async fn nobody_answers_for_another_node_or_cluster() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let address = &other.address;
-    let foreign = Links::new(identity(1, Some(8)));
+    let foreign = PeerPool::new(identity(1, Some(8)));
     let refused = foreign.call(None, address, vec![1]).await.unwrap_err();
     assert!(refused.contains("cluster"), "{refused}");
-    let links = Links::new(identity(1, Some(7)));
+    let links = PeerPool::new(identity(1, Some(7)));
     let refused = links.call(Some(NodeId::from_u128(3)), address, vec![1]).await.unwrap_err();
     assert!(refused.contains("this is node"), "{refused}");
     // One without a cluster may ask to join, and nothing else.
-    let newcomer = Links::new(identity(3, None));
+    let newcomer = PeerPool::new(identity(3, None));
     assert_eq!(newcomer.call(None, address, vec![1, 2]).await.unwrap(), [2, 1]);
     let node = other.identity.node;
-    let refused = newcomer.ask(node, address, &question(1), SOON).await.unwrap_err();
+    let refused = newcomer.query(node, address, &question(1), SOON).await.unwrap_err();
     assert!(refused.contains("must join the cluster first"), "{refused}");
     other.stop().await;
 }
@@ -187,10 +187,10 @@ async fn a_node_that_joined_greets_anew() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let (node, address) = (other.identity.node, &other.address);
     let me = identity(3, None);
-    let links = Links::new(me.clone());
+    let links = PeerPool::new(me.clone());
     links.call(None, address, vec![1]).await.unwrap();
     me.set_cluster(ClusterId::from_u128(7));
-    links.ask(node, address, &question(5), SOON).await.unwrap();
+    links.query(node, address, &question(5), SOON).await.unwrap();
     assert_eq!(links.idle_connections(address), 1, "the old one is gone");
     other.stop().await;
 }
@@ -198,7 +198,7 @@ async fn a_node_that_joined_greets_anew() {
 #[tokio::test]
 async fn a_connection_that_takes_longer_than_its_caller_waits_is_there_for_the_next() {
     let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
-    let (address, links) = (listener.local_addr().to_string(), Links::new(identity(1, None)));
+    let (address, links) = (listener.local_addr().to_string(), PeerPool::new(identity(1, None)));
     let (mut stream, _) = tokio::select! {
         early = links.call(None, &address, Vec::new()) => panic!("{early:?}"),
         accepted = listener.accept() => accepted.unwrap(),

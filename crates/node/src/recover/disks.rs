@@ -1,16 +1,16 @@
 //! What the replicas on a stopped node's disks know of their volumes.
 
-use super::{Places, Source};
+use super::{CatalogueSource, SearchPaths};
 use crate::{
     DataDir,
-    opened::{self, OpenedDisks},
+    storage::known_disks::{self, KnownDisks},
 };
 use holdfast_io::BackendChoice;
 use holdfast_meta::{
-    Catalogue, Export, Memo, Reminder, Volume,
+    Catalogue, CatalogueExport, LabelReport, ReplicaLabel, Volume,
     recover::{self, FoundDisk},
 };
-use holdfast_replica::left::{LeftReplica, left_on};
+use holdfast_replica::inventory::{InventoriedReplica, left_on};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -18,16 +18,16 @@ use std::{collections::BTreeSet, path::PathBuf};
 const OWN_DISK: &str = "disk";
 
 /// A disk, and what is on it.
-pub(super) struct Found {
+pub(super) struct ScannedDisk {
     pub(super) disk: FoundDisk,
     /// Replicas that may have lost what they acknowledged, or were being filled.
-    doubtful: Vec<LeftReplica>,
+    suspect: Vec<InventoriedReplica>,
 }
 
 /// What the node's disks hold, and which could not be read.
-pub(super) fn read(data: &DataDir, places: Places<'_>) -> (Vec<Found>, Vec<String>) {
+pub(super) fn read(data: &DataDir, places: SearchPaths<'_>) -> (Vec<ScannedDisk>, Vec<String>) {
     let (mut found, mut unread) = (Vec::new(), Vec::new());
-    let mut paths: BTreeSet<PathBuf> = match OpenedDisks::load(data.join(opened::FILE)) {
+    let mut paths: BTreeSet<PathBuf> = match KnownDisks::load(data.join(known_disks::FILE)) {
         Ok(opened) => opened.paths().into_iter().collect(),
         Err(error) => {
             unread.push(format!("the node's disk list could not be read: {error}"));
@@ -52,10 +52,14 @@ pub(super) fn read(data: &DataDir, places: Places<'_>) -> (Vec<Found>, Vec<Strin
         };
         match read() {
             Ok(left) => {
-                let (disk, replicas) = (left.disk, left.replicas.iter().map(reminder).collect());
+                let (disk, replicas) =
+                    (left.disk, left.replicas.iter().map(label_report).collect());
                 let path = path.display().to_string();
                 let doubtful = left.replicas.into_iter().filter(|held| held.doubtful).collect();
-                found.push(Found { disk: FoundDisk { disk, path, replicas }, doubtful });
+                found.push(ScannedDisk {
+                    disk: FoundDisk { disk, path, replicas },
+                    suspect: doubtful,
+                });
             }
             Err(error) => {
                 unread.push(format!("the disk {} could not be read: {error}", path.display()));
@@ -70,37 +74,43 @@ fn is_same(one: &std::path::Path, other: &std::path::Path) -> bool {
     one == other || whole(one).is_some_and(|one| Some(one) == whole(other))
 }
 
-fn reminder(left: &LeftReplica) -> Reminder {
-    Reminder {
+fn label_report(left: &InventoriedReplica) -> LabelReport {
+    LabelReport {
         volume: left.volume,
         replica: left.replica,
         history: left.history,
         promised: left.promised,
         blocks: left.blocks,
-        memo: Memo::from_bytes(&left.memo),
+        replica_label: ReplicaLabel::from_bytes(&left.replica_label),
     }
 }
 
 /// The catalogue that the disks make, if there is anything on them.
-pub(super) fn remembered(node: NodeId, found: &[Found]) -> Option<Source> {
+pub(super) fn catalogue_from_labels(
+    node: NodeId,
+    found: &[ScannedDisk],
+) -> Option<CatalogueSource> {
     let disks: Vec<FoundDisk> = found.iter().map(|found| found.disk.clone()).collect();
     let place = "the labels of the replicas on the node's disks".to_owned();
-    let found = match recover::remembered(node, &disks) {
+    let found = match recover::catalogue_from_labels(node, &disks) {
         Ok(export) => Ok(export?),
         Err(error) => Err(error.to_string()),
     };
-    Some(Source { place, found })
+    Some(CatalogueSource { place, found })
 }
 
 /// Where the node's own replicas know better than the catalogue, or leave something open.
-pub(super) fn uncertain(export: &Export, found: &[Found]) -> Vec<String> {
+pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<String> {
     let catalogue = export.catalogue();
     let mut said = Vec::new();
     for held in found.iter().flat_map(|found| &found.disk.replicas) {
         match catalogue.volume(held.volume) {
             Some(volume) => said.extend(compared(catalogue, export, volume, held)),
             None => {
-                let name = held.memo.as_ref().map(|memo| format!(" ({})", memo.name));
+                let name = held
+                    .replica_label
+                    .as_ref()
+                    .map(|replica_label| format!(" ({})", replica_label.name));
                 said.push(format!(
                     "this node has a replica of volume {}{}, which is not in the catalogue \
                      because it was created later or deleted; once the cluster is running, \
@@ -111,7 +121,7 @@ pub(super) fn uncertain(export: &Export, found: &[Found]) -> Vec<String> {
             }
         }
     }
-    for held in found.iter().flat_map(|found| &found.doubtful) {
+    for held in found.iter().flat_map(|found| &found.suspect) {
         said.push(format!(
             "the replica of volume {} on this node may lack acknowledged writes: its log is \
              damaged, or it was being rebuilt",
@@ -121,19 +131,19 @@ pub(super) fn uncertain(export: &Export, found: &[Found]) -> Vec<String> {
     said
 }
 
-fn name(catalogue: &Catalogue, held: &LeftReplica) -> String {
+fn name(catalogue: &Catalogue, held: &InventoriedReplica) -> String {
     let known = catalogue.volume(held.volume);
     known.map_or_else(|| held.volume.to_string(), |volume| volume.name.to_string())
 }
 
 fn compared(
     catalogue: &Catalogue,
-    export: &Export,
+    export: &CatalogueExport,
     volume: &Volume,
-    held: &Reminder,
+    held: &LabelReport,
 ) -> Option<String> {
     let name = &volume.name;
-    let is_open = catalogue.doubt(volume.id).is_some_and(|doubt| doubt.is_open);
+    let is_open = catalogue.unconfirmed_volume(volume.id).is_some_and(|doubt| doubt.is_open);
     if is_open {
         return Some(format!(
             "volume {name}: its replica was written by an earlier release and does not record \
@@ -142,9 +152,9 @@ fn compared(
              {name})"
         ));
     }
-    let known = (export.lineage, volume.set.generation);
-    match &held.memo {
-        Some(memo) if memo.rank() > known => Some(format!(
+    let known = (export.incarnation, volume.set.generation);
+    match &held.replica_label {
+        Some(replica_label) if replica_label.rank() > known => Some(format!(
             "volume {name} has a newer replica set than the catalogue; the catalogue adopts it \
              from the replica on this node"
         )),
@@ -153,7 +163,11 @@ fn compared(
              until the listed replicas are back, and `holdfast volume recover {name}` offers it if they are lost"
         )),
         Some(_) if export.log_index == 0 => {
-            let nodes = held.memo.as_ref().map(|memo| memo.nodes.join(", ")).unwrap_or_default();
+            let nodes = held
+                .replica_label
+                .as_ref()
+                .map(|replica_label| replica_label.nodes.join(", "))
+                .unwrap_or_default();
             Some(match volume.set.members.len() {
                 1 => format!(
                     "volume {name}: its only replica is on this node; if the volume was deleted \

@@ -3,8 +3,8 @@
 //! A change is on disk before it is made, and again with its outcome. Each kind has files of its own, so that no
 //! stranger's tries push out what somebody did.
 
-use crate::{scrub::now, service::text_of};
-use holdfast_api::{Deed, types::AuditEntry};
+use crate::{api::format_time, controllers::scrub::now};
+use holdfast_api::{AuditEvent, types::AuditEntry};
 use holdfast_io::crashsafe;
 use holdfast_trust::redact;
 use std::{
@@ -35,40 +35,40 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Of each kind.
 const FILES_MAX: usize = 8;
 /// Entries of each kind that one answer holds.
-const ANSWERED_MAX: usize = 1000;
+const RESPONSE_ENTRIES_MAX: usize = 1000;
 /// Of each text that others have chosen.
 const TEXT_CHARS_MAX: usize = 600;
 /// Entries that wait for the disk.
-const WAITING_MAX: usize = 1024;
+const PENDING_MAX: usize = 1024;
 /// Refusals in a minute: strangers decide how many there are.
 const REFUSALS_MAX: u32 = 120;
 /// A cluster whose disks hang or are full has to be managed all the more; the log has the entry then.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 
 /// An entry of a kind. The sender is dropped when it is written.
-type Waiting = (&'static str, AuditEntry, oneshot::Sender<()>);
+type PendingEntry = (&'static str, AuditEntry, oneshot::Sender<()>);
 
 /// The node's audit log, stored as JSON lines under `audit/` in the data directory.
-pub(crate) struct Audit {
+pub(crate) struct AuditLog {
     dir: PathBuf,
     node: String,
     count: AtomicU64,
     /// In which minute how many.
     refusals: Mutex<(u64, u32)>,
-    writer: mpsc::Sender<Waiting>,
+    writer: mpsc::Sender<PendingEntry>,
 }
 
-impl Audit {
+impl AuditLog {
     pub(super) fn new(dir: PathBuf, node: String) -> Self {
-        let (writer, waiting) = mpsc::channel(WAITING_MAX);
+        let (writer, waiting) = mpsc::channel(PENDING_MAX);
         tokio::spawn(write(dir.clone(), waiting));
         Self { dir, node, count: AtomicU64::new(1), refusals: Mutex::default(), writer }
     }
 
-    fn entry(&self, Deed { who, from, what }: Deed, outcome: &str) -> AuditEntry {
+    fn entry(&self, AuditEvent { who, from, what }: AuditEvent, outcome: &str) -> AuditEntry {
         let (at_ms, number) =
             (now().as_millis() as u64, self.count.fetch_add(1, Ordering::Relaxed));
-        let (at, node) = (text_of(at_ms), self.node.clone());
+        let (at, node) = (format_time(at_ms), self.node.clone());
         AuditEntry {
             at,
             at_ms,
@@ -76,12 +76,12 @@ impl Audit {
             number,
             who,
             from,
-            what: harmless(&what),
-            outcome: harmless(outcome),
+            what: sanitize(&what),
+            outcome: sanitize(outcome),
         }
     }
 
-    fn keep(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
+    fn persist(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
         let (written, wait) = oneshot::channel();
         if self.writer.try_send((kind, entry, written)).is_err() {
             tracing::error!(
@@ -91,14 +91,14 @@ impl Audit {
         wait
     }
 
-    fn say(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
+    fn log_entry(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
         let AuditEntry { who, from, what, outcome, .. } = &entry;
         tracing::info!(target: "audit", who, from, what, outcome);
-        self.keep(kind, entry)
+        self.persist(kind, entry)
     }
 
     /// Somebody is not let in, or may not do that.
-    pub(crate) fn refused(&self, deed: Deed, why: &str) {
+    pub(crate) fn refused(&self, deed: AuditEvent, why: &str) {
         let minute = now().as_secs() / 60;
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         *refusals = (minute, if refusals.0 == minute { refusals.1.saturating_add(1) } else { 1 });
@@ -107,25 +107,25 @@ impl Audit {
             REFUSALS_MAX => " (further refusals in this minute are not recorded)",
             _ => return,
         };
-        drop(self.say(REFUSALS, self.entry(deed, &format!("refused: {why}{more}"))));
+        drop(self.log_entry(REFUSALS, self.entry(deed, &format!("refused: {why}{more}"))));
     }
 
     /// A client has opened a volume.
-    pub(crate) fn opened(&self, deed: Deed) {
-        drop(self.say(OPENS, self.entry(deed, "done")));
+    pub(crate) fn opened(&self, deed: AuditEvent) {
+        drop(self.log_entry(OPENS, self.entry(deed, "done")));
     }
 
     /// A change is about to be made.
-    pub(crate) async fn begun(&self, deed: Deed) -> AuditEntry {
+    pub(crate) async fn begun(&self, deed: AuditEvent) -> AuditEntry {
         let entry = self.entry(deed, "begun");
-        let _ = timeout(WRITE_MAX, self.keep(CHANGES, entry.clone())).await;
+        let _ = timeout(WRITE_MAX, self.persist(CHANGES, entry.clone())).await;
         entry
     }
 
     /// The same entry, with its outcome.
     pub(crate) async fn ended(&self, entry: AuditEntry) {
-        let entry = AuditEntry { outcome: harmless(&entry.outcome), ..entry };
-        let _ = timeout(WRITE_MAX, self.say(CHANGES, entry)).await;
+        let entry = AuditEntry { outcome: sanitize(&entry.outcome), ..entry };
+        let _ = timeout(WRITE_MAX, self.log_entry(CHANGES, entry)).await;
     }
 
     /// The first of those at this time or later; for 0 the last of all.
@@ -142,7 +142,7 @@ impl Audit {
 }
 
 /// Short, without tokens, and nothing that a terminal would obey.
-fn harmless(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     redact(text)
         .chars()
         .take(TEXT_CHARS_MAX)
@@ -156,9 +156,9 @@ fn file(dir: &Path, kind: &str, age: usize) -> PathBuf {
 }
 
 /// What waits together is written together.
-async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<Waiting>) {
+async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<PendingEntry>) {
     let mut batch = Vec::new();
-    while waiting.recv_many(&mut batch, WAITING_MAX).await > 0 {
+    while waiting.recv_many(&mut batch, PENDING_MAX).await > 0 {
         let (dir, batch) = (dir.clone(), std::mem::take(&mut batch));
         let all = move || {
             let mut texts = BTreeMap::<_, String>::new();
@@ -209,11 +209,11 @@ fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
         // Backwards, so that an outcome is met before its beginning.
         let entries = text.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice);
         for entry in entries.filter(|entry: &AuditEntry| entry.at_ms >= since_ms) {
-            if since_ms == 0 && found.len() == ANSWERED_MAX {
+            if since_ms == 0 && found.len() == RESPONSE_ENTRIES_MAX {
                 return Ok(found.into_values().collect());
             }
             found.entry((entry.at_ms, entry.number)).or_insert(entry);
-            if found.len() > ANSWERED_MAX {
+            if found.len() > RESPONSE_ENTRIES_MAX {
                 found.pop_last();
             }
         }
@@ -225,20 +225,20 @@ fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
 mod tests {
     use super::*;
 
-    fn deed(what: &str) -> Deed {
-        Deed { who: "w".to_owned(), from: "f".to_owned(), what: what.to_owned() }
+    fn deed(what: &str) -> AuditEvent {
+        AuditEvent { who: "w".to_owned(), from: "f".to_owned(), what: what.to_owned() }
     }
 
     #[tokio::test]
     async fn a_change_outlasts_a_torn_line_a_full_file_and_a_flood_of_refusals() {
         let dir = tempfile::tempdir().unwrap();
-        let audit = Audit::new(dir.path().to_owned(), "n".to_owned());
+        let audit = AuditLog::new(dir.path().to_owned(), "n".to_owned());
         let torn = vec![b'{'; FILE_BYTES_MAX as usize - 1];
         fs::write(file(dir.path(), CHANGES, 0), torn).unwrap();
         audit.begun(deed("cut\x1b[2J off")).await;
         (0..10_000).for_each(|_| audit.refused(deed("try"), "no"));
         let second = audit.begun(deed("second")).await;
-        let _ = audit.keep(CHANGES, AuditEntry { outcome: "done".to_owned(), ..second }).await;
+        let _ = audit.persist(CHANGES, AuditEntry { outcome: "done".to_owned(), ..second }).await;
         let all = audit.since(0).await.unwrap();
         let said: Vec<_> = all.iter().map(|it| (&*it.what, &*it.outcome)).collect();
         assert_eq!(

@@ -1,26 +1,26 @@
 //! Which volumes a client of NBD may open, and for how long.
 
-use crate::member::Member;
-use holdfast_io::net::{Address, Cutter, Stream};
-use holdfast_trust::{Fingerprint, Grants, Refusal, Right, key_of, now_s};
+use crate::cluster::context::NodeContext;
+use holdfast_io::net::{Address, ShutdownHandle, Stream};
+use holdfast_trust::{Fingerprint, Grants, Right, TrustError, key_of, now_s};
 use holdfast_types::VolumeId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Whether a client of NBD has to begin TLS.
-pub(crate) fn needs_tls(member: &Member, peer: &Address) -> bool {
+pub(crate) fn needs_tls(member: &NodeContext, peer: &Address) -> bool {
     member.security.gate.is_secure() && !peer.is_local() && !member.security.exposure.nbd_plain
 }
 
 /// What a client has shown that has begun TLS. From then on that alone counts, wherever it comes from.
 #[derive(Debug)]
-pub(crate) struct Certificate(Result<Fingerprint, Refusal>);
+pub(crate) struct ClientCertificate(Result<Fingerprint, TrustError>);
 
-impl Certificate {
+impl ClientCertificate {
     pub(crate) fn of(stream: &Stream) -> Self {
         Self(key_of(stream.peer_certificates()))
     }
 
-    fn grant<'a>(&self, grants: &'a Grants) -> Result<(&'a str, &'a Right), Refusal> {
+    fn grant<'a>(&self, grants: &'a Grants) -> Result<(&'a str, &'a Right), TrustError> {
         let (name, grant) = grants.of_client(self.0.clone()?, now_s())?;
         Ok((name, &grant.right))
     }
@@ -52,15 +52,15 @@ impl Certificate {
 
 /// The connections that were let in by a certificate.
 #[derive(Debug, Default)]
-pub(super) struct Certified(Mutex<Vec<(Certificate, Cutter)>>);
+pub(super) struct CertifiedConnections(Mutex<Vec<(ClientCertificate, ShutdownHandle)>>);
 
-impl Certified {
-    fn all(&self) -> MutexGuard<'_, Vec<(Certificate, Cutter)>> {
+impl CertifiedConnections {
+    fn all(&self) -> MutexGuard<'_, Vec<(ClientCertificate, ShutdownHandle)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ends those whose grant has expired, or was revoked.
-    pub(super) fn cut_others(&self, grants: &Grants) {
+    pub(super) fn disconnect_revoked(&self, grants: &Grants) {
         let mut all = self.all();
         let over =
             all.extract_if(.., |(shown, cutter)| cutter.is_gone() || shown.grant(grants).is_err());
@@ -69,8 +69,8 @@ impl Certified {
 }
 
 /// Has a connection end with its grant, if it has begun TLS.
-pub(crate) fn watch(member: &Member, stream: &Stream) {
+pub(crate) fn watch(member: &NodeContext, stream: &Stream) {
     if stream.is_tls() {
-        member.security.certified.all().push((Certificate::of(stream), stream.cutter()));
+        member.security.certified.all().push((ClientCertificate::of(stream), stream.cutter()));
     }
 }

@@ -2,9 +2,9 @@
 //! must not come from one node's wall clock (ADR 0042).
 
 use crate::{
-    member::{Member, REPORT_MAX},
-    peer::{Answer, Ask},
-    scrub::now,
+    cluster::context::{NodeContext, REPORT_MAX},
+    controllers::scrub::now,
+    peer::{PeerQuery, PeerResponse},
 };
 use holdfast_trust::Clocks;
 use std::time::{Duration, Instant};
@@ -23,10 +23,10 @@ impl SteadyClock {
 }
 
 /// Reads the clock of every node that answers. Nodes of earlier releases do not.
-pub(crate) async fn read(member: &Member) -> Clocks {
-    let answers = member.ask_all(Ask::Clock, REPORT_MAX).await.into_iter();
+pub(crate) async fn read(member: &NodeContext) -> Clocks {
+    let answers = member.query_all(PeerQuery::Clock, REPORT_MAX).await.into_iter();
     let others = answers.filter_map(|(node, answer)| match answer {
-        Ok(Answer::Clock(now_s)) if node != member.me.id => Some(now_s),
+        Ok(PeerResponse::Clock(now_s)) if node != member.me.id => Some(now_s),
         _ => None,
     });
     Clocks::new(now().as_secs(), member.security.steady.now_s(), others.collect())

@@ -1,12 +1,12 @@
 //! How a node comes by the roll and the authority's key, on either side: when it joins, when keys are renewed, and when
 //! it was away while others joined.
 
-use super::{BARRIER_MAX, NotTaken, catch_up, follow};
-use crate::{NodeError, member::Member, peer::Ask};
-use holdfast_api::Deed;
-use holdfast_link::gate::opening::{Applicant, Reply};
+use super::{BARRIER_MAX, TokenRejection, catch_up, follow};
+use crate::{NodeError, cluster::context::NodeContext, peer::PeerQuery};
+use holdfast_api::AuditEvent;
+use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_meta::{Command, Node, ProposeError, SecurityChange};
-use holdfast_trust::{Fingerprint, Right, Token, Wallet};
+use holdfast_trust::{Fingerprint, KeyStore, Right, Token};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::sleep;
@@ -18,12 +18,12 @@ const CAUSES_MAX: usize = 64;
 
 /// Returns when this node's key is listed in the token's cluster.
 pub(crate) async fn join(
-    member: &Member,
+    member: &NodeContext,
     token: &Result<Token, String>,
     seeds: &[String],
 ) -> Result<(), NodeError> {
     let (me, security) = (&member.me, &member.security);
-    if security.gate.wallet().is_enrolled(me.id) {
+    if security.gate.key_store().is_enrolled(me.id) {
         return Ok(());
     }
     let token = token.clone().map_err(NodeError::Security)?;
@@ -34,14 +34,17 @@ pub(crate) async fn join(
         ));
     }
     // Durable before it is listed.
-    security.change(|wallet| wallet.leave_others_key(me.id)).await.map_err(NodeError::Security)?;
+    security
+        .change(|key_store| key_store.replace_conflicting_key(me.id))
+        .await
+        .map_err(NodeError::Security)?;
     let (name, address, cluster) = (me.name.clone(), me.peer.clone(), member.meta.cluster());
     let applicant = Applicant { token, cluster, node: me.id, name, address };
     let mut said = BTreeSet::new();
     loop {
         for seed in addresses(member, seeds) {
             let cause = match security.gate.apply(&seed, Some(applicant.clone())).await {
-                Ok(Reply::No(cause)) => {
+                Ok(AdmissionReply::No(cause)) => {
                     return Err(NodeError::Security(format!(
                         "{seed} does not let this node join: {cause}"
                     )));
@@ -49,7 +52,7 @@ pub(crate) async fn join(
                 Ok(reply) => take(member, reply).await.err().unwrap_or_default(),
                 Err(error) => error.to_string(),
             };
-            if security.gate.wallet().is_enrolled(me.id) {
+            if security.gate.key_store().is_enrolled(me.id) {
                 return Ok(());
             }
             if said.len() < CAUSES_MAX && said.insert(cause.clone()) {
@@ -61,38 +64,41 @@ pub(crate) async fn join(
 }
 
 /// Where other nodes may be.
-fn addresses(member: &Member, seeds: &[String]) -> BTreeSet<String> {
+fn addresses(member: &NodeContext, seeds: &[String]) -> BTreeSet<String> {
     let all = member.meta.status().addresses.into_values().chain(seeds.iter().cloned());
     all.filter(|at| !at.is_empty() && *at != member.me.peer).collect()
 }
 
-async fn take(member: &Member, reply: Reply) -> Result<(), String> {
+async fn take(member: &NodeContext, reply: AdmissionReply) -> Result<(), String> {
     let (roll, keys) = match reply {
-        Reply::Keys(roll, keys) => (roll, keys),
-        Reply::No(cause) | Reply::Later(cause) => return Err(cause),
-        Reply::Yes => return Err("the node sent an unexpected response".to_owned()),
+        AdmissionReply::Keys(roll, keys) => (roll, keys),
+        AdmissionReply::No(cause) | AdmissionReply::Later(cause) => return Err(cause),
+        AdmissionReply::Yes => return Err("the node sent an unexpected response".to_owned()),
     };
-    let keep = |wallet: &mut Wallet| {
-        if roll.version() > wallet.roll().version() {
-            wallet.follow(member.me.id, &roll);
+    let keep = |key_store: &mut KeyStore| {
+        if roll.version() > key_store.trust_store().version() {
+            key_store.follow(member.me.id, &roll);
         }
-        wallet.take_keys(keys);
+        key_store.take_keys(keys);
         Ok(())
     };
     member.security.change(keep).await
 }
 
-async fn fetch(member: &Member, address: &str) -> Result<(), String> {
+async fn fetch(member: &NodeContext, address: &str) -> Result<(), String> {
     let reply = member.security.gate.apply(address, None).await;
     take(member, reply.map_err(|error| error.to_string())?).await
 }
 
 /// Asks one of these nodes.
-pub(super) async fn fetch_authority(member: &Member, holders: Vec<NodeId>) -> Result<(), String> {
+pub(super) async fn fetch_authority(
+    member: &NodeContext,
+    holders: Vec<NodeId>,
+) -> Result<(), String> {
     let (catalogue, mut fetched) = (member.catalogue(), Ok(()));
     for holder in holders.into_iter().filter_map(|holder| catalogue.node(holder)) {
         // It may not have heard of this node's key yet.
-        let _ = member.ask(holder.id, Ask::CatchUp, BARRIER_MAX).await;
+        let _ = member.query(holder.id, PeerQuery::CatchUp, BARRIER_MAX).await;
         fetched = fetch(member, &holder.peer).await;
         if fetched.is_ok() {
             break;
@@ -102,10 +108,10 @@ pub(super) async fn fetch_authority(member: &Member, holders: Vec<NodeId>) -> Re
 }
 
 /// A stranger may be the leader, and have joined while this node was away: then those are asked that it does know.
-pub(super) async fn refresh(member: &Member, seeds: &[String]) -> Result<(), String> {
+pub(super) async fn refresh(member: &NodeContext, seeds: &[String]) -> Result<(), String> {
     let gate = &member.security.gate;
     if gate.has_met_stranger()
-        && gate.wallet().is_enrolled(member.me.id)
+        && gate.key_store().is_enrolled(member.me.id)
         && catch_up(member).await.is_err()
     {
         for address in addresses(member, seeds) {
@@ -119,43 +125,48 @@ pub(super) async fn refresh(member: &Member, seeds: &[String]) -> Result<(), Str
 
 /// What somebody with this key is told who asks for the cluster's keys.
 pub(crate) async fn answer(
-    member: &Member,
+    member: &NodeContext,
     key: Fingerprint,
     applicant: Option<Box<Applicant>>,
     from: SocketAddr,
-) -> Reply {
+) -> AdmissionReply {
     if let Some(applicant) = applicant
         && let Err(refusal) = admit(member, key, *applicant, from).await
     {
         return refusal;
     }
-    let wallet = member.security.gate.wallet();
-    match wallet.roll().owner(key) {
-        Some(_) => Reply::Keys(Box::new(wallet.roll().clone()), wallet.shared_keys()),
-        None => Reply::Later(format!("the key {key} is not listed")),
+    let key_store = member.security.gate.key_store();
+    match key_store.trust_store().owner(key) {
+        Some(_) => {
+            AdmissionReply::Keys(Box::new(key_store.trust_store().clone()), key_store.shared_keys())
+        }
+        None => AdmissionReply::Later(format!("the key {key} is not listed")),
     }
 }
 
 async fn admit(
-    member: &Member,
+    member: &NodeContext,
     key: Fingerprint,
     applicant: Applicant,
     from: SocketAddr,
-) -> Result<(), Reply> {
+) -> Result<(), AdmissionReply> {
     let Applicant { token, cluster, node, name, address } = applicant;
     let (security, catalogue) = (&member.security, member.catalogue());
     let what = format!("join as node {name} ({node}) at {address}");
-    let deed = |who: &str| Deed { who: who.to_owned(), from: from.to_string(), what: what.clone() };
+    let deed =
+        |who: &str| AuditEvent { who: who.to_owned(), from: from.to_string(), what: what.clone() };
     let no = |who: &str, cause: String| {
         security.audit.refused(deed(who), &cause);
-        Err(Reply::No(cause))
+        Err(AdmissionReply::No(cause))
     };
-    if catalogue.roll().version() < security.gate.wallet().roll().version() {
-        return Err(Reply::Later("this node has not read the catalogue yet".to_owned()));
+    if catalogue.trust_store().version() < security.gate.key_store().trust_store().version() {
+        return Err(AdmissionReply::Later("this node has not read the catalogue yet".to_owned()));
     }
-    let (who, grant) = match security.take_token(&catalogue, Ok(token), from.ip()) {
+    let (who, grant) = match security.authenticate_token(&catalogue, Ok(token), from.ip()) {
         Ok((name, grant)) => (format!("token {name}"), grant),
-        Err(often @ NotTaken::TooOften) => return Err(Reply::Later(often.to_string())),
+        Err(often @ TokenRejection::RateLimited) => {
+            return Err(AdmissionReply::Later(often.to_string()));
+        }
         Err(bad) => return no("anybody", bad.to_string()),
     };
     if grant.right != Right::Join {
@@ -175,9 +186,9 @@ async fn admit(
             ),
         );
     }
-    let changing = || member.catalogue().roll().next_authority().is_some();
-    if changing() && !catalogue.roll().lists(node, key) {
-        return Err(Reply::Later("the cluster's keys are being rotated".to_owned()));
+    let changing = || member.catalogue().trust_store().next_authority().is_some();
+    if changing() && !catalogue.trust_store().lists(node, key) {
+        return Err(AdmissionReply::Later("the cluster's keys are being rotated".to_owned()));
     }
     let mut entry = security.audit.begun(deed(&who)).await;
     // It says the rest when it registers.
@@ -188,8 +199,10 @@ async fn admit(
         enrolled.as_ref().map_or_else(|error| format!("failed: {error}"), |_| "done".to_owned());
     security.audit.ended(entry).await;
     match enrolled {
-        Ok(_) => follow(member).await.map_err(Reply::Later),
-        Err(ProposeError::Rejected(cause)) if !changing() => Err(Reply::No(cause.to_string())),
-        Err(error) => Err(Reply::Later(error.to_string())),
+        Ok(_) => follow(member).await.map_err(AdmissionReply::Later),
+        Err(ProposeError::Rejected(cause)) if !changing() => {
+            Err(AdmissionReply::No(cause.to_string()))
+        }
+        Err(error) => Err(AdmissionReply::Later(error.to_string())),
     }
 }

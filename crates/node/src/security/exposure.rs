@@ -1,7 +1,7 @@
 //! Where this node lets in anybody who reaches it.
 
-use crate::{Config, listeners::Listeners};
-use holdfast_io::net::{Address, Cutter, Listener, Stream};
+use crate::{Config, startup::listeners::Listeners};
+use holdfast_io::net::{Address, Listener, ShutdownHandle, Stream};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Its addresses beyond loopback.
@@ -15,7 +15,7 @@ pub(crate) struct Exposure {
     /// Plain NBD was asked for by name.
     pub(super) nbd_plain: bool,
     /// Clients from beyond loopback that have shown nothing.
-    unproven: Mutex<Vec<(String, Cutter)>>,
+    unauthenticated: Mutex<Vec<(String, ShutdownHandle)>>,
 }
 
 impl Exposure {
@@ -29,19 +29,19 @@ impl Exposure {
             peer: exposed(listeners.peer.as_slice()),
             iscsi: exposed(listeners.iscsi.as_slice()).filter(|_| config.iscsi.secrets.is_none()),
             nbd_plain: config.security.nbd_plain,
-            unproven: Mutex::default(),
+            unauthenticated: Mutex::default(),
         }
     }
 
-    fn unproven(&self) -> MutexGuard<'_, Vec<(String, Cutter)>> {
-        let mut all = self.unproven.lock().unwrap_or_else(PoisonError::into_inner);
+    fn unauthenticated(&self) -> MutexGuard<'_, Vec<(String, ShutdownHandle)>> {
+        let mut all = self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(_, connection)| !connection.is_gone());
         all
     }
 
     /// Such a client was let in. It stays when the cluster is secured, and is warned of.
-    pub(crate) fn let_in(&self, peer: &str, stream: &Stream) {
-        self.unproven().push((peer.to_owned(), stream.cutter()));
+    pub(crate) fn track_unauthenticated(&self, peer: &str, stream: &Stream) {
+        self.unauthenticated().push((peer.to_owned(), stream.cutter()));
     }
 
     /// A sentence for each.
@@ -71,7 +71,7 @@ impl Exposure {
             let address = address.as_ref().filter(|_| always || !secure)?;
             Some(format!("{lack}: anyone who can reach {address} can {harm}; {remedy}"))
         });
-        let unproven = self.unproven();
+        let unproven = self.unauthenticated();
         let left = unproven.first().filter(|_| secure && !self.nbd_plain).map(|(peer, _)| {
             format!(
                 "{} client connections, such as from {peer}, were opened before the cluster was \

@@ -1,4 +1,4 @@
-//! Which nodes can unwrap a volume's key, for the caretaker. It looks after all volumes in one loop, so
+//! Which nodes can unwrap a volume's key, for the repair controller. It looks after all volumes in one loop, so
 //! a server of keys that hangs must not hold it up: questions run beside it, and answers are kept for a while.
 
 use holdfast_types::{NodeId, VolumeId};
@@ -11,14 +11,14 @@ use tokio::{task::JoinSet, time::timeout};
 /// Longest wait for answers; those that take longer count for the next look.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// A node is asked again after this time: well above what it may take to answer.
-const VALID: Duration = Duration::from_secs(15);
+const CACHE_TTL: Duration = Duration::from_secs(15);
 /// What nobody has asked about for so long is forgotten.
-const KEPT: Duration = Duration::from_secs(60);
+const RETENTION: Duration = Duration::from_secs(60);
 
 /// A volume, and a node that its engine might go to.
-type Home = (VolumeId, NodeId);
+type VolumeOnNode = (VolumeId, NodeId);
 
-struct Answer {
+struct KeyProbe {
     asked: Instant,
     /// Why it cannot, if so.
     lacks: Option<String>,
@@ -28,58 +28,59 @@ struct Answer {
 /// controller.
 #[derive(Default)]
 pub(crate) struct KeyHolders {
-    answers: BTreeMap<Home, Answer>,
-    asking: BTreeSet<Home>,
-    questions: JoinSet<(Home, Answer)>,
+    answers: BTreeMap<VolumeOnNode, KeyProbe>,
+    probing: BTreeSet<VolumeOnNode>,
+    probes: JoinSet<(VolumeOnNode, KeyProbe)>,
 }
 
 impl KeyHolders {
     /// Those of `homes` that are not known to have the key. `ask` finds out, and ends by itself.
     pub(crate) async fn lacking<F>(
         &mut self,
-        homes: &[Home],
+        homes: &[VolumeOnNode],
         now: Instant,
-        ask: impl Fn(Home) -> F,
-    ) -> Vec<Home>
+        ask: impl Fn(VolumeOnNode) -> F,
+    ) -> Vec<VolumeOnNode>
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
     {
-        while let Some(Ok(answered)) = self.questions.try_join_next() {
+        while let Some(Ok(answered)) = self.probes.try_join_next() {
             self.note(answered);
         }
-        self.answers.retain(|_, answer| now - answer.asked < KEPT);
+        self.answers.retain(|_, answer| now - answer.asked < RETENTION);
         let mut awaited = Vec::new();
         for &home in homes {
-            if self.valid(home, now).is_some() || !self.asking.insert(home) {
+            if self.valid(home, now).is_some() || !self.probing.insert(home) {
                 continue;
             }
             let said = ask(home);
-            self.questions
-                .spawn(async move { (home, Answer { asked: now, lacks: said.await.err() }) });
+            self.probes
+                .spawn(async move { (home, KeyProbe { asked: now, lacks: said.await.err() }) });
             if self.answers.get(&home).is_none_or(|last| last.lacks.is_none()) {
                 awaited.push(home);
             }
         }
         let _ = timeout(WAIT_MAX, self.answered(&awaited)).await;
-        let lacks =
-            |home: &Home| self.valid(*home, now).is_none_or(|answer| answer.lacks.is_some());
+        let lacks = |home: &VolumeOnNode| {
+            self.valid(*home, now).is_none_or(|answer| answer.lacks.is_some())
+        };
         homes.iter().copied().filter(lacks).collect()
     }
 
-    async fn answered(&mut self, homes: &[Home]) {
-        while homes.iter().any(|home| self.asking.contains(home))
-            && let Some(Ok(answered)) = self.questions.join_next().await
+    async fn answered(&mut self, homes: &[VolumeOnNode]) {
+        while homes.iter().any(|home| self.probing.contains(home))
+            && let Some(Ok(answered)) = self.probes.join_next().await
         {
             self.note(answered);
         }
     }
 
-    fn valid(&self, home: Home, now: Instant) -> Option<&Answer> {
-        self.answers.get(&home).filter(|answer| now - answer.asked < VALID)
+    fn valid(&self, home: VolumeOnNode, now: Instant) -> Option<&KeyProbe> {
+        self.answers.get(&home).filter(|answer| now - answer.asked < CACHE_TTL)
     }
 
-    fn note(&mut self, (home, answer): (Home, Answer)) {
-        self.asking.remove(&home);
+    fn note(&mut self, (home, answer): (VolumeOnNode, KeyProbe)) {
+        self.probing.remove(&home);
         let before = self.answers.get(&home).and_then(|last| last.lacks.as_ref());
         if let Some(cause) = answer.lacks.as_ref().filter(|cause| Some(*cause) != before) {
             tracing::warn!(volume = %home.0, "the volume's engine cannot move to a node: {cause}");
@@ -94,7 +95,7 @@ mod tests {
     use std::sync::Arc;
     use tokio::{sync::Semaphore, task::yield_now};
 
-    const HOME: Home = (VolumeId::from_u128(1), NodeId::from_u128(2));
+    const HOME: VolumeOnNode = (VolumeId::from_u128(1), NodeId::from_u128(2));
 
     /// A node whose server of keys answers as often as it is let.
     struct Rig {
@@ -140,9 +141,9 @@ mod tests {
     async fn a_key_that_goes_is_noticed_and_one_that_comes_is_not_waited_for() {
         let mut rig = Rig::new(2);
         assert!(rig.look(true).await);
-        rig.now += VALID;
+        rig.now += CACHE_TTL;
         assert!(!rig.look(false).await);
-        rig.now += VALID;
+        rig.now += CACHE_TTL;
         assert!(!rig.look_at_once(true).await);
         rig.answers.add_permits(1);
         yield_now().await;

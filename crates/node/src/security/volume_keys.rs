@@ -1,6 +1,6 @@
 //! The keys of encrypted volumes. The catalogue has them wrapped; a node unwraps one to serve clients, and sends it nowhere.
 
-use crate::{member::Member, node::name_of, peer::Ask};
+use crate::{cluster::context::NodeContext, peer::PeerQuery, startup::lifecycle::name_of};
 use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
 use holdfast_meta::{Command, SecurityChange};
@@ -10,17 +10,17 @@ use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
 /// Longer than a server of keys is given.
-const ASK_MAX: Duration = Duration::from_secs(8);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// That of a volume while it is attached here: an engine that starts again does not wait for a server of keys.
 #[derive(Default)]
-pub(crate) struct HeldKey(Option<VolumeKey>);
+pub(crate) struct CachedVolumeKey(Option<VolumeKey>);
 
-impl HeldKey {
+impl CachedVolumeKey {
     /// An engine without clients gets none.
     pub(crate) async fn for_engine(
         &mut self,
-        member: &Member,
+        member: &NodeContext,
         volume: VolumeId,
         for_clients: bool,
     ) -> Result<Encryption, String> {
@@ -39,33 +39,34 @@ impl HeldKey {
 }
 
 /// A new key, wrapped.
-pub(crate) async fn make(member: &Member, volume: VolumeId) -> Result<String, KeyError> {
+pub(crate) async fn generate(member: &NodeContext, volume: VolumeId) -> Result<String, KeyError> {
     wrap(member, volume, &*holdfast_keys::generate()?).await
 }
 
 /// A server may wrap for somebody and refuse to unwrap: that is found out before anything depends on it.
-async fn wrap(member: &Member, volume: VolumeId, key: &[u8; 32]) -> Result<String, KeyError> {
+async fn wrap(member: &NodeContext, volume: VolumeId, key: &[u8; 32]) -> Result<String, KeyError> {
     let wrapped = member.security.keyring.wrap(u128::from_be_bytes(volume.to_bytes()), key).await?;
     unwrap(member, volume, &wrapped).await?;
     Ok(wrapped)
 }
 
 pub(crate) async fn unwrap(
-    member: &Member,
+    member: &NodeContext,
     volume: VolumeId,
     wrapped: &str,
 ) -> Result<Zeroizing<[u8; 32]>, KeyError> {
     member.security.keyring.unwrap(u128::from_be_bytes(volume.to_bytes()), wrapped).await
 }
 
-async fn unwraps(
-    member: &Member,
+async fn can_unwrap(
+    member: &NodeContext,
     node: NodeId,
     volume: VolumeId,
     wrapped: &str,
 ) -> Result<(), String> {
-    let asked =
-        member.ask(node, Ask::Unwraps { volume, wrapped: wrapped.to_owned() }, ASK_MAX).await;
+    let asked = member
+        .query(node, PeerQuery::CanUnwrapKey { volume, wrapped: wrapped.to_owned() }, QUERY_TIMEOUT)
+        .await;
     asked.map(drop).map_err(|cause| {
         format!("node {} cannot unwrap the volume's key: {cause}", name_of(member, node))
     })
@@ -73,19 +74,19 @@ async fn unwraps(
 
 /// Whether a node could serve a volume, as far as keys go: asked before it is taken from one that can.
 pub(crate) async fn can_serve(
-    member: &Member,
+    member: &NodeContext,
     node: NodeId,
     volume: VolumeId,
 ) -> Result<(), String> {
     match member.catalogue().wrapped_key(volume) {
-        Some(wrapped) => unwraps(member, node, volume, wrapped).await,
+        Some(wrapped) => can_unwrap(member, node, volume, wrapped).await,
         None => Ok(()),
     }
 }
 
 /// Those of the nodes that could not serve the volume named with them. All are asked at once.
-pub(crate) async fn keyless(
-    member: &Member,
+pub(crate) async fn nodes_without_key(
+    member: &NodeContext,
     homes: impl IntoIterator<Item = (VolumeId, NodeId)>,
 ) -> BTreeSet<(VolumeId, NodeId)> {
     let (catalogue, mut asked) = (member.catalogue(), JoinSet::new());
@@ -104,7 +105,7 @@ pub(crate) async fn keyless(
 
 /// Wraps a volume's key by this node's first wrapping key, unless one of `nodes` would lose the volume by that.
 pub(crate) async fn rewrap(
-    member: &Member,
+    member: &NodeContext,
     volume: VolumeId,
     old: &str,
     nodes: &[NodeId],
@@ -112,8 +113,8 @@ pub(crate) async fn rewrap(
     let new = async { wrap(member, volume, &*unwrap(member, volume, old).await?).await };
     let new = new.await.map_err(|error| error.to_string())?;
     for &node in nodes {
-        if let Err(cause) = unwraps(member, node, volume, &new).await
-            && unwraps(member, node, volume, old).await.is_ok()
+        if let Err(cause) = can_unwrap(member, node, volume, &new).await
+            && can_unwrap(member, node, volume, old).await.is_ok()
         {
             return Err(format!("give every node the new key first: {cause}"));
         }

@@ -3,19 +3,21 @@
 
 use holdfast_block::BlockDevice as _;
 use holdfast_engine::runtime::{
-    AttachVolume, DiskParts, MemberSpec, MemberState, Replicas, Shard, ShardHandle, ShardParts,
+    AttachVolume, DiskParts, MemberSpec, MemberState, ReplicaList, Shard, ShardHandle, ShardParts,
 };
 use holdfast_frontend::{
     Export, Exports,
-    nbd::{self, Connections, Limits},
+    nbd::{self, Connections, HandshakeLimits},
 };
 use holdfast_io::{
-    BackendChoice, BootClock, BufPool, Clock as _, counting,
+    BackendChoice, BootClock, BufPool, Clock as _, counting_allocator,
     net::{Address, Listener},
     open_disk,
 };
 use holdfast_link::greeting;
-use holdfast_replica::{FormatOptions, NewVolume, Shelf, ShelfError, ShelfOptions, SpareSpace};
+use holdfast_replica::{
+    DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, NewVolume, SpareSpace,
+};
 use holdfast_types::{
     BLOCK_BYTES, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
@@ -32,7 +34,7 @@ pub(crate) const SIZE_BYTES: u64 = 64 << 20;
 const VOLUME: VolumeId = VolumeId::from_u128(7);
 const CLUSTER: ClusterId = ClusterId::from_u128(1);
 const HISTORY: HistoryId = HistoryId::from_u128(9);
-const PATIENCE: Duration = Duration::from_secs(40);
+const MAX_WAIT: Duration = Duration::from_secs(40);
 /// Longer than from the last write to the round that follows it.
 const QUIET: Duration = Duration::from_millis(300);
 
@@ -101,7 +103,7 @@ impl Cluster {
             if status.members.iter().all(|m| streams(m.state) && m.matched == status.last_lsn) {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "not level: {status:#?}");
+            assert!(began.elapsed() < MAX_WAIT, "not level: {status:#?}");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -116,7 +118,7 @@ impl Cluster {
             if (0..NODES).all(|n| third[n] - second[n] <= second[n] - first[n]) {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "{first:?} {second:?} {third:?}");
+            assert!(began.elapsed() < MAX_WAIT, "{first:?} {second:?} {third:?}");
         }
     }
 
@@ -124,7 +126,7 @@ impl Cluster {
     pub(crate) async fn taken(&self) -> [u64; NODES] {
         let mut all = [0; NODES];
         for (taken, shard) in all.iter_mut().zip(&self.shards) {
-            *taken = shard.run(|_| async { counting::taken() }).await.unwrap();
+            *taken = shard.run(|_| async { counting_allocator::taken() }).await.unwrap();
         }
         all
     }
@@ -132,7 +134,7 @@ impl Cluster {
     /// Has every shard print where it takes memory next.
     pub(crate) async fn show(&self, count: u32) {
         for shard in &self.shards {
-            shard.run(move |_| async move { counting::show(count) }).await.unwrap();
+            shard.run(move |_| async move { counting_allocator::show(count) }).await.unwrap();
         }
     }
 
@@ -156,24 +158,24 @@ fn attach(members: Vec<MemberSpec>) -> AttachVolume {
         logical_block_bytes: 512,
         encryption: holdfast_engine::Encryption::Plain,
         read_only: false,
-        replicas: Replicas { generation: Generation::new(1), members, wanted: 7, least: 1 },
+        replicas: ReplicaList { generation: Generation::new(1), members, wanted: 7, least: 1 },
     }
 }
 
 /// A log so small that rounds and checkpoints are part of what is counted.
-fn open(root: &Path, n: usize) -> Result<ShardParts, ShelfError> {
+fn open(root: &Path, n: usize) -> Result<ShardParts, DiskStoreError> {
     let pool = BufPool::new(64 << 20);
     let mut disk = open_disk(root, BackendChoice::Auto, std::slice::from_ref(&pool)).unwrap();
     let format = FormatOptions { segment_bytes: 4 << 20, segments: 16, capacity_bytes: None };
-    Shelf::format(&mut *disk, &format)?;
-    let options = ShelfOptions {
+    DiskStore::format(&mut *disk, &format)?;
+    let options = DiskStoreOptions {
         unapplied_bytes_max: 16 << 20,
         payload_cache_bytes: 8 << 20,
         map_cache_bytes: 4 << 20,
         spare: SpareSpace::default(),
-        slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+        slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     };
-    let (shelf, recovery) = Shelf::open(&mut *disk, pool.clone(), options)?;
+    let (disk_store, recovery) = DiskStore::open(&mut *disk, pool.clone(), options)?;
     let label = root.display().to_string();
     // Nobody leaves the set, so nothing is proposed.
     let (proposals, _) = mpsc::channel(1);
@@ -182,7 +184,7 @@ fn open(root: &Path, n: usize) -> Result<ShardParts, ShelfError> {
         disks: vec![DiskParts {
             label,
             disk,
-            shelf,
+            disk_store,
             recovery,
             locked_ms: BootClock::default().now_ms(),
         }],
@@ -220,7 +222,8 @@ async fn serve(listener: Listener, shard: ShardHandle) {
     let (name, description) = (NAME.to_owned(), String::new());
     let exports = One(Export { name, description, geometry: geometry.await.unwrap() });
     while let Ok((mut stream, _)) = listener.accept().await {
-        let negotiated = nbd::negotiate(&mut stream, &exports, &Limits::default()).await.unwrap();
+        let negotiated =
+            nbd::negotiate(&mut stream, &exports, &HandshakeLimits::default()).await.unwrap();
         let socket = stream.detach();
         let serving = shard.spawn(move |shard| async move {
             let (stream, device) = (socket.attach().unwrap(), shard.volume(VOLUME).unwrap());

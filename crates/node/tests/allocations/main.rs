@@ -11,10 +11,10 @@ mod cluster;
 
 use client::{Client, Job};
 use cluster::{Cluster, NAME, NODES, SIZE_BYTES};
-use holdfast_io::counting::Counting;
+use holdfast_io::counting_allocator::CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// All 4 KiB jobs together: so many operations for one allocation of a node at most.
 const OPERATIONS_PER_ALLOCATION: u64 = 400;

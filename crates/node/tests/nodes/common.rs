@@ -7,8 +7,8 @@ use holdfast_io::{
     net::{Address, Stream},
 };
 use holdfast_node::{
-    Config, IscsiConfig, LogShape, NodeError, PlaceConfig, Ready, StoreConfig, TimingConfig,
-    VolumeConfig,
+    Config, IscsiConfig, NodeError, PlacementConfig, Ready, StoreConfig, TimingConfig,
+    VolumeConfig, WalLayout,
 };
 use std::{
     net::Ipv4Addr,
@@ -43,7 +43,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         listen: None,
         advertise: None,
         seeds: Vec::new(),
-        forms: holdfast_meta::Forms::Together,
+        bootstrap: holdfast_meta::BootstrapMode::Together,
         nbd: None,
         nbd_advertise: None,
         nbd_socket: None,
@@ -56,12 +56,12 @@ pub(crate) fn config(dir: &Path) -> Config {
         store: StoreConfig {
             log_disk: None,
             backend: BackendChoice::Threads,
-            log: Some(LogShape { segment_bytes: 2 << 20, segments: 16 }),
+            log: Some(WalLayout { segment_bytes: 2 << 20, segments: 16 }),
             unapplied_bytes_max: Some(8 << 20),
             overwrite: Vec::new(),
             fault: None,
         },
-        places: PlaceConfig::default(),
+        placement: PlacementConfig::default(),
         timing: TimingConfig::default(),
         voters: Some(3),
         volume: None,

@@ -189,22 +189,22 @@ async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
     let made = nodes[0].client.create_volume(&create).await.unwrap().volume;
     let home = made.replicas[0].node.clone();
     let index = nodes.iter().position(|node| node.config.name.as_ref() == Some(&home)).unwrap();
-    let keeper = nodes.remove(index);
-    keeper.client.attach_volume("demo", &on(&home)).await.unwrap();
-    let mut nbd = keeper.nbd("demo").await;
+    let supervisor = nodes.remove(index);
+    supervisor.client.attach_volume("demo", &on(&home)).await.unwrap();
+    let mut nbd = supervisor.nbd("demo").await;
     for node in nodes {
         node.stop().await;
     }
     eventually("a stale status", async || {
-        let status = keeper.client.status().await.unwrap();
+        let status = supervisor.client.status().await.unwrap();
         assert_eq!(status.volumes[0].state, "serving");
         status.cluster.stale
     })
     .await;
     assert_eq!(nbd.write(0, &[3; 4096]).await.unwrap(), 0);
     assert_eq!(nbd.read(0, 4096).await.unwrap(), [3; 4096]);
-    let refused = keeper.client.detach_volume("demo").await.unwrap_err().to_string();
+    let refused = supervisor.client.detach_volume("demo").await.unwrap_err().to_string();
     assert!(refused.contains("metadata group"), "{refused}");
     assert_eq!(nbd.read(0, 4096).await.unwrap(), [3; 4096]);
-    keeper.stop().await;
+    supervisor.stop().await;
 }

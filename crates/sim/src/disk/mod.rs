@@ -8,28 +8,28 @@
 //! [`SimDisk::power_cut`]. Nothing here depends on anything but the seed and
 //! the operations.
 
-mod astray;
 mod change;
+mod completion;
 mod device;
-mod end;
 mod faults;
 mod image;
 mod power;
+mod stray_writes;
 #[cfg(test)]
 mod tests;
 
-pub use astray::{Wandered, Way};
 pub use faults::Faults;
 pub use image::{PAGE_BYTES, SECTOR_BYTES};
-pub use power::CutMood;
+pub use power::PowerCutMode;
+pub use stray_writes::{StrayWrite, StrayWriteKind};
 
 use crate::{rng::SimRng, trace::Trace};
-use astray::Aim;
 use change::{Change, PageChange};
-use end::failed;
+use completion::failed;
 use holdfast_io::{Completion, FileId, LOG_DISK_PREFIX, Op, Token};
 use image::{Image, PageData, page_of};
 use std::io;
+use stray_writes::ArmedStrayWrite;
 
 /// A simulated disk's shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct DiskOptions {
 
 /// What a disk did, for the run's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskCounts {
+pub struct DiskCounters {
     /// Operations that failed with an injected EIO.
     pub io_errors: u64,
     /// Operations that failed for want of space.
@@ -78,8 +78,8 @@ pub struct SimDisk {
     faults_until_ns: Option<u64>,
     /// Space that others have taken.
     taken_bytes: u64,
-    aim: Option<Aim>,
-    wandered: Vec<Wandered>,
+    aim: Option<ArmedStrayWrite>,
+    wandered: Vec<StrayWrite>,
     files: Vec<SimFile>,
     handles: Vec<Handle>,
     in_flight: Vec<InFlight>,
@@ -88,12 +88,12 @@ pub struct SimDisk {
     now_ns: u64,
     completions: u64,
     power: Power,
-    counts: DiskCounts,
+    counts: DiskCounters,
     misuse: Option<String>,
 }
 
 /// A bit that was flipped.
-pub struct Flip {
+pub struct BitFlip {
     file: usize,
     number: u64,
     before: (PageData, PageData),
@@ -198,7 +198,7 @@ impl SimDisk {
             now_ns: 0,
             completions: 0,
             power: Power::On,
-            counts: DiskCounts::default(),
+            counts: DiskCounters::default(),
             misuse: None,
         }
     }
@@ -265,7 +265,7 @@ impl SimDisk {
 
     /// What it did so far.
     #[must_use]
-    pub fn counts(&self) -> DiskCounts {
+    pub fn counts(&self) -> DiskCounters {
         self.counts
     }
 
@@ -302,7 +302,7 @@ impl SimDisk {
 
     /// Flips one bit of page `number` at rest; `bit` counts from the page's start.
     /// `None` if there is no such file.
-    pub fn flip_bit(&mut self, name: &str, number: u64, bit: usize) -> Option<Flip> {
+    pub fn flip_bit(&mut self, name: &str, number: u64, bit: usize) -> Option<BitFlip> {
         let file = self.named(name)?;
         let SimFile { live, durable, .. } = &mut self.files[file];
         let before = (live.page(number), durable.page(number));
@@ -313,11 +313,11 @@ impl SimDisk {
         self.trace.note(&[7, file as u64, number, bit as u64], || {
             format!("disk: bit {bit} of page {number} of {name} flips")
         });
-        Some(Flip { file, number, before, flipped })
+        Some(BitFlip { file, number, before, flipped })
     }
 
     /// Takes a flip back, unless the page was written since.
-    pub fn take_back(&mut self, flip: &Flip) {
+    pub fn take_back(&mut self, flip: &BitFlip) {
         let SimFile { live, durable, .. } = &mut self.files[flip.file];
         if live.page(flip.number) == flip.flipped {
             live.set_page(flip.number, flip.before.0.clone());

@@ -1,18 +1,18 @@
 //! What is left of a disk after its power failed, or after its user was killed.
 
-use super::{DiskCounts, Kind, SimDisk, SimFile, change::Change};
+use super::{DiskCounters, Kind, SimDisk, SimFile, change::Change};
 use crate::rng::SimRng;
 
 /// How a power cut treats what is not durable. Each cut draws one: a disk that
 /// loses or keeps everything hides what one that mixes shows, and the reverse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CutMood {
+pub enum PowerCutMode {
     /// Nothing undurable survives.
     LosesAll,
     /// All of it survives.
     KeepsAll,
     /// Each change survives whole or not at all.
-    Whole,
+    Atomic,
     /// Each change survives whole, not at all, or in some of its sectors.
     Tears,
 }
@@ -26,12 +26,12 @@ enum Tear {
     Each,
 }
 
-impl CutMood {
+impl PowerCutMode {
     fn draw(rng: &mut SimRng) -> Self {
         match rng.within(0..100) {
             0..12 => Self::LosesAll,
             12..20 => Self::KeepsAll,
-            20..45 => Self::Whole,
+            20..45 => Self::Atomic,
             _ => Self::Tears,
         }
     }
@@ -43,15 +43,15 @@ impl SimDisk {
     #[must_use]
     pub fn power_cut(&self, seed: u64) -> Self {
         let mut rng = SimRng::of(seed, "cut");
-        let mood = CutMood::draw(&mut rng);
+        let mood = PowerCutMode::draw(&mut rng);
         self.power_cut_in(mood, seed)
     }
 
     /// As [`Self::power_cut`], in the mood given.
     #[must_use]
-    pub fn power_cut_in(&self, mood: CutMood, seed: u64) -> Self {
+    pub fn power_cut_in(&self, mood: PowerCutMode, seed: u64) -> Self {
         let mut rng = SimRng::of(seed, "tear");
-        let mut counts = DiskCounts { kept: 0, lost: 0, torn: 0, ..self.counts };
+        let mut counts = DiskCounters { kept: 0, lost: 0, torn: 0, ..self.counts };
         let mut files = Vec::with_capacity(self.files.len());
         for (index, file) in self.files.iter().enumerate() {
             let mut survived = file.durable.clone();
@@ -82,7 +82,7 @@ impl SimDisk {
     #[must_use]
     pub fn killed(&self, seed: u64) -> Self {
         let mut rng = SimRng::of(seed, "kill");
-        let mut counts = DiskCounts { kept: 0, lost: 0, torn: 0, ..self.counts };
+        let mut counts = DiskCounters { kept: 0, lost: 0, torn: 0, ..self.counts };
         let mut files = self.files.clone();
         for (index, file) in files.iter_mut().enumerate() {
             for change in self.changes_in_flight(index) {
@@ -121,16 +121,16 @@ impl SimDisk {
 
 fn survive(
     change: &Change,
-    mood: CutMood,
+    mood: PowerCutMode,
     rng: &mut SimRng,
-    counts: &mut DiskCounts,
+    counts: &mut DiskCounters,
     survived: &mut super::Image,
 ) {
     let fate = match mood {
-        CutMood::LosesAll => 0,
-        CutMood::KeepsAll => 1,
-        CutMood::Whole => rng.within(0..2),
-        CutMood::Tears => rng.within(0..3),
+        PowerCutMode::LosesAll => 0,
+        PowerCutMode::KeepsAll => 1,
+        PowerCutMode::Atomic => rng.within(0..2),
+        PowerCutMode::Tears => rng.within(0..3),
     };
     let sectors = change.sectors();
     match fate {

@@ -65,7 +65,7 @@ fn a_sync_covers_only_what_had_ended_when_it_was_submitted() {
         while disk.in_flight() > 0 {
             disk.wait(&mut done);
         }
-        let bytes = read(&mut disk.power_cut_in(CutMood::LosesAll, seed), &pool, "a", 2);
+        let bytes = read(&mut disk.power_cut_in(PowerCutMode::LosesAll, seed), &pool, "a", 2);
         lost_before += u32::from(bytes[0] != 1);
         lost_beside += u32::from(bytes[4096] != 2);
     }
@@ -96,7 +96,7 @@ fn a_failed_sync_leaves_its_writes_undurable_whatever_follows() {
     disk.run(Op::Sync { file }).unwrap_err();
     disk.set_faults(Faults::NONE);
     disk.run(Op::Sync { file }).unwrap();
-    let bytes = read(&mut disk.power_cut_in(CutMood::LosesAll, 1), &pool, "a", 1);
+    let bytes = read(&mut disk.power_cut_in(PowerCutMode::LosesAll, 1), &pool, "a", 1);
     assert_eq!(bytes[0], 0);
 }
 
@@ -119,7 +119,7 @@ fn power_fails_at_the_completion_asked_for_and_takes_all_in_flight_with_it() {
     assert_eq!(done.iter().filter(|completion| completion.result.is_ok()).count(), 2);
     assert_eq!(done.len(), 5);
     disk.run(Op::Sync { file }).unwrap_err();
-    let mut after = disk.power_cut_in(CutMood::LosesAll, 1);
+    let mut after = disk.power_cut_in(PowerCutMode::LosesAll, 1);
     let bytes = read(&mut after, &pool, "a", 5);
     assert_eq!(bytes.chunks(4096).filter(|page| page[0] == 1).count(), 2);
 }
@@ -132,10 +132,10 @@ fn what_a_killed_process_wrote_is_seen_and_still_not_durable() {
     disk.run(write(file, 0, page(&pool, 1, 1), false)).unwrap();
     let mut next = disk.killed(5);
     assert_eq!(read(&mut next, &pool, "a", 1)[0], 1);
-    assert_eq!(read(&mut next.power_cut_in(CutMood::LosesAll, 1), &pool, "a", 1)[0], 0);
+    assert_eq!(read(&mut next.power_cut_in(PowerCutMode::LosesAll, 1), &pool, "a", 1)[0], 0);
     let file = next.open("a", OpenMode::Existing).unwrap();
     next.run(Op::Sync { file }).unwrap();
-    assert_eq!(read(&mut next.power_cut_in(CutMood::LosesAll, 1), &pool, "a", 1)[0], 1);
+    assert_eq!(read(&mut next.power_cut_in(PowerCutMode::LosesAll, 1), &pool, "a", 1)[0], 1);
 }
 
 #[test]
@@ -187,23 +187,23 @@ fn a_lost_write_is_acknowledged_and_never_there_until_it_is_made_good() {
     let mut disk = disk(4);
     let file = disk.open("a", OpenMode::CreateNew).unwrap();
     disk.run(write(file, 0, page(&pool, 1, 2), true)).unwrap();
-    assert!(!disk.lead_astray("b", Way::Lost, 0));
-    assert!(disk.lead_astray("a", Way::Lost, 1));
+    assert!(!disk.arm_stray_write("b", StrayWriteKind::Lost, 0));
+    assert!(disk.arm_stray_write("a", StrayWriteKind::Lost, 1));
     disk.run(write(file, 0, page(&pool, 2, 1), true)).unwrap();
     disk.run(write(file, 0, page(&pool, 3, 2), true)).unwrap();
     let bytes = read(&mut disk, &pool, "a", 2);
     assert_eq!((bytes[0], bytes[4096]), (2, 1));
-    let mut next = disk.power_cut_in(CutMood::KeepsAll, 1);
+    let mut next = disk.power_cut_in(PowerCutMode::KeepsAll, 1);
     assert_eq!(read(&mut next, &pool, "a", 2)[0], 2);
-    assert_eq!(next.astray("a").count(), 1);
-    assert_eq!(next.astray("a").map(Wandered::pages).next(), Some(0..2));
+    assert_eq!(next.stray_writes("a").count(), 1);
+    assert_eq!(next.stray_writes("a").map(StrayWrite::pages).next(), Some(0..2));
     // The second page was written since.
     let file = next.open("a", OpenMode::Existing).unwrap();
     next.run(write(file, 4096, page(&pool, 9, 1), true)).unwrap();
     next.make_good("a");
-    let bytes = read(&mut next.power_cut_in(CutMood::LosesAll, 1), &pool, "a", 2);
+    let bytes = read(&mut next.power_cut_in(PowerCutMode::LosesAll, 1), &pool, "a", 2);
     assert_eq!((bytes[0], bytes[4096]), (3, 9));
-    assert_eq!(next.astray("a").count(), 0);
+    assert_eq!(next.stray_writes("a").count(), 0);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_misdirected_write_hits_something_else_and_that_is_put_back() {
         for at in 0..8 {
             disk.run(write(file, at * 4096, page(&pool, at as u8 + 1, 1), true)).unwrap();
         }
-        disk.lead_astray("a", Way::Misdirected, 0);
+        disk.arm_stray_write("a", StrayWriteKind::Misdirected, 0);
         disk.run(write(file, 3 * 4096, page(&pool, 99, 1), true)).unwrap();
         let places = |disk: &mut SimDisk| -> Vec<u8> {
             read(disk, &pool, "a", 8).chunks(4096).map(|page| page[0]).collect()

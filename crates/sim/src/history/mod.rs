@@ -29,27 +29,27 @@ use std::{collections::BTreeMap, fmt};
 use zones::Cluster;
 
 /// A moment; later ones have higher numbers.
-pub type Moment = u64;
+pub type LogicalTime = u64;
 
 /// A write or read of one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct BlockOp {
     /// The client that asked.
     pub client: u64,
     /// When it did.
-    pub begun: Moment,
+    pub begun: LogicalTime,
     /// When it had its answer; `None`: it never had one.
-    pub ended: Option<Moment>,
+    pub ended: Option<LogicalTime>,
 }
 
-impl Step {
+impl BlockOp {
     /// When it was over, as far as anybody can tell.
-    fn end(&self) -> Moment {
-        self.ended.unwrap_or(Moment::MAX)
+    fn end(&self) -> LogicalTime {
+        self.ended.unwrap_or(LogicalTime::MAX)
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for BlockOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.ended {
             Some(ended) => write!(f, "client {} at {}..{ended}", self.client, self.begun),
@@ -61,9 +61,9 @@ impl fmt::Display for Step {
 /// A write of one block.
 #[derive(Clone, Copy, Debug)]
 struct Write {
-    step: Step,
+    step: BlockOp,
     /// It has taken effect before, or never will.
-    decided: Option<Moment>,
+    decided: Option<LogicalTime>,
     /// Before this one, at that.
     behind: Option<WriteId>,
     /// It stores zeroes, as others do.
@@ -74,8 +74,8 @@ struct Write {
 
 impl Write {
     /// When it was over, as far as anybody can tell.
-    fn end(&self) -> Moment {
-        self.step.end().min(self.decided.unwrap_or(Moment::MAX))
+    fn end(&self) -> LogicalTime {
+        self.step.end().min(self.decided.unwrap_or(LogicalTime::MAX))
     }
 }
 
@@ -92,25 +92,25 @@ impl fmt::Display for Write {
 #[derive(Clone, Debug, Default)]
 struct BlockHistory {
     writes: BTreeMap<WriteId, Write>,
-    reads: Vec<(WriteId, Step)>,
+    reads: Vec<(WriteId, BlockOp)>,
 }
 
 /// What is read and written as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Location {
     /// The block.
     pub block: BlockNo,
     /// One of its sectors; `None`: all of them.
     pub sector: Option<u8>,
 }
 
-impl From<BlockNo> for Place {
+impl From<BlockNo> for Location {
     fn from(block: BlockNo) -> Self {
         Self { block, sector: None }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.sector {
             Some(sector) => write!(f, "block {}, sector {sector}", self.block),
@@ -122,14 +122,14 @@ impl fmt::Display for Place {
 /// The history of every block, or of every sector.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    places: BTreeMap<Place, BlockHistory>,
+    locations: BTreeMap<Location, BlockHistory>,
 }
 
 /// Why no order of one block's history exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Disorder {
+pub struct NotLinearizable {
     /// The location whose history is not linearizable.
-    pub place: Place,
+    pub location: Location,
     /// Who saw what.
     pub what: String,
 }
@@ -139,8 +139,14 @@ impl History {
     ///
     /// # Panics
     /// If that was written under this number before.
-    pub fn write_begins(&mut self, at: impl Into<Place>, id: WriteId, client: u64, begun: Moment) {
-        self.begins(at.into(), id, Step { client, begun, ended: None }, false);
+    pub fn write_begins(
+        &mut self,
+        at: impl Into<Location>,
+        id: WriteId,
+        client: u64,
+        begun: LogicalTime,
+    ) {
+        self.begins(at.into(), id, BlockOp { client, begun, ended: None }, false);
     }
 
     /// A discard of `at` begins, or what writes zeroes: `id` names it, and not its content.
@@ -149,23 +155,23 @@ impl History {
     /// If that was written under this number before.
     pub fn zeroing_begins(
         &mut self,
-        at: impl Into<Place>,
+        at: impl Into<Location>,
         id: WriteId,
         client: u64,
-        begun: Moment,
+        begun: LogicalTime,
     ) {
-        self.begins(at.into(), id, Step { client, begun, ended: None }, true);
+        self.begins(at.into(), id, BlockOp { client, begun, ended: None }, true);
     }
 
-    fn begins(&mut self, at: Place, id: WriteId, step: Step, zeroes: bool) {
+    fn begins(&mut self, at: Location, id: WriteId, step: BlockOp, zeroes: bool) {
         let write = Write { step, decided: None, behind: None, zeroes, given_up: false };
-        let before = self.places.entry(at).or_default().writes.insert(id, write);
+        let before = self.locations.entry(at).or_default().writes.insert(id, write);
         assert!(before.is_none(), "write {} of {at} twice", id.0);
     }
 
     /// The write was acknowledged.
-    pub fn write_ended(&mut self, at: impl Into<Place>, id: WriteId, ended: Moment) {
-        let write = self.places.get_mut(&at.into()).and_then(|place| place.writes.get_mut(&id));
+    pub fn write_ended(&mut self, at: impl Into<Location>, id: WriteId, ended: LogicalTime) {
+        let write = self.locations.get_mut(&at.into()).and_then(|place| place.writes.get_mut(&id));
         if let Some(write) = write.filter(|write| !write.given_up) {
             write.step.ended = Some(ended);
         }
@@ -173,7 +179,7 @@ impl History {
 
     /// Those of the writes without an end that `gone` names have taken effect by now, or never
     /// will: what sequenced them cannot commit any more. How many that are.
-    pub fn decide(&mut self, by: Moment, gone: impl Fn(WriteId) -> bool) -> u64 {
+    pub fn decide(&mut self, by: LogicalTime, gone: impl Fn(WriteId) -> bool) -> u64 {
         self.settle(by, None, gone)
     }
 
@@ -182,7 +188,7 @@ impl History {
     /// asked for. How many that are.
     pub fn decide_behind(
         &mut self,
-        by: Moment,
+        by: LogicalTime,
         behind: WriteId,
         gone: impl Fn(WriteId) -> bool,
     ) -> u64 {
@@ -191,12 +197,12 @@ impl History {
 
     fn settle(
         &mut self,
-        by: Moment,
+        by: LogicalTime,
         behind: Option<WriteId>,
         gone: impl Fn(WriteId) -> bool,
     ) -> u64 {
         let mut decided = 0;
-        for (id, write) in self.places.values_mut().flat_map(|block| &mut block.writes) {
+        for (id, write) in self.locations.values_mut().flat_map(|block| &mut block.writes) {
             if write.step.ended.is_none() && write.decided.is_none() && gone(*id) {
                 write.decided = Some(by);
                 write.behind = behind;
@@ -208,8 +214,8 @@ impl History {
 
     /// Data was declared lost: each write that was over has taken effect before this moment or never
     /// has, whatever its client was told, and who saw it says nothing any more.
-    pub fn give_up(&mut self, by: Moment) {
-        for place in self.places.values_mut() {
+    pub fn give_up(&mut self, by: LogicalTime) {
+        for place in self.locations.values_mut() {
             place.reads.clear();
             for write in place.writes.values_mut() {
                 if write.end() < by {
@@ -221,21 +227,21 @@ impl History {
     }
 
     /// A write that was never handed over, or refused without effect.
-    pub fn write_undone(&mut self, at: impl Into<Place>, id: WriteId) {
-        if let Some(place) = self.places.get_mut(&at.into()) {
+    pub fn write_undone(&mut self, at: impl Into<Location>, id: WriteId) {
+        if let Some(place) = self.locations.get_mut(&at.into()) {
             place.writes.remove(&id);
         }
     }
 
     /// A read of `at` found `id`.
-    pub fn read(&mut self, at: impl Into<Place>, id: WriteId, step: Step) {
-        self.places.entry(at.into()).or_default().reads.push((id, step));
+    pub fn read(&mut self, at: impl Into<Location>, id: WriteId, step: BlockOp) {
+        self.locations.entry(at.into()).or_default().reads.push((id, step));
     }
 
     /// Steps of all blocks.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.places.values().map(|block| block.writes.len() + block.reads.len()).sum()
+        self.locations.values().map(|block| block.writes.len() + block.reads.len()).sum()
     }
 
     /// Whether nothing was done.
@@ -248,9 +254,9 @@ impl History {
     ///
     /// # Errors
     /// Two steps of one block that no order can hold.
-    pub fn check(&self) -> Result<(), Disorder> {
-        for (place, history) in &self.places {
-            history.check().map_err(|what| Disorder { place: *place, what })?;
+    pub fn check(&self) -> Result<(), NotLinearizable> {
+        for (place, history) in &self.locations {
+            history.check().map_err(|what| NotLinearizable { location: *place, what })?;
         }
         Ok(())
     }
@@ -259,7 +265,7 @@ impl History {
 impl BlockHistory {
     fn check(&self) -> Result<(), String> {
         // The block was written with zeroes before everything.
-        let step = Step { client: 0, begun: 0, ended: Some(0) };
+        let step = BlockOp { client: 0, begun: 0, ended: Some(0) };
         let blank = Write { step, decided: None, behind: None, zeroes: true, given_up: false };
         let mut clusters: BTreeMap<WriteId, Cluster> = BTreeMap::new();
         clusters.insert(WriteId::ZEROES, Cluster::new(WriteId::ZEROES, blank));
@@ -272,8 +278,8 @@ impl BlockHistory {
             };
             cluster.add_read(*read)?;
         }
-        let blank = |(id, _): &&(WriteId, Step)| *id == WriteId::ZEROES;
-        let reads: Vec<Step> = self.reads.iter().filter(blank).map(|(_, read)| *read).collect();
+        let blank = |(id, _): &&(WriteId, BlockOp)| *id == WriteId::ZEROES;
+        let reads: Vec<BlockOp> = self.reads.iter().filter(blank).map(|(_, read)| *read).collect();
         zeroes::assign(&mut clusters, &reads)?;
         // What nobody has seen may never have happened.
         clusters.retain(|_, cluster| cluster.took_effect());

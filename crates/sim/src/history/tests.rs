@@ -21,9 +21,11 @@ fn history(steps: &[(char, u64, u64, Option<u64>)]) -> History {
                     history.write_ended(BLOCK, WriteId(*value), *ended);
                 }
             }
-            _ => {
-                history.read(BLOCK, WriteId(*value), Step { client, begun: *begun, ended: *ended })
-            }
+            _ => history.read(
+                BLOCK,
+                WriteId(*value),
+                BlockOp { client, begun: *begun, ended: *ended },
+            ),
         }
     }
     history
@@ -222,7 +224,7 @@ fn what_is_given_up_may_be_there_or_not_and_does_not_flicker() {
         lost
     };
     let read = |history: &mut History, value, begun| {
-        let step = Step { client: 9, begun, ended: Some(begun + 1) };
+        let step = BlockOp { client: 9, begun, ended: Some(begun + 1) };
         history.read(BLOCK, WriteId(value), step);
     };
     for value in 0..=3 {

@@ -4,7 +4,7 @@
 //! begun when the discard was over, and had taken effect when the read began. Where one is left,
 //! it is that one. Where several are, the read belongs to none of them.
 
-use super::{Moment, Step, zones::Cluster};
+use super::{BlockOp, LogicalTime, zones::Cluster};
 use crate::model::WriteId;
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// A read that can have seen nobody's.
 pub(super) fn assign(
     clusters: &mut BTreeMap<WriteId, Cluster>,
-    reads: &[Step],
+    reads: &[BlockOp],
 ) -> Result<(), String> {
     if reads.is_empty() {
         return Ok(());
@@ -30,15 +30,15 @@ pub(super) fn assign(
     // When each one's zeroes were surely gone.
     let gone = |cluster: &Cluster| {
         let behind = values.iter().filter(|value| value.span().0 > cluster.span().1);
-        behind.map(|value| value.first_end()).min().unwrap_or(Moment::MAX)
+        behind.map(|value| value.first_end()).min().unwrap_or(LogicalTime::MAX)
     };
-    let zeroes: Vec<(WriteId, Moment, Moment)> = clusters
+    let zeroes: Vec<(WriteId, LogicalTime, LogicalTime)> = clusters
         .iter()
         .filter(|(_, cluster)| cluster.is_zeroes())
         .map(|(id, cluster)| (*id, cluster.span().0, gone(cluster)))
         .collect();
     for read in reads {
-        let may = |(_, begun, gone): &&(WriteId, Moment, Moment)| {
+        let may = |(_, begun, gone): &&(WriteId, LogicalTime, LogicalTime)| {
             *begun < read.end() && *gone >= read.begun
         };
         let mut found = zeroes.iter().filter(may);

@@ -1,7 +1,7 @@
 //! The zone test: a write and the reads that saw it form a cluster; a cluster
 //! occupies the stretch of time between its first end and its last beginning.
 
-use super::{Moment, Step, Write};
+use super::{BlockOp, LogicalTime, Write};
 use crate::model::WriteId;
 
 /// A write and those who read it.
@@ -11,8 +11,8 @@ pub(super) struct Cluster {
     write: Write,
     reads: u64,
     /// What is over first, and what begins last.
-    first_end: (Moment, Step),
-    last_begin: Step,
+    first_end: (LogicalTime, BlockOp),
+    last_begin: BlockOp,
 }
 
 impl Cluster {
@@ -23,7 +23,7 @@ impl Cluster {
 
     /// # Errors
     /// If the read was over before the write began.
-    pub(super) fn add_read(&mut self, read: Step) -> Result<(), String> {
+    pub(super) fn add_read(&mut self, read: BlockOp) -> Result<(), String> {
         if read.end() < self.write.step.begun {
             return Err(format!(
                 "{read} read write {} of {}, before it began",
@@ -56,17 +56,17 @@ impl Cluster {
     }
 
     /// When its write began, and by when it had taken effect if at all.
-    pub(super) fn span(&self) -> (Moment, Moment) {
+    pub(super) fn span(&self) -> (LogicalTime, LogicalTime) {
         (self.write.step.begun, self.write.end())
     }
 
     /// When it had surely taken effect.
-    pub(super) fn first_end(&self) -> Moment {
+    pub(super) fn first_end(&self) -> LogicalTime {
         self.first_end.0
     }
 
     /// Whether its value must have been the block's for all of that time.
-    pub(super) fn holds(&self, step: Step) -> bool {
+    pub(super) fn holds(&self, step: BlockOp) -> bool {
         self.first_end.0 < step.begun && step.end() < self.last_begin.begun
     }
 
@@ -85,11 +85,11 @@ impl Cluster {
         self.first_end.0 < self.last_begin.begun
     }
 
-    fn low(&self) -> Moment {
+    fn low(&self) -> LogicalTime {
         self.first_end.0.min(self.last_begin.begun)
     }
 
-    fn high(&self) -> Moment {
+    fn high(&self) -> LogicalTime {
         self.first_end.0.max(self.last_begin.begun)
     }
 

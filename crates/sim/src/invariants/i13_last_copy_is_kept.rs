@@ -3,19 +3,20 @@
 //! A node that is down may never return, and nobody can tell. So only copies on running nodes count.
 
 use super::{Invariant::I13LastCopyIsKept, Violation, ensure};
-use crate::model::{Lineage, Point};
+use crate::model::{RecordId, ReferenceLog};
 use holdfast_types::{ReplicaId, VolumeId};
 
 /// An intact replica whose log ends at `end` is about to be deleted. `others` are the ends of the logs of
 /// the volume's other intact replicas.
 pub fn check_deleted(
     (volume, replica): (VolumeId, ReplicaId),
-    lineage: &Lineage,
-    end: Point,
-    others: &[Point],
+    reference_log: &ReferenceLog,
+    end: RecordId,
+    others: &[RecordId],
 ) -> Result<(), Violation> {
-    let held = lineage.committed_in(end).lsn;
-    let left = others.iter().map(|end| lineage.committed_in(*end).lsn).max().unwrap_or_default();
+    let held = reference_log.committed_in(end).lsn;
+    let left =
+        others.iter().map(|end| reference_log.committed_in(*end).lsn).max().unwrap_or_default();
     ensure(I13LastCopyIsKept, left >= held, || {
         format!("{volume}: {replica} is deleted with commits up to LSN {held}; others have {left}")
     })

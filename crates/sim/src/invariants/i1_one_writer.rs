@@ -3,24 +3,24 @@
 //! committed, whatever a lower one still finds committed was committed before.
 
 use super::{Invariant::I1OneWriter, Violation, ensure};
-use crate::model::{Lineage, Point};
+use crate::model::{RecordId, ReferenceLog};
 use holdfast_types::{Epoch, VolumeId};
 
 /// An engine finds its log committed up to `end`; `ruling` is the highest epoch that
 /// has committed anything.
 pub fn check_commit(
     volume: VolumeId,
-    lineage: &Lineage,
+    reference_log: &ReferenceLog,
     ruling: Epoch,
-    end: Point,
+    end: RecordId,
 ) -> Result<(), Violation> {
-    let before = end.epoch >= ruling || lineage.holds(lineage.committed(), end);
+    let before = end.epoch >= ruling || reference_log.holds(reference_log.committed(), end);
     ensure(I1OneWriter, before, || {
         format!(
             "{volume}: the engine of epoch {} commits LSN {}, after epoch {ruling} has committed {:?}",
             end.epoch,
             end.lsn,
-            lineage.committed()
+            reference_log.committed()
         )
     })
 }

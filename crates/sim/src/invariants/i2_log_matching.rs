@@ -2,7 +2,7 @@
 //! Each log is compared with the one history that its last record can have.
 
 use super::{Invariant::I2LogMatching, Violation, ensure};
-use crate::model::{Lineage, Point};
+use crate::model::{RecordId, ReferenceLog};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{Epoch, EpochSpan, Lsn, VolumeId};
 
@@ -18,13 +18,17 @@ pub fn epoch_at(spans: &[EpochSpan], lsn: Lsn) -> Epoch {
 }
 
 /// A replica's log is the one that ends where it ends.
-pub fn check_log(node: usize, lineage: &Lineage, report: &VolumeReport) -> Result<(), Violation> {
-    let end = Point { lsn: report.last_lsn, epoch: epoch_at(&report.epochs, report.last_lsn) };
+pub fn check_log(
+    node: usize,
+    reference_log: &ReferenceLog,
+    report: &VolumeReport,
+) -> Result<(), Violation> {
+    let end = RecordId { lsn: report.last_lsn, epoch: epoch_at(&report.epochs, report.last_lsn) };
     let told = || format!("{} on node {node}", report.volume);
-    ensure(I2LogMatching, lineage.knows(end), || {
+    ensure(I2LogMatching, reference_log.knows(end), || {
         format!("{}: its log ends with {end:?}, which nobody ever sent", told())
     })?;
-    let expected = lineage.spans(end);
+    let expected = reference_log.spans(end);
     // Only the newest spans are kept for ever.
     let kept = &expected[expected.len() - report.epochs.len().min(expected.len())..];
     ensure(

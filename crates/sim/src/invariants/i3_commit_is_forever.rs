@@ -2,7 +2,7 @@
 //! lost power.
 
 use super::{Invariant::I3CommitIsForever, Violation, ensure};
-use crate::model::{Lineage, Point, VolumeModel};
+use crate::model::{RecordId, ReferenceLog, VolumeModel};
 use holdfast_types::VolumeId;
 use holdfast_wire::Promise;
 
@@ -35,10 +35,14 @@ pub fn check_log(volume: &VolumeModel, promise: &Promise) -> Result<(), Violatio
 }
 
 /// An engine finds its log committed up to `end`: it holds all that was committed before.
-pub fn check_commit(volume: VolumeId, lineage: &Lineage, end: Point) -> Result<(), Violation> {
-    let committed = lineage.committed();
-    let holds = lineage.holds(end, committed) || lineage.holds(committed, end);
-    ensure(I3CommitIsForever, lineage.knows(end) && holds, || {
+pub fn check_commit(
+    volume: VolumeId,
+    reference_log: &ReferenceLog,
+    end: RecordId,
+) -> Result<(), Violation> {
+    let committed = reference_log.committed();
+    let holds = reference_log.holds(end, committed) || reference_log.holds(committed, end);
+    ensure(I3CommitIsForever, reference_log.knows(end) && holds, || {
         format!("{volume}: a log is committed up to {end:?} without the committed {committed:?}")
     })
 }

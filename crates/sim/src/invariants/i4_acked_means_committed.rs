@@ -2,20 +2,21 @@
 //! the generation in force.
 
 use super::{Invariant::I4AckedMeansCommitted, Violation, ensure};
-use crate::model::{Lineage, Point, WriteId};
+use crate::model::{RecordId, ReferenceLog, WriteId};
 use holdfast_types::{Epoch, VolumeId};
 
 /// A write is about to be acknowledged by the engine of `epoch`; `holders` of the `members` in force have said that
 /// they hold its records durably.
 pub fn check_acked<R: std::fmt::Debug>(
     volume: VolumeId,
-    lineage: &Lineage,
+    reference_log: &ReferenceLog,
     (id, epoch): (WriteId, Epoch),
     holders: &[R],
     members: &[R],
 ) -> Result<(), Violation> {
-    let record = lineage.record_of(id, epoch);
-    let committed = record.is_some_and(|record| lineage.holds(lineage.committed(), record));
+    let record = reference_log.record_of(id, epoch);
+    let committed =
+        record.is_some_and(|record| reference_log.holds(reference_log.committed(), record));
     ensure(I4AckedMeansCommitted, committed, || {
         format!("{volume}: write {} ({record:?}) is acknowledged, and not committed", id.0)
     })?;
@@ -31,11 +32,11 @@ pub fn check_acked<R: std::fmt::Debug>(
 pub fn check_on_disk(
     volume: VolumeId,
     node: usize,
-    lineage: &Lineage,
-    record: Point,
-    found: Point,
+    reference_log: &ReferenceLog,
+    record: RecordId,
+    found: RecordId,
 ) -> Result<(), Violation> {
-    ensure(I4AckedMeansCommitted, lineage.holds(found, record), || {
+    ensure(I4AckedMeansCommitted, reference_log.holds(found, record), || {
         format!("{volume}: node {node} counts for {record:?}; its disk holds {found:?}")
     })
 }

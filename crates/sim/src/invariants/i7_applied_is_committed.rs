@@ -3,7 +3,7 @@
 
 use super::i2_log_matching::epoch_at;
 use super::{Invariant::I7AppliedIsCommitted, Violation, ensure};
-use crate::model::{Lineage, VolumeModel};
+use crate::model::{ReferenceLog, VolumeModel};
 use holdfast_replica::{SlotDigest, VolumeReport, VolumeSummary};
 use holdfast_types::Lsn;
 
@@ -42,12 +42,13 @@ pub fn check_order(misuse: Option<&str>) -> Result<(), Violation> {
 /// A replica of a cluster applies only what some engine has committed.
 pub fn check_report(
     node: usize,
-    lineage: &Lineage,
+    reference_log: &ReferenceLog,
     report: &VolumeReport,
 ) -> Result<(), Violation> {
-    let committed = lineage.committed();
+    let committed = reference_log.committed();
     let applied = report.applied_lsn;
-    let (what, last) = (epoch_at(&report.epochs, applied), lineage.epoch_at(committed, applied));
+    let (what, last) =
+        (epoch_at(&report.epochs, applied), reference_log.epoch_at(committed, applied));
     ensure(I7AppliedIsCommitted, Some(what) == last, || {
         format!(
             "{} on node {node}: applied up to LSN {applied} of epoch {what}, committed is {committed:?}",

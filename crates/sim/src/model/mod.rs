@@ -2,14 +2,14 @@
 //! was sent, what of it was answered, and every version of every block.
 
 mod content;
-mod lineage;
-mod secrets;
+mod encryption;
+mod reference_log;
 mod volume;
 
 pub use content::{BLOCK_SECTORS, SECTOR_BYTES, WriteId};
-pub use lineage::{Lineage, Made, Point};
-pub use secrets::Secrets;
-pub use volume::{Existence, LogEntry, Sent, VolumeModel};
+pub use encryption::EncryptionModel;
+pub use reference_log::{RecordEffect, RecordId, ReferenceLog};
+pub use volume::{Existence, LogEntry, SentOp, VolumeModel};
 
 use holdfast_types::VolumeId;
 use std::collections::BTreeMap;

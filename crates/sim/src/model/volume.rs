@@ -18,7 +18,7 @@ pub enum Existence {
 
 /// What a record that was sent does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum SentOp {
     /// Stores this write's content.
     Write(BlockRange, WriteId),
     /// Discards these blocks.
@@ -35,7 +35,7 @@ pub struct LogEntry {
     /// The epoch that it was sent under.
     pub epoch: Epoch,
     /// What it does.
-    pub sent: Sent,
+    pub sent: SentOp,
 }
 
 /// Versions of a block above which old ones are dropped when a new one comes.
@@ -127,19 +127,19 @@ impl VolumeModel {
 
     /// Notes a record that is about to be sent; versions that no read at or
     /// above `oldest_read` can ask for may be forgotten.
-    pub fn send(&mut self, epoch: Epoch, sent: Sent, oldest_read: Lsn) -> Lsn {
+    pub fn send(&mut self, epoch: Epoch, sent: SentOp, oldest_read: Lsn) -> Lsn {
         self.sent = self.sent.next();
         let lsn = self.sent;
         self.log.insert(lsn, LogEntry { epoch, sent });
         let floor = oldest_read.min(self.told);
         match sent {
-            Sent::Write(range, id) => self.push_versions(range, lsn, id, floor),
-            Sent::Discard(range) => self.push_versions(range, lsn, WriteId::ZEROES, floor),
-            Sent::Resize(blocks) => {
+            SentOp::Write(range, id) => self.push_versions(range, lsn, id, floor),
+            SentOp::Discard(range) => self.push_versions(range, lsn, WriteId::ZEROES, floor),
+            SentOp::Resize(blocks) => {
                 self.sizes.push((lsn, blocks));
                 self.versions.resize(blocks as usize, Vec::new());
             }
-            Sent::EpochStart => {}
+            SentOp::EpochStart => {}
         }
         lsn
     }
@@ -159,7 +159,7 @@ impl VolumeModel {
     pub fn truncate(&mut self, last: Lsn) {
         assert!(self.acked <= last, "an acknowledged record is never truncated");
         for (_, entry) in self.log.split_off(&last.next()) {
-            let (Sent::Write(range, _) | Sent::Discard(range)) = entry.sent else { continue };
+            let (SentOp::Write(range, _) | SentOp::Discard(range)) = entry.sent else { continue };
             for block in range.start.get()..range.end().get() {
                 let versions = &mut self.versions[block as usize];
                 while versions.last().is_some_and(|version| version.0 > last) {
@@ -216,7 +216,7 @@ mod tests {
         let mut volume = volume();
         let range = BlockRange::new(BlockNo::new(0), 4);
         for id in 1..=3 {
-            volume.send(Epoch::new(1), Sent::Write(range, WriteId(id)), Lsn::ZERO);
+            volume.send(Epoch::new(1), SentOp::Write(range, WriteId(id)), Lsn::ZERO);
         }
         assert_eq!(readable(&volume, 0, 0), [0]);
         assert_eq!(readable(&volume, 2, 2), [2]);
@@ -232,7 +232,7 @@ mod tests {
         let range = BlockRange::new(BlockNo::new(0), 4);
         for id in 1..=20 {
             volume.told = Lsn::new(id);
-            volume.send(Epoch::new(1), Sent::Write(range, WriteId(id)), Lsn::new(5));
+            volume.send(Epoch::new(1), SentOp::Write(range, WriteId(id)), Lsn::new(5));
         }
         assert_eq!(readable(&volume, 5, 6), [5, 6]);
     }

@@ -1,7 +1,7 @@
 //! Deliberate faults in the code under test, and the invariant that must catch each of
 //! them: what shows that a green simulation means something.
 //!
-//! A mutant is switched on in one thread at a time and changes one decision. Its [`Hunt`]
+//! A mutant is switched on in one thread at a time and changes one decision. Its [`MutantCase`]
 //! names one scenario and one invariant. Seeds are run from zero on until that invariant
 //! is violated; the same seeds are green without the mutant. A broken system often shows
 //! in several ways; seeds in which another invariant, or an assertion of the code under
@@ -22,7 +22,7 @@ use std::{
 
 /// A mutant, where it is looked for, and what must catch it.
 #[derive(Clone, Copy, Debug)]
-pub struct Hunt {
+pub struct MutantCase {
     /// The mutant.
     pub mutant: Mutant,
     /// What it breaks.
@@ -50,7 +50,7 @@ pub const fn seeds_max(scenario: Scenario) -> u64 {
 
 /// How one seed ended with a mutant on, if not well.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Shown {
+pub enum Detection {
     /// This invariant was violated.
     As(Invariant),
     /// The code under test stopped by itself.
@@ -59,40 +59,40 @@ pub enum Shown {
 
 /// How a hunt ended.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub struct MutantOutcome {
     /// The seed in which the invariant was violated, and how; `None`: the mutant survived.
     pub caught: Option<(u64, String)>,
     /// Seeds before that one in which something else spoke first.
-    pub others: BTreeMap<Shown, u64>,
+    pub others: BTreeMap<Detection, u64>,
 }
 
 /// Runs one seed with a mutant switched on in this thread.
 #[must_use]
-pub fn run_mutated(mutant: Mutant, scenario: Scenario, seed: u64) -> Option<(Shown, String)> {
+pub fn run_mutated(mutant: Mutant, scenario: Scenario, seed: u64) -> Option<(Detection, String)> {
     mutant::set(Some(mutant));
     let run = || scenario.run(seed, Trace::default());
     let result = std::panic::catch_unwind(AssertUnwindSafe(run));
     mutant::set(None);
     match result {
         Ok((_, Ok(()))) => None,
-        Ok((_, Err(violation))) => Some((Shown::As(violation.invariant), violation.what)),
+        Ok((_, Err(violation))) => Some((Detection::As(violation.invariant), violation.what)),
         Err(payload) => {
             let text = payload.downcast_ref::<String>().cloned();
             let text = text.or_else(|| payload.downcast_ref::<&str>().map(|&text| text.to_owned()));
-            Some((Shown::Panic, text.unwrap_or_default()))
+            Some((Detection::Panic, text.unwrap_or_default()))
         }
     }
 }
 
-impl Hunt {
+impl MutantCase {
     /// Runs seeds from zero on with the mutant until its invariant catches it.
     #[must_use]
-    pub fn run(&self, seeds: u64) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub fn run(&self, seeds: u64) -> MutantOutcome {
+        let mut outcome = MutantOutcome::default();
         for seed in 0..seeds {
             match run_mutated(self.mutant, self.scenario, seed) {
                 None => {}
-                Some((Shown::As(invariant), what)) if invariant == self.breaks => {
+                Some((Detection::As(invariant), what)) if invariant == self.breaks => {
                     outcome.caught = Some((seed, what));
                     break;
                 }
@@ -105,7 +105,7 @@ impl Hunt {
 
 /// Runs every hunt on so many threads; the outcomes are in the order of [`HUNTS`].
 #[must_use]
-pub fn run_all(threads: usize) -> Vec<Outcome> {
+pub fn run_all(threads: usize) -> Vec<MutantOutcome> {
     let next = AtomicUsize::new(0);
     let worker = || {
         let mut done = Vec::new();
@@ -115,7 +115,7 @@ pub fn run_all(threads: usize) -> Vec<Outcome> {
             done.push((index, hunt.run(seeds_max(hunt.scenario))));
         }
     };
-    let mut outcomes: Vec<(usize, Outcome)> = std::thread::scope(|scope| {
+    let mut outcomes: Vec<(usize, MutantOutcome)> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
         let joined = workers.into_iter().filter_map(|worker| worker.join().ok());
         joined.flatten().collect()
@@ -126,7 +126,7 @@ pub fn run_all(threads: usize) -> Vec<Outcome> {
 
 /// What the hunts came to, a line each.
 #[must_use]
-pub fn report(outcomes: &[Outcome]) -> String {
+pub fn report(outcomes: &[MutantOutcome]) -> String {
     let mut out = String::from("mutant | invariant | scenario | seeds needed\n");
     for (hunt, outcome) in HUNTS.iter().zip(outcomes) {
         let needed = match &outcome.caught {
@@ -150,13 +150,13 @@ pub fn table() -> String {
     );
     for hunt in HUNTS {
         let places: Vec<_> = hunt.places.iter().map(|place| format!("`{place}`")).collect();
-        let (places, Hunt { mutant, what, scenario, breaks, .. }) = (places.join(", "), hunt);
+        let (places, MutantCase { mutant, what, scenario, breaks, .. }) = (places.join(", "), hunt);
         let _ = writeln!(out, "| `{mutant:?}` | {what} | {places} | {breaks} | {scenario} |");
     }
     out
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for Detection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::As(invariant) => invariant.fmt(f),

@@ -1,6 +1,6 @@
 //! The table of mutants: one line each.
 
-use super::Hunt;
+use super::MutantCase;
 use crate::{
     invariants::Invariant::{
         I1OneWriter, I2LogMatching, I3CommitIsForever, I4AckedMeansCommitted,
@@ -12,483 +12,489 @@ use crate::{
 };
 use holdfast_types::mutant::Mutant;
 
-/// Every mutant. A shelf bounds what is unapplied to a quarter of the ring, so its log never
+/// Every mutant. A disk store bounds what is unapplied to a quarter of the ring, so its log never
 /// comes near the segment that [`Mutant::RecyclesOneTooMany`] gives away: the log by
 /// itself does.
-pub const HUNTS: &[Hunt] = &[
-    Hunt {
+pub const HUNTS: &[MutantCase] = &[
+    MutantCase {
         mutant: Mutant::AckBeforeFlush,
         what: "the log acknowledges a record before its frame is on stable storage",
         places: &["crates/wal/src/writer.rs"],
         scenario: Scenario::Log,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::StaleFrameAccepted,
         what: "recovery accepts a frame from an earlier life of its segment",
         places: &["crates/wal/src/walk.rs"],
         scenario: Scenario::Log,
         breaks: I3CommitIsForever,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::HoleTakenForTail,
         what: "recovery takes a hole below a durable mark for the end of the log",
         places: &["crates/wal/src/recovery.rs"],
         scenario: Scenario::Log,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::RecyclesOneTooMany,
         what: "a checkpoint lets one segment more be overwritten than it has made redundant",
         places: &["crates/wal/src/recycle.rs"],
         scenario: Scenario::Log,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::FrameChainIgnored,
         what: "recovery does not ask which frame a frame says that it follows",
         places: &["crates/wal/src/walk.rs"],
         scenario: Scenario::Log,
         breaks: I3CommitIsForever,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::IndexLacksNewest,
         what: "the index of a log segment lacks the segment's newest frame",
         places: &["crates/wal/src/index.rs"],
         scenario: Scenario::Log,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LogLeftUnapplied,
         what: "the log moves to a new ring though some of it is not applied",
-        places: &["replica/src/shelf/new_log.rs"],
+        places: &["replica/src/disk_store/apply/log_migration.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::HalfConverted,
         what: "a log of the first release's format is given up before the superblocks name the one in its place",
-        places: &["replica/src/shelf/new_log.rs"],
+        places: &["replica/src/disk_store/apply/log_migration.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::ReusedSegmentRead,
         what: "a read takes what it finds in a log segment that was reused meanwhile",
-        places: &["replica/src/shelf/read.rs"],
+        places: &["replica/src/disk_store/read/blocks.rs"],
         scenario: Scenario::Replica,
         breaks: I9NoSilentCorruption,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::SlotReusedBeforeCheckpoint,
         what: "a freed slot is given out before the checkpoint that holds the free is durable",
         places: &["replica/src/store/space.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::GivenBackBeforeCheckpoint,
         what: "the space of a freed slot is given back before the checkpoint that holds the free is durable",
-        places: &["replica/src/store/give_back.rs"],
+        places: &["replica/src/store/reclaim.rs"],
         scenario: Scenario::Replica,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::FreshNotSynced,
         what: "a write to fresh slots counts when it is written, not when it is on stable storage",
-        places: &["replica/src/shelf/fresh.rs"],
+        places: &["replica/src/disk_store/write/direct.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::SuperblockBeforeMaps,
         what: "the superblock is written before the maps and data that it names are durable",
         places: &["replica/src/store/checkpoint.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::CarrySkipped,
         what: "a checkpoint lets go of records that are not applied yet",
-        places: &["replica/src/shelf/carry.rs"],
+        places: &["replica/src/disk_store/apply/carry_forward.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::AppliesAheadOfLog,
         what: "a round overwrites slots up to a commit LSN that the log does not name yet",
-        places: &["replica/src/shelf/log.rs"],
+        places: &["replica/src/disk_store/log.rs"],
         scenario: Scenario::Replica,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::DiscardOverNewer,
         what: "an older discard is applied, or replayed, over a newer write",
-        places: &["replica/src/shelf/apply.rs"],
+        places: &["replica/src/disk_store/apply/slot.rs"],
         scenario: Scenario::Replica,
         breaks: I5NothingAcknowledgedIsLost,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::PromiseNotInCheckpoint,
         what: "a checkpoint does not keep the promise whose log entry it makes redundant",
-        places: &["replica/src/shelf/round.rs"],
+        places: &["replica/src/disk_store/apply/pass.rs"],
         scenario: Scenario::Replica,
         breaks: I8PersistBeforePromise,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::ReadUnverified,
         what: "a block is not compared with its checksum when it is read",
-        places: &["replica/src/shelf/read.rs"],
+        places: &["replica/src/disk_store/read/blocks.rs"],
         scenario: Scenario::Replica,
         breaks: I9NoSilentCorruption,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::PromiseNotPersisted,
         what: "a fence is answered before the promise is on stable storage",
-        places: &["replica/src/shelf/control.rs"],
+        places: &["replica/src/disk_store/control.rs"],
         scenario: Scenario::Cluster,
         breaks: I8PersistBeforePromise,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::PrevEpochIgnored,
         what: "an append is accepted without comparing the epoch of the record before",
-        places: &["replica/src/shelf/log.rs"],
+        places: &["replica/src/disk_store/log.rs"],
         scenario: Scenario::Matching,
         breaks: I2LogMatching,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::EpochHistoryIgnored,
         what: "recovery compares logs by their length and not by their epochs",
         places: &["engine/src/core/recovery.rs"],
         scenario: Scenario::Reigns,
         breaks: Liveness,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::AckBeforeQuorum,
         what: "a write is answered when one member has it",
         places: &["engine/src/core/replicate.rs"],
         scenario: Scenario::Reigns,
         breaks: I4AckedMeansCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::ApplyBeforeCommit,
         what: "a replica applies what it holds and not only what is committed",
-        places: &["replica/src/shelf/log.rs"],
+        places: &["replica/src/disk_store/log.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::SuspectLogCounted,
         what: "recovery counts a log that may have lost what it acknowledged",
         places: &["engine/src/core/recovery.rs"],
         scenario: Scenario::Cluster,
         breaks: I3CommitIsForever,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::ServesBeforeEpochStart,
         what: "an engine serves before its epoch's first record is committed",
         places: &["engine/src/core/recovery.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LeaseFromReceipt,
         what: "a lease counts from the receipt of the grant, not from the sending of its renewal",
         places: &["engine/src/lease.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LeaseRenewedAfterFence,
         what: "a renewal extends the lease of an engine that was fenced off",
         places: &["replica/src/lease.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::UncommittedRead,
         what: "a read is answered with a version above what is committed",
-        places: &["replica/src/shelf/replica.rs"],
+        places: &["replica/src/disk_store/replica.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::PeerChecksumIgnored,
         what: "what a peer sends is not compared with its checksums",
         places: &["crates/wire/src/payload.rs"],
         scenario: Scenario::Cluster,
         breaks: I9NoSilentCorruption,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LeaseForgottenAtRestart,
         what: "a replica that has restarted owes nothing of what it granted before",
         places: &["replica/src/lease.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LeaseFromOne,
         what: "reads are served under the lease of a single member",
         places: &["engine/src/core/lease.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::OwedLeaseIgnored,
         what: "a new engine serves before the leases of the old one are over",
         places: &["engine/src/core/recovery.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LaggingRead,
         what: "a read goes to a replica that lags, and that answers",
-        places: &["engine/src/core/read.rs", "replica/src/shelf/read.rs"],
+        places: &["engine/src/core/read.rs", "replica/src/disk_store/read/blocks.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::CatchUpOffByOne,
         what: "a catch-up asks for the slots that changed above the LSN after its last",
-        places: &["replica/src/catchup/filling.rs"],
+        places: &["replica/src/catchup/slot_transfer.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::JumpBeforeComplete,
         what: "a log goes on where its source stood before all slots up to there are in place",
-        places: &["replica/src/catchup/filling.rs"],
+        places: &["replica/src/catchup/slot_transfer.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::TruncationNotResent,
         what: "a truncation is not asked for again after the connection was lost",
         places: &["engine/src/core/recovery.rs"],
         scenario: Scenario::Reigns,
         breaks: Liveness,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::OldSessionAcked,
         what: "acknowledgements of older streams are counted",
         places: &["engine/src/core/replicate.rs"],
         scenario: Scenario::Reigns,
         breaks: I3CommitIsForever,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::OldEpochCommitted,
         what: "records of older epochs commit by counting, before the epoch's first record",
         places: &["engine/src/core/replicate.rs"],
         scenario: Scenario::Reigns,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LongestLogChosen,
         what: "recovery takes the longest log for the best, whatever epoch it ends with",
         places: &["engine/src/core/recovery.rs"],
         scenario: Scenario::Reigns,
         breaks: I3CommitIsForever,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::RecoversFromOne,
         what: "recovery takes the log of the first member that answers",
         places: &["engine/src/core/recovery.rs"],
         scenario: Scenario::Reigns,
         breaks: I3CommitIsForever,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::JointAsksNewSet,
         what: "while the set changes, a quorum of the new one commits by itself",
         places: &["engine/src/core/quorum.rs"],
         scenario: Scenario::Reigns,
         breaks: I4AckedMeansCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::ProposedIncomplete,
         what: "a set is proposed before a quorum of it holds all that is committed",
         places: &["engine/src/core/sets.rs"],
         scenario: Scenario::Reigns,
         breaks: I3CommitIsForever,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::PromiseRegresses,
         what: "a replica promises a lower epoch than it has promised before",
-        places: &["replica/src/shelf/control.rs", "replica/src/shelf/log.rs"],
+        places: &["replica/src/disk_store/control.rs", "replica/src/disk_store/log.rs"],
         scenario: Scenario::Reigns,
         breaks: I8PersistBeforePromise,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::EpochGrantedTwice,
         what: "the metadata group grants an epoch a second time",
         places: &["crates/meta/src/catalogue/volumes.rs"],
         scenario: Scenario::Cluster,
         breaks: I1OneWriter,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::StaleProposalAccepted,
         what: "the metadata group takes a change of the set from an engine of an older epoch",
         places: &["crates/meta/src/catalogue/set.rs"],
         scenario: Scenario::Reigns,
         breaks: I4AckedMeansCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::MendedBlind,
         what: "a bad copy of a block is written anew without asking what the good ones hold",
-        places: &["engine/src/core/mend.rs"],
+        places: &["engine/src/core/repair.rs"],
         scenario: Scenario::Cluster,
         breaks: I9NoSilentCorruption,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::DropsWhatCounts,
         what: "a manager asks the metadata group to drop a replica that counts, and it does",
-        places: &["crates/meta/src/caretaker/mod.rs", "crates/meta/src/catalogue/care.rs"],
+        places: &[
+            "crates/meta/src/repair_controller/mod.rs",
+            "crates/meta/src/catalogue/repair_state.rs",
+        ],
         scenario: Scenario::Cluster,
         breaks: I4AckedMeansCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::CountedBeforeWhole,
         what: "a replica that has fetched what it lacked counts as one that has all that was written meanwhile, too",
         places: &["engine/src/core/catchup.rs"],
         scenario: Scenario::Cluster,
         breaks: I4AckedMeansCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::DeltaBaseTooHigh,
         what: "a catch-up asks for what changed above its engine's commit LSN, not above the last record here",
-        places: &["replica/src/catchup/filling.rs"],
+        places: &["replica/src/catchup/slot_transfer.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::OtherSourceBehind,
         what: "a catch-up takes slots also from a source that has applied less than the first",
-        places: &["replica/src/catchup/others.rs"],
+        places: &["replica/src/catchup/extra_sources.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::RelayAnswersForEngine,
         what: "a node that relays answers writes itself when it loses the engine's node",
         places: &["frontend/src/relay/core.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::OlderGenerationServed,
         what: "a client's new generation leaves its previous connection open",
         places: &["crates/block/src/generations.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::IdentityOutlivesEngine,
         what: "a relay keeps identified clients connected when it loses the engine that admitted them",
         places: &["frontend/src/relay/core.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::DiscardUnmarked,
         what: "a discard leaves no mark in the map, so that a replica that was away does not hear of it",
-        places: &["replica/src/shelf/apply.rs"],
+        places: &["replica/src/disk_store/apply/slot.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::OvertakenPlanAccepted,
         what: "the metadata group carries out what a manager decided before another one's command",
-        places: &["crates/meta/src/catalogue/care.rs"],
+        places: &["crates/meta/src/catalogue/repair_state.rs"],
         scenario: Scenario::Cluster,
         breaks: Liveness,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::AnswersAfterHandOver,
         what: "an engine that is to end gives its leases back, and goes on serving, whatever it hears of another one",
-        places: &["engine/src/core/mod.rs", "engine/src/shard/seat.rs"],
+        places: &["engine/src/core/mod.rs", "engine/src/shard/attached_volume.rs"],
         scenario: Scenario::Cluster,
         breaks: I6ReadsAreLinearizable,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::OldHistoryLetIn,
         what: "replicas of the history before data was declared lost stay with the volume",
-        places: &["crates/meta/src/catalogue/recover.rs", "replica/src/shelf/history.rs"],
+        places: &[
+            "crates/meta/src/catalogue/recover.rs",
+            "replica/src/disk_store/recovery/history.rs",
+        ],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::DeletesWithoutEvidence,
         what: "a superseded replica is deleted without asking whether its successors still exist",
         places: &["crates/meta/src/catalogue/retired.rs"],
         scenario: Scenario::Cluster,
         breaks: I13LastCopyIsKept,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LeavesBeforeOther,
         what: "a replica that is to move leaves its set before another counts in its place",
         places: &["engine/src/core/sets.rs"],
         scenario: Scenario::Cluster,
         breaks: I11MovesKeepCopies,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::MovesForNothing,
         what: "replicas move for the sake of use also where that makes nothing better",
-        places: &["crates/meta/src/caretaker/moves.rs"],
+        places: &["crates/meta/src/repair_controller/moves.rs"],
         scenario: Scenario::Cluster,
         breaks: Liveness,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::ScrubTrustsRepair,
         what: "a scrub does not read again where it had bad blocks written anew",
         places: &["engine/src/scrub/mod.rs"],
         scenario: Scenario::Scrubs,
         breaks: Liveness,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::ScrubSkipsAbsent,
         what: "a scrub counts as done although a replica did not answer",
         places: &["engine/src/scrub/mod.rs"],
         scenario: Scenario::Scrubs,
         breaks: Liveness,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::EdgeInClear,
         what: "a block of which a part becomes zero is stamped, and not encrypted",
         places: &["engine/src/core/encrypted/write.rs"],
         scenario: Scenario::Cluster,
         breaks: I12OnlyCiphertext,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::SaltRepeated,
         what: "engines of a volume encrypt under the same salt",
         places: &["engine/src/cipher.rs"],
         scenario: Scenario::Forgery,
         breaks: I12OnlyCiphertext,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::VersionUnchecked,
         what: "every version of a block that was ever written passes for the present one",
         places: &["engine/src/core/encrypted/read.rs"],
         scenario: Scenario::Forgery,
         breaks: I9NoSilentCorruption,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::PollBelievesOne,
         what: "the first replica that names a block's version is believed",
         places: &["engine/src/core/encrypted/poll.rs"],
         scenario: Scenario::Forgery,
         breaks: I9NoSilentCorruption,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::LockedMendsFromOne,
         what: "an engine without the key mends from the first copy that matches its checksum",
         places: &["engine/src/core/encrypted/locked.rs"],
         scenario: Scenario::Forgery,
         breaks: I9NoSilentCorruption,
     },
-    Hunt {
+    MutantCase {
         mutant: Mutant::StampsNotFetched,
         what: "a slot that is fetched keeps the stamps that it had",
-        places: &["replica/src/shelf/fill.rs"],
+        places: &["replica/src/disk_store/rebuild/fill.rs"],
         scenario: Scenario::Scrubs,
         breaks: I7AppliedIsCommitted,
     },

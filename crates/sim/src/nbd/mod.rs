@@ -1,6 +1,6 @@
 //! A client's half of NBD, without I/O: for simulated clients and for fuzzers.
 //!
-//! [`Greeting`] is the handshake, the one of the shipping client; then [`request`] writes requests and [`Replies`] takes
+//! [`ClientHandshake`] is the handshake, the one of the shipping client; then [`request`] writes requests and [`Replies`] takes
 //! replies apart. It looks closely: whatever a server may not send is an error here, in
 //! words ("Replies", "Structured reply chunk message" of the specification that
 //! [`holdfast_frontend::nbd`] names).
@@ -10,9 +10,9 @@ mod replies;
 #[cfg(test)]
 mod tests;
 
-pub use replies::{Expected, Outcome, Replies};
+pub use replies::{ExpectedReply, NbdReply, Replies};
 
-pub use holdfast_frontend::nbd::{Agreed, Greeting};
+pub use holdfast_frontend::nbd::{AgreedExport, ClientHandshake};
 
 use holdfast_frontend::nbd::{
     Mode,

@@ -17,7 +17,7 @@ const OTHER_BYTES_MAX: u64 = 1 << 20;
 
 /// What a request's reply may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedReply {
     /// A reply without payload.
     Done,
     /// So many bytes from that offset; in one piece if `unfragmented`.
@@ -38,7 +38,7 @@ pub enum Expected {
     },
 }
 
-impl Expected {
+impl ExpectedReply {
     fn data_bytes(self) -> usize {
         match self {
             Self::Data { len, .. } => len as usize,
@@ -49,7 +49,7 @@ impl Expected {
 
 /// A whole reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum NbdReply {
     /// Success without data.
     Done,
     /// What was read.
@@ -62,9 +62,9 @@ pub enum Outcome {
 
 /// A reply that is being put together.
 #[derive(Debug)]
-struct Partial {
+struct PartialReply {
     offset: u64,
-    expected: Expected,
+    expected: ExpectedReply,
     /// Made when the first of it comes.
     data: Vec<u8>,
     /// What of the data has come: start and end within it.
@@ -77,7 +77,7 @@ struct Partial {
 pub struct Replies {
     mode: Mode,
     input: Vec<u8>,
-    under: BTreeMap<u64, Partial>,
+    under: BTreeMap<u64, PartialReply>,
 }
 
 impl Replies {
@@ -91,9 +91,9 @@ impl Replies {
     ///
     /// # Panics
     /// If one of this name is under way.
-    pub fn expect(&mut self, cookie: u64, offset: u64, expected: Expected) {
+    pub fn expect(&mut self, cookie: u64, offset: u64, expected: ExpectedReply) {
         let (data, filled) = (Vec::new(), BTreeMap::new());
-        let partial = Partial { offset, expected, data, filled, extents: None };
+        let partial = PartialReply { offset, expected, data, filled, extents: None };
         let before = self.under.insert(cookie, partial);
         assert!(before.is_none(), "cookie {cookie} twice");
     }
@@ -119,7 +119,7 @@ impl Replies {
     ///
     /// # Errors
     /// What the server should not have sent.
-    pub fn take(&mut self) -> Result<Option<(u64, Outcome)>, String> {
+    pub fn take(&mut self) -> Result<Option<(u64, NbdReply)>, String> {
         let mut used = 0;
         let mut whole = None;
         while whole.is_none() {
@@ -140,10 +140,10 @@ impl Replies {
     }
 }
 
-type Under = BTreeMap<u64, Partial>;
-type Taken = (usize, Option<(u64, Outcome)>);
+type PendingReply = BTreeMap<u64, PartialReply>;
+type Taken = (usize, Option<(u64, NbdReply)>);
 
-fn take_simple(under: &mut Under, input: &[u8]) -> Result<Taken, String> {
+fn take_simple(under: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
     if input.len() < SIMPLE_BYTES {
         return Ok((0, None));
     }
@@ -155,17 +155,19 @@ fn take_simple(under: &mut Under, input: &[u8]) -> Result<Taken, String> {
         return Err(format!("a reply to {cookie:x}, which is not under way"));
     };
     let outcome = match (error, partial.expected) {
-        (0, Expected::Done) => Outcome::Done,
-        (0, Expected::Data { len, .. }) => {
+        (0, ExpectedReply::Done) => NbdReply::Done,
+        (0, ExpectedReply::Data { len, .. }) => {
             let Some(data) = input[SIMPLE_BYTES..].get(..len as usize) else {
                 return Ok((0, None));
             };
             under.remove(&cookie);
             let data = data.to_vec();
-            return Ok((SIMPLE_BYTES + data.len(), Some((cookie, Outcome::Data(data)))));
+            return Ok((SIMPLE_BYTES + data.len(), Some((cookie, NbdReply::Data(data)))));
         }
-        (0, Expected::Extents { .. }) => return Err("block status by simple replies".to_owned()),
-        (error, _) => Outcome::Error(error),
+        (0, ExpectedReply::Extents { .. }) => {
+            return Err("block status by simple replies".to_owned());
+        }
+        (error, _) => NbdReply::Error(error),
     };
     under.remove(&cookie);
     Ok((SIMPLE_BYTES, Some((cookie, outcome))))
@@ -181,7 +183,7 @@ struct Chunk {
     offset: Option<u64>,
 }
 
-fn take_chunk(mode: Mode, under: &mut Under, input: &[u8]) -> Result<Taken, String> {
+fn take_chunk(mode: Mode, under: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
     let (magic, header_bytes) = match mode {
         Mode::Extended => (EXTENDED_REPLY_MAGIC, EXTENDED_BYTES),
         Mode::Simple | Mode::Structured => (STRUCTURED_REPLY_MAGIC, STRUCTURED_BYTES),
@@ -223,13 +225,13 @@ fn take_chunk(mode: Mode, under: &mut Under, input: &[u8]) -> Result<Taken, Stri
     }
     let Some(partial) = under.remove(&head.cookie) else { unreachable!("it was just there") };
     let outcome = match error {
-        Some(error) => Outcome::Error(error),
+        Some(error) => NbdReply::Error(error),
         None => partial.end()?,
     };
     Ok((used, Some((head.cookie, outcome))))
 }
 
-impl Partial {
+impl PartialReply {
     /// Takes what a chunk brings; an error's number, if it is one.
     fn take(&mut self, mode: Mode, kind: u16, body: &[u8]) -> Result<Option<u32>, String> {
         let odd =
@@ -243,15 +245,15 @@ impl Partial {
                 }
                 return Ok(Some(error));
             }
-            (chunk::OFFSET_DATA, Expected::Data { .. }) if body.len() > 8 => {
+            (chunk::OFFSET_DATA, ExpectedReply::Data { .. }) if body.len() > 8 => {
                 let range = self.fill(u64_at(body, 0), body.len() - 8)?;
                 self.data[range].copy_from_slice(&body[8..]);
             }
-            (chunk::OFFSET_HOLE, Expected::Data { .. }) if body.len() == 12 => {
+            (chunk::OFFSET_HOLE, ExpectedReply::Data { .. }) if body.len() == 12 => {
                 // Zeroes it is already.
                 self.fill(u64_at(body, 0), u32_at(body, 8) as usize)?;
             }
-            (chunk::BLOCK_STATUS, Expected::Extents { len, one })
+            (chunk::BLOCK_STATUS, ExpectedReply::Extents { len, one })
                 if mode == Mode::Structured && body.len() >= 4 && self.extents.is_none() =>
             {
                 let pairs = body[4..].chunks(8).map(|pair| match pair.len() {
@@ -261,7 +263,7 @@ impl Partial {
                 let extents = pairs.collect::<Result<Vec<_>, _>>()?;
                 self.extents = Some(checked(u32_at(body, 0), extents, len, one)?);
             }
-            (chunk::BLOCK_STATUS_EXT, Expected::Extents { len, one })
+            (chunk::BLOCK_STATUS_EXT, ExpectedReply::Extents { len, one })
                 if mode == Mode::Extended && body.len() >= 8 && self.extents.is_none() =>
             {
                 let pairs = body[8..].chunks(16).map(|pair| match pair.len() {
@@ -281,7 +283,7 @@ impl Partial {
 
     /// Notes that bytes of the data have come; which, within it.
     fn fill(&mut self, at: u64, len: usize) -> Result<std::ops::Range<usize>, String> {
-        let Expected::Data { offset, unfragmented, .. } = self.expected else {
+        let ExpectedReply::Data { offset, unfragmented, .. } = self.expected else {
             unreachable!("only data has places")
         };
         let odd = || format!("{len} bytes at {at} for {:?}", self.expected);
@@ -299,18 +301,18 @@ impl Partial {
     }
 
     /// The reply is whole.
-    fn end(self) -> Result<Outcome, String> {
+    fn end(self) -> Result<NbdReply, String> {
         match self.expected {
-            Expected::Done => Ok(Outcome::Done),
-            Expected::Data { .. } => {
+            ExpectedReply::Done => Ok(NbdReply::Done),
+            ExpectedReply::Data { .. } => {
                 let filled: usize = self.filled.iter().map(|(start, end)| end - start).sum();
                 if filled != self.expected.data_bytes() {
                     return Err(format!("{filled} bytes for {:?}", self.expected));
                 }
-                Ok(Outcome::Data(self.data))
+                Ok(NbdReply::Data(self.data))
             }
-            Expected::Extents { .. } => match self.extents {
-                Some(extents) => Ok(Outcome::Extents(extents)),
+            ExpectedReply::Extents { .. } => match self.extents {
+                Some(extents) => Ok(NbdReply::Extents(extents)),
                 None => Err("block status without extents".to_owned()),
             },
         }

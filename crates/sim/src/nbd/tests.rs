@@ -1,14 +1,14 @@
 //! The client's half against the shipping server's, and against servers that do not exist.
 
 use super::*;
-use holdfast_block::Peer;
+use holdfast_block::PeerProbe;
 use holdfast_block::{
     BlockDevice, Completion, Extent, Geometry, Op, Reply, Request, Segments, Session, SessionId,
 };
 use holdfast_frontend::{
     Export, Exports,
     nbd::{
-        Connections, End, Negotiated, Negotiation, Progress, Transmission,
+        ConnectionEnd, Connections, HandshakeProgress, Negotiated, Negotiation, Transmission,
         proto::{command, command_flag, option_reply},
     },
 };
@@ -28,17 +28,17 @@ fn geometry() -> Geometry {
     }
 }
 
-struct One;
+struct SingleExport;
 
-impl Exports for One {
+impl Exports for SingleExport {
     fn list(&self) -> Vec<Export> {
         vec![Export { name: "one".into(), description: String::new(), geometry: geometry() }]
     }
 }
 
-struct Here;
+struct LocalPeer;
 
-impl Peer for Here {
+impl PeerProbe for LocalPeer {
     fn hangup(&self) -> Hangup {
         Hangup::No
     }
@@ -96,23 +96,23 @@ impl BlockDevice for Memory {
 }
 
 /// A handshake in pieces of `step` bytes each way.
-fn greet(mode: Mode, name: &str, step: usize) -> Result<(Agreed, Negotiated), u32> {
+fn greet(mode: Mode, name: &str, step: usize) -> Result<(AgreedExport, Negotiated), u32> {
     let mut said = Vec::new();
-    let mut greeting = Greeting::new(name, mode, &mut said);
+    let mut greeting = ClientHandshake::new(name, mode, &mut said);
     let mut negotiation = Negotiation::new(100);
     let mut said = said.chunks(step);
     let mut told: Vec<u8> = Vec::new();
     let negotiated = loop {
-        let progress = negotiation.step(&One);
+        let progress = negotiation.step(&SingleExport);
         told.extend_from_slice(negotiation.output());
         negotiation.sent();
         match progress {
             None => {}
-            Some(Progress::NeedMore) => match said.next() {
+            Some(HandshakeProgress::NeedMore) => match said.next() {
                 Some(bytes) => negotiation.received(bytes),
                 None => break None,
             },
-            Some(Progress::Done(done)) => break Some(done),
+            Some(HandshakeProgress::Done(done)) => break Some(done),
             Some(end) => panic!("{end:?}"),
         }
     };
@@ -140,11 +140,11 @@ fn handshakes_in_pieces_agree() {
 }
 
 /// What the server answers to all of `sent`, in pieces of `step` bytes each way.
-fn converse(negotiated: &Negotiated, mut sent: &[u8], step: usize) -> (Vec<u8>, End) {
+fn converse(negotiated: &Negotiated, mut sent: &[u8], step: usize) -> (Vec<u8>, ConnectionEnd) {
     let pool = BufPool::new(0);
     let device = Rc::new(Memory(RefCell::new(vec![0; SIZE]), pool.clone()));
     let connections = Connections::new();
-    let mut server = Transmission::new(negotiated, device, &connections, Rc::new(Here), pool);
+    let mut server = Transmission::new(negotiated, device, &connections, Rc::new(LocalPeer), pool);
     let mut told = Vec::new();
     loop {
         server.complete();
@@ -163,7 +163,7 @@ fn converse(negotiated: &Negotiated, mut sent: &[u8], step: usize) -> (Vec<u8>, 
         if server.leaving().is_none() {
             let mut piece = &sent[..step.min(sent.len())];
             assert!(!piece.is_empty(), "the conversation has an end");
-            let received = piece.read_vectored(&mut server.room()).unwrap();
+            let received = piece.read_vectored(&mut server.read_buffers()).unwrap();
             server.received(received);
             sent = &sent[received..];
             server.take_requests(Instant::now()).unwrap();
@@ -184,24 +184,30 @@ fn conversations_in_pieces_are_all_the_same() {
             }
             expected.push((cookie, offset, what));
         };
-        say(command::WRITE, 512, 8192, command_flag::FUA, Expected::Done);
-        say(command::FLUSH, 0, 0, 0, Expected::Done);
-        say(command::WRITE, SIZE as u64, 512, 0, Expected::Done);
+        say(command::WRITE, 512, 8192, command_flag::FUA, ExpectedReply::Done);
+        say(command::FLUSH, 0, 0, 0, ExpectedReply::Done);
+        say(command::WRITE, SIZE as u64, 512, 0, ExpectedReply::Done);
         let (offset, len) = (SIZE as u64 / 2 - 4096, 8192);
-        let data = |unfragmented| Expected::Data { offset, len, unfragmented };
+        let data = |unfragmented| ExpectedReply::Data { offset, len, unfragmented };
         say(command::READ, offset, 8192, 0, data(false));
         if mode != Mode::Simple {
             say(command::READ, offset, 8192, command_flag::DF, data(true));
-            say(command::BLOCK_STATUS, 0, 4096, 0, Expected::Extents { len: 4096, one: false });
+            say(
+                command::BLOCK_STATUS,
+                0,
+                4096,
+                0,
+                ExpectedReply::Extents { len: 4096, one: false },
+            );
         }
-        let first = Expected::Data { offset: 512, len: 512, unfragmented: false };
+        let first = ExpectedReply::Data { offset: 512, len: 512, unfragmented: false };
         say(command::READ, 512, 512, 0, first);
-        say(command::DISC, 0, 0, 0, Expected::Done);
+        say(command::DISC, 0, 0, 0, ExpectedReply::Done);
         expected.pop();
         let mut same = None;
         for step in [1, 13, 4096, sent.len()] {
             let (told, end) = converse(&negotiated, &sent, step);
-            assert_eq!(end, End::Disconnected);
+            assert_eq!(end, ConnectionEnd::Disconnected);
             let mut replies = Replies::new(mode, agreed.leftover.clone());
             for (cookie, offset, what) in &expected {
                 replies.expect(*cookie, *offset, *what);
@@ -215,9 +221,9 @@ fn conversations_in_pieces_are_all_the_same() {
             }
             assert_eq!((replies.missing(), replies.is_drained()), (0, true));
             outcomes.sort_by_key(|(cookie, _)| *cookie);
-            assert_eq!(outcomes[2].1, Outcome::Error(28), "beyond the end");
+            assert_eq!(outcomes[2].1, NbdReply::Error(28), "beyond the end");
             let written: Vec<u8> = (0..512).map(|at| (at % 251) as u8).collect();
-            assert_eq!(outcomes.last().unwrap().1, Outcome::Data(written));
+            assert_eq!(outcomes.last().unwrap().1, NbdReply::Data(written));
             assert_eq!(same.get_or_insert_with(|| outcomes.clone()), &outcomes);
         }
     }
@@ -254,7 +260,11 @@ fn malformed_replies_are_found_out() {
     ];
     for (what, bytes) in bad {
         let mut replies = Replies::new(Mode::Structured, Vec::new());
-        replies.expect(5, 4096, Expected::Data { offset: 4096, len: 1024, unfragmented: false });
+        replies.expect(
+            5,
+            4096,
+            ExpectedReply::Data { offset: 4096, len: 1024, unfragmented: false },
+        );
         replies.received(&bytes);
         let taken = replies.take();
         assert!(taken.is_err(), "{what}: {taken:?}");
@@ -268,11 +278,11 @@ fn malformed_extents_are_found_out() {
     };
     let taken = |bytes| {
         let mut replies = Replies::new(Mode::Structured, bytes);
-        replies.expect(5, 0, Expected::Extents { len: 512, one: true });
+        replies.expect(5, 0, ExpectedReply::Extents { len: 512, one: true });
         replies.take()
     };
     for bad in [extents(2, 512, 0), extents(1, 513, 0), extents(1, 0, 0), extents(1, 512, 4)] {
         assert!(taken(bad).is_err());
     }
-    assert_eq!(taken(extents(1, 512, 3)).unwrap(), Some((5, Outcome::Extents(vec![(512, 3)]))));
+    assert_eq!(taken(extents(1, 512, 3)).unwrap(), Some((5, NbdReply::Extents(vec![(512, 3)]))));
 }

@@ -14,13 +14,13 @@
 //! The network has no clock and no queue of events of its own: [`Network::due`]
 //! says when the next thing arrives where, [`Network::arrive`] takes it.
 
+mod conditions;
 mod conn;
-mod weather;
 
 #[cfg(test)]
 mod tests;
 
-pub use weather::{Delay, Weather};
+pub use conditions::{Delay, NetworkConditions};
 
 use crate::rng::SimRng;
 use conn::{Conn, Direction};
@@ -59,7 +59,7 @@ pub enum Arrival<M> {
 /// A simulated network of ordered connections that carry messages of type `M`.
 pub struct Network<M> {
     rng: SimRng,
-    weather: Weather,
+    conditions: NetworkConditions,
     conns: BTreeMap<ConnId, Conn<M>>,
     made: u64,
 }
@@ -70,7 +70,7 @@ impl<M> Network<M> {
     pub fn new(seed: u64, nodes: usize) -> Self {
         Self {
             rng: SimRng::of(seed, "net"),
-            weather: Weather::new(nodes),
+            conditions: NetworkConditions::new(nodes),
             conns: BTreeMap::new(),
             made: 0,
         }
@@ -78,13 +78,13 @@ impl<M> Network<M> {
 
     /// What the network is like now.
     #[must_use]
-    pub fn weather(&self) -> &Weather {
-        &self.weather
+    pub fn conditions(&self) -> &NetworkConditions {
+        &self.conditions
     }
 
     /// Changes what it is like: affects what is under way too.
-    pub fn weather_mut(&mut self) -> &mut Weather {
-        &mut self.weather
+    pub fn conditions_mut(&mut self) -> &mut NetworkConditions {
+        &mut self.conditions
     }
 
     /// Opens a connection; `hello` is the first message on it.
@@ -181,7 +181,7 @@ impl<M> Network<M> {
         for (id, conn) in &self.conns {
             for dialled in [true, false] {
                 let (from, to) = (conn.node(!dialled), conn.node(dialled));
-                if !self.weather.passes(from, to) {
+                if !self.conditions.passes(from, to) {
                     continue;
                 }
                 let end = EndId { conn: *id, dialled };
@@ -216,7 +216,7 @@ impl<M> Network<M> {
             return;
         }
         let (sender, receiver) = (conn.node(from.dialled), conn.node(!from.dialled));
-        let at_ns = now_ns + self.weather.delay(sender, receiver).draw(&mut self.rng);
+        let at_ns = now_ns + self.conditions.delay(sender, receiver).draw(&mut self.rng);
         let direction: &mut Direction<M> = conn.towards(from.other());
         direction.put(at_ns, arrival);
     }

@@ -39,11 +39,11 @@ fn a_cut_direction_keeps_its_messages_until_it_is_mended() {
     let conn = net.dial(0, 0, 1, 0);
     let end = EndId { conn, dialled: true };
     assert_eq!(run(&mut net, SECOND), [(1, message(0))]);
-    net.weather_mut().set_cut(0, 1, true);
+    net.conditions_mut().set_cut(0, 1, true);
     net.send(SECOND, end, 1);
     net.send(SECOND, end.other(), 2);
     assert_eq!(run(&mut net, 9 * SECOND), [(0, message(2))]);
-    net.weather_mut().clear();
+    net.conditions_mut().clear();
     assert_eq!(run(&mut net, 9 * SECOND), [(1, message(1))]);
 }
 

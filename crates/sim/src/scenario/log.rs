@@ -1,4 +1,4 @@
-//! The write-ahead log by itself, driven the way a shelf drives it: appends with
+//! The write-ahead log by itself, driven the way a disk store drives it: appends with
 //! payload, with external data and with neither, groups of frames in flight,
 //! checkpoints that carry live entries forward and recycle; then power cuts,
 //! kills, and damage.
@@ -9,7 +9,7 @@ mod node;
 pub use check::{plan, run_seed};
 
 use crate::{
-    counts::Counts,
+    counters::Counts,
     disk::{DiskOptions, SimDisk},
     invariants::Violation,
     model::WriteId,
@@ -18,7 +18,7 @@ use crate::{
 };
 use holdfast_io::{BufPool, Disk, OpenMode};
 use holdfast_types::BlockNo;
-use holdfast_wal::{Config, Ring, Start, StreamId};
+use holdfast_wal::{RecoveryStart, Ring, RingConfig, StreamId};
 
 /// Bytes of a segment: small ones come round often, in large ones what a
 /// checkpoint carries forward reaches far.
@@ -34,7 +34,7 @@ const CAPACITY_BYTES: u64 = RING_BYTES_MAX + (2 << 20);
 
 /// An entry as it was appended.
 #[derive(Clone, Copy, Debug)]
-struct Logged {
+struct LoggedEntry {
     /// Number of the append, also the write that its payload is made of.
     serial: u64,
     /// Blocks of payload, or of external data.
@@ -47,10 +47,10 @@ struct Logged {
 #[derive(Clone, Debug)]
 struct LogModel {
     /// The superblock, and the one whose write is in flight.
-    start: Start,
-    next_start: Option<(Start, usize)>,
+    start: RecoveryStart,
+    next_start: Option<(RecoveryStart, usize)>,
     /// Entries from `start` on, in the order of their appends.
-    entries: Vec<Logged>,
+    entries: Vec<LoggedEntry>,
     /// Of these, how many are known to be durable.
     durable: usize,
     last_serial: u64,
@@ -64,10 +64,10 @@ pub struct LogWorld {
     trace: Trace,
     pool: BufPool,
     stream: StreamId,
-    config: Config,
+    config: RingConfig,
     indexed: bool,
     /// What happened.
-    pub counts: Counts,
+    pub counters: Counts,
     /// Greatest recorded mark that the log admitted to, if it ran.
     recorded_mark: u64,
 }
@@ -80,7 +80,7 @@ impl LogWorld {
         let options = DiskOptions { device, capacity_bytes: CAPACITY_BYTES };
         let mut disk = SimDisk::new(seed, options, trace.clone());
         let segment_bytes = SEGMENT_BYTES[rng.within(0..SEGMENT_BYTES.len() as u64) as usize];
-        let config = Config { segment_bytes, segments: SEGMENTS };
+        let config = RingConfig { segment_bytes, segments: SEGMENTS };
         let indexed = rng.percent(80);
         let mut id = [0; 16];
         id[..8].copy_from_slice(&rng.bits().to_le_bytes());
@@ -110,7 +110,7 @@ impl LogWorld {
             stream,
             config,
             indexed,
-            counts: Counts::default(),
+            counters: Counts::default(),
             recorded_mark: 0,
         })
     }

@@ -8,10 +8,10 @@
 //! that length, whatever it holds there, and sends.
 
 use crate::{
-    counts::Counts,
+    counters::Counts,
     disk::{DiskOptions, SimDisk},
     invariants::{Violation, i2_log_matching, i5_nothing_acknowledged_is_lost},
-    model::{Lineage, Point, WriteId},
+    model::{RecordId, ReferenceLog, WriteId},
     plan::{Plan, Trim},
     rng::SimRng,
     scenario::pump::pump,
@@ -19,7 +19,7 @@ use crate::{
 };
 use holdfast_io::BufPool;
 use holdfast_replica::{
-    Event, FormatOptions, NewVolume, Shelf, ShelfOptions, SpareSpace, Tag, VolumeReport,
+    DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, SpareSpace, Tag, VolumeReport,
 };
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId,
@@ -44,16 +44,16 @@ const HISTORY: HistoryId = HistoryId::from_u128(2);
 const NODE: NodeId = NodeId::from_u128(3);
 
 struct World {
-    replicas: Vec<(SimDisk, Shelf)>,
-    lineage: Lineage,
+    replicas: Vec<(SimDisk, DiskStore)>,
+    reference_log: ReferenceLog,
     /// Where any engine's log has ended.
-    ends: Vec<Point>,
+    ends: Vec<RecordId>,
     pool: BufPool,
     rng: SimRng,
     trace: Trace,
     tags: u64,
     writes: u64,
-    counts: Counts,
+    counters: Counts,
 }
 
 /// What a seed's run is made of: one engine after the other.
@@ -67,17 +67,17 @@ pub fn plan(seed: u64, trim: &Trim) -> Plan {
 pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     let mut world = World {
         replicas: Vec::new(),
-        lineage: Lineage::new(BLOCKS),
-        ends: vec![Point::default()],
+        reference_log: ReferenceLog::new(BLOCKS),
+        ends: vec![RecordId::default()],
         pool: BufPool::new(POOL_BYTES),
         rng: SimRng::of(seed, "matching"),
         trace,
         tags: 0,
         writes: 0,
-        counts: Counts::default(),
+        counters: Counts::default(),
     };
     let result = world.run(seed, trim);
-    (world.counts, result)
+    (world.counters, result)
 }
 
 impl World {
@@ -87,7 +87,7 @@ impl World {
         }
         for (number, _) in plan(seed, trim).steps {
             self.rng = SimRng::nth(seed, "epoch", number);
-            self.reign(Epoch::new(number as u64 + 1))?;
+            self.run_epoch(Epoch::new(number as u64 + 1))?;
         }
         Ok(())
     }
@@ -98,8 +98,8 @@ impl World {
             FormatOptions { segment_bytes: MIB as u32, segments: 4, capacity_bytes: Some(8 * MIB) };
         let mut disk = SimDisk::new(self.rng.bits(), options, self.trace.clone());
         let opens = |error| i5_nothing_acknowledged_is_lost::check_opens(&error);
-        Shelf::format(&mut disk, &format).map_err(opens)?;
-        let mut shelf = self.open(&mut disk)?;
+        DiskStore::format(&mut disk, &format).map_err(opens)?;
+        let mut disk_store = self.open(&mut disk)?;
         let tag = self.tag();
         let replica = ReplicaId::from_u128(u128::from(self.rng.bits()));
         let new = NewVolume {
@@ -109,24 +109,24 @@ impl World {
             blocks: BLOCKS,
             encrypted: false,
         };
-        shelf.create_volume(tag, &new);
-        pump(&mut shelf, &mut disk, "a creation", |_, _, events| {
+        disk_store.create_volume(tag, &new);
+        pump(&mut disk_store, &mut disk, "a creation", |_, _, events| {
             events.iter().any(|event| matches!(event, Event::VolumeChanged { .. }))
         })?;
-        self.replicas.push((disk, shelf));
+        self.replicas.push((disk, disk_store));
         Ok(())
     }
 
-    fn open(&self, disk: &mut SimDisk) -> Result<Shelf, Violation> {
-        let options = ShelfOptions {
+    fn open(&self, disk: &mut SimDisk) -> Result<DiskStore, Violation> {
+        let options = DiskStoreOptions {
             unapplied_bytes_max: MIB,
             payload_cache_bytes: MIB,
             map_cache_bytes: 64 << 10,
             spare: SpareSpace::default(),
-            slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+            slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
         };
-        match Shelf::open(disk, self.pool.clone(), options) {
-            Ok((shelf, _)) => Ok(shelf),
+        match DiskStore::open(disk, self.pool.clone(), options) {
+            Ok((disk_store, _)) => Ok(disk_store),
             Err(error) => Err(i5_nothing_acknowledged_is_lost::check_opens(&error)),
         }
     }
@@ -137,18 +137,18 @@ impl World {
     }
 
     /// The engine of `epoch` begins behind some record, and sends to everybody.
-    fn reign(&mut self, epoch: Epoch) -> Result<(), Violation> {
-        self.counts.epochs += 1;
+    fn run_epoch(&mut self, epoch: Epoch) -> Result<(), Violation> {
+        self.counters.epochs += 1;
         let end = self.ends[self.rng.within(0..self.ends.len() as u64) as usize];
         let lsn = Lsn::new(self.rng.within(0..end.lsn.get() + 1));
-        let Some(behind) = self.lineage.epoch_at(end, lsn) else {
+        let Some(behind) = self.reference_log.epoch_at(end, lsn) else {
             unreachable!("a log has a record at every LSN up to its end")
         };
-        let base = Point { lsn, epoch: behind };
+        let base = RecordId { lsn, epoch: behind };
         let records = self.make_records(base, epoch);
-        let sent = self.lineage.sent(&append(epoch, base, &records));
+        let sent = self.reference_log.sent(&append(epoch, base, &records));
         i2_log_matching::check_sent(VOLUME, sent)?;
-        let last = records.last().map_or(base, |record| Point { lsn: record.lsn, epoch });
+        let last = records.last().map_or(base, |record| RecordId { lsn: record.lsn, epoch });
         self.ends.push(last);
         for replica in 0..self.replicas.len() {
             if self.rng.percent(80) {
@@ -162,14 +162,14 @@ impl World {
         Ok(())
     }
 
-    fn make_records(&mut self, base: Point, epoch: Epoch) -> Vec<Record> {
+    fn make_records(&mut self, base: RecordId, epoch: Epoch) -> Vec<Record> {
         let mut records = Vec::new();
         for number in 0..self.rng.within(1..RECORDS_MAX + 1) {
             let lsn = Lsn::new(base.lsn.get() + 1 + number);
             let op = if number == 0 { RecordOp::EpochStart } else { self.make_write() };
             records.push(Record { lsn, epoch, op });
         }
-        self.counts.records += records.len() as u64;
+        self.counters.records += records.len() as u64;
         records
     }
 
@@ -186,33 +186,33 @@ impl World {
         &mut self,
         replica: usize,
         epoch: Epoch,
-        base: Point,
+        base: RecordId,
         records: &[Record],
     ) -> Result<(), Violation> {
         let (fence_tag, truncate_tag) = (self.tag(), self.tag());
-        let (disk, shelf) = &mut self.replicas[replica];
-        shelf.fence(
+        let (disk, disk_store) = &mut self.replicas[replica];
+        disk_store.fence(
             fence_tag,
             &Fence { volume: VOLUME, history: HISTORY, epoch, node: NODE, encrypted: false },
         );
-        pump(shelf, disk, "a promise", |_, _, events| {
+        pump(disk_store, disk, "a promise", |_, _, events| {
             events.iter().any(|event| matches!(event, Event::Promised { .. }))
         })?;
-        if report(shelf).last_lsn > base.lsn {
-            self.counts.truncations += 1;
-            shelf.truncate(truncate_tag, &Truncate { volume: VOLUME, epoch, last: base.lsn });
-            pump(shelf, disk, "a truncation", |_, _, events| {
+        if report(disk_store).last_lsn > base.lsn {
+            self.counters.truncations += 1;
+            disk_store.truncate(truncate_tag, &Truncate { volume: VOLUME, epoch, last: base.lsn });
+            pump(disk_store, disk, "a truncation", |_, _, events| {
                 events.iter().any(|event| matches!(event, Event::Truncated { .. }))
             })?;
         }
-        shelf.append(append(epoch, base, records));
+        disk_store.append(append(epoch, base, records));
         let mut refused = false;
-        pump(shelf, disk, "an answer to an append", |_, _, events| {
+        pump(disk_store, disk, "an answer to an append", |_, _, events| {
             refused |= events.iter().any(|event| matches!(event, Event::Refused { .. }));
             refused || events.iter().any(|event| matches!(event, Event::Ack(_)))
         })?;
-        self.counts.mismatches += u64::from(refused);
-        self.counts.operations += 1;
+        self.counters.mismatches += u64::from(refused);
+        self.counters.operations += 1;
         let last = report(&self.replicas[replica].1).last_lsn;
         self.trace.note(&[20, replica as u64, epoch.get(), u64::from(refused), last.get()], || {
             let answer = if refused { "refuses" } else { "takes" };
@@ -224,25 +224,25 @@ impl World {
     fn cut(&mut self, replica: usize) -> Result<(), Violation> {
         let seed = self.rng.bits();
         let mut disk = self.replicas[replica].0.power_cut(seed);
-        let shelf = self.open(&mut disk)?;
-        self.counts.cuts += 1;
-        self.replicas[replica] = (disk, shelf);
+        let disk_store = self.open(&mut disk)?;
+        self.counters.cuts += 1;
+        self.replicas[replica] = (disk, disk_store);
         Ok(())
     }
 
     fn check(&self, replica: usize) -> Result<(), Violation> {
-        i2_log_matching::check_log(replica, &self.lineage, &report(&self.replicas[replica].1))
+        i2_log_matching::check_log(replica, &self.reference_log, &report(&self.replicas[replica].1))
     }
 }
 
-fn report(shelf: &Shelf) -> VolumeReport {
-    let Some(report) = shelf.volumes().into_iter().next() else {
+fn report(disk_store: &DiskStore) -> VolumeReport {
+    let Some(report) = disk_store.volumes().into_iter().next() else {
         unreachable!("the volume is never deleted")
     };
     report
 }
 
-fn append(epoch: Epoch, base: Point, records: &[Record]) -> Append {
+fn append(epoch: Epoch, base: RecordId, records: &[Record]) -> Append {
     Append {
         volume: VOLUME,
         history: HISTORY,

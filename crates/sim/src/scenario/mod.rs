@@ -4,11 +4,11 @@
 //! are tampered with ([`forgery`]), and whole clusters ([`cluster`]).
 
 pub mod cluster;
+pub mod epochs;
 pub mod forgery;
 pub mod log;
 pub mod matching;
 mod observe;
 mod pump;
-pub mod reigns;
 pub mod replica;
 mod spare;

@@ -1,6 +1,6 @@
-//! Counts what the shelf does to its disk, from the operations alone.
+//! Counts what the disk store does to its disk, from the operations alone.
 
-use crate::{counts::Counts, disk::SimDisk};
+use crate::{counters::Counts, disk::SimDisk};
 use holdfast_io::{Op, Token};
 use holdfast_types::SLOT_BYTES;
 use holdfast_wal::Finding;
@@ -10,8 +10,8 @@ use std::collections::HashSet;
 const SEGMENT_BYTES: u64 = 1 << 20;
 const WAL: u8 = 0x57;
 const STORE: u8 = 0x53;
-const SHELF: u8 = 0x48;
-/// The second byte of the shelf's tokens for reads.
+const DISK_STORE: u8 = 0x48;
+/// The second byte of the disk store's tokens for reads.
 const READ: u8 = 1;
 
 /// Whether a log that ends like this ends in a frame that was written in part.
@@ -27,14 +27,14 @@ pub(in crate::scenario) fn is_of_log(token: Token) -> bool {
 
 /// Whether it fetches data for a client.
 pub(in crate::scenario) fn is_client_read(token: Token) -> bool {
-    token.0 >> 48 == u64::from(u16::from_be_bytes([SHELF, READ]))
+    token.0 >> 48 == u64::from(u16::from_be_bytes([DISK_STORE, READ]))
 }
 
 /// What was seen of one process's operations.
 #[derive(Debug, Default)]
 pub(in crate::scenario) struct Observer {
     segment: u64,
-    came_round: bool,
+    wrapped_around: bool,
     checkpoint_steps: HashSet<Token>,
     log_writes: HashSet<Token>,
     superblocks: u64,
@@ -57,8 +57,8 @@ impl Observer {
                 counts.wal_writes += 1;
                 self.log_writes.insert(token);
                 let segment = offset / SEGMENT_BYTES;
-                self.came_round |= segment < self.segment;
-                counts.segment_reuses += u64::from(segment != self.segment && self.came_round);
+                self.wrapped_around |= segment < self.segment;
+                counts.segment_reuses += u64::from(segment != self.segment && self.wrapped_around);
                 self.segment = segment;
             }
             Op::Write { file, offset, durable, .. } if owner == STORE => {
@@ -73,7 +73,7 @@ impl Observer {
                 self.checkpoint_steps.insert(token);
             }
             Op::Discard { .. } if owner == STORE => counts.given_back += 1,
-            Op::Write { durable: true, bufs, .. } if owner == SHELF => {
+            Op::Write { durable: true, bufs, .. } if owner == DISK_STORE => {
                 let bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
                 counts.fresh_writes += u64::from(bytes >= SLOT_BYTES);
             }

@@ -1,32 +1,32 @@
-//! Drives one shelf on one disk by itself, outside of any other time.
+//! Drives one disk store on one disk by itself, outside of any other time.
 
 use crate::{
     disk::SimDisk,
     invariants::{Violation, i10_bounded},
 };
 use holdfast_io::{Disk, IoQueue};
-use holdfast_replica::{Event, Shelf};
+use holdfast_replica::{DiskStore, Event};
 
-/// Operations of a disk until one question to a shelf is answered.
+/// Operations of a disk until one question to a disk store is answered.
 const PUMPS_MAX: u32 = 200_000;
 
-/// Lets shelf and disk go on until `reached`, which may take the shelf's events.
+/// Lets disk store and disk go on until `reached`, which may take the disk store's events.
 pub(super) fn pump(
-    shelf: &mut Shelf,
+    disk_store: &mut DiskStore,
     disk: &mut SimDisk,
     what: &str,
-    mut reached: impl FnMut(&Shelf, &SimDisk, &mut Vec<Event>) -> bool,
+    mut reached: impl FnMut(&DiskStore, &SimDisk, &mut Vec<Event>) -> bool,
 ) -> Result<(), Violation> {
     let (mut queue, mut done, mut events) = (IoQueue::new(), Vec::new(), Vec::new());
     for _ in 0..PUMPS_MAX {
-        shelf.flush(&mut queue);
+        disk_store.flush(&mut queue);
         disk.submit(&mut queue);
         disk.wait(&mut done);
         for completion in done.drain(..) {
-            shelf.complete(completion);
+            disk_store.complete(completion);
         }
-        shelf.drain_events(&mut events);
-        if reached(shelf, disk, &mut events) {
+        disk_store.drain_events(&mut events);
+        if reached(disk_store, disk, &mut events) {
             return Ok(());
         }
         events.clear();

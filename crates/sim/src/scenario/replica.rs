@@ -1,5 +1,5 @@
-//! A whole replica on one disk: the shipping shelf, behind the smallest engine
-//! that can drive one. A volume's set has one member, so what the shelf
+//! A whole replica on one disk: the shipping disk store, behind the smallest engine
+//! that can drive one. A volume's set has one member, so what the disk store
 //! acknowledges is committed; the engine tells it so soon, late or much later.
 //!
 //! Everything is small (segments, ring, limits, volumes), so that rounds,
@@ -10,16 +10,16 @@ mod crash;
 mod damage;
 mod events;
 mod format;
-mod life;
+mod lifecycle;
 mod log_move;
 mod node;
-mod starved;
+mod starved_reads;
 
-pub use life::{enumerate, plan, run_seed};
+pub use lifecycle::{enumerate, plan, run_seed};
 
 use super::spare;
 use crate::{
-    counts::Counts,
+    counters::Counts,
     disk::{DiskOptions, SimDisk},
     invariants::Violation,
     model::Model,
@@ -27,7 +27,7 @@ use crate::{
     trace::Trace,
 };
 use holdfast_io::BufPool;
-use holdfast_replica::{FormatOptions, ShelfOptions};
+use holdfast_replica::{DiskStoreOptions, FormatOptions};
 use node::Node;
 
 const MIB: u64 = 1 << 20;
@@ -36,7 +36,7 @@ const POOL_BYTES: usize = 32 << 20;
 
 /// Why a stretch of simulated time ended early.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum StopReason {
     /// An invariant does not hold.
     Violation(Violation),
     /// The power failed.
@@ -47,7 +47,7 @@ pub(crate) enum Stop {
     Unreadable,
 }
 
-impl From<Violation> for Stop {
+impl From<Violation> for StopReason {
     fn from(violation: Violation) -> Self {
         Self::Violation(violation)
     }
@@ -55,13 +55,13 @@ impl From<Violation> for Stop {
 
 /// Sizes of one world, drawn from its seed.
 #[derive(Clone, Debug)]
-struct Shape {
+struct ReplicaParams {
     disk: DiskOptions,
     format: FormatOptions,
-    shelf: ShelfOptions,
+    disk_store: DiskStoreOptions,
 }
 
-impl Shape {
+impl ReplicaParams {
     fn draw(rng: &mut SimRng) -> Self {
         let segments = rng.within(4..7) as u32;
         // A log that gets another shape has two rings for a while, if there is room for them.
@@ -79,12 +79,12 @@ impl Shape {
                 segments,
                 capacity_bytes: rng.percent(50).then_some(data - MIB),
             },
-            shelf: ShelfOptions {
+            disk_store: DiskStoreOptions {
                 unapplied_bytes_max: MIB * rng.within(1..3),
                 payload_cache_bytes: (64 << 10) * rng.within(1..16),
                 map_cache_bytes: (64 << 10) * rng.within(1..4),
                 spare: spare::draw(rng),
-                slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+                slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
             },
         }
     }
@@ -92,7 +92,7 @@ impl Shape {
 
 /// One disk, the node on it while it runs, and what the world knows about both.
 pub struct World {
-    shape: Shape,
+    shape: ReplicaParams,
     disk: SimDisk,
     model: Model,
     rng: SimRng,
@@ -105,14 +105,14 @@ pub struct World {
     /// A fault that excuses errors (never wrong data) is on the disk.
     damaged: bool,
     /// What happened.
-    pub counts: Counts,
+    pub counters: Counts,
 }
 
 impl World {
     /// A formatted disk, perhaps one whose format was cut short at first.
     pub fn new(seed: u64, trace: Trace) -> Result<Self, Violation> {
         let mut rng = SimRng::of(seed, "replica");
-        let shape = Shape::draw(&mut rng);
+        let shape = ReplicaParams::draw(&mut rng);
         let pool = BufPool::new(POOL_BYTES);
         let (disk, counts) = format::ready(seed, &shape, &pool, &trace)?;
         Ok(Self {
@@ -126,7 +126,7 @@ impl World {
             now_ms: 0,
             turns_max: u64::MAX,
             damaged: false,
-            counts,
+            counters: counts,
         })
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::NOW;
 use holdfast_trust::{
-    Clocks, FAILURES_MAX, FAILURES_SPAN_S, Fingerprint, Grant, Grants, Right, Token, Tries, redact,
+    Clocks, FAILURES_MAX, FAILURES_SPAN_S, Fingerprint, Grant, Grants, Right, Token,
+    TokenRateLimiter, redact,
 };
 
 fn token() -> Token {
@@ -65,7 +66,7 @@ fn one_wrong_clock_neither_prunes_nor_replaces_a_grant() {
 
 #[test]
 fn who_fails_too_often_waits_and_its_neighbours_do_not() {
-    let mut tries = Tries::default();
+    let mut tries = TokenRateLimiter::default();
     let mut count = |from: &str, good: Option<u8>, now_s| {
         tries.count(from.parse().unwrap(), good.map(|it| Fingerprint([it; 32])), now_s)
     };

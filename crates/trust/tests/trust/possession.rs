@@ -2,15 +2,15 @@
 
 use crate::NOW;
 use holdfast_io::net::tls;
-use holdfast_trust::{Possession, SERVER_NAME, Wallet};
+use holdfast_trust::{KeyPossessionVerifier, KeyStore, SERVER_NAME};
 use rustls::{
     CertificateError, ClientConnection, Connection, Error, ServerConnection, sign::CertifiedKey,
 };
 use std::sync::Arc;
 
 fn shake(client: CertifiedKey, server: CertifiedKey) -> Result<(), Error> {
-    let client = tls::client_config(Arc::new(Possession), Some(client.into()));
-    let server = tls::server_config(Arc::new(Possession), server.into());
+    let client = tls::client_config(Arc::new(KeyPossessionVerifier), Some(client.into()));
+    let server = tls::server_config(Arc::new(KeyPossessionVerifier), server.into());
     let mut says =
         Connection::from(ClientConnection::new(client, SERVER_NAME.try_into().unwrap())?);
     let mut hears = Connection::from(ServerConnection::new(server)?);
@@ -26,7 +26,7 @@ fn shake(client: CertifiedKey, server: CertifiedKey) -> Result<(), Error> {
 
 #[test]
 fn a_certificate_without_its_key_passes_on_neither_side() {
-    let own = || Wallet::generate().unwrap().certify(&[], NOW).unwrap();
+    let own = || KeyStore::generate().unwrap().certify(&[], NOW).unwrap();
     let borrowed = || CertifiedKey::new(own().cert, own().key);
     assert_eq!(shake(own(), own()), Ok(()));
     assert_eq!(shake(borrowed(), own()), Err(CertificateError::BadSignature.into()));

@@ -1,7 +1,9 @@
-//! Nodes that hear of the roll at different times, and lose all but their wallet's file.
+//! Nodes that hear of the roll at different times, and lose all but their key store's file.
 
 use crate::NOW;
-use holdfast_trust::{Fingerprint, Roll, RollChange, Step, Wallet, check_issuer};
+use holdfast_trust::{
+    Fingerprint, KeyStore, RotationStep, TrustStore, TrustStoreChange, check_issuer,
+};
 use holdfast_types::NodeId;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -10,13 +12,13 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 const IDS: [NodeId; 3] = [NodeId::from_u128(0), NodeId::from_u128(1), NodeId::from_u128(2)];
 
 struct Cluster {
-    roll: Roll,
-    wallets: [Wallet; 3],
+    roll: TrustStore,
+    key_stores: [KeyStore; 3],
 }
 
 impl Cluster {
     fn plain() -> Self {
-        Self { roll: Roll::default(), wallets: IDS.map(|_| Wallet::generate().unwrap()) }
+        Self { roll: TrustStore::default(), key_stores: IDS.map(|_| KeyStore::generate().unwrap()) }
     }
 
     fn secure() -> Self {
@@ -31,38 +33,39 @@ impl Cluster {
     }
 
     fn hear(&mut self, at: usize) {
-        self.wallets[at] = Wallet::from_bytes(&self.wallets[at].to_bytes()).unwrap();
-        self.wallets[at].follow(IDS[at], &self.roll);
+        self.key_stores[at] = KeyStore::from_bytes(&self.key_stores[at].to_bytes()).unwrap();
+        self.key_stores[at].follow(IDS[at], &self.roll);
     }
 
     fn begin(&mut self, at: usize) {
         self.hear(at);
-        self.roll.apply(&self.wallets[at].renew(IDS[at]).unwrap(), &IDS).unwrap();
+        self.roll.apply(&self.key_stores[at].renew(IDS[at]).unwrap(), &IDS).unwrap();
     }
 
     fn turn(&mut self, at: usize) {
         self.hear(at);
         let Some(step) = self.roll.due(IDS[at]) else { return };
-        if step == Step::Ready {
+        if step == RotationStep::Ready {
             let holder = IDS.iter().position(|id| *id == self.roll.holders()[0]).unwrap();
             self.hear(holder);
-            let keys = self.wallets[holder].shared_keys();
-            self.wallets[at].take_keys(keys);
+            let keys = self.key_stores[holder].shared_keys();
+            self.key_stores[at].take_keys(keys);
         }
         let (authority, key) =
-            (self.roll.next_authority().unwrap().key, self.wallets[at].next_key().unwrap());
+            (self.roll.next_authority().unwrap().key, self.key_stores[at].next_key().unwrap());
         self.roll
-            .apply(&RollChange::Advance { authority, node: IDS[at], key, step }, &IDS)
+            .apply(&TrustStoreChange::Advance { authority, node: IDS[at], key, step }, &IDS)
             .unwrap();
     }
 
     fn shows(&self, at: usize) -> Vec<CertificateDer<'static>> {
-        self.wallets[at].certify(&["no name".to_owned()], NOW).unwrap().cert
+        self.key_stores[at].certify(&["no name".to_owned()], NOW).unwrap().cert
     }
 
     fn assert_connects(&self, from: usize, to: usize) {
-        let (caller, callee) = (self.wallets[from].roll(), self.wallets[to].roll());
-        if caller.is_secure() || caller.shows_next() {
+        let (caller, callee) =
+            (self.key_stores[from].trust_store(), self.key_stores[to].trust_store());
+        if caller.is_secure() || caller.presents_next_keys() {
             assert_eq!(caller.identify(&self.shows(to), NOW), Ok(IDS[to]));
             assert_eq!(callee.identify(&self.shows(from), NOW), Ok(IDS[from]));
         } else {
@@ -96,10 +99,13 @@ fn every_node_reaches_every_other_at_each_moment_of_a_renewal() {
 #[test]
 fn a_removed_node_is_out_although_it_has_the_key_of_the_authority() {
     let mut cluster = Cluster::secure();
-    assert!(cluster.roll.apply(&RollChange::Strike(IDS[2]), &IDS).is_err(), "it is a member");
-    cluster.roll.apply(&RollChange::Strike(IDS[2]), &IDS[..2]).unwrap();
+    assert!(
+        cluster.roll.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS).is_err(),
+        "it is a member"
+    );
+    cluster.roll.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS[..2]).unwrap();
     assert!(cluster.refusal(&cluster.shows(2), NOW).contains("not listed"));
-    cluster.wallets[2].leave_others_key(IDS[0]).unwrap();
+    cluster.key_stores[2].replace_conflicting_key(IDS[0]).unwrap();
     assert!(cluster.refusal(&cluster.shows(2), NOW).contains("not listed"), "nor with a new key");
     assert!(cluster.roll.enrol(IDS[0], Fingerprint([7; 32])).is_err(), "nor under another's id");
 }
@@ -109,7 +115,7 @@ fn a_renewal_whose_authority_left_with_its_maker_ends() {
     let mut cluster = Cluster::secure();
     cluster.begin(2);
     (0..3).for_each(|at| cluster.turn(at));
-    cluster.roll.apply(&RollChange::Strike(IDS[2]), &IDS[..2]).unwrap();
+    cluster.roll.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS[..2]).unwrap();
     assert_eq!((cluster.roll.next_authority(), cluster.roll.generation()), (None, 1));
     cluster.renew();
     assert_eq!(cluster.roll.generation(), 2);
@@ -120,7 +126,7 @@ fn a_renewal_whose_authority_left_with_its_maker_ends() {
 fn each_wrong_certificate_is_refused_for_its_cause() {
     let (cluster, other) = (Cluster::secure(), Cluster::secure());
     let good = cluster.shows(0);
-    let client = cluster.wallets[0].certify_client("holdfast", NOW, u64::MAX).unwrap();
+    let client = cluster.key_stores[0].certify_client("holdfast", NOW, u64::MAX).unwrap();
     let client = CertificateDer::from_pem_slice(client.certificate.as_bytes()).unwrap();
     for (chain, now_s, says) in [
         (Vec::new(), NOW, "no certificate"),
@@ -146,16 +152,16 @@ fn old_keys_count_no_more_and_old_clients_know_the_cluster_through_five_rotation
         assert_eq!(check_issuer(&cluster.shows(1), &[first.key], NOW).is_ok(), rotation <= 5);
         assert!(cluster.roll.identify(&old, NOW).is_err());
         assert!(check_issuer(&old, &[cluster.roll.authority().unwrap().key], NOW).is_err());
-        assert!(cluster.wallets.iter().all(|wallet| wallet.key_of(&first).is_none()));
+        assert!(cluster.key_stores.iter().all(|key_store| key_store.key_of(&first).is_none()));
     }
 }
 
 #[test]
-fn a_damaged_wallet_is_refused() {
-    let good = Cluster::secure().wallets[0].to_bytes();
+fn a_damaged_key_store_is_refused() {
+    let good = Cluster::secure().key_stores[0].to_bytes();
     for at in 0..good.len() {
         let mut bad = good.to_vec();
         bad[at] ^= 1;
-        assert!(Wallet::from_bytes(&bad).is_err() && Wallet::from_bytes(&good[..at]).is_err());
+        assert!(KeyStore::from_bytes(&bad).is_err() && KeyStore::from_bytes(&good[..at]).is_err());
     }
 }

@@ -1,11 +1,13 @@
 //! How initiators change the table (SPC-4, 5.13.7 to 5.13.11, and 6.16).
 
-use super::{Claimant, Held, Kind, REGISTRANTS_MAX, Registrant, Reservations};
+use super::{
+    ActiveReservation, InitiatorNexus, REGISTRANTS_MAX, Registrant, ReservationType, Reservations,
+};
 use serde::{Deserialize, Serialize};
 
 /// A service action of PERSISTENT RESERVE OUT.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum ReservationChange {
     /// Registers a key, changes it, or gives it up by naming zero.
     Register {
         /// The key that is registered; zero if none is. `None` is any.
@@ -22,14 +24,14 @@ pub enum Change {
         /// The registered key.
         key: u64,
         /// What for.
-        kind: Kind,
+        kind: ReservationType,
     },
     /// Gives a reservation up.
     Release {
         /// The registered key.
         key: u64,
         /// Its kind.
-        kind: Kind,
+        kind: ReservationType,
     },
     /// Takes all registrations and the reservation away.
     Clear {
@@ -43,13 +45,13 @@ pub enum Change {
         /// Whose registrations go; zero for everybody's but the own, where all hold the reservation.
         victim: u64,
         /// What is reserved if the reservation is taken over.
-        kind: Kind,
+        kind: ReservationType,
     },
 }
 
 /// Why nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refused {
+pub enum ReservationError {
     /// The key is not the one that is registered, or the volume is reserved.
     #[error("the key is not registered, or another initiator has reserved the volume")]
     Conflict,
@@ -69,24 +71,30 @@ impl Reservations {
     ///
     /// # Errors
     /// Nothing was changed.
-    pub fn apply(&mut self, by: &Claimant, change: &Change) -> Result<(), Refused> {
+    pub fn apply(
+        &mut self,
+        by: &InitiatorNexus,
+        change: &ReservationChange,
+    ) -> Result<(), ReservationError> {
         let before = self.clone();
         match change {
-            Change::Register { key, new, ports, persists } => {
+            ReservationChange::Register { key, new, ports, persists } => {
                 self.register(by, *key, *new, ports)?;
                 if *new != 0 {
                     self.persists = *persists;
                 }
             }
-            Change::Reserve { key, kind } => self.reserve(by, *key, *kind)?,
-            Change::Release { key, kind } => self.release(by, *key, *kind)?,
-            Change::Clear { key } => {
+            ReservationChange::Reserve { key, kind } => self.reserve(by, *key, *kind)?,
+            ReservationChange::Release { key, kind } => self.release(by, *key, *kind)?,
+            ReservationChange::Clear { key } => {
                 self.check_key(by, *key)?;
                 self.registrants.clear();
                 self.held = None;
                 self.count();
             }
-            Change::Preempt { key, victim, kind } => self.preempt(by, *key, *victim, *kind)?,
+            ReservationChange::Preempt { key, victim, kind } => {
+                self.preempt(by, *key, *victim, *kind)?
+            }
         }
         if self.narrows(&before, by) {
             self.fence += 1;
@@ -95,11 +103,11 @@ impl Reservations {
     }
 
     /// Whether somebody may do less than `before`, or lost a registration to another initiator.
-    fn narrows(&self, before: &Self, by: &Claimant) -> bool {
-        let nobody = Claimant { initiator: String::new(), isid: [0; 6], port: 0 };
+    fn narrows(&self, before: &Self, by: &InitiatorNexus) -> bool {
+        let nobody = InitiatorNexus { initiator: String::new(), isid: [0; 6], port: 0 };
         let lost =
             |old: &Registrant| old.claimant != *by && self.registrant(&old.claimant).is_none();
-        let less = |who: &Claimant| before.rights(who).exceed(self.rights(who));
+        let less = |who: &InitiatorNexus| before.rights(who).exceed(self.rights(who));
         less(&nobody) || before.registrants.iter().any(|old| lost(old) || less(&old.claimant))
     }
 
@@ -107,34 +115,34 @@ impl Reservations {
         self.generation = self.generation.wrapping_add(1);
     }
 
-    fn check_key(&self, by: &Claimant, key: u64) -> Result<(), Refused> {
+    fn check_key(&self, by: &InitiatorNexus, key: u64) -> Result<(), ReservationError> {
         match self.registrant(by) {
             Some(registrant) if registrant.key == key => Ok(()),
-            _ => Err(Refused::Conflict),
+            _ => Err(ReservationError::Conflict),
         }
     }
 
     fn register(
         &mut self,
-        by: &Claimant,
+        by: &InitiatorNexus,
         key: Option<u64>,
         new: u64,
         ports: &[u16],
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ReservationError> {
         let registered = self.registrant(by).map_or(0, |registrant| registrant.key);
         if key.is_some_and(|key| key != registered) {
-            return Err(Refused::Conflict);
+            return Err(ReservationError::Conflict);
         }
         if registered == 0 && new == 0 {
             return Ok(());
         }
         let others = ports.iter().filter(|port| **port != by.port);
-        let at = |port: u16| Claimant { port, ..by.clone() };
-        let all: Vec<Claimant> =
+        let at = |port: u16| InitiatorNexus { port, ..by.clone() };
+        let all: Vec<InitiatorNexus> =
             [by.clone()].into_iter().chain(others.map(|port| at(*port))).collect();
         let more = all.iter().filter(|claimant| self.registrant(claimant).is_none()).count();
         if new != 0 && self.registrants.len() + more > REGISTRANTS_MAX {
-            return Err(Refused::Full);
+            return Err(ReservationError::Full);
         }
         for claimant in all {
             let known = self.registrants.iter().position(|known| known.claimant == claimant);
@@ -162,38 +170,54 @@ impl Reservations {
         }
     }
 
-    fn reserve(&mut self, by: &Claimant, key: u64, kind: Kind) -> Result<(), Refused> {
+    fn reserve(
+        &mut self,
+        by: &InitiatorNexus,
+        key: u64,
+        kind: ReservationType,
+    ) -> Result<(), ReservationError> {
         self.check_key(by, key)?;
         match &self.held {
-            None => self.held = Some(Held { kind, holder: by.clone() }),
+            None => self.held = Some(ActiveReservation { kind, holder: by.clone() }),
             Some(held) if held.kind == kind && self.holds(by) => {}
-            Some(_) => return Err(Refused::Conflict),
+            Some(_) => return Err(ReservationError::Conflict),
         }
         Ok(())
     }
 
-    fn release(&mut self, by: &Claimant, key: u64, kind: Kind) -> Result<(), Refused> {
+    fn release(
+        &mut self,
+        by: &InitiatorNexus,
+        key: u64,
+        kind: ReservationType,
+    ) -> Result<(), ReservationError> {
         self.check_key(by, key)?;
         if !self.holds(by) {
             return Ok(());
         }
         if self.held.as_ref().is_some_and(|held| held.kind != kind) {
-            return Err(Refused::OtherKind);
+            return Err(ReservationError::OtherKind);
         }
         self.held = None;
         Ok(())
     }
 
     /// SPC-4, 5.13.11.2 and table 66.
-    fn preempt(&mut self, by: &Claimant, key: u64, victim: u64, kind: Kind) -> Result<(), Refused> {
+    fn preempt(
+        &mut self,
+        by: &InitiatorNexus,
+        key: u64,
+        victim: u64,
+        kind: ReservationType,
+    ) -> Result<(), ReservationError> {
         self.check_key(by, key)?;
         let is_of_all = self.held.as_ref().is_some_and(|held| held.kind.is_of_all());
         if victim == 0 && !is_of_all {
-            return Err(Refused::NoVictim);
+            return Err(ReservationError::NoVictim);
         }
         let is_victim = |registrant: &Registrant| victim == 0 || registrant.key == victim;
         if !self.registrants.iter().any(is_victim) {
-            return Err(Refused::Conflict);
+            return Err(ReservationError::Conflict);
         }
         let takes_over = match &self.held {
             None => false,
@@ -202,7 +226,7 @@ impl Reservations {
         };
         if takes_over {
             self.registrants.retain(|known| known.claimant == *by || !is_victim(known));
-            self.held = Some(Held { kind, holder: by.clone() });
+            self.held = Some(ActiveReservation { kind, holder: by.clone() });
         } else {
             while let Some(at) = self.registrants.iter().position(is_victim) {
                 self.remove(at);

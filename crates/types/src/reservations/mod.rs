@@ -8,14 +8,14 @@ mod rights;
 #[cfg(test)]
 mod tests;
 
-pub use change::{Change, Refused};
-pub use rights::Rights;
+pub use change::{ReservationChange, ReservationError};
+pub use rights::AccessRights;
 
 use serde::{Deserialize, Serialize};
 
 /// An initiator at a port of the volume (an I_T nexus).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Claimant {
+pub struct InitiatorNexus {
     /// The initiator's name.
     pub initiator: String,
     /// Tells its ports apart (iSCSI: the ISID).
@@ -26,7 +26,7 @@ pub struct Claimant {
 
 /// What is reserved, and for whom (SPC-4, table 61).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum ReservationType {
     /// Only the holder writes.
     WriteExclusive,
     /// Only the holder reads and writes.
@@ -41,7 +41,7 @@ pub enum Kind {
     ExclusiveAccessAll,
 }
 
-impl Kind {
+impl ReservationType {
     /// Its code, as commands have it.
     #[must_use]
     pub fn code(self) -> u8 {
@@ -58,13 +58,13 @@ impl Kind {
     /// The kind with this code.
     #[must_use]
     pub fn of_code(code: u8) -> Option<Self> {
-        const ALL: [Kind; 6] = [
-            Kind::WriteExclusive,
-            Kind::ExclusiveAccess,
-            Kind::WriteExclusiveRegistrants,
-            Kind::ExclusiveAccessRegistrants,
-            Kind::WriteExclusiveAll,
-            Kind::ExclusiveAccessAll,
+        const ALL: [ReservationType; 6] = [
+            ReservationType::WriteExclusive,
+            ReservationType::ExclusiveAccess,
+            ReservationType::WriteExclusiveRegistrants,
+            ReservationType::ExclusiveAccessRegistrants,
+            ReservationType::WriteExclusiveAll,
+            ReservationType::ExclusiveAccessAll,
         ];
         ALL.into_iter().find(|kind| kind.code() == code)
     }
@@ -96,18 +96,18 @@ pub const REGISTRANTS_MAX: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registrant {
     /// The initiator that registered.
-    pub claimant: Claimant,
+    pub claimant: InitiatorNexus,
     /// What it has to name to change anything.
     pub key: u64,
 }
 
 /// A reservation in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct ActiveReservation {
     /// What is reserved.
-    pub kind: Kind,
+    pub kind: ReservationType,
     /// By whom; for the kinds that all hold, who began it.
-    pub holder: Claimant,
+    pub holder: InitiatorNexus,
 }
 
 /// The SCSI persistent reservation state of one volume (SPC-4, 5.13).
@@ -120,7 +120,7 @@ pub struct Reservations {
     /// Who has registered, in the order in which they did.
     pub registrants: Vec<Registrant>,
     /// The reservation, if there is one.
-    pub held: Option<Held>,
+    pub held: Option<ActiveReservation>,
     /// The last registration asked that all this outlast a loss of power (`APTPL`). It always does.
     pub persists: bool,
 }
@@ -128,13 +128,13 @@ pub struct Reservations {
 impl Reservations {
     /// The registration of an initiator at a port.
     #[must_use]
-    pub fn registrant(&self, claimant: &Claimant) -> Option<&Registrant> {
+    pub fn registrant(&self, claimant: &InitiatorNexus) -> Option<&Registrant> {
         self.registrants.iter().find(|registrant| registrant.claimant == *claimant)
     }
 
     /// Whether this initiator holds the reservation at this port.
     #[must_use]
-    pub fn holds(&self, claimant: &Claimant) -> bool {
+    pub fn holds(&self, claimant: &InitiatorNexus) -> bool {
         self.held.as_ref().is_some_and(|held| match held.kind.is_of_all() {
             true => self.registrant(claimant).is_some(),
             false => held.holder == *claimant,

@@ -1,17 +1,17 @@
 //! What an initiator may do (SPC-4, table 67; SBC-3, table 13).
 
-use super::{Claimant, Reservations};
+use super::{InitiatorNexus, Reservations};
 
 /// What reservations allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rights {
+pub struct AccessRights {
     /// To read, and to learn what matters only to those who may.
     pub read: bool,
     /// To write, and to change how others are served.
     pub write: bool,
 }
 
-impl Rights {
+impl AccessRights {
     /// Both reads and writes are allowed.
     pub const ALL: Self = Self { read: true, write: true };
 
@@ -25,12 +25,12 @@ impl Rights {
 impl Reservations {
     /// What this initiator may do at this port.
     #[must_use]
-    pub fn rights(&self, claimant: &Claimant) -> Rights {
-        let Some(held) = &self.held else { return Rights::ALL };
+    pub fn rights(&self, claimant: &InitiatorNexus) -> AccessRights {
+        let Some(held) = &self.held else { return AccessRights::ALL };
         let is_registered = || self.registrant(claimant).is_some();
         if held.holder == *claimant || held.kind.is_for_registrants() && is_registered() {
-            return Rights::ALL;
+            return AccessRights::ALL;
         }
-        Rights { read: !held.kind.is_exclusive_access(), write: false }
+        AccessRights { read: !held.kind.is_exclusive_access(), write: false }
     }
 }

@@ -1,10 +1,10 @@
 use super::*;
-use Kind::{
+use ReservationType::{
     ExclusiveAccess, ExclusiveAccessAll, ExclusiveAccessRegistrants, WriteExclusive,
     WriteExclusiveAll, WriteExclusiveRegistrants,
 };
 
-const KINDS: [Kind; 6] = [
+const KINDS: [ReservationType; 6] = [
     WriteExclusive,
     ExclusiveAccess,
     WriteExclusiveRegistrants,
@@ -13,12 +13,12 @@ const KINDS: [Kind; 6] = [
     ExclusiveAccessAll,
 ];
 
-fn who(name: u8) -> Claimant {
-    Claimant { initiator: format!("iqn.2026-01.test:{name}"), isid: [0; 6], port: 1 }
+fn who(name: u8) -> InitiatorNexus {
+    InitiatorNexus { initiator: format!("iqn.2026-01.test:{name}"), isid: [0; 6], port: 1 }
 }
 
-fn register(key: Option<u64>, new: u64) -> Change {
-    Change::Register { key, new, ports: vec![], persists: false }
+fn register(key: Option<u64>, new: u64) -> ReservationChange {
+    ReservationChange::Register { key, new, ports: vec![], persists: false }
 }
 
 /// Initiators 1 and 2 are registered with these keys, 3 is not.
@@ -29,9 +29,9 @@ fn registered() -> Reservations {
     table
 }
 
-fn reserved(kind: Kind) -> Reservations {
+fn reserved(kind: ReservationType) -> Reservations {
     let mut table = registered();
-    table.apply(&who(1), &Change::Reserve { key: 1, kind }).unwrap();
+    table.apply(&who(1), &ReservationChange::Reserve { key: 1, kind }).unwrap();
     table
 }
 
@@ -49,27 +49,28 @@ fn the_access_matrix() {
     ] {
         let table = reserved(kind);
         for (name, expected) in [(1, all), (2, registrant), (3, other)] {
-            let Rights { read, write } = table.rights(&who(name));
+            let AccessRights { read, write } = table.rights(&who(name));
             let found = [if read { 'r' } else { '-' }, if write { 'w' } else { '-' }];
             assert_eq!(String::from_iter(found), expected, "{kind:?} {name}");
         }
     }
-    assert_eq!(registered().rights(&who(3)), Rights::ALL);
+    assert_eq!(registered().rights(&who(3)), AccessRights::ALL);
 }
 
 #[test]
 fn a_key_is_registered_changed_and_given_up() {
     let mut table = registered();
     assert_eq!(table.generation, 2);
-    assert_eq!(table.apply(&who(3), &register(Some(7), 3)), Err(Refused::Conflict));
-    assert_eq!(table.apply(&who(1), &register(Some(0), 3)), Err(Refused::Conflict));
+    assert_eq!(table.apply(&who(3), &register(Some(7), 3)), Err(ReservationError::Conflict));
+    assert_eq!(table.apply(&who(1), &register(Some(0), 3)), Err(ReservationError::Conflict));
     table.apply(&who(3), &register(None, 0)).unwrap();
     assert_eq!(table.generation, 2, "nothing was changed");
     table.apply(&who(1), &register(Some(1), 9)).unwrap();
     assert_eq!(table.registrant(&who(1)).unwrap().key, 9);
     table.apply(&who(1), &register(Some(9), 0)).unwrap();
     assert_eq!((table.registrants.len(), table.generation, table.fence), (1, 4, 0));
-    let more = Change::Register { key: None, new: 5, ports: vec![1, 2, 3], persists: true };
+    let more =
+        ReservationChange::Register { key: None, new: 5, ports: vec![1, 2, 3], persists: true };
     table.apply(&who(3), &more).unwrap();
     let ports: Vec<u16> = table.registrants.iter().map(|known| known.claimant.port).collect();
     assert_eq!((ports, table.persists), (vec![1, 1, 2, 3], true));
@@ -81,7 +82,7 @@ fn registrations_are_bounded() {
     for name in 0..REGISTRANTS_MAX as u8 {
         table.apply(&who(name), &register(None, 1)).unwrap();
     }
-    assert_eq!(table.apply(&who(200), &register(None, 1)), Err(Refused::Full));
+    assert_eq!(table.apply(&who(200), &register(None, 1)), Err(ReservationError::Full));
     table.apply(&who(1), &register(None, 2)).unwrap();
 }
 
@@ -90,15 +91,15 @@ fn a_reservation_is_held_until_it_is_released_or_its_last_holder_leaves() {
     for kind in KINDS {
         let mut table = reserved(kind);
         assert_eq!(table.fence, 1);
-        table.apply(&who(1), &Change::Reserve { key: 1, kind }).unwrap();
-        let again = table.apply(&who(2), &Change::Reserve { key: 2, kind });
+        table.apply(&who(1), &ReservationChange::Reserve { key: 1, kind }).unwrap();
+        let again = table.apply(&who(2), &ReservationChange::Reserve { key: 2, kind });
         assert_eq!(again.is_ok(), kind.is_of_all(), "{kind:?}");
         let other = KINDS[usize::from(kind == KINDS[0])];
-        let changed = table.apply(&who(1), &Change::Reserve { key: 1, kind: other });
-        assert_eq!(changed, Err(Refused::Conflict));
-        let release = |key, kind| Change::Release { key, kind };
-        assert_eq!(table.apply(&who(1), &release(1, other)), Err(Refused::OtherKind));
-        assert_eq!(table.apply(&who(1), &release(2, kind)), Err(Refused::Conflict));
+        let changed = table.apply(&who(1), &ReservationChange::Reserve { key: 1, kind: other });
+        assert_eq!(changed, Err(ReservationError::Conflict));
+        let release = |key, kind| ReservationChange::Release { key, kind };
+        assert_eq!(table.apply(&who(1), &release(1, other)), Err(ReservationError::OtherKind));
+        assert_eq!(table.apply(&who(1), &release(2, kind)), Err(ReservationError::Conflict));
         let mut left = table.clone();
         table.apply(&who(2), &release(2, kind)).unwrap();
         assert_eq!(table.held.is_none(), kind.is_of_all(), "{kind:?}");
@@ -113,12 +114,12 @@ fn a_reservation_is_held_until_it_is_released_or_its_last_holder_leaves() {
 fn who_preempts_the_holder_has_the_reservation() {
     for kind in [WriteExclusive, ExclusiveAccessRegistrants] {
         let mut table = reserved(kind);
-        let preempt = Change::Preempt { key: 2, victim: 1, kind: ExclusiveAccess };
+        let preempt = ReservationChange::Preempt { key: 2, victim: 1, kind: ExclusiveAccess };
         table.apply(&who(2), &preempt).unwrap();
-        assert_eq!(table.held, Some(Held { kind: ExclusiveAccess, holder: who(2) }));
+        assert_eq!(table.held, Some(ActiveReservation { kind: ExclusiveAccess, holder: who(2) }));
         assert_eq!((table.registrants.len(), table.fence), (1, 2));
-        assert_eq!(table.apply(&who(2), &preempt), Err(Refused::Conflict));
-        assert_eq!(table.apply(&who(1), &preempt), Err(Refused::Conflict));
+        assert_eq!(table.apply(&who(2), &preempt), Err(ReservationError::Conflict));
+        assert_eq!(table.apply(&who(1), &preempt), Err(ReservationError::Conflict));
     }
 }
 
@@ -126,11 +127,11 @@ fn who_preempts_the_holder_has_the_reservation() {
 fn who_preempts_others_leaves_the_reservation_as_it_is() {
     let mut table = reserved(WriteExclusive);
     table.apply(&who(3), &register(None, 3)).unwrap();
-    let preempt = |key, victim| Change::Preempt { key, victim, kind: ExclusiveAccess };
+    let preempt = |key, victim| ReservationChange::Preempt { key, victim, kind: ExclusiveAccess };
     table.apply(&who(3), &preempt(3, 2)).unwrap();
-    assert_eq!(table.held, Some(Held { kind: WriteExclusive, holder: who(1) }));
+    assert_eq!(table.held, Some(ActiveReservation { kind: WriteExclusive, holder: who(1) }));
     assert_eq!((table.registrants.len(), table.fence), (2, 2));
-    assert_eq!(table.apply(&who(3), &preempt(3, 0)), Err(Refused::NoVictim));
+    assert_eq!(table.apply(&who(3), &preempt(3, 0)), Err(ReservationError::NoVictim));
 
     // Where all hold it, zero is everybody else.
     let mut table = reserved(ExclusiveAccessAll);
@@ -138,15 +139,18 @@ fn who_preempts_others_leaves_the_reservation_as_it_is() {
     table.apply(&who(3), &preempt(3, 1)).unwrap();
     assert_eq!(table.held.as_ref().unwrap().kind, ExclusiveAccessAll);
     table.apply(&who(3), &preempt(3, 0)).unwrap();
-    assert_eq!(table.held, Some(Held { kind: ExclusiveAccess, holder: who(3) }));
+    assert_eq!(table.held, Some(ActiveReservation { kind: ExclusiveAccess, holder: who(3) }));
     assert_eq!(table.registrants.len(), 1);
 }
 
 #[test]
 fn clear_leaves_nothing() {
     let mut table = reserved(ExclusiveAccess);
-    assert_eq!(table.apply(&who(3), &Change::Clear { key: 3 }), Err(Refused::Conflict));
-    table.apply(&who(2), &Change::Clear { key: 2 }).unwrap();
+    assert_eq!(
+        table.apply(&who(3), &ReservationChange::Clear { key: 3 }),
+        Err(ReservationError::Conflict)
+    );
+    table.apply(&who(2), &ReservationChange::Clear { key: 2 }).unwrap();
     assert_eq!((table.registrants.len(), &table.held, table.generation), (0, &None, 3));
 }
 
@@ -169,10 +173,10 @@ fn any_changes_leave_a_table_that_makes_sense() {
         let change = match next(12) {
             0..3 => register(Some(key), victim),
             3..6 => register(None, victim),
-            6..8 => Change::Reserve { key, kind },
-            8..10 => Change::Release { key, kind },
-            10 => Change::Preempt { key, victim, kind },
-            _ if next(4) == 0 => Change::Clear { key },
+            6..8 => ReservationChange::Reserve { key, kind },
+            8..10 => ReservationChange::Release { key, kind },
+            10 => ReservationChange::Preempt { key, victim, kind },
+            _ if next(4) == 0 => ReservationChange::Clear { key },
             _ => continue,
         };
         let before = table.clone();

@@ -146,12 +146,12 @@ fn sample(position: Position) -> Vec<u8> {
 fn every_flipped_bit_of_a_header_is_noticed() {
     let position = Position::new(3 * 4096);
     let good = sample(position);
-    assert!(matches!(judge(&ring(4), position, &good), Judgement::Sound(_)));
+    assert!(matches!(validate_header(&ring(4), position, &good), HeaderValidity::Sound(_)));
     for bit in 0..8 * 4096 {
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
-        let judgement = judge(&ring(4), position, &bad);
-        assert_eq!(judgement, Judgement::Bad(Finding::BadChecksum), "bit {bit}");
+        let judgement = validate_header(&ring(4), position, &bad);
+        assert_eq!(judgement, HeaderValidity::Bad(Finding::BadChecksum), "bit {bit}");
     }
 }
 
@@ -161,11 +161,11 @@ fn a_sound_frame_passes_only_in_its_place_life_and_stream() {
     let position = Position::new(3 * 4096);
     let good = sample(position);
     let next_life = position.plus(ring.config.ring_bytes());
-    assert!(matches!(judge(&ring, next_life, &good), Judgement::Stale(_)));
+    assert!(matches!(validate_header(&ring, next_life, &good), HeaderValidity::Stale(_)));
     let elsewhere = position.plus(4096);
-    assert_eq!(judge(&ring, elsewhere, &good), Judgement::Bad(Finding::StaleLife));
+    assert_eq!(validate_header(&ring, elsewhere, &good), HeaderValidity::Bad(Finding::StaleLife));
     let other = Ring { stream: StreamId::from_bytes([9; 16]), ..ring };
-    assert_eq!(judge(&other, position, &good), Judgement::Bad(Finding::OtherStream));
+    assert_eq!(validate_header(&other, position, &good), HeaderValidity::Bad(Finding::OtherStream));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn sealed_nonsense_is_not_a_frame() {
     for header in nonsense {
         let mut bytes = vec![0; 4096];
         header.seal(&ring, &mut bytes);
-        let judgement = judge(&ring, position, &bytes);
-        assert_eq!(judgement, Judgement::Bad(Finding::NotAFrame), "{header:?}");
+        let judgement = validate_header(&ring, position, &bytes);
+        assert_eq!(judgement, HeaderValidity::Bad(Finding::NotAFrame), "{header:?}");
     }
 }

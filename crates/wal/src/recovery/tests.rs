@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    AppendError, Config, Entry,
+    AppendError, Entry, RingConfig,
     testdisk::{Cut, Rig, Seen},
 };
 use rand::SeedableRng;
@@ -58,7 +58,8 @@ impl Five {
         let mut ring = self.rig.ring;
         let offset = ring.offset(at) as usize;
         let mut bytes = self.rig.disk.live[offset..offset + 4096].to_vec();
-        let frame::Judgement::Sound(mut header) = frame::judge(&ring, at, &bytes) else {
+        let frame::HeaderValidity::Sound(mut header) = frame::validate_header(&ring, at, &bytes)
+        else {
             panic!("sound before it is spoilt")
         };
         change(&mut header, &mut ring);
@@ -111,7 +112,7 @@ fn a_bad_frame_above_every_mark_ends_the_log() {
         let mut five = Five::unmarked();
         let seen = five.spoil(finding);
         let (seen, end) = five.rig.recover_with(seen).unwrap();
-        assert_eq!((end.finding, end.end, end.position), (finding, End::Tail, five.at()));
+        assert_eq!((end.finding, end.end, end.position), (finding, LogEndKind::Tail, five.at()));
         assert_eq!(seen.metas, [[0], [1]], "{finding:?}");
         assert!(end.frames_behind >= 2, "{finding:?}: {end}");
         // The log goes on there, and what lay behind never comes back.
@@ -130,7 +131,7 @@ fn a_bad_frame_below_a_mark_is_damage() {
         five.spoil(finding);
         let before = five.rig.disk.live.clone();
         let (seen, end) = five.rig.recover().unwrap();
-        assert_eq!((end.finding, end.end, end.position), (finding, End::Damage, five.at()));
+        assert_eq!((end.finding, end.end, end.position), (finding, LogEndKind::Damage, five.at()));
         assert_eq!(
             (end.mark, end.mark_source),
             (five.frames[4], MarkSource::Behind(five.frames[4]))
@@ -157,7 +158,9 @@ fn a_damaged_log_takes_nothing_more() {
 
 #[test]
 fn torn_payload_is_judged_like_a_torn_header() {
-    for (mut five, verdict) in [(Five::unmarked(), End::Tail), (Five::marked(), End::Damage)] {
+    for (mut five, verdict) in
+        [(Five::unmarked(), LogEndKind::Tail), (Five::marked(), LogEndKind::Damage)]
+    {
         let at = five.frames[1];
         five.rig.disk.flip(five.rig.offset(at) + 4096 + 4095);
         let (seen, end) = five.rig.recover().unwrap();
@@ -187,13 +190,13 @@ fn a_mark_behind_a_hole_covers_external_data_before_it() {
     five.rig.disk.flip(five.rig.offset(hole));
     let (seen, end) = five.rig.recover_with(missing).unwrap();
     assert_eq!((seen.metas.len(), seen.verified.len()), (SPOILT + 1, 0));
-    assert_eq!((end.end, end.position), (End::Damage, hole));
+    assert_eq!((end.end, end.position), (LogEndKind::Damage, hole));
 }
 
 #[test]
 fn the_superblock_alone_is_evidence() {
     // The log is gone from the last frame on; the superblock promised that frame, or not.
-    for (promised, verdict) in [(true, End::Damage), (false, End::Tail)] {
+    for (promised, verdict) in [(true, LogEndKind::Damage), (false, LogEndKind::Tail)] {
         let mut five = Five::marked();
         let last = five.frames[4];
         five.rig.start.mark = if promised { five.rig.wal.durable_mark() } else { last };
@@ -246,7 +249,7 @@ fn a_full_ring_ends_the_walk_at_its_own_start() {
     // A mark beyond the ring cannot be kept.
     rig.start.mark = rig.ring.limit(rig.start.position).plus(4096);
     let (_, end) = rig.recover().unwrap();
-    assert_eq!((end.finding, end.end), (Finding::RingEnd, End::Damage));
+    assert_eq!((end.finding, end.end), (Finding::RingEnd, LogEndKind::Damage));
 }
 
 #[test]
@@ -360,7 +363,7 @@ fn entries_come_back_with_everything_that_was_appended() {
 /// A liveness bound only; the figure is for whoever runs it in release mode.
 #[test]
 fn recovery_reads_a_large_log_in_little_time() {
-    let config = Config { segment_bytes: 16 << 20, segments: 6 };
+    let config = RingConfig { segment_bytes: 16 << 20, segments: 6 };
     let mut rig = Rig::with_config(config);
     while rig.wal.free_bytes() >= Entry::ring_bytes(64 * 4096) {
         for n in 0..32u8 {
@@ -397,6 +400,6 @@ fn two_lost_segments_do_not_hide_what_later_ones_tell() {
         rig.disk.write_durable(index, &[0; 4096]);
     }
     let (seen, end) = rig.recover().unwrap();
-    assert_eq!((seen.metas.len(), end.end, end.position), (3, End::Damage, hole));
+    assert_eq!((seen.metas.len(), end.end, end.position), (3, LogEndKind::Damage, hole));
     assert!(matches!(end.mark_source, MarkSource::Behind(at) if at.get() >= 2 * segment), "{end}");
 }

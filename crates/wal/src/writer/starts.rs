@@ -1,7 +1,7 @@
 //! Durable marks, recovery start points, and restarting the log after damage or in a new ring.
 
-use super::{Condition, Resume, Wal};
-use crate::{Position, Ring, Start, index::Indexer};
+use super::{ResumeState, Wal, WalHealth};
+use crate::{Position, RecoveryStart, Ring, index::Indexer};
 
 impl Wal {
     /// Returns the position below which all frames are durable.
@@ -33,7 +33,7 @@ impl Wal {
     ///
     /// # Panics
     /// If its mark lies above [`Self::durable_mark`].
-    pub fn note_recorded(&mut self, start: &Start) {
+    pub fn note_recorded(&mut self, start: &RecoveryStart) {
         assert!(start.mark <= self.durable_mark, "a mark above what is durable");
         self.recorded_mark = self.recorded_mark.max(start.mark);
     }
@@ -41,8 +41,8 @@ impl Wal {
     /// Returns the current head as a recovery start point for a superblock. Entries that are still
     /// waiting will be placed at or after it.
     #[must_use]
-    pub fn cut(&self) -> Start {
-        Start {
+    pub fn cut(&self) -> RecoveryStart {
+        RecoveryStart {
             position: self.head,
             mark: self.durable_mark,
             incarnation: self.incarnation,
@@ -69,7 +69,7 @@ impl Wal {
     /// Whether the log is damaged, in which case it can be read but not appended to.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
-        matches!(self.condition, Condition::Damaged)
+        matches!(self.condition, WalHealth::Damaged)
     }
 
     /// Returns the start point at which a damaged log can restart. It is above every position that
@@ -78,10 +78,15 @@ impl Wal {
     /// # Panics
     /// If the log is not damaged.
     #[must_use]
-    pub fn beyond(&self) -> Start {
+    pub fn beyond(&self) -> RecoveryStart {
         assert!(self.is_damaged(), "a sound log goes on where it ends");
         let position = self.space.limit();
-        Start { position, mark: position, incarnation: self.incarnation + 1, chain: self.chain }
+        RecoveryStart {
+            position,
+            mark: position,
+            incarnation: self.incarnation + 1,
+            chain: self.chain,
+        }
     }
 
     /// Abandons a damaged log and restarts it empty at [`Self::beyond`]. Call this only after all
@@ -90,7 +95,7 @@ impl Wal {
     ///
     /// # Panics
     /// If the log is not damaged or `start` is any other start point.
-    pub fn restart(&mut self, start: &Start) {
+    pub fn restart(&mut self, start: &RecoveryStart) {
         assert_eq!(*start, self.beyond(), "a log goes on where it was said to");
         self.go_on(self.ring, start);
     }
@@ -101,14 +106,14 @@ impl Wal {
     ///
     /// # Panics
     /// If the log is not idle.
-    pub fn move_to(&mut self, ring: Ring, start: &Start) {
+    pub fn move_to(&mut self, ring: Ring, start: &RecoveryStart) {
         assert!(self.is_idle(), "the log moves while it is written");
         self.go_on(ring, start);
     }
 
     /// Resets the writer to an empty log at `start`.
-    fn go_on(&mut self, ring: Ring, start: &Start) {
-        let resume = Resume {
+    fn go_on(&mut self, ring: Ring, start: &RecoveryStart) {
+        let resume = ResumeState {
             needed: start.position,
             head: start.position,
             chain: start.chain,

@@ -32,7 +32,7 @@ fn all_that_waits_goes_out_as_one_durable_write_without_copying_payload() {
         other => panic!("{other:?}"),
     }
     let frame = Position::new(4096);
-    let placed = |entry, payload_at| Placed {
+    let placed = |entry, payload_at| EntryLocation {
         entry: EntryId(entry),
         frame,
         payload_at: Position::new(payload_at),
@@ -89,7 +89,7 @@ fn where_the_disk_flushes_small_entries_wait_for_the_frame_under_way() {
 fn a_damaged_log_still_batches_for_flushes_after_its_restart() {
     let mut rig = Rig::new(4);
     rig.wal.set_flushing(true);
-    rig.wal.condition = super::Condition::Damaged;
+    rig.wal.condition = super::WalHealth::Damaged;
     rig.wal.restart(&rig.wal.beyond());
     assert!(rig.wal.flushes);
 }

@@ -88,7 +88,7 @@ fn a_header_alone_gets_no_memory() {
     let bytes = sealed(Kind::Meta as u8, &[], Kind::Meta.body_max(), 0);
     let mut decoder = Decoder::new(pool(), ALL);
     assert_eq!(feed(&mut decoder, &bytes, || usize::MAX).1, Ok(()));
-    let room: usize = decoder.room().iter().map(|place| place.len()).sum();
+    let room: usize = decoder.read_slices().iter().map(|place| place.len()).sum();
     assert!(room <= crate::RECEIVE_BYTES, "{room}");
 }
 
@@ -99,7 +99,7 @@ fn other_versions_and_other_protocols_are_told_apart() {
     newer[2] = 9;
     assert_eq!(decode(ALL, &newer).1, Err(FrameError::Version(9)));
     assert_eq!(decode(ALL, b"GET / HTTP/1.1\r\n").1, Err(FrameError::Magic));
-    assert_eq!(decode(Kinds::HELLO, &bytes).1, Err(FrameError::Kind(3)));
+    assert_eq!(decode(KindSet::HELLO, &bytes).1, Err(FrameError::Kind(3)));
     let unknown = sealed(60, &[], 0, 0);
     assert_eq!(decode(ALL, &unknown).1, Err(FrameError::Kind(60)));
     let beyond = sealed(200, &[], 0, 0);
@@ -171,7 +171,7 @@ fn numbers_that_no_history_reaches_are_refused() {
     let far = Lsn::new(u64::MAX);
     let commit = Frame::ToReplica(ToReplica::Commit(far));
     assert!(matches!(decode(ALL, &bytes_of(&commit)).1, Err(FrameError::Malformed { .. })));
-    let question = Frame::Question(Question::Records { from: far });
+    let question = Frame::Question(CatchUpRequest::Records { from: far });
     assert!(decode(ALL, &bytes_of(&question)).1.is_err());
     let range = BlockRange::new(BlockNo::new(u64::MAX), 1);
     let read = ToReplica::Reserve { tag: StreamTag(1), range };

@@ -5,43 +5,44 @@
 //! member, and all copies that pass their checksum must be identical.
 
 use crate::core::{
-    MemberId, Reader,
-    ops::{Body, OpId, Part},
+    MemberId, ReadHandler,
+    ops::{OpId, OpPart, WriteBody},
 };
 use holdfast_block::BlockError;
 use holdfast_replica::ReadSegments;
 use holdfast_types::mutant::{Mutant, active};
 
-impl Reader<'_> {
+impl ReadHandler<'_> {
     /// Keeps the first copy, compares others with it, and asks the next member.
     pub(super) fn compare_copy(&mut self, member: MemberId, id: OpId, read: &ReadSegments) {
         let Some(write) = self.requests.ops.write_mut(id) else { return };
-        let (Body::Filling(kept), [copy], [_]) = (&mut write.body, &read[..], &read.stamps[..])
+        let (WriteBody::Filling(kept), [copy], [_]) = (&mut write.body, &read[..], &read.auth[..])
         else {
-            return self.answers().finish(id, Err(BlockError::Io));
+            return self.responder().finish(id, Err(BlockError::Io));
         };
-        if write.stamps.is_empty() {
+        if write.auth_metadata.is_empty() {
             kept[0].copy_from_slice(copy);
-            write.stamps = read.stamps.clone();
+            write.auth_metadata = read.auth.clone();
         }
-        if write.stamps == read.stamps && kept[0][..] == copy[..]
+        if write.auth_metadata == read.auth && kept[0][..] == copy[..]
             || active(Mutant::LockedMendsFromOne)
         {
-            return self.try_another(member, id, Part::Head, None);
+            return self.try_another(member, id, OpPart::Head, None);
         }
         let block = write.range.start;
         self.forged(None, block);
-        self.answers().finish(id, Err(BlockError::Io));
+        self.responder().finish(id, Err(BlockError::Io));
     }
 
     /// Finishes the repair after every member has been read. It fails if there was no good copy.
     pub(in crate::core) fn write_copy(&mut self, id: OpId) {
-        let Some(stamps) = self.requests.ops.write(id).map(|write| write.stamps.clone()) else {
+        let Some(stamps) = self.requests.ops.write(id).map(|write| write.auth_metadata.clone())
+        else {
             return;
         };
         if stamps.is_empty() {
-            self.answers().finish(id, Err(BlockError::Io));
-        } else if !self.requests.mend_hole(id, &stamps) {
+            self.responder().finish(id, Err(BlockError::Io));
+        } else if !self.requests.repair_hole(id, &stamps) {
             self.requests.make_ready(id);
         }
     }

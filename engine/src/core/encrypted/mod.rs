@@ -1,29 +1,29 @@
 //! The engine's handling of encrypted volumes (ADR 0034).
 //!
-//! Each encrypted block has authentication metadata (a `Stamp`) that includes its version. The
+//! Each encrypted block has authentication metadata (a `BlockAuth`) that includes its version. The
 //! engine encrypts blocks as it sequences them (`write`). It accepts a block from a member only if
 //! it has the current version and decrypts (`read`). A cache (`ledger`) holds the current versions,
 //! learned from the engine's own writes or by polling a quorum (`poll`). Without the key, the
 //! engine can still repair blocks (`locked`).
 
-mod ledger;
 mod locked;
 mod poll;
 mod read;
+mod version_cache;
 mod write;
 
-pub(super) use poll::Poller;
-pub(super) use read::Expected;
+pub(super) use poll::VersionPoller;
+pub(super) use read::ExpectedVersions;
 
 use crate::cipher::{Cipher, Encryption, Salt};
 use holdfast_io::{Buf, BufMut, BufPool};
 use holdfast_types::{DISCARD_SLOTS_MAX, VolumeId};
 use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
-use ledger::Ledger;
-use poll::Polls;
+use poll::VersionPolls;
+use version_cache::VersionCache;
 
 /// The engine's state for its [`Encryption`] mode.
-pub(super) enum Secrecy {
+pub(super) enum EncryptionState {
     Plain,
     Keyed(Box<Keyed>),
     Locked,
@@ -32,19 +32,23 @@ pub(super) enum Secrecy {
 /// The state of an engine that has the volume's key.
 pub(super) struct Keyed {
     cipher: Cipher,
-    ledger: Ledger,
-    polls: Polls,
+    version_cache: VersionCache,
+    polls: VersionPolls,
 }
 
-impl Secrecy {
+impl EncryptionState {
     pub(super) fn new(encryption: Encryption, volume: VolumeId, salt: Salt) -> Self {
         match encryption {
             Encryption::Plain => Self::Plain,
             Encryption::Locked => Self::Locked,
             Encryption::Key(key) => {
                 let cipher = Cipher::new(key, volume, salt);
-                let ledger = Ledger::new(std::array::from_fn(|nth| cipher.secret(nth as u8)));
-                Self::Keyed(Box::new(Keyed { cipher, ledger, polls: Polls::default() }))
+                let ledger = VersionCache::new(std::array::from_fn(|nth| cipher.secret(nth as u8)));
+                Self::Keyed(Box::new(Keyed {
+                    cipher,
+                    version_cache: ledger,
+                    polls: VersionPolls::default(),
+                }))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Polls all members for block versions that are not in the cache (`Ledger`).
+//! Polls all members for block versions that are not in the cache (`VersionCache`).
 //!
 //! A version is accepted if a commit quorum agrees on it. Once no member is left to wait for, a
 //! majority of the answers suffices. A tie leaves the version unknown and fails the read.
@@ -8,14 +8,14 @@
 //! lacks.
 
 use super::{
-    Secrecy,
-    ledger::{Ledger, UNKNOWN},
+    EncryptionState,
+    version_cache::{UNKNOWN, VersionCache},
 };
 use crate::core::{
-    Command, Link, Log, MEMBERS_MAX, MemberId, MemberSet, Members, OpTag, Output, Reader, Requests,
-    StopReason, Time, Volume,
-    member::Member,
-    ops::{OpId, Part},
+    CommandBuffer, EngineCommand, LinkState, Log, MEMBERS_MAX, MemberId, MemberSet, Members, OpTag,
+    ReadHandler, Requests, StopReason, Time, VolumeSettings,
+    member::MemberProgress,
+    ops::{OpId, OpPart},
 };
 use holdfast_block::BlockError;
 use holdfast_replica::{ReadError, ReadSegments};
@@ -23,7 +23,7 @@ use holdfast_types::{
     BlockNo, BlockRange,
     mutant::{Mutant, active},
 };
-use holdfast_wire::{Refusal, Stamps};
+use holdfast_wire::{BlockAuths, Refusal};
 use smallvec::SmallVec;
 
 /// The maximum number of concurrent polls. Further reads wait.
@@ -34,31 +34,31 @@ const OWED_MAX: u32 = 2 * POLLS_MAX as u32;
 
 /// Polls under way.
 #[derive(Default)]
-pub(super) struct Polls {
-    open: Vec<Poll>,
+pub(super) struct VersionPolls {
+    open: Vec<VersionPoll>,
     begun: u64,
 }
 
-struct Poll {
+struct VersionPoll {
     tag: OpTag,
     /// The waiting read. `wanted` is its block range.
-    reader: (OpId, Part),
+    reader: (OpId, OpPart),
     wanted: BlockRange,
     /// The polled range, extended to whole cache lines.
     range: BlockRange,
     asked: MemberSet,
     /// Those that have answered, with stamps or with an error.
     heard: MemberSet,
-    answers: SmallVec<[(MemberId, Stamps); MEMBERS_MAX as usize]>,
+    answers: SmallVec<[(MemberId, BlockAuths); MEMBERS_MAX as usize]>,
     /// An answer has arrived since the last count.
-    news: bool,
+    has_new_answers: bool,
 }
 
-impl Poll {
+impl VersionPoll {
     /// Caches the versions on which `enough` members agree, and lists the dissenters in `outvoted`.
     fn count(
         &self,
-        ledger: &mut Ledger,
+        ledger: &mut VersionCache,
         enough: impl Fn(MemberSet) -> bool,
         outvoted: &mut Vec<(MemberSet, BlockNo)>,
     ) {
@@ -70,11 +70,11 @@ impl Poll {
                 continue;
             }
             if unanimous {
-                ledger.set(block, ledger.mark_of(&first[nth]));
+                ledger.set(block, ledger.hash_of(&first[nth]));
                 continue;
             }
             let votes =
-                || self.answers.iter().map(|(by, stamps)| (*by, ledger.mark_of(&stamps[nth])));
+                || self.answers.iter().map(|(by, stamps)| (*by, ledger.hash_of(&stamps[nth])));
             let with = |mark| votes().filter(|vote| vote.1 == mark).map(|vote| vote.0).collect();
             let won = votes().map(|(_, mark)| (mark, with(mark))).find(|(_, with)| enough(*with));
             if let Some((mark, with)) = won {
@@ -86,30 +86,37 @@ impl Poll {
 }
 
 /// Sends polls to members and records their answers.
-pub(in crate::core) struct Poller<'a> {
-    pub(in crate::core) volume: &'a Volume,
+pub(in crate::core) struct VersionPoller<'a> {
+    pub(in crate::core) volume: &'a VolumeSettings,
     pub(in crate::core) time: &'a Time,
     pub(in crate::core) log: &'a Log,
     pub(in crate::core) members: &'a mut Members,
-    pub(in crate::core) secrecy: &'a mut Secrecy,
+    pub(in crate::core) encryption: &'a mut EncryptionState,
     pub(in crate::core) requests: &'a mut Requests,
-    pub(in crate::core) out: &'a mut Output,
+    pub(in crate::core) out: &'a mut CommandBuffer,
 }
 
-impl Poller<'_> {
+impl VersionPoller<'_> {
     /// Sends the open polls to each member that can answer and has not been asked.
-    pub(in crate::core) fn ask_polls(&mut self) {
-        let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return };
+    pub(in crate::core) fn send_polls(&mut self) {
+        let EncryptionState::Keyed(keyed) = &mut *self.encryption else { return };
         let (epoch, at) = (self.volume.epoch, self.log.commit());
         // The poll follows the records on the same stream, so they need not be durable yet.
-        let able = |m: &&mut Member| m.is(Link::Streaming) && m.introduced && m.sent() >= at;
+        let able =
+            |m: &&mut MemberProgress| m.is(LinkState::Streaming) && m.introduced && m.sent() >= at;
         for member in self.members.iter_mut().filter(able) {
-            for Poll { tag, range, asked, .. } in &mut keyed.polls.open {
+            for VersionPoll { tag, range, asked, .. } in &mut keyed.polls.open {
                 if !asked.contains(member.id) && member.polled < OWED_MAX {
                     asked.insert(member.id);
                     member.polled += 1;
                     let (member, tag, range) = (member.id, *tag, *range);
-                    self.out.push(Command::Stamps { member, tag, epoch, at, range });
+                    self.out.push(EngineCommand::ReadAuthMetadata {
+                        member,
+                        tag,
+                        epoch,
+                        at,
+                        range,
+                    });
                 }
             }
         }
@@ -121,19 +128,20 @@ impl Poller<'_> {
         tag: OpTag,
         result: Result<ReadSegments, ReadError>,
     ) -> Result<(), StopReason> {
-        let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return Ok(()) };
+        let EncryptionState::Keyed(keyed) = &mut *self.encryption else { return Ok(()) };
         if let Some(member) = self.members.get_mut(member) {
             member.polled = member.polled.saturating_sub(1);
         }
-        let waits =
-            |poll: &&mut Poll| poll.tag == tag && poll.asked.without(poll.heard).contains(member);
+        let waits = |poll: &&mut VersionPoll| {
+            poll.tag == tag && poll.asked.without(poll.heard).contains(member)
+        };
         let Some(poll) = keyed.polls.open.iter_mut().find(waits) else { return Ok(()) };
         poll.heard.insert(member);
-        poll.news = true;
-        self.requests.watch.moved(self.time.now);
+        poll.has_new_answers = true;
+        self.requests.timeout_timer.moved(self.time.now);
         match result {
-            Ok(read) if read.stamps.len() as u64 == poll.range.count => {
-                poll.answers.push((member, read.stamps))
+            Ok(read) if read.auth.len() as u64 == poll.range.count => {
+                poll.answers.push((member, read.auth))
             }
             Err(ReadError::Refused(Refusal::Fenced { promised }))
                 if promised > self.volume.epoch =>
@@ -141,7 +149,7 @@ impl Poller<'_> {
                 return Err(StopReason::Fenced { promised });
             }
             Err(ReadError::Corrupt { .. } | ReadError::Disk(_)) => {
-                self.requests.tally.read_failed()
+                self.requests.stats.read_failed()
             }
             Ok(_) | Err(_) => {}
         }
@@ -149,7 +157,7 @@ impl Poller<'_> {
     }
 }
 
-impl Secrecy {
+impl EncryptionState {
     /// Discards the answers of a member that became unavailable, so that it is polled again when it
     /// returns.
     pub(in crate::core) fn polls_left_by(&mut self, member: MemberId) {
@@ -162,17 +170,17 @@ impl Secrecy {
     }
 }
 
-impl Reader<'_> {
+impl ReadHandler<'_> {
     /// Starts a poll for the versions of a read's blocks. The read waits for its result.
-    pub(super) fn poll(&mut self, reader: (OpId, Part), wanted: BlockRange) {
-        let Secrecy::Keyed(keyed) = &mut *self.secrecy else { return };
+    pub(super) fn poll(&mut self, reader: (OpId, OpPart), wanted: BlockRange) {
+        let EncryptionState::Keyed(keyed) = &mut *self.encryption else { return };
         let has_room = keyed.polls.open.len() < POLLS_MAX;
-        let Some(mut range) = has_room.then(|| keyed.ledger.pin(wanted)).flatten() else {
+        let Some(mut range) = has_room.then(|| keyed.version_cache.pin(wanted)).flatten() else {
             return self.requests.queues.stalled.push_back(reader);
         };
         range.count = range.count.min(self.log.size().committed() - range.start.get());
         keyed.polls.begun += 1;
-        keyed.polls.open.push(Poll {
+        keyed.polls.open.push(VersionPoll {
             tag: OpTag::of_poll(keyed.polls.begun),
             reader,
             wanted,
@@ -180,7 +188,7 @@ impl Reader<'_> {
             asked: MemberSet::EMPTY,
             heard: MemberSet::EMPTY,
             answers: SmallVec::new(),
-            news: false,
+            has_new_answers: false,
         });
     }
 
@@ -188,11 +196,11 @@ impl Reader<'_> {
     pub(in crate::core) fn count_polls(&mut self) {
         let mut outvoted = Vec::new();
         let mut at = 0;
-        while let Secrecy::Keyed(keyed) = &mut *self.secrecy
+        while let EncryptionState::Keyed(keyed) = &mut *self.encryption
             && let Some(poll) = keyed.polls.open.get_mut(at)
         {
             let quorums = self.set.quorums();
-            let may_answer = self.members.which(|m| !m.is(Link::Lost)).and(quorums.voters());
+            let may_answer = self.members.which(|m| !m.is(LinkState::Lost)).and(quorums.voters());
             let is_over = may_answer.without(poll.heard).is_empty();
             let answers = poll.answers.len();
             let enough = |with: MemberSet| {
@@ -200,9 +208,9 @@ impl Reader<'_> {
                 quorums.commits(with) || most || active(Mutant::PollBelievesOne)
             };
             let mut is_known = false;
-            if std::mem::take(&mut poll.news) || is_over {
-                poll.count(&mut keyed.ledger, enough, &mut outvoted);
-                is_known = keyed.ledger.marks(poll.wanted).all(|mark| mark != UNKNOWN);
+            if std::mem::take(&mut poll.has_new_answers) || is_over {
+                poll.count(&mut keyed.version_cache, enough, &mut outvoted);
+                is_known = keyed.version_cache.hashes(poll.wanted).all(|mark| mark != UNKNOWN);
             }
             let (id, part) = poll.reader;
             if !is_known && !is_over && self.requests.ops.get(id).is_some() {
@@ -210,8 +218,8 @@ impl Reader<'_> {
                 continue;
             }
             let wanted = keyed.polls.open.swap_remove(at).wanted;
-            keyed.ledger.unpin(wanted);
-            let unknown = keyed.ledger.marks(wanted).position(|mark| mark == UNKNOWN);
+            keyed.version_cache.unpin(wanted);
+            let unknown = keyed.version_cache.hashes(wanted).position(|mark| mark == UNKNOWN);
             let Some(nth) = unknown else {
                 self.fetch(id, part);
                 continue;
@@ -219,11 +227,11 @@ impl Reader<'_> {
             if is_over && answers > 1 {
                 self.forged(None, BlockNo::new(wanted.start.get() + nth as u64));
             }
-            self.answers().finish(id, Err(BlockError::Io));
+            self.responder().finish(id, Err(BlockError::Io));
         }
         for (members, block) in outvoted {
             members.iter().for_each(|member| self.forged(Some(member), block));
-            self.mend_later(block);
+            self.queue_repair(block);
         }
     }
 }

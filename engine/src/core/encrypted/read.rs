@@ -2,10 +2,10 @@
 //! current either when the read was sent or now, and if they decrypt. A reply that may reflect a
 //! moment in between is retried. Any other reply is a bad copy.
 
-use super::{Keyed, Secrecy, change, ledger::HOLE};
+use super::{EncryptionState, Keyed, change, version_cache::HOLE};
 use crate::core::{
-    Command, MemberId, REQUEST_BYTES_MAX, Reader,
-    ops::{Fetch, Kind, OpId, Part},
+    EngineCommand, MemberId, REQUEST_BYTES_MAX, ReadHandler,
+    ops::{Fetch, InFlightKind, OpId, OpPart},
     read::{clip, fetch_of},
 };
 use holdfast_block::Reply;
@@ -15,49 +15,49 @@ use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, RECORD_BYTES_MAX,
     mutant::{Mutant, active},
 };
-use holdfast_wire::Stamp;
+use holdfast_wire::BlockAuth;
 
 /// The number of inconclusive replies from one member before another is tried. An honest member
 /// causes one only if it applies a write to these blocks during the read and a further write
 /// commits.
-const UNCLEAR_MAX: u8 = 16;
+const INCONCLUSIVE_MAX: u8 = 16;
 /// The number of forged copies that are reported individually. After that, only counts that are
 /// powers of two are reported.
 const REPORTED_MAX: u64 = 128;
 
 /// A summary of the cached versions at the time the read was sent.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::core) struct Expected {
+pub(in crate::core) struct ExpectedVersions {
     sum: u64,
     discards: u32,
-    unclear: u8,
+    inconclusive: u8,
 }
 
 /// The reason for rejecting a reply.
-enum Doubt {
+enum RejectReason {
     /// The block at this index of the reply is not what was written.
     Forged(usize),
     /// The blocks changed during the read, so the reply may reflect an intermediate state.
-    Unclear,
+    Inconclusive,
 }
 
 impl Keyed {
-    fn check_versions(&self, fetch: &Fetch, stamps: &[Stamp]) -> Result<(), Doubt> {
-        let (ledger, range, then) = (&self.ledger, fetch.blocks(), fetch.expected);
+    fn check_versions(&self, fetch: &Fetch, stamps: &[BlockAuth]) -> Result<(), RejectReason> {
+        let (ledger, range, then) = (&self.version_cache, fetch.blocks(), fetch.expected);
         if stamps.len() as u64 != range.count {
-            return Err(Doubt::Forged(0));
+            return Err(RejectReason::Forged(0));
         }
-        let said = || stamps.iter().map(|stamp| ledger.mark_of(stamp));
+        let said = || stamps.iter().map(|stamp| ledger.hash_of(stamp));
         if ledger.sum(said()) == Some(then.sum) || active(Mutant::VersionUnchecked) {
             return Ok(());
         }
-        let Some(nth) = said().zip(ledger.marks(range)).position(|(said, now)| said != now) else {
+        let Some(nth) = said().zip(ledger.hashes(range)).position(|(said, now)| said != now) else {
             return Ok(());
         };
         let may_have_returned =
             ledger.discards != then.discards && ledger.get(range.start.get() + nth as u64) == HOLE;
-        let unchanged = ledger.sum(ledger.marks(range)) == Some(then.sum) && !may_have_returned;
-        Err(if unchanged { Doubt::Forged(nth) } else { Doubt::Unclear })
+        let unchanged = ledger.sum(ledger.hashes(range)) == Some(then.sum) && !may_have_returned;
+        Err(if unchanged { RejectReason::Forged(nth) } else { RejectReason::Inconclusive })
     }
 
     fn decrypt(
@@ -65,12 +65,13 @@ impl Keyed {
         pool: &BufPool,
         range: BlockRange,
         read: &mut ReadSegments,
-    ) -> Result<(), Doubt> {
+    ) -> Result<(), RejectReason> {
         let mut first = 0;
         for segment in &mut read.data {
-            let stamps = &read.stamps[first..first + segment.len() / BLOCK_BYTES];
+            let stamps = &read.auth[first..first + segment.len() / BLOCK_BYTES];
             // Ignore whatever data the member sent for a hole.
-            if segment.len() <= RECORD_BYTES_MAX && stamps.iter().all(|stamp| *stamp == Stamp::HOLE)
+            if segment.len() <= RECORD_BYTES_MAX
+                && stamps.iter().all(|stamp| *stamp == BlockAuth::HOLE)
             {
                 *segment = Buf::zeroes(segment.len());
             } else {
@@ -78,10 +79,10 @@ impl Keyed {
                     let blocks = bytes.chunks_exact_mut(BLOCK_BYTES).zip(stamps);
                     for (nth, (data, stamp)) in (first..).zip(blocks) {
                         let block = BlockNo::new(range.start.get() + nth as u64);
-                        if *stamp == Stamp::HOLE {
+                        if *stamp == BlockAuth::HOLE {
                             data.fill(0);
                         } else if !self.cipher.decrypt(block, stamp, data) {
-                            return Err(Doubt::Forged(nth));
+                            return Err(RejectReason::Forged(nth));
                         }
                     }
                     Ok(())
@@ -93,48 +94,48 @@ impl Keyed {
     }
 }
 
-impl Reader<'_> {
+impl ReadHandler<'_> {
     /// Records the versions that the reply must have. Returns `false` if no member is to be asked
     /// now. Status requests are answered here from the cache, because a single member could falsely
     /// report data as a hole.
-    pub(in crate::core) fn expect_versions(&mut self, id: OpId, part: Part) -> bool {
-        let Secrecy::Keyed(keyed) = &*self.secrecy else { return true };
+    pub(in crate::core) fn expect_versions(&mut self, id: OpId, part: OpPart) -> bool {
+        let EncryptionState::Keyed(keyed) = &*self.encryption else { return true };
         let Some(op) = self.requests.ops.get_mut(id) else { return false };
-        let status = if let Kind::Status { one, .. } = op.kind { Some(one) } else { None };
+        let status = if let InFlightKind::Status { one, .. } = op.kind { Some(one) } else { None };
         let Some(fetch) = fetch_of(&mut op.kind, part) else { return false };
         // A status reply may cover less than was requested.
         fetch.len = fetch.len.min(REQUEST_BYTES_MAX.into());
-        let (ledger, range) = (&keyed.ledger, fetch.blocks());
-        let Some(sum) = ledger.sum(ledger.marks(range)) else {
+        let (ledger, range) = (&keyed.version_cache, fetch.blocks());
+        let Some(sum) = ledger.sum(ledger.hashes(range)) else {
             self.poll((id, part), range);
             return false;
         };
         (fetch.expected.sum, fetch.expected.discards) = (sum, ledger.discards);
         let Some(one) = status else { return true };
         let mut runs = Extents::new();
-        for allocated in ledger.marks(range).map(|mark| mark != HOLE) {
+        for allocated in ledger.hashes(range).map(|mark| mark != HOLE) {
             match runs.last_mut() {
                 Some((blocks, last)) if *last == allocated => *blocks += 1,
                 _ => runs.push((1, allocated)),
             }
         }
         let extents = clip(&runs, fetch.offset - range.start.offset(), fetch.len, one);
-        self.answers().finish(id, Ok(Reply::Status(extents)));
+        self.responder().finish(id, Ok(Reply::Status(extents)));
         false
     }
 
     /// Verifies and decrypts a reply of the correct length in place. Returns `false` if the request
     /// was retried, failed or otherwise handled instead.
-    pub(in crate::core) fn open_answer(
+    pub(in crate::core) fn verify_and_decrypt(
         &mut self,
         member: MemberId,
-        (id, part): (OpId, Part),
+        (id, part): (OpId, OpPart),
         read: &mut ReadSegments,
     ) -> bool {
-        let keyed = match &mut *self.secrecy {
-            Secrecy::Plain => return true,
-            Secrecy::Keyed(keyed) => keyed,
-            Secrecy::Locked => {
+        let keyed = match &mut *self.encryption {
+            EncryptionState::Plain => return true,
+            EncryptionState::Keyed(keyed) => keyed,
+            EncryptionState::Locked => {
                 self.compare_copy(member, id, read);
                 return false;
             }
@@ -142,16 +143,16 @@ impl Reader<'_> {
         let fetch = self.requests.ops.get_mut(id).and_then(|op| fetch_of(&mut op.kind, part));
         let Some(fetch) = fetch else { return false };
         let range = fetch.blocks();
-        let versions = keyed.check_versions(fetch, &read.stamps);
-        let unclear = std::mem::take(&mut fetch.expected.unclear);
+        let versions = keyed.check_versions(fetch, &read.auth);
+        let unclear = std::mem::take(&mut fetch.expected.inconclusive);
         match versions.and_then(|()| keyed.decrypt(&self.volume.pool, range, read)) {
-            Ok(()) => return !self.requests.mend_hole(id, &read.stamps),
-            Err(Doubt::Unclear) if unclear < UNCLEAR_MAX => {
-                fetch.expected.unclear = unclear + 1;
+            Ok(()) => return !self.requests.repair_hole(id, &read.auth),
+            Err(RejectReason::Inconclusive) if unclear < INCONCLUSIVE_MAX => {
+                fetch.expected.inconclusive = unclear + 1;
                 self.fetch(id, part);
             }
-            Err(Doubt::Unclear) => self.try_another(member, id, part, None),
-            Err(Doubt::Forged(nth)) => {
+            Err(RejectReason::Inconclusive) => self.try_another(member, id, part, None),
+            Err(RejectReason::Forged(nth)) => {
                 let block = range.start.get() + nth as u64;
                 self.forged(Some(member), BlockNo::new(block));
                 self.try_another(member, id, part, Some(&ReadError::Corrupt { block }));
@@ -161,9 +162,9 @@ impl Reader<'_> {
     }
 
     pub(super) fn forged(&mut self, member: Option<MemberId>, block: BlockNo) {
-        let count = self.requests.tally.forged();
+        let count = self.requests.stats.forged();
         if count <= REPORTED_MAX || count.is_power_of_two() {
-            self.out.push(Command::Forged { member, block });
+            self.out.push(EngineCommand::Forged { member, block });
         }
     }
 }

@@ -1,18 +1,19 @@
 //! Encrypts blocks in their receive buffers, just before their checksums are computed.
 
-use super::{Secrecy, change};
+use super::{EncryptionState, change};
 use crate::core::{
-    Requests, cut,
-    ops::{Body, OpId, Write},
+    Requests,
+    ops::{OpId, Write, WriteBody},
+    split,
 };
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange,
     mutant::{Mutant, active},
 };
-use holdfast_wire::{Record, Stamp, Stamps};
+use holdfast_wire::{BlockAuth, BlockAuths, Record};
 
-impl Secrecy {
+impl EncryptionState {
     /// Returns the ciphertext and authentication metadata of a write's next record, whose plaintext
     /// is `data`.
     pub(in crate::core) fn encrypt(
@@ -21,16 +22,19 @@ impl Secrecy {
         write: &mut Write,
         range: BlockRange,
         mut data: Buf,
-    ) -> (Buf, Stamps) {
+    ) -> (Buf, BlockAuths) {
         let Self::Keyed(keyed) = self else {
-            assert!(self.is_locked() && write.is_mend(), "without a key, only copies are written");
-            return (data, write.stamps.clone());
+            assert!(
+                self.is_locked() && write.is_repair(),
+                "without a key, only copies are written"
+            );
+            return (data, write.auth_metadata.clone());
         };
-        let encrypt = |bytes: &mut [u8]| -> Stamps {
+        let encrypt = |bytes: &mut [u8]| -> BlockAuths {
             let blocks = (range.start.get()..).zip(bytes.chunks_exact_mut(BLOCK_BYTES));
             blocks.map(|(block, data)| keyed.cipher.encrypt(BlockNo::new(block), data)).collect()
         };
-        let Body::Data(pieces) = &mut write.body else {
+        let WriteBody::Data(pieces) = &mut write.body else {
             let clear = active(Mutant::EdgeInClear).then(|| data.clone());
             let stamps = change(pool, &mut data, encrypt);
             return (clear.unwrap_or(data), stamps);
@@ -38,12 +42,14 @@ impl Secrecy {
         // One buffer becomes up to three records. Encrypt all of it for the first record, while the
         // buffer is not yet shared.
         drop(data);
-        let (piece, at) = cut::place(write.range.start, range.start);
+        let (piece, at) = split::locate_block(write.range.start, range.start);
         if at == 0 {
-            write.stamps = change(pool, &mut pieces[piece], encrypt);
+            write.auth_metadata = change(pool, &mut pieces[piece], encrypt);
         }
-        let stamps = match &write.stamps[at / BLOCK_BYTES..][..range.count as usize] {
-            all if all.len() == write.stamps.len() => std::mem::take(&mut write.stamps),
+        let stamps = match &write.auth_metadata[at / BLOCK_BYTES..][..range.count as usize] {
+            all if all.len() == write.auth_metadata.len() => {
+                std::mem::take(&mut write.auth_metadata)
+            }
             some => some.iter().copied().collect(),
         };
         (pieces[piece].slice(at..at + range.bytes() as usize), stamps)
@@ -52,7 +58,7 @@ impl Secrecy {
     /// Updates the version cache for newly committed records.
     pub(in crate::core) fn committed<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
         if let Self::Keyed(keyed) = self {
-            records.for_each(|record| keyed.ledger.note(record));
+            records.for_each(|record| keyed.version_cache.note(record));
         }
     }
 }
@@ -60,11 +66,11 @@ impl Secrecy {
 impl Requests {
     /// Turns a repair that has found a hole into a discard, because reading a hole does not verify
     /// the key. Returns whether it did.
-    pub(super) fn mend_hole(&mut self, id: OpId, found: &[Stamp]) -> bool {
+    pub(super) fn repair_hole(&mut self, id: OpId, found: &[BlockAuth]) -> bool {
         let write =
-            self.ops.write_mut(id).filter(|write| write.is_mend() && found == [Stamp::HOLE]);
+            self.ops.write_mut(id).filter(|write| write.is_repair() && found == [BlockAuth::HOLE]);
         let Some(write) = write else { return false };
-        write.body = Body::Discard;
+        write.body = WriteBody::Discard;
         self.make_ready(id);
         true
     }

@@ -1,13 +1,13 @@
 //! From the grant of an epoch to serving.
 
 use super::rig::Rig;
-use crate::core::{Event, MemberId, MemberSet, StateName};
+use crate::core::{EngineEvent, MemberId, MemberSet, StateName};
 use holdfast_types::{Epoch, Lsn};
 use holdfast_wire::{Promise, Refusal, StreamSession};
 use std::time::Duration;
 
 fn promised(rig: &mut Rig, member: u8, result: Result<Promise, Refusal>) {
-    rig.core.handle(Event::Promised { member: MemberId(member), result });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(member), result });
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_higher_promise_stops_the_engine() {
 
 #[test]
 fn losing_a_quorum_for_good_stops_losing_less_does_not() {
-    let mut rig = Rig::with(3, |config| config.aim.min_replicas = 3).serve();
+    let mut rig = Rig::with(3, |config| config.target.min_replicas = 3).serve();
     rig.write(1, 0, 4096, 7);
     rig.lost(2);
     rig.turn();
@@ -201,12 +201,12 @@ fn a_mismatch_starts_over_with_the_member() {
     let mut rig = Rig::serving(3);
     let refusal = Refusal::Mismatch { last: Lsn::new(9), last_epoch: Epoch::new(4) };
     let session = StreamSession(2);
-    rig.core.handle(Event::Refused { member: MemberId(1), session, refusal });
+    rig.core.handle(EngineEvent::Refused { member: MemberId(1), session, refusal });
     rig.tick(Duration::from_millis(99));
     assert_eq!(rig.turn(), [""; 0]);
     rig.tick(Duration::from_millis(1));
     assert_eq!(rig.turn(), ["fence 1 epoch 5"]);
-    rig.core.handle(Event::Refused { member: MemberId(1), session, refusal });
+    rig.core.handle(EngineEvent::Refused { member: MemberId(1), session, refusal });
     assert_eq!(rig.turn(), [""; 0], "said on the stream that is gone");
 }
 
@@ -216,7 +216,7 @@ fn a_joint_set_commits_with_both_majorities() {
     let ids: Vec<_> = (0..4).map(MemberId).collect();
     let set = |ids: &[u8]| ids.iter().copied().map(MemberId).collect::<MemberSet>();
     rig = Rig { members: 4, ..rig };
-    rig.core = crate::core::EngineCore::new(crate::core::Config {
+    rig.core = crate::core::EngineCore::new(crate::core::EngineConfig {
         volume: holdfast_types::VolumeId::from_u128(1),
         history: holdfast_types::HistoryId::from_u128(2),
         blocks: 1024,
@@ -225,7 +225,7 @@ fn a_joint_set_commits_with_both_majorities() {
         salt: crate::cipher::Salt([0; 12]),
         read_only: false,
         node: holdfast_types::NodeId::from_u128(3),
-        aim: crate::core::Aim {
+        target: crate::core::ReplicaTarget {
             replicas: 7,
             min_replicas: 1,
             leaving: MemberSet::EMPTY,
@@ -234,7 +234,7 @@ fn a_joint_set_commits_with_both_majorities() {
         shrink_after_ms: 5000,
         pool: rig.pool.clone(),
     });
-    rig.core.handle(Event::Attach(crate::core::Attach {
+    rig.core.handle(EngineEvent::Attach(crate::core::Attach {
         epoch: Epoch::new(5),
         generation: holdfast_types::Generation::new(2),
         members: ids,

@@ -1,7 +1,7 @@
 //! Members that lack more than the window holds.
 
 use super::rig::{PLENTY, Rig};
-use crate::core::{Event, Link, MemberId, StateName, WINDOW_RECORDS_MAX};
+use crate::core::{EngineEvent, LinkState, MemberId, StateName, WINDOW_RECORDS_MAX};
 use holdfast_block::Op;
 use holdfast_types::{Epoch, Lsn};
 use holdfast_wire::{Promise, Refusal, StreamSession, catchup::CatchUpError};
@@ -33,7 +33,7 @@ fn behind() -> Rig {
     rig
 }
 
-fn link(rig: &Rig, member: u8) -> Link {
+fn link(rig: &Rig, member: u8) -> LinkState {
     let status = rig.core.status().find(|view| view.member == MemberId(member));
     status.expect("a member").link
 }
@@ -48,7 +48,7 @@ fn the_window_takes_over_where_fetching_ends() {
         ["append 2 after 5/13 commit 14: 14 write 0+1 1*4096"],
         "kept while it fetched"
     );
-    assert_eq!(link(&rig, 2), Link::Streaming);
+    assert_eq!(link(&rig, 2), LinkState::Streaming);
     rig.write(15, 0, 4096, 1);
     rig.turn();
     rig.ack_now(0, 15);
@@ -88,7 +88,7 @@ fn what_is_no_longer_in_the_window_takes_another_pass() {
     assert_eq!(rig.turn().len(), 2);
     rig.caught_up(2, 4, 14);
     assert_eq!(rig.turn(), ["append 2 after 5/14 commit 14: "]);
-    assert_eq!(link(&rig, 2), Link::Streaming);
+    assert_eq!(link(&rig, 2), LinkState::Streaming);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn sources_are_complete_members() {
     rig.member_down(0);
     let result = Err(CatchUpError::NoSource("gone".into()));
     let (member, session) = (MemberId(2), StreamSession(5));
-    rig.core.handle(Event::CaughtUp { member, session, result });
+    rig.core.handle(EngineEvent::CaughtUp { member, session, result });
     rig.tick(Duration::from_secs(1));
     assert_eq!(rig.turn(), [""; 0], "there is none");
     rig.promise(1, &[(4, 1), (5, 11)], 13);
@@ -145,15 +145,15 @@ fn sources_are_complete_members() {
 fn answers_of_other_streams_and_other_logs_do_not_count() {
     let mut rig = behind();
     rig.caught_up(2, 3, 13);
-    assert_eq!((rig.turn().len(), link(&rig, 2)), (0, Link::Behind));
+    assert_eq!((rig.turn().len(), link(&rig, 2)), (0, LinkState::Behind));
     rig.caught_up(2, 4, 99);
-    assert_eq!((rig.turn().len(), link(&rig, 2)), (0, Link::Down), "beyond the engine's log");
+    assert_eq!((rig.turn().len(), link(&rig, 2)), (0, LinkState::Down), "beyond the engine's log");
     rig.tick(Duration::from_millis(100));
     assert_eq!(rig.turn(), ["fence 2 epoch 5"]);
     rig.promise(2, &[(4, 1), (5, 11)], 11);
     rig.turn();
     rig.caught_up(2, 5, 10);
-    assert_eq!(link(&rig, 2), Link::Down, "below what it had");
+    assert_eq!(link(&rig, 2), LinkState::Down, "below what it had");
 }
 
 #[test]
@@ -161,14 +161,14 @@ fn one_that_cannot_fetch_is_asked_again_later() {
     let mut rig = behind();
     for error in [CatchUpError::NoSource("no one".into()), CatchUpError::Full] {
         let (member, session) = (MemberId(2), StreamSession(4));
-        rig.core.handle(Event::CaughtUp { member, session, result: Err(error) });
+        rig.core.handle(EngineEvent::CaughtUp { member, session, result: Err(error) });
         assert_eq!(rig.turn(), [""; 0]);
         rig.tick(Duration::from_millis(200));
         assert_eq!(rig.turn().len(), 2);
     }
     let result = Err(CatchUpError::Refused(Refusal::Fenced { promised: Epoch::new(6) }));
     let (member, session) = (MemberId(2), StreamSession(4));
-    rig.core.handle(Event::CaughtUp { member, session, result });
+    rig.core.handle(EngineEvent::CaughtUp { member, session, result });
     assert!(rig.turn()[0].starts_with("stopped: epoch 6"));
 }
 
@@ -213,12 +213,12 @@ fn a_best_log_that_cannot_be_fetched_is_done_without_once_a_quorum_lacks_it() {
         rig.turn();
         let result = Err(CatchUpError::NoSource("a bad block".into()));
         let session = StreamSession(rig.session(0));
-        rig.core.handle(Event::CaughtUp { member: MemberId(0), session, result });
+        rig.core.handle(EngineEvent::CaughtUp { member: MemberId(0), session, result });
         rig.turn()
     };
     for _ in 0..5 {
         fail(&mut rig);
-        assert_eq!(link(&rig, 1), Link::Streaming, "the third may have all 20, committed");
+        assert_eq!(link(&rig, 1), LinkState::Streaming, "the third may have all 20, committed");
     }
     rig.promise(2, &[(4, 1)], 8);
     assert_eq!(fail(&mut rig), ["fence 0 epoch 5", "fence 2 epoch 5"]);
@@ -231,7 +231,7 @@ fn a_best_log_that_cannot_be_fetched_is_done_without_once_a_quorum_lacks_it() {
     rig.tick(Duration::from_secs(2));
     rig.turn();
     rig.promise(1, &[(4, 1)], 20);
-    assert_eq!(link(&rig, 1), Link::Truncating);
+    assert_eq!(link(&rig, 1), LinkState::Truncating);
 }
 
 /// What was applied is committed, so a member that fetches slots can settle up to there.
@@ -244,7 +244,7 @@ fn what_a_member_has_applied_is_told_to_be_committed() {
     let promise = Promise { applied_lsn, ..Rig::promise_of(&[(4, 1)], 20) };
     // One of two would do, but the other one's log came first.
     rig.turn();
-    rig.core.handle(Event::Promised { member: MemberId(1), result: Ok(promise) });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(1), result: Ok(promise) });
     let said = rig.turn();
     assert!(said[0].starts_with("stopped: member 1 contradicts"), "{said:?}");
 
@@ -252,7 +252,7 @@ fn what_a_member_has_applied_is_told_to_be_committed() {
     rig.turn();
     rig.promise(0, &[(4, 1)], 5);
     let promise = Promise { applied_lsn, ..Rig::promise_of(&[(4, 1)], 20) };
-    rig.core.handle(Event::Promised { member: MemberId(1), result: Ok(promise) });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(1), result: Ok(promise) });
     assert_eq!(
         rig.turn(),
         [
@@ -271,10 +271,10 @@ fn a_suspect_log_neither_fetches_nor_is_fetched_from() {
     rig.up(2);
     rig.turn();
     let promise = Promise { suspect: true, ..Rig::promise_of(&[(4, 1), (5, 11)], 12) };
-    rig.core.handle(Event::Promised { member: MemberId(2), result: Ok(promise) });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(2), result: Ok(promise) });
     assert_eq!(rig.turn(), [""; 0]);
     let view = rig.core.status().nth(2).expect("a member");
-    assert_eq!((view.link, view.refused), (Link::Behind, Some(Refusal::Suspect)));
+    assert_eq!((view.link, view.refused), (LinkState::Behind, Some(Refusal::Suspect)));
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn a_suspect_log_is_asked_again_until_it_has_started_over() {
     rig.turn();
     // It does not know yet what it has promised.
     let refused = Err(Refusal::Suspect);
-    rig.core.handle(Event::Promised { member: MemberId(2), result: refused });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(2), result: refused });
     let suspect = Promise { suspect: true, ..Rig::promise_of(&[(4, 1), (5, 11)], 12) };
     let mut said = Vec::new();
     for asked in 0..3 {
@@ -294,7 +294,7 @@ fn a_suspect_log_is_asked_again_until_it_has_started_over() {
         let turn = rig.turn();
         assert_eq!(turn[0], "fence 2 epoch 5", "{asked}");
         said.extend(turn);
-        rig.core.handle(Event::Promised { member: MemberId(2), result: Ok(suspect.clone()) });
+        rig.core.handle(EngineEvent::Promised { member: MemberId(2), result: Ok(suspect.clone()) });
     }
     said.extend(rig.turn());
     assert!(!said.iter().any(|said| said.contains("append 2")), "{said:?}");
@@ -305,5 +305,5 @@ fn a_suspect_log_is_asked_again_until_it_has_started_over() {
     let led = ["append 2 after 4/10 commit 12: ", "catch up 2/8 settle 12 from 0 1"];
     assert_eq!(rig.turn(), led);
     let view = rig.core.status().nth(2).expect("a member");
-    assert_eq!((view.link, view.refused), (Link::Behind, None));
+    assert_eq!((view.link, view.refused), (LinkState::Behind, None));
 }

@@ -1,7 +1,7 @@
 //! Reads are answered under leases of a commit quorum, and only then.
 
 use super::rig::{LONG_MS, Rig};
-use crate::core::{Event, MemberId, StateName};
+use crate::core::{EngineEvent, MemberId, StateName};
 use holdfast_block::Op;
 use holdfast_wire::Promise;
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn a_lease_of_a_suspect_replica_does_not_count() {
     rig.up(2);
     rig.turn();
     let promise = Promise { suspect: true, ..Rig::promise_of(&[(4, 1), (5, 11)], 11) };
-    rig.core.handle(Event::Promised { member: MemberId(2), result: Ok(promise) });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(2), result: Ok(promise) });
     assert!(!rig.core.has_lease(rig.boot_ms));
 }
 
@@ -114,7 +114,7 @@ fn serving_waits_for_the_leases_that_voters_owe() {
     let owes = |ms| Promise { lease_owed_ms: ms, ..Rig::promise_of(&[(4, 1)], 10) };
     for (member, ms) in [(0, 300), (1, 900)] {
         let result = Ok(owes(ms));
-        rig.core.handle(Event::Promised { member: crate::core::MemberId(member), result });
+        rig.core.handle(EngineEvent::Promised { member: crate::core::MemberId(member), result });
     }
     rig.turn();
     rig.ack(0, 11);
@@ -130,9 +130,9 @@ fn leases_are_given_back_once_everything_is_committed() {
     let mut rig = Rig::serving(3);
     rig.write(1, 0, 4096, 1);
     rig.turn();
-    rig.core.handle(Event::SessionClosed { session: holdfast_block::SessionId(1) });
+    rig.core.handle(EngineEvent::SessionClosed { session: holdfast_block::SessionId(1) });
     let deadline = rig.now + Duration::from_secs(10);
-    rig.core.handle(Event::Detach { deadline });
+    rig.core.handle(EngineEvent::Detach { deadline });
     rig.member_down(2);
     assert_eq!(rig.turn(), [""; 0], "the write has an LSN");
     rig.ack(0, 12);
@@ -153,10 +153,10 @@ fn leases_are_given_back_once_everything_is_committed() {
 #[test]
 fn a_detach_waits_for_what_no_client_waits_for() {
     let mut rig = Rig::serving(1);
-    rig.core.handle(Event::Resize { blocks: super::rig::BLOCKS + 1 });
+    rig.core.handle(EngineEvent::Resize { blocks: super::rig::BLOCKS + 1 });
     rig.turn();
     let deadline = rig.now + Duration::from_secs(10);
-    rig.core.handle(Event::Detach { deadline });
+    rig.core.handle(EngineEvent::Detach { deadline });
     assert_eq!(rig.turn(), [""; 0]);
     rig.ack(0, 12);
     let said = rig.turn();
@@ -169,6 +169,6 @@ fn an_engine_that_never_served_gives_nothing_back() {
     let mut rig = Rig::new(1);
     rig.turn();
     rig.promise(0, &[(4, 1)], 10);
-    rig.core.handle(Event::Detach { deadline: rig.now });
+    rig.core.handle(EngineEvent::Detach { deadline: rig.now });
     assert_eq!(rig.turn(), ["stopped: it was detached"]);
 }

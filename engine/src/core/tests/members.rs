@@ -1,14 +1,14 @@
 //! Members that come, go and refuse, in every state.
 
 use super::rig::{BLOCKS, PLENTY, Rig};
-use crate::core::{Event, Link, MemberId, StateName};
+use crate::core::{EngineEvent, LinkState, MemberId, StateName};
 use holdfast_block::Op;
 use holdfast_replica::ReadError;
 use holdfast_types::{Epoch, Lsn};
 use holdfast_wire::{Credits, Promise, Refusal};
 use std::time::Duration;
 
-fn link(rig: &Rig, member: u8) -> Link {
+fn link(rig: &Rig, member: u8) -> LinkState {
     let status = rig.core.status().find(|view| view.member == MemberId(member));
     status.expect("a member").link
 }
@@ -46,8 +46,8 @@ fn a_member_that_refuses_is_asked_again_with_growing_pauses() {
         let mut waited = vec![];
         for _ in 0..8 {
             let result = Err(refusal);
-            rig.core.handle(Event::Promised { member: MemberId(2), result });
-            assert_eq!((rig.turn().len(), link(&rig, 2)), (0, Link::Down), "{refusal}");
+            rig.core.handle(EngineEvent::Promised { member: MemberId(2), result });
+            assert_eq!((rig.turn().len(), link(&rig, 2)), (0, LinkState::Down), "{refusal}");
             let mut ms = 0;
             while rig.turn().is_empty() {
                 rig.tick(Duration::from_millis(50));
@@ -65,7 +65,7 @@ fn a_member_whose_disk_failed_is_asked_again_when_its_node_comes_back() {
     rig.refused(2, 3, Refusal::DiskFailed);
     rig.tick(Duration::from_secs(4));
     assert!(!rig.turn().contains(&"fence 2 epoch 5".to_owned()));
-    assert_eq!(link(&rig, 2), Link::Lost);
+    assert_eq!(link(&rig, 2), LinkState::Lost);
     rig.member_down(2);
     rig.up(2);
     assert_eq!(rig.turn(), ["fence 2 epoch 5"]);
@@ -73,7 +73,7 @@ fn a_member_whose_disk_failed_is_asked_again_when_its_node_comes_back() {
     // Of another history it never comes back.
     let history = holdfast_types::HistoryId::from_u128(9);
     let result = Err(Refusal::History { held: history });
-    rig.core.handle(Event::Promised { member: MemberId(2), result });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(2), result });
     rig.member_down(2);
     rig.up(2);
     assert!(!rig.turn().contains(&"fence 2 epoch 5".to_owned()));
@@ -174,7 +174,7 @@ fn a_best_log_that_ends_below_what_it_fetched_is_a_contradiction() {
     let mut rig = Rig::new(1);
     rig.turn();
     let promise = Promise { fetched_lsn: Lsn::new(11), ..Rig::promise_of(&[(4, 1)], 10) };
-    rig.core.handle(Event::Promised { member: MemberId(0), result: Ok(promise) });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(0), result: Ok(promise) });
     let said = rig.turn();
     assert!(
         said[0].contains("the most up-to-date log ends at LSN 10, but LSN 11 was committed"),
@@ -207,7 +207,7 @@ fn a_promise_that_cannot_be_true_is_a_suspect_log() {
         spoil(&mut promise);
         let mut rig = Rig::new(3);
         rig.turn();
-        rig.core.handle(Event::Promised { member: MemberId(0), result: Ok(promise) });
+        rig.core.handle(EngineEvent::Promised { member: MemberId(0), result: Ok(promise) });
         rig.promise(1, &[(4, 1)], 10);
         assert_eq!(rig.core.state(), StateName::Fencing);
         rig.promise(2, &[(4, 1)], 10);
@@ -242,7 +242,7 @@ fn returns(
     rig.turn();
     let applied_lsn = Lsn::new(applied);
     let promise = Promise { applied_lsn, ..Rig::promise_of(spans, last) };
-    rig.core.handle(Event::Promised { member: MemberId(member), result: Ok(promise) });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(member), result: Ok(promise) });
     rig.turn()
 }
 
@@ -347,7 +347,7 @@ fn slots_are_not_promised_twice_while_a_reservation_is_on_its_way() {
 fn a_volume_grows_with_a_record() {
     let mut rig = Rig::serving(1);
     let beyond = Op::Read { offset: BLOCKS * 4096, len: 4096 };
-    rig.core.handle(Event::Resize { blocks: BLOCKS + 5 });
+    rig.core.handle(EngineEvent::Resize { blocks: BLOCKS + 5 });
     let resize = format!("append 0 after 5/11 commit 11: 12 resize {}", BLOCKS + 5);
     assert_eq!(rig.turn(), [resize]);
     rig.request(1, 1, Op::Read { offset: BLOCKS * 4096, len: 4096 });
@@ -357,7 +357,7 @@ fn a_volume_grows_with_a_record() {
     assert_eq!(rig.turn(), [format!("resized {}", BLOCKS + 5), "commit 0 12".into()]);
     rig.request(1, 2, beyond);
     assert_eq!(rig.turn(), [format!("read 0 {BLOCKS}+1 at 12")]);
-    rig.core.handle(Event::Resize { blocks: 3 });
+    rig.core.handle(EngineEvent::Resize { blocks: 3 });
     assert_eq!(rig.turn(), [format!("resized {}", BLOCKS + 5)], "it never shrinks");
 }
 

@@ -2,7 +2,7 @@
 
 use super::model::{LEASE_MS, Pull};
 use super::world::World;
-use crate::core::{Command, Event, MemberId};
+use crate::core::{EngineCommand, EngineEvent, MemberId};
 use holdfast_replica::ReadError;
 use holdfast_types::Epoch;
 use holdfast_wire::{Refusal, catchup::CatchUpError};
@@ -15,23 +15,25 @@ impl World {
         let (replica, now_ms) = (&mut self.replicas[member], self.step);
         let id = MemberId(member as u8);
         let event = match command {
-            Command::Fence { fence, .. } => {
-                Event::Promised { member: id, result: replica.fence(&fence, now_ms) }
+            EngineCommand::Fence { fence, .. } => {
+                EngineEvent::Promised { member: id, result: replica.fence(&fence, now_ms) }
             }
-            Command::Truncate { truncate, .. } => {
+            EngineCommand::Truncate { truncate, .. } => {
                 let in_force = self.sides[at].epoch == self.epoch;
-                Event::Truncated { member: id, result: replica.truncate(&truncate, in_force) }
+                EngineEvent::Truncated { member: id, result: replica.truncate(&truncate, in_force) }
             }
-            Command::Append { append, .. } => match replica.append(&append) {
-                Ok(ack) => Event::Ack { member: id, ack },
-                Err(refusal) => Event::Refused { member: id, session: append.session, refusal },
+            EngineCommand::Append { append, .. } => match replica.append(&append) {
+                Ok(ack) => EngineEvent::Ack { member: id, ack },
+                Err(refusal) => {
+                    EngineEvent::Refused { member: id, session: append.session, refusal }
+                }
             },
-            Command::CatchUp { catch_up, .. } if catch_up.epoch != replica.promised => {
+            EngineCommand::CatchUp { catch_up, .. } if catch_up.epoch != replica.promised => {
                 let refusal = Refusal::Fenced { promised: replica.promised };
                 let result = Err(CatchUpError::Refused(refusal));
-                Event::CaughtUp { member: id, session: catch_up.session, result }
+                EngineEvent::CaughtUp { member: id, session: catch_up.session, result }
             }
-            Command::CatchUp { catch_up, .. } => {
+            EngineCommand::CatchUp { catch_up, .. } => {
                 let sources = catch_up.sources.iter().map(|m| usize::from(m.0)).collect();
                 let (session, epoch) = (catch_up.session, catch_up.epoch);
                 let settle = catch_up.settle;
@@ -39,22 +41,26 @@ impl World {
                 self.seen.catch_ups += 1;
                 return true;
             }
-            Command::Commit { lsn, .. } if Epoch::new(self.sides[at].epoch) == replica.promised => {
+            EngineCommand::Commit { lsn, .. }
+                if Epoch::new(self.sides[at].epoch) == replica.promised =>
+            {
                 replica.commit(lsn);
                 return true;
             }
-            Command::Release { epoch, .. } => {
+            EngineCommand::Release { epoch, .. } => {
                 replica.release(epoch);
                 return true;
             }
-            Command::Read { tag, epoch, at: lsn, range, .. } => {
+            EngineCommand::Read { tag, epoch, at: lsn, range, .. } => {
                 let mut result = replica.read(epoch, lsn, range);
                 if self.replicas.len() > 1 && self.rng.random_bool(0.02) && member != 1 {
                     result = Err(ReadError::Corrupt { block: 0 });
                 }
-                Event::ReadDone { member: id, tag, result }
+                EngineEvent::ReadDone { member: id, tag, result }
             }
-            Command::Reserve { tag, .. } => Event::Reserved { member: id, tag, granted: true },
+            EngineCommand::Reserve { tag, .. } => {
+                EngineEvent::Reserved { member: id, tag, granted: true }
+            }
             _ => return true,
         };
         self.sides[at].from[member].push_back(event);
@@ -90,7 +96,11 @@ impl World {
         let side = self.sides.iter_mut().find(|side| side.epoch == epoch);
         if let Some(side) = side.filter(|side| side.up[member]) {
             let (member, session) = (MemberId(member as u8), pull.session);
-            side.from[usize::from(member.0)].push_back(Event::CaughtUp { member, session, result });
+            side.from[usize::from(member.0)].push_back(EngineEvent::CaughtUp {
+                member,
+                session,
+                result,
+            });
         }
     }
 
@@ -101,7 +111,7 @@ impl World {
         side.to[member].clear();
         side.from[member].clear();
         side.grants[member].clear();
-        self.tell(at, Event::MemberDown { member: MemberId(member as u8) });
+        self.tell(at, EngineEvent::MemberDown { member: MemberId(member as u8) });
     }
 
     pub(super) fn reach(&mut self, at: usize, member: usize) {
@@ -109,7 +119,7 @@ impl World {
             return;
         }
         self.sides[at].up[member] = true;
-        self.tell(at, Event::MemberUp { member: MemberId(member as u8) });
+        self.tell(at, EngineEvent::MemberUp { member: MemberId(member as u8) });
     }
 
     pub(super) fn restart(&mut self, member: usize) {
@@ -132,7 +142,7 @@ impl World {
 
     pub(super) fn granted(&mut self, at: usize, member: usize) {
         if let Some(until_ms) = self.sides[at].grants[member].pop_front() {
-            self.tell(at, Event::Lease { member: MemberId(member as u8), until_ms });
+            self.tell(at, EngineEvent::Lease { member: MemberId(member as u8), until_ms });
         }
     }
 
@@ -142,7 +152,7 @@ impl World {
         if self.sides[at].epoch != self.epoch {
             let promised = Epoch::new(self.epoch);
             let refusal = Refusal::Fenced { promised };
-            self.tell(at, Event::MemberLost { member: MemberId(0), refusal });
+            self.tell(at, EngineEvent::MemberLost { member: MemberId(0), refusal });
             return;
         }
         assert_eq!(generation, self.generation, "only the engine in force changes it");
@@ -155,6 +165,6 @@ impl World {
             self.seen.changes += 1;
         }
         let (generation, members) = (self.generation, self.set);
-        self.tell(at, Event::SetDecided { generation, members, accepted });
+        self.tell(at, EngineEvent::SetDecided { generation, members, accepted });
     }
 }

@@ -2,7 +2,7 @@
 //! blocks are locked from their read to their commit.
 
 use super::rig::Rig;
-use crate::core::Event;
+use crate::core::EngineEvent;
 use holdfast_block::{Op, SessionId};
 
 /// How a second write relates to a first one on blocks 0 to 3.
@@ -129,8 +129,8 @@ fn a_dropped_write_lets_those_behind_it_go_on() {
     submit(&mut rig, 2, 2, Kind::Part(512, 512));
     submit(&mut rig, 3, 3, Kind::Whole(0, 1));
     assert_eq!(rig.turn(), ["read 0 0+1 at 11"]);
-    rig.core.handle(Event::SessionClosed { session: SessionId(1) });
-    rig.core.handle(Event::SessionClosed { session: SessionId(2) });
+    rig.core.handle(EngineEvent::SessionClosed { session: SessionId(1) });
+    rig.core.handle(EngineEvent::SessionClosed { session: SessionId(2) });
     assert_eq!(rig.turn(), ["append 0 after 5/11 commit 11: 12 write 0+1 3*4096"]);
 }
 

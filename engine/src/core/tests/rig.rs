@@ -2,7 +2,8 @@
 //! compared as text, one line each.
 
 use crate::core::{
-    Aim, Attach, Command, Config, EngineCore, Event, MemberId, MemberSet, OpTag, StateName,
+    Attach, EngineCommand, EngineConfig, EngineCore, EngineEvent, MemberId, MemberSet, OpTag,
+    ReplicaTarget, StateName,
 };
 use holdfast_block::{BlockError, Context, Op, Payload, Priority, Reply, Request, SessionId};
 use holdfast_io::{BufMut, BufPool};
@@ -40,13 +41,17 @@ impl Rig {
     }
 
     /// An engine that was told to attach at epoch 5, after `change` to its configuration.
-    pub(super) fn with(members: u8, change: impl FnOnce(&mut Config)) -> Self {
+    pub(super) fn with(members: u8, change: impl FnOnce(&mut EngineConfig)) -> Self {
         Self::with_set(members, members, change)
     }
 
     /// Of which the first `voters` are the set, the others learners. All members are
     /// up and leased, the first one is local.
-    pub(super) fn with_set(members: u8, voters: u8, change: impl FnOnce(&mut Config)) -> Self {
+    pub(super) fn with_set(
+        members: u8,
+        voters: u8,
+        change: impl FnOnce(&mut EngineConfig),
+    ) -> Self {
         let mut rig = Self::down(members, voters, change);
         for member in 0..members {
             rig.up(member);
@@ -56,15 +61,15 @@ impl Rig {
     }
 
     /// None of the members is up.
-    pub(super) fn down(members: u8, voters: u8, change: impl FnOnce(&mut Config)) -> Self {
+    pub(super) fn down(members: u8, voters: u8, change: impl FnOnce(&mut EngineConfig)) -> Self {
         let pool = BufPool::new(0);
-        let mut config = Config {
+        let mut config = EngineConfig {
             encryption: crate::Encryption::Plain,
             salt: crate::cipher::Salt([0; 12]),
             volume: VolumeId::from_u128(1),
             history: HistoryId::from_u128(2),
             node: NodeId::from_u128(3),
-            aim: Aim {
+            target: ReplicaTarget {
                 replicas: 7,
                 min_replicas: 1,
                 leaving: MemberSet::EMPTY,
@@ -80,7 +85,7 @@ impl Rig {
         let mut core = EngineCore::new(config);
         let now = Instant::now();
         let ids: Vec<_> = (0..members).map(MemberId).collect();
-        core.handle(Event::Attach(Attach {
+        core.handle(EngineEvent::Attach(Attach {
             epoch: Epoch::new(5),
             generation: Generation::new(1),
             current: ids.iter().copied().take(usize::from(voters)).collect(),
@@ -143,7 +148,7 @@ impl Rig {
 
     pub(super) fn promise(&mut self, member: u8, spans: &[(u64, u64)], last: u64) {
         let result = Ok(Self::promise_of(spans, last));
-        self.core.handle(Event::Promised { member: MemberId(member), result });
+        self.core.handle(EngineEvent::Promised { member: MemberId(member), result });
     }
 
     pub(super) fn credits(&mut self, member: u8, credits: Credits) {
@@ -151,37 +156,37 @@ impl Rig {
     }
 
     pub(super) fn credits_as_of(&mut self, member: u8, as_of: Lsn, credits: Credits) {
-        self.core.handle(Event::Credits { member: MemberId(member), as_of, credits });
+        self.core.handle(EngineEvent::Credits { member: MemberId(member), as_of, credits });
     }
 
     pub(super) fn up(&mut self, member: u8) {
-        self.core.handle(Event::MemberUp { member: MemberId(member) });
+        self.core.handle(EngineEvent::MemberUp { member: MemberId(member) });
     }
 
     pub(super) fn member_down(&mut self, member: u8) {
-        self.core.handle(Event::MemberDown { member: MemberId(member) });
+        self.core.handle(EngineEvent::MemberDown { member: MemberId(member) });
     }
 
     pub(super) fn lost(&mut self, member: u8) {
         let refusal = Refusal::DiskFailed;
-        self.core.handle(Event::MemberLost { member: MemberId(member), refusal });
+        self.core.handle(EngineEvent::MemberLost { member: MemberId(member), refusal });
     }
 
     pub(super) fn lease(&mut self, member: u8, until_ms: u64) {
-        self.core.handle(Event::Lease { member: MemberId(member), until_ms });
+        self.core.handle(EngineEvent::Lease { member: MemberId(member), until_ms });
     }
 
     pub(super) fn refused(&mut self, member: u8, session: u64, refusal: Refusal) {
         let (member, session) = (MemberId(member), StreamSession(session));
-        self.core.handle(Event::Refused { member, session, refusal });
+        self.core.handle(EngineEvent::Refused { member, session, refusal });
     }
 
     pub(super) fn truncated(&mut self, member: u8) {
-        self.core.handle(Event::Truncated { member: MemberId(member), result: Ok(()) });
+        self.core.handle(EngineEvent::Truncated { member: MemberId(member), result: Ok(()) });
     }
 
     pub(super) fn caught_up(&mut self, member: u8, session: u64, last: u64) {
-        self.core.handle(Event::CaughtUp {
+        self.core.handle(EngineEvent::CaughtUp {
             member: MemberId(member),
             session: StreamSession(session),
             result: Ok(Lsn::new(last)),
@@ -191,7 +196,7 @@ impl Rig {
     pub(super) fn decided(&mut self, generation: u64, members: &[u8], accepted: bool) {
         let generation = Generation::new(generation);
         let members = members.iter().copied().map(MemberId).collect();
-        self.core.handle(Event::SetDecided { generation, members, accepted });
+        self.core.handle(EngineEvent::SetDecided { generation, members, accepted });
     }
 
     /// An ack on the member's first stream.
@@ -216,7 +221,7 @@ impl Rig {
             session: StreamSession(session),
             durable_lsn: Lsn::new(lsn),
         };
-        self.core.handle(Event::Ack { member: MemberId(member), ack });
+        self.core.handle(EngineEvent::Ack { member: MemberId(member), ack });
     }
 
     pub(super) fn request(&mut self, session: u64, tag: u64, op: Op) {
@@ -224,9 +229,9 @@ impl Rig {
     }
 
     pub(super) fn request_by(&mut self, session: u64, tag: u64, op: Op, within: Option<Duration>) {
-        let context = Context { arrived: self.now, priority: Priority::Normal, patience: within };
+        let context = Context { arrived: self.now, priority: Priority::Normal, io_timeout: within };
         let request = Request { tag, context, op };
-        self.core.handle(Event::Request { session: SessionId(session), request });
+        self.core.handle(EngineEvent::Request { session: SessionId(session), request });
     }
 
     pub(super) fn data(&self, offset: u64, len: usize, fill: u8) -> Payload {
@@ -254,23 +259,23 @@ impl Rig {
     pub(super) fn read_done(&mut self, blocks: u64, fill: u8) {
         let (member, tag) = self.calls.remove(0);
         let segments: ReadSegments = (0..blocks).map(|_| self.block(fill).freeze()).collect();
-        self.core.handle(Event::ReadDone { member, tag, result: Ok(segments) });
+        self.core.handle(EngineEvent::ReadDone { member, tag, result: Ok(segments) });
     }
 
     pub(super) fn read_fails(&mut self, error: ReadError) {
         let (member, tag) = self.calls.remove(0);
-        self.core.handle(Event::ReadDone { member, tag, result: Err(error) });
+        self.core.handle(EngineEvent::ReadDone { member, tag, result: Err(error) });
     }
 
     pub(super) fn reserved(&mut self, granted: bool) {
         let (member, tag) = self.calls.remove(0);
-        self.core.handle(Event::Reserved { member, tag, granted });
+        self.core.handle(EngineEvent::Reserved { member, tag, granted });
     }
 
     pub(super) fn tick(&mut self, after: Duration) {
         self.now += after;
         self.boot_ms += after.as_millis() as u64;
-        self.core.handle(Event::Tick { now: self.now, boot_ms: self.boot_ms });
+        self.core.handle(EngineEvent::Tick { now: self.now, boot_ms: self.boot_ms });
     }
 
     /// Ends a turn in which members are told what is committed, however short a time ago
@@ -278,7 +283,7 @@ impl Rig {
     pub(super) fn turn(&mut self) -> Vec<String> {
         for member in 0..self.members {
             if let Some(member) = self.core.members.get_mut(MemberId(member)) {
-                member.told_at = None;
+                member.commit_sent_at = None;
             }
         }
         self.turn_at_once()
@@ -292,29 +297,29 @@ impl Rig {
         commands.into_iter().map(|command| self.show(command)).collect()
     }
 
-    fn show(&mut self, command: Command) -> String {
+    fn show(&mut self, command: EngineCommand) -> String {
         match command {
-            Command::Fence { member, fence, session } => {
+            EngineCommand::Fence { member, fence, session } => {
                 self.sessions.resize(16, 0);
                 self.sessions[usize::from(member.0)] = session.0;
                 format!("fence {member} epoch {}", fence.epoch)
             }
-            Command::CatchUp { member, catch_up } => {
+            EngineCommand::CatchUp { member, catch_up } => {
                 let sources: Vec<_> = catch_up.sources.iter().map(ToString::to_string).collect();
                 let (session, settle) = (catch_up.session.0, catch_up.settle);
                 format!("catch up {member}/{session} settle {settle} from {}", sources.join(" "))
             }
-            Command::Release { member, epoch } => format!("release {member} epoch {epoch}"),
-            Command::ProposeSet { generation, members } => {
+            EngineCommand::Release { member, epoch } => format!("release {member} epoch {epoch}"),
+            EngineCommand::ProposeSet { generation, members } => {
                 format!("propose {} after generation {generation}", show_set(members))
             }
-            Command::Mends { block } => format!("mends {block}"),
-            Command::Dropped { member } => format!("dropped {member}"),
-            Command::Resized { blocks } => format!("resized {blocks}"),
-            Command::Truncate { member, truncate } => {
+            EngineCommand::Repairing { block } => format!("mends {block}"),
+            EngineCommand::Dropped { member } => format!("dropped {member}"),
+            EngineCommand::Resized { blocks } => format!("resized {blocks}"),
+            EngineCommand::Truncate { member, truncate } => {
                 format!("truncate {member} to {}", truncate.last)
             }
-            Command::Append { member, append } => {
+            EngineCommand::Append { member, append } => {
                 let list: Vec<String> = append.records.iter().map(show_record).collect();
                 let line = format!(
                     "append {member} after {}/{} commit {}: {}",
@@ -329,30 +334,32 @@ impl Rig {
                 self.core.recycle(append.records);
                 line
             }
-            Command::Commit { member, lsn } => format!("commit {member} {lsn}"),
-            Command::Read { member, tag, at, range, .. } => {
+            EngineCommand::Commit { member, lsn } => format!("commit {member} {lsn}"),
+            EngineCommand::Read { member, tag, at, range, .. } => {
                 self.calls.push((member, tag));
                 format!("read {member} {}+{} at {at}", range.start, range.count)
             }
-            Command::Stamps { .. } | Command::Forged { .. } => unreachable!("the volume is plain"),
-            Command::Status { member, tag, at, range, .. } => {
+            EngineCommand::ReadAuthMetadata { .. } | EngineCommand::Forged { .. } => {
+                unreachable!("the volume is plain")
+            }
+            EngineCommand::Status { member, tag, at, range, .. } => {
                 self.calls.push((member, tag));
                 format!("status {member} {}+{} at {at}", range.start, range.count)
             }
-            Command::Reserve { member, tag, range } => {
+            EngineCommand::Reserve { member, tag, range } => {
                 self.calls.push((member, tag));
                 format!("reserve {member} {}+{}", range.start, range.count)
             }
-            Command::Unreserve { member, range, .. } => {
+            EngineCommand::Unreserve { member, range, .. } => {
                 format!("unreserve {member} {}+{}", range.start, range.count)
             }
-            Command::Reply { session, tag, result } => {
+            EngineCommand::Reply { session, tag, result } => {
                 let line = format!("reply {} {tag} {}", session.0, show_result(&result));
                 self.replies.push((tag, result));
                 line
             }
-            Command::Serving => "serving".into(),
-            Command::Stopped { reason } => format!("stopped: {reason}"),
+            EngineCommand::Serving => "serving".into(),
+            EngineCommand::Stopped { reason } => format!("stopped: {reason}"),
         }
     }
 }

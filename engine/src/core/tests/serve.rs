@@ -2,7 +2,9 @@
 
 use super::rig::{PLENTY, Rig};
 use crate::core::replicate::COMMIT_NOTICE_AFTER;
-use crate::core::{Event, MemberId, SESSION_OPS_MAX, STATUS_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use crate::core::{
+    EngineEvent, MemberId, SESSION_OPS_MAX, STATUS_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
+};
 use holdfast_block::{Op, SessionId};
 use holdfast_replica::ReadError;
 use holdfast_types::{DISCARD_SLOTS_MAX, Epoch};
@@ -123,12 +125,12 @@ fn reads_move_on_when_their_member_goes_away_and_wait_when_none_is_left() {
     assert_eq!(rig.turn(), ["read 0 0+1 at 11"]);
     let old = rig.calls[0];
     for member in 0..2 {
-        rig.core.handle(Event::MemberDown { member: MemberId(member) });
+        rig.core.handle(EngineEvent::MemberDown { member: MemberId(member) });
     }
     assert_eq!(rig.turn(), ["read 1 0+1 at 11", "read 2 0+1 at 11"]);
-    rig.core.handle(Event::MemberDown { member: MemberId(2) });
+    rig.core.handle(EngineEvent::MemberDown { member: MemberId(2) });
     assert_eq!(rig.turn(), [""; 0]);
-    rig.core.handle(Event::MemberUp { member: MemberId(1) });
+    rig.core.handle(EngineEvent::MemberUp { member: MemberId(1) });
     rig.promise(1, &[(4, 1), (5, 11)], 11);
     assert_eq!(
         rig.turn(),
@@ -206,7 +208,7 @@ fn status_is_bounded_and_clipped() {
     assert_eq!(rig.turn(), [format!("status 0 0+{blocks} at 11")]);
     let (member, tag) = rig.calls.remove(0);
     let result = Ok(vec![(1, false), (1, true), (blocks - 2, true)]);
-    rig.core.handle(Event::StatusDone { member, tag, result });
+    rig.core.handle(EngineEvent::StatusDone { member, tag, result });
     assert_eq!(
         rig.turn(),
         [format!(
@@ -263,7 +265,7 @@ fn a_closed_session_loses_what_is_not_sequenced_and_nothing_else() {
     assert_eq!(rig.turn(), ["read 0 2+1 at 11"]);
     rig.request(1, 3, Op::Read { offset: 0, len: 512 });
     rig.turn();
-    rig.core.handle(Event::SessionClosed { session: SessionId(1) });
+    rig.core.handle(EngineEvent::SessionClosed { session: SessionId(1) });
     rig.read_done(1, 7);
     rig.ack(0, 12);
     assert_eq!(rig.turn(), ["commit 0 12"], "no reply, no record of the second write");
@@ -306,7 +308,7 @@ fn detaching_finishes_what_was_submitted() {
     let mut rig = Rig::serving(1);
     rig.write(1, 0, 4096, 1);
     let deadline = rig.now + Duration::from_secs(10);
-    rig.core.handle(Event::Detach { deadline });
+    rig.core.handle(EngineEvent::Detach { deadline });
     rig.write(2, 0, 4096, 1);
     let said = rig.turn();
     assert_eq!(said[0], "reply 1 2 Stopped");
@@ -319,7 +321,7 @@ fn detaching_finishes_what_was_submitted() {
 
     let mut rig = Rig::serving(1);
     rig.write(1, 0, 4096, 1);
-    rig.core.handle(Event::Detach { deadline });
+    rig.core.handle(EngineEvent::Detach { deadline });
     rig.turn();
     rig.tick(Duration::from_secs(11));
     assert_eq!(rig.turn(), ["reply 1 1 Stopped", "stopped: it was detached"]);
@@ -352,33 +354,30 @@ fn an_engine_rests_when_nothing_is_left_to_say() {
     let mut rig = Rig::serving(3);
     rig.tick(COMMIT_NOTICE_AFTER);
     rig.turn();
-    assert!(rig.core.is_at_rest());
+    assert!(rig.core.is_idle());
     rig.write(1, 0, 4096, 1);
-    assert!(!rig.core.is_at_rest(), "a request waits");
+    assert!(!rig.core.is_idle(), "a request waits");
     rig.turn_at_once();
     rig.ack(1, 12);
     rig.ack(2, 12);
     rig.turn_at_once();
-    assert!(
-        !rig.core.is_at_rest(),
-        "one has not confirmed it, two do not know that it is committed"
-    );
+    assert!(!rig.core.is_idle(), "one has not confirmed it, two do not know that it is committed");
     rig.ack(0, 12);
     rig.turn_at_once();
-    assert!(!rig.core.is_at_rest(), "two do not know that it is committed");
+    assert!(!rig.core.is_idle(), "two do not know that it is committed");
     rig.tick(COMMIT_NOTICE_AFTER);
     assert_eq!(rig.turn_at_once(), ["commit 1 12", "commit 2 12"]);
-    assert!(rig.core.is_at_rest());
-    rig.core.handle(Event::Resize { blocks: 1 << 20 });
-    assert!(!rig.core.is_at_rest(), "it is to grow");
+    assert!(rig.core.is_idle());
+    rig.core.handle(EngineEvent::Resize { blocks: 1 << 20 });
+    assert!(!rig.core.is_idle(), "it is to grow");
 }
 
 #[test]
 fn an_engine_does_not_rest_while_a_member_is_away() {
     let mut rig = Rig::serving(3);
     rig.turn();
-    assert!(rig.core.is_at_rest());
+    assert!(rig.core.is_idle());
     rig.member_down(2);
     rig.turn();
-    assert!(!rig.core.is_at_rest(), "the set may have to shrink");
+    assert!(!rig.core.is_idle(), "the set may have to shrink");
 }

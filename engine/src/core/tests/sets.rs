@@ -1,7 +1,7 @@
 //! The replica set shrinks and grows, one member at a time, and never on a guess.
 
 use super::rig::{PLENTY, Rig, SHRINK_AFTER};
-use crate::core::{Event, MemberId, StateName};
+use crate::core::{EngineEvent, MemberId, StateName};
 use holdfast_types::Epoch;
 use holdfast_wire::{Promise, Refusal};
 use std::time::Duration;
@@ -180,13 +180,13 @@ fn an_epoch_that_moved_on_stops_the_engine() {
     rig.tick(SHRINK_AFTER);
     rig.turn();
     let refusal = Refusal::Fenced { promised: Epoch::new(6) };
-    rig.core.handle(crate::core::Event::MemberLost { member: MemberId(0), refusal });
+    rig.core.handle(crate::core::EngineEvent::MemberLost { member: MemberId(0), refusal });
     assert!(rig.turn()[0].starts_with("stopped: epoch 6"));
 }
 
 #[test]
 fn a_set_never_gets_smaller_than_wanted_nor_loses_its_quorum() {
-    let mut rig = Rig::with(3, |config| config.aim.min_replicas = 2).serve();
+    let mut rig = Rig::with(3, |config| config.target.min_replicas = 2).serve();
     rig.member_down(1);
     rig.member_down(2);
     rig.tick(SHRINK_AFTER * 2);
@@ -204,13 +204,13 @@ fn a_set_never_gets_smaller_than_wanted_nor_loses_its_quorum() {
 /// The member promises with a damaged log, and stays so for as long as it takes to be taken out.
 fn suspect(rig: &mut Rig, member: u8) {
     let promise = Promise { suspect: true, ..Rig::promise_of(&[(4, 1)], 10) };
-    rig.core.handle(Event::Promised { member: MemberId(member), result: Ok(promise) });
+    rig.core.handle(EngineEvent::Promised { member: MemberId(member), result: Ok(promise) });
 }
 
 /// A damaged log counts for nobody, and its replica starts over only out of the set.
 #[test]
 fn at_the_minimum_a_member_with_a_damaged_log_is_taken_out_and_writes_wait_until_it_is_back() {
-    let mut rig = Rig::with(2, |config| config.aim.min_replicas = 2);
+    let mut rig = Rig::with(2, |config| config.target.min_replicas = 2);
     rig.turn();
     rig.promise(0, &[(4, 1)], 10);
     rig.credits(0, PLENTY);
@@ -245,7 +245,7 @@ fn at_the_minimum_a_member_with_a_damaged_log_is_taken_out_and_writes_wait_until
 /// As many copies commit as before: there is nothing to wait for.
 #[test]
 fn a_damaged_log_is_taken_out_before_what_is_away_and_writes_go_on() {
-    let mut rig = Rig::with(5, |config| config.aim.min_replicas = 5).serve();
+    let mut rig = Rig::with(5, |config| config.target.min_replicas = 5).serve();
     rig.member_down(1);
     rig.tick(ONE);
     rig.member_down(2);
@@ -269,7 +269,7 @@ fn a_damaged_log_is_taken_out_before_what_is_away_and_writes_go_on() {
 /// What commits is a sound log: of two, none is left.
 #[test]
 fn the_last_sound_log_is_never_taken_out() {
-    let mut rig = Rig::with(2, |config| config.aim.min_replicas = 2);
+    let mut rig = Rig::with(2, |config| config.target.min_replicas = 2);
     rig.turn();
     suspect(&mut rig, 0);
     suspect(&mut rig, 1);
@@ -310,7 +310,7 @@ fn a_set_is_changed_before_serving_but_not_before_earlier_leases_are_over() {
     rig.turn();
     let promise = holdfast_wire::Promise { lease_owed_ms: 9000, ..Rig::promise_of(&[(4, 1)], 10) };
     let result = Ok(promise);
-    rig.core.handle(crate::core::Event::Promised { member: MemberId(0), result });
+    rig.core.handle(crate::core::EngineEvent::Promised { member: MemberId(0), result });
     rig.turn();
     assert_eq!(rig.core.state(), StateName::Recovering);
     rig.tick(Duration::from_millis(8999));
@@ -351,7 +351,9 @@ fn a_slow_member_is_taken_out_and_comes_back_when_it_keeps_up() {
     assert!(slow * rounds >= 5 * SHRINK_AFTER, "too soon: {rounds}");
     rig.decided(2, &[0, 1], true);
     assert_eq!(voters(&rig), [0, 1]);
-    assert!(rig.core.status().any(|view| view.slow && view.link == crate::core::Link::Streaming));
+    assert!(
+        rig.core.status().any(|view| view.slow && view.link == crate::core::LinkState::Streaming)
+    );
 
     let mut rounds = 0;
     while !proposed(&write(&mut rig, quick)) {

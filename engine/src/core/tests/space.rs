@@ -1,7 +1,7 @@
 //! Space is found on a commit quorum before an LSN is given.
 
 use super::rig::{PLENTY, Rig};
-use crate::core::{Event, MemberId, STANDSTILL_MAX};
+use crate::core::{EngineEvent, MemberId, STALL_MAX};
 use holdfast_block::{Op, SessionId};
 use holdfast_wire::{Credits, Record, RecordOp};
 use std::time::Duration;
@@ -147,7 +147,7 @@ fn what_was_set_aside_for_a_dropped_write_is_given_back() {
     rig.credits(0, credits(0, 1 << 20));
     rig.write(1, 0, 4096, 1);
     assert_eq!(rig.turn(), ["reserve 0 0+1"]);
-    rig.core.handle(Event::SessionClosed { session: SessionId(1) });
+    rig.core.handle(EngineEvent::SessionClosed { session: SessionId(1) });
     assert_eq!(rig.turn(), ["unreserve 0 0+1"]);
     rig.reserved(true);
     assert_eq!(rig.turn(), [""; 0]);
@@ -159,7 +159,7 @@ fn what_was_set_aside_for_a_dropped_write_is_given_back() {
     rig.credits(0, credits(0, 0));
     rig.reserved(true);
     assert_eq!(rig.turn(), [""; 0], "there is a slot, but no room in the log");
-    rig.tick(STANDSTILL_MAX);
+    rig.tick(STALL_MAX);
     assert_eq!(rig.turn(), ["unreserve 0 0+1", "reply 2 2 TimedOut"]);
 }
 

@@ -4,7 +4,8 @@
 use super::history::{OPEN, Register};
 use super::model::Model;
 use crate::core::{
-    Attach, Command, Config, EngineCore, Event, Link, MemberId, MemberSet, StateName, StopReason,
+    Attach, EngineCommand, EngineConfig, EngineCore, EngineEvent, LinkState, MemberId, MemberSet,
+    StateName, StopReason,
 };
 use holdfast_block::{BlockError, Context, Op, Payload, Priority, Reply, Request, SessionId};
 use holdfast_io::BufPool;
@@ -42,8 +43,8 @@ pub(super) struct Side {
     pub(super) core: EngineCore,
     pub(super) epoch: u64,
     pub(super) up: Vec<bool>,
-    pub(super) to: Vec<VecDeque<Command>>,
-    pub(super) from: Vec<VecDeque<Event>>,
+    pub(super) to: Vec<VecDeque<EngineCommand>>,
+    pub(super) from: Vec<VecDeque<EngineEvent>>,
     /// When leases were asked for and granted, on their way back.
     pub(super) grants: Vec<VecDeque<u64>>,
     /// Asked of the metadata group.
@@ -87,7 +88,7 @@ pub(super) struct World {
 }
 
 fn core(pool: &BufPool) -> EngineCore {
-    EngineCore::new(Config {
+    EngineCore::new(EngineConfig {
         volume: VolumeId::from_u128(1),
         history: HistoryId::from_u128(2),
         node: NodeId::from_u128(3),
@@ -96,7 +97,7 @@ fn core(pool: &BufPool) -> EngineCore {
         encryption: crate::Encryption::Plain,
         salt: crate::cipher::Salt([0; 12]),
         read_only: false,
-        aim: crate::core::Aim {
+        target: crate::core::ReplicaTarget {
             replicas: 7,
             min_replicas: 1,
             leaving: MemberSet::EMPTY,
@@ -170,7 +171,7 @@ impl World {
             stopped: false,
         };
         self.next_session += SESSIONS;
-        side.core.handle(Event::Attach(Attach {
+        side.core.handle(EngineEvent::Attach(Attach {
             epoch: Epoch::new(self.epoch),
             generation: self.generation,
             current: self.set,
@@ -206,18 +207,18 @@ impl World {
     }
 
     /// The time passes, then something is said.
-    pub(super) fn tell(&mut self, at: usize, event: Event) {
+    pub(super) fn tell(&mut self, at: usize, event: EngineEvent) {
         let now = self.began + Duration::from_millis(self.step);
         let core = &mut self.sides[at].core;
-        core.handle(Event::Tick { now, boot_ms: self.step });
+        core.handle(EngineEvent::Tick { now, boot_ms: self.step });
         core.handle(event);
     }
 
     pub(super) fn turn(&mut self, at: usize) {
         let now = self.began + Duration::from_millis(self.step);
         let side = &mut self.sides[at];
-        let rested = side.core.is_at_rest();
-        side.core.handle(Event::Tick { now, boot_ms: self.step });
+        let rested = side.core.is_idle();
+        side.core.handle(EngineEvent::Tick { now, boot_ms: self.step });
         side.core.flush();
         let mut commands = Vec::new();
         side.core.take_commands(&mut commands);
@@ -225,36 +226,36 @@ impl World {
         self.check_commit(at);
         for command in commands {
             let to = match &command {
-                Command::Fence { member, .. }
-                | Command::Truncate { member, .. }
-                | Command::Append { member, .. }
-                | Command::Commit { member, .. }
-                | Command::Read { member, .. }
-                | Command::Stamps { member, .. }
-                | Command::Status { member, .. }
-                | Command::Reserve { member, .. }
-                | Command::Unreserve { member, .. }
-                | Command::CatchUp { member, .. }
-                | Command::Release { member, .. } => usize::from(member.0),
-                Command::Reply { .. } => {
+                EngineCommand::Fence { member, .. }
+                | EngineCommand::Truncate { member, .. }
+                | EngineCommand::Append { member, .. }
+                | EngineCommand::Commit { member, .. }
+                | EngineCommand::Read { member, .. }
+                | EngineCommand::ReadAuthMetadata { member, .. }
+                | EngineCommand::Status { member, .. }
+                | EngineCommand::Reserve { member, .. }
+                | EngineCommand::Unreserve { member, .. }
+                | EngineCommand::CatchUp { member, .. }
+                | EngineCommand::Release { member, .. } => usize::from(member.0),
+                EngineCommand::Reply { .. } => {
                     self.reply(command);
                     continue;
                 }
-                Command::ProposeSet { generation, members } => {
+                EngineCommand::ProposeSet { generation, members } => {
                     self.sides[at].proposal = Some((*generation, *members));
                     continue;
                 }
-                Command::Serving => {
+                EngineCommand::Serving => {
                     self.seen.served += 1;
                     continue;
                 }
-                Command::Stopped { reason } => {
+                EngineCommand::Stopped { reason } => {
                     self.stopped(at, reason);
                     continue;
                 }
-                Command::Mends { .. } | Command::Forged { .. } => continue,
-                Command::Dropped { member } => panic!("nobody dropped {member}"),
-                Command::Resized { blocks } => panic!("nobody asked for {blocks} blocks"),
+                EngineCommand::Repairing { .. } | EngineCommand::Forged { .. } => continue,
+                EngineCommand::Dropped { member } => panic!("nobody dropped {member}"),
+                EngineCommand::Resized { blocks } => panic!("nobody asked for {blocks} blocks"),
             };
             if self.sides[at].up[to] {
                 self.sides[at].to[to].push_back(command);
@@ -293,8 +294,8 @@ impl World {
         }
     }
 
-    fn reply(&mut self, command: Command) {
-        let Command::Reply { tag, result, .. } = command else { return };
+    fn reply(&mut self, command: EngineCommand) {
+        let EngineCommand::Reply { tag, result, .. } = command else { return };
         let Some(request) = self.pending.remove(&tag) else { panic!("answered twice: {tag}") };
         self.seen.answered += u64::from(result.is_ok());
         let (start, end) = (request.start, self.step);
@@ -413,9 +414,9 @@ impl World {
         self.pending
             .insert(tag, Pending { start, epoch, session, first, sectors, value, compared: None });
         let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, patience: None };
+            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
         let request = Request { tag, context, op };
-        self.tell(at, Event::Request { session: SessionId(session), request });
+        self.tell(at, EngineEvent::Request { session: SessionId(session), request });
     }
 
     /// Has one block read by the engine in force.
@@ -430,7 +431,7 @@ impl World {
         let place = self.below(SESSIONS as usize);
         let session = std::mem::replace(&mut self.sides[at].sessions[place], self.next_session);
         self.next_session += 1;
-        self.tell(at, Event::SessionClosed { session: SessionId(session) });
+        self.tell(at, EngineEvent::SessionClosed { session: SessionId(session) });
         // Replies from before the session closed still count.
         self.turn(at);
         let tags: Vec<u64> =
@@ -479,7 +480,7 @@ impl World {
 
     fn credits(&mut self, at: usize, member: usize, credits: Credits) {
         let as_of = self.replicas[member].last().1;
-        self.tell(at, Event::Credits { member: MemberId(member as u8), as_of, credits });
+        self.tell(at, EngineEvent::Credits { member: MemberId(member as u8), as_of, credits });
     }
 
     /// Lets everything that is under way end, in a world where nothing fails.
@@ -517,7 +518,7 @@ impl World {
         self.pending.is_empty()
             && self.leader().to.iter().all(VecDeque::is_empty)
             && core.state() == StateName::Serving
-            && core.status().all(|member| member.voter && member.link == Link::Streaming)
+            && core.status().all(|member| member.voter && member.link == LinkState::Streaming)
             && core.status().all(|member| member.matched == core.last_lsn())
             && core.commit_lsn() == core.last_lsn()
             && self.set.len() as usize == self.replicas.len()
@@ -532,7 +533,7 @@ impl World {
             self.turn(0);
         }
         self.settle();
-        assert!(self.leader().core.is_at_rest(), "it finds no rest");
+        assert!(self.leader().core.is_idle(), "it finds no rest");
         for _ in 0..10 {
             self.step += 60_000;
             self.turn(0);

@@ -2,8 +2,8 @@
 
 use super::*;
 use holdfast_io::{BackendChoice, Disk, open_disk};
-use holdfast_replica::{FormatOptions, NewVolume, Shelf, ShelfOptions, SpareSpace};
-use holdfast_wire::peer::Renew;
+use holdfast_replica::{DiskStore, DiskStoreOptions, FormatOptions, NewVolume, SpareSpace};
+use holdfast_wire::peer::LeaseRenewal;
 use std::path::Path;
 
 const SHARED: VolumeId = VolumeId::from_u128(8);
@@ -12,17 +12,17 @@ fn add_disk(rig: &mut Rig, dir: &Path) -> DiskId {
     let mut disk: Box<dyn Disk> = open_disk(dir, BackendChoice::Threads, &[]).unwrap();
     let format =
         FormatOptions { segment_bytes: 1 << 20, segments: 4, capacity_bytes: Some(64 << 20) };
-    Shelf::format(&mut *disk, &format).unwrap();
-    let options = ShelfOptions {
+    DiskStore::format(&mut *disk, &format).unwrap();
+    let options = DiskStoreOptions {
         unapplied_bytes_max: 1 << 20,
         payload_cache_bytes: 1 << 20,
         map_cache_bytes: 1 << 20,
         spare: SpareSpace::default(),
-        slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+        slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     };
-    let (shelf, _) = Shelf::open(&mut *disk, BufPool::new(0), options).unwrap();
-    let id = shelf.disk_id();
-    rig.core.add_disk(shelf, 0);
+    let (disk_store, _) = DiskStore::open(&mut *disk, BufPool::new(0), options).unwrap();
+    let id = disk_store.disk_id();
+    rig.core.add_disk(disk_store, 0);
     rig.hands.disks.push(disk);
     id
 }
@@ -34,7 +34,7 @@ fn wait(rig: &mut Rig, tag: Tag) {
         let mut done = Vec::new();
         for at in 0..rig.hands.disks.len() {
             rig.hands.disks[at].wait(&mut done);
-            rig.core.complete(PlaceNo(at), &mut done);
+            rig.core.complete(DiskIndex(at), &mut done);
         }
     }
 }
@@ -57,6 +57,6 @@ fn the_promise_of_the_copy_that_stays_outlives_the_other_copy() {
     wait(&mut rig, tag);
     let tag = rig.core.delete_replica(disks[0], SHARED, 1).unwrap();
     wait(&mut rig, tag);
-    let grant = rig.core.grant(2, node(1), &Renew { seq: 1, confirmed: Vec::new() });
+    let grant = rig.core.grant(2, node(1), &LeaseRenewal { seq: 1, confirmed: Vec::new() });
     assert_eq!(grant.fenced, [(SHARED, epoch)], "an older engine there gets no lease");
 }

@@ -3,11 +3,12 @@
 use super::Nexus;
 use crate::scsi::{
     Tag,
-    answer::cut,
     cdb::{Blocks, Cdb},
-    control, report, reserve,
-    tasks::Refusal,
-    work::{Place, Step, Work},
+    control,
+    multi_step::{BlockSpan, MultiStepCommand, WorkStep},
+    report, reserve,
+    response::cut,
+    tasks::CommandRefusal,
 };
 use holdfast_block::{Op, Payload, Segments};
 use holdfast_io::BufPool;
@@ -18,8 +19,8 @@ impl Nexus {
         let Some(task) = self.tasks.get(tag) else { return };
         let cdb = match task.cdb {
             // The right to it may have gone while its data came.
-            Ok(cdb) if !self.seat.may(cdb.right()) => {
-                task.cdb = Err(Refusal::Doubt(cdb.right()));
+            Ok(cdb) if !self.state.may(cdb.right()) => {
+                task.cdb = Err(CommandRefusal::UnconfirmedConflict(cdb.right()));
                 return self.decide(tag, None);
             }
             Ok(Cdb::ReserveOut { action, kind, .. }) => {
@@ -30,14 +31,16 @@ impl Nexus {
                 };
             }
             // What was decided through other nodes may not be known here yet.
-            Ok(Cdb::ReserveIn { .. }) | Err(Refusal::Doubt(_)) => return self.decide(tag, None),
+            Ok(Cdb::ReserveIn { .. }) | Err(CommandRefusal::UnconfirmedConflict(_)) => {
+                return self.decide(tag, None);
+            }
             Ok(cdb) => cdb,
             Err(refusal) => return self.refuse(tag, refusal),
         };
         let is_unit = task.is_unit;
         let geometry = self.geometry();
         let block_bytes = u64::from(geometry.logical_block_bytes);
-        let place = |blocks| Place { blocks, block_bytes };
+        let place = |blocks| BlockSpan { blocks, block_bytes };
         let pool = &self.unit.pool;
         let work = match (cdb, data) {
             (Cdb::Read(Blocks { count: 0, .. }) | Cdb::Write(Blocks { count: 0, .. }), _) => {
@@ -58,16 +61,16 @@ impl Nexus {
                 return self.ask(tag, Op::CompareAndWrite { offset, compare, data }, now);
             }
             (Cdb::Verify(blocks, check), data) => {
-                (Work::verify(place(blocks), check, data), blocks)
+                (MultiStepCommand::verify(place(blocks), check, data), blocks)
             }
             (Cdb::WriteAndVerify(blocks, check), Some(data)) => {
-                (Work::write_and_verify(place(blocks), check, data, pool), blocks)
+                (MultiStepCommand::write_and_verify(place(blocks), check, data, pool), blocks)
             }
             (Cdb::WriteSame(blocks, same), data) => {
-                (Work::same(place(blocks), same, data, pool), blocks)
+                (MultiStepCommand::same(place(blocks), same, data, pool), blocks)
             }
             (Cdb::OrWrite(blocks), Some(data)) => {
-                (Work::or_write(place(blocks), data, pool), blocks)
+                (MultiStepCommand::or_write(place(blocks), data, pool), blocks)
             }
             (Cdb::LbaStatus { lba, .. }, _) => {
                 let last = geometry.size_bytes - block_bytes..geometry.size_bytes;
@@ -77,11 +80,11 @@ impl Nexus {
                     last,
                     self.device.discards(),
                 );
-                (Work::Status(look), Blocks { lba, count: 0 })
+                (MultiStepCommand::Status(look), Blocks { lba, count: 0 })
             }
             (Cdb::Unmap { .. }, data) => {
                 let blocks = geometry.size_bytes / block_bytes;
-                match Work::unmap(&flat(data), blocks, block_bytes) {
+                match MultiStepCommand::unmap(&flat(data), blocks, block_bytes) {
                     Ok(work) => (work, Blocks { lba: 0, count: 0 }),
                     Err(sense) => return self.refuse(tag, sense.into()),
                 }
@@ -92,8 +95,8 @@ impl Nexus {
             }
             (Cdb::Write(_), None) => unreachable!("a write runs with its data"),
             (_, data) => {
-                let (list, unit, seat) = (flat(data), &self.unit, &self.seat);
-                return match control::carry_out(cdb, &list, is_unit, unit, seat, &geometry) {
+                let (list, unit, state) = (flat(data), &self.unit, &self.state);
+                return match control::execute(cdb, &list, is_unit, unit, state, &geometry) {
                     Ok((data, alloc)) => self.report(tag, &data, alloc),
                     Err(sense) => self.refuse(tag, sense.into()),
                 };
@@ -107,13 +110,13 @@ impl Nexus {
         self.step(tag, step, now);
     }
 
-    pub(super) fn step(&mut self, tag: Tag, step: Step, now: Instant) {
+    pub(super) fn step(&mut self, tag: Tag, step: WorkStep, now: Instant) {
         match step {
-            Step::Ask(op) => self.ask(tag, op, now),
-            Step::Done => self.good(tag, Segments::new()),
-            Step::Fail(sense) => self.refuse(tag, sense.into()),
-            Step::Broken(error) => self.broken(tag, error),
-            Step::Status(look, extents) => {
+            WorkStep::Ask(op) => self.ask(tag, op, now),
+            WorkStep::Done => self.good(tag, Segments::new()),
+            WorkStep::Fail(sense) => self.refuse(tag, sense.into()),
+            WorkStep::Broken(error) => self.broken(tag, error),
+            WorkStep::Status(look, extents) => {
                 let extents = self.mapped.answer(&look, extents, self.device.discards());
                 let Some(Ok(Cdb::LbaStatus { lba, alloc })) =
                     self.tasks.get(tag).map(|task| task.cdb)

@@ -2,14 +2,14 @@
 
 use super::rig::{A, B, Engine, Rig, VOLUME, fence, replica, write};
 use crate::server::credits::{CREDITS_EVERY_MS, SLOTS_LENT_MAX};
-use crate::server::{ConnId, Output};
+use crate::server::{ConnId, ServerOutput};
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Append, Fence, FromReplica, StreamSession, ToReplica};
 
 /// The credits said since the last look, by stream: `as_of`, slots, bytes.
 fn said(rig: &mut Rig) -> Vec<(u64, u64, u64, u64)> {
     let credits = |out| match out {
-        Output::Send(ConnId(conn), FromReplica::Credits { as_of, slots, wal_bytes }) => {
+        ServerOutput::Send(ConnId(conn), FromReplica::Credits { as_of, slots, wal_bytes }) => {
             Some((conn, as_of.get(), slots, wal_bytes))
         }
         _ => None,
@@ -22,7 +22,7 @@ fn slots_lent_to_one_are_lent_to_no_other() {
     let mut rig = Rig::new();
     let volumes: Vec<_> = (2..8).map(VolumeId::from_u128).collect();
     volumes.iter().for_each(|volume| rig.create(*volume));
-    let all = rig.shelf.credits().slots;
+    let all = rig.disk_store.credits().slots;
     rig.connect(1, A);
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(1)));
     let first = said(&mut rig);
@@ -30,20 +30,20 @@ fn slots_lent_to_one_are_lent_to_no_other() {
     assert!(*slots >= all / 4 && *slots <= all / 2 && *slots <= SLOTS_LENT_MAX, "{slots} of {all}");
     let mut lent = *slots;
     for (conn, volume) in (2..).zip(volumes) {
-        rig.server.open_stream(ConnId(conn), volume, replica(volume), B, &rig.shelf).unwrap();
+        rig.server.open_stream(ConnId(conn), volume, replica(volume), B, &rig.disk_store).unwrap();
         let fence = Fence { volume, ..fence(5, B) };
         rig.send(conn, ToReplica::Fence(fence, StreamSession(1)));
         let next = said(&mut rig);
         let [(_, 0, slots, _)] = next.as_slice() else { panic!("{next:?}") };
         lent += slots;
         assert!(*slots > 0 && lent <= all, "{lent} of {all}");
-        assert_eq!(rig.server.slots_lent(rig.shelf.disk_id()), lent);
+        assert_eq!(rig.server.slots_lent(rig.disk_store.disk_id()), lent);
     }
     for conn in 3..8 {
-        rig.server.close(ConnId(conn), &mut rig.shelf, rig.now_ms);
+        rig.server.close(ConnId(conn), &mut rig.disk_store, rig.now_ms);
     }
     rig.close(2);
-    assert_eq!(rig.server.slots_lent(rig.shelf.disk_id()), *slots);
+    assert_eq!(rig.server.slots_lent(rig.disk_store.disk_id()), *slots);
 }
 
 #[test]
@@ -51,10 +51,10 @@ fn what_comes_is_taken_off_and_said_with_the_record_it_is_as_of() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     let _ = said(&mut rig);
-    let lent = rig.server.slots_lent(rig.shelf.disk_id());
+    let lent = rig.server.slots_lent(rig.disk_store.disk_id());
     rig.now_ms += 1;
     engine.send(&mut rig, vec![write(0, 1, 1), write(31, 2, 1)]);
-    assert_eq!(rig.server.slots_lent(rig.shelf.disk_id()), lent - 3);
+    assert_eq!(rig.server.slots_lent(rig.disk_store.disk_id()), lent - 3);
     assert_eq!(said(&mut rig), [], "not worth a message");
     // Large enough to matter, but not each of them.
     let mut told = Vec::new();
@@ -94,7 +94,7 @@ fn an_engine_that_minds_its_credits_is_never_refused_and_never_stuck() {
             rig.now_ms += 1;
             committed = Lsn::new(engine.last);
             rig.send(1, ToReplica::Commit(committed));
-            rig.shelf.drain();
+            rig.disk_store.drain();
             for (_, as_of, _, wal_bytes) in said(&mut rig) {
                 left = wal_bytes - (engine.last - as_of) * each;
             }
@@ -105,16 +105,16 @@ fn an_engine_that_minds_its_credits_is_never_refused_and_never_stuck() {
         left -= each;
         for out in rig.outputs() {
             match out {
-                Output::Send(_, FromReplica::Credits { as_of, wal_bytes, .. }) => {
+                ServerOutput::Send(_, FromReplica::Credits { as_of, wal_bytes, .. }) => {
                     left = wal_bytes.saturating_sub((engine.last - as_of.get()) * each);
                 }
-                Output::Send(_, FromReplica::Ack(_)) => {}
+                ServerOutput::Send(_, FromReplica::Ack(_)) => {}
                 other => panic!("{other:?}"),
             }
         }
     }
     assert!(rounds > 5, "the log was never full");
-    assert_eq!(rig.shelf.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(200));
+    assert_eq!(rig.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(200));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn what_others_wrote_does_not_keep_an_engine_waiting_when_they_stop() {
     let mut engine = rig.attach(1, 5, A);
     let mut others = Vec::new();
     for (conn, volume) in (2..).zip(volumes) {
-        rig.server.open_stream(ConnId(conn), volume, replica(volume), B, &rig.shelf).unwrap();
+        rig.server.open_stream(ConnId(conn), volume, replica(volume), B, &rig.disk_store).unwrap();
         rig.send(conn, ToReplica::Fence(Fence { volume, ..fence(5, B) }, StreamSession(1)));
         others.push((volume, Engine { conn, epoch: 5, session: 1, last: 0, last_epoch: 0 }));
     }
@@ -146,22 +146,22 @@ fn what_others_wrote_does_not_keep_an_engine_waiting_when_they_stop() {
     // All is committed and applied. Its part is too small beside what it was told to be said.
     rig.send(1, ToReplica::Commit(Lsn::new(engine.last)));
     for (volume, other) in &others {
-        rig.shelf.advance_commit(*volume, Lsn::new(other.last));
+        rig.disk_store.advance_commit(*volume, Lsn::new(other.last));
     }
-    rig.shelf.drain();
+    rig.disk_store.drain();
     let heard = said(&mut rig);
     assert!(heard.iter().all(|(conn, ..)| *conn != 1), "{heard:?}");
     // And then nothing happens any more.
     rig.now_ms += 100;
     rig.server.tick(rig.now_ms);
-    rig.server.review(&mut rig.shelf, rig.now_ms);
+    rig.server.review(&mut rig.disk_store, rig.now_ms);
     let heard = said(&mut rig);
     let helps = |(conn, as_of, _, wal_bytes): &(u64, u64, u64, u64)| {
         *conn == 1 && *as_of == engine.last && *wal_bytes >= each
     };
     assert!(heard.iter().any(helps), "{heard:?}");
     rig.now_ms += 100;
-    rig.server.review(&mut rig.shelf, rig.now_ms);
+    rig.server.review(&mut rig.disk_store, rig.now_ms);
     let heard = said(&mut rig);
     assert!(heard.iter().all(|(conn, ..)| *conn != 1), "it knows: {heard:?}");
 }

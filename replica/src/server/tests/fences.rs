@@ -1,16 +1,16 @@
 //! Promises: who is listened to, who is told, in which order; and what is owed.
 
 use super::rig::{A, B, HERE, Rig, VOLUME, fence, replica, write};
-use crate::server::{ConnId, Output};
-use crate::shelf::Event;
+use crate::disk_store::Event;
+use crate::server::{ConnId, ServerOutput};
 use holdfast_types::{Epoch, HistoryId, Lsn, VolumeId};
 use holdfast_wire::{
     Fence, FromReplica, Refusal, StreamSession, ToReplica,
-    peer::{Grant, Renew},
+    peer::{LeaseGrant, LeaseRenewal},
 };
 
-fn renew(rig: &mut Rig, from: holdfast_types::NodeId) -> Grant {
-    rig.server.renew(rig.now_ms, from, &Renew { seq: 1, confirmed: Vec::new() })
+fn renew(rig: &mut Rig, from: holdfast_types::NodeId) -> LeaseGrant {
+    rig.server.renew(rig.now_ms, from, &LeaseRenewal { seq: 1, confirmed: Vec::new() })
 }
 
 #[test]
@@ -20,20 +20,20 @@ fn a_promise_is_answered_when_it_is_durable_with_credits_behind_it() {
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     let at_once = rig.outputs_now();
     assert!(
-        matches!(at_once.as_slice(), [Output::EngineFenced { volume: VOLUME, promised }] if promised.get() == 5),
+        matches!(at_once.as_slice(), [ServerOutput::EngineFenced { volume: VOLUME, promised }] if promised.get() == 5),
         "{at_once:?}"
     );
     let said = rig.outputs();
     let [
-        Output::Send(ConnId(1), FromReplica::Promised(Ok(promise))),
-        Output::Send(ConnId(1), FromReplica::Credits { as_of: Lsn::ZERO, slots, wal_bytes }),
+        ServerOutput::Send(ConnId(1), FromReplica::Promised(Ok(promise))),
+        ServerOutput::Send(ConnId(1), FromReplica::Credits { as_of: Lsn::ZERO, slots, wal_bytes }),
     ] = said.as_slice()
     else {
         panic!("{said:?}")
     };
     assert_eq!((promise.epoch.get(), promise.lease_owed_ms, promise.blocks), (5, 0, 4096));
     assert!(*slots > 0 && *wal_bytes >= 1 << 20, "{slots} {wal_bytes}");
-    assert!(rig.server.slots_lent(rig.shelf.disk_id()) == *slots);
+    assert!(rig.server.slots_lent(rig.disk_store.disk_id()) == *slots);
 }
 
 #[test]
@@ -47,12 +47,12 @@ fn a_newer_engine_ends_the_stream_of_the_older_one_which_is_told_at_once() {
     rig.send(2, ToReplica::Fence(fence(6, B), StreamSession(1)));
     let out = rig.outputs_now();
     let [
-        Output::EngineFenced { promised: first, .. },
-        Output::Send(
+        ServerOutput::EngineFenced { promised: first, .. },
+        ServerOutput::Send(
             ConnId(1),
             FromReplica::Refused(StreamSession(1), Refusal::Fenced { promised }),
         ),
-        Output::Close(ConnId(1), _),
+        ServerOutput::Close(ConnId(1), _),
     ] = out.as_slice()
     else {
         panic!("{out:?}")
@@ -62,7 +62,7 @@ fn a_newer_engine_ends_the_stream_of_the_older_one_which_is_told_at_once() {
     old.send(&mut rig, vec![write(0, 1, 2)]);
     let said = rig.says();
     assert!(
-        matches!(said.as_slice(), [Output::Send(ConnId(2), FromReplica::Promised(Ok(_)))]),
+        matches!(said.as_slice(), [ServerOutput::Send(ConnId(2), FromReplica::Promised(Ok(_)))]),
         "{said:?}"
     );
     assert!(rig.others.is_empty(), "{:?}", rig.others);
@@ -79,7 +79,9 @@ fn what_is_owed_is_said_as_of_the_answer() {
     rig.now_ms += 300;
     let said = rig.says();
     let owed = said.iter().find_map(|out| match out {
-        Output::Send(ConnId(2), FromReplica::Promised(Ok(promise))) => Some(promise.lease_owed_ms),
+        ServerOutput::Send(ConnId(2), FromReplica::Promised(Ok(promise))) => {
+            Some(promise.lease_owed_ms)
+        }
         _ => None,
     });
     assert_eq!(owed, Some(600));
@@ -123,7 +125,10 @@ fn a_newer_session_of_the_same_engine_replaces_the_older_and_not_the_other_way()
     assert!(
         matches!(
             out.as_slice(),
-            [Output::Close(ConnId(1), _), Output::Send(ConnId(2), FromReplica::Promised(Ok(_))),]
+            [
+                ServerOutput::Close(ConnId(1), _),
+                ServerOutput::Send(ConnId(2), FromReplica::Promised(Ok(_))),
+            ]
         ),
         "{out:?}"
     );
@@ -132,7 +137,7 @@ fn a_newer_session_of_the_same_engine_replaces_the_older_and_not_the_other_way()
         rig.send(3 + session, ToReplica::Fence(fence(5, A), StreamSession(session)));
         let out = rig.says();
         assert!(
-            matches!(out.as_slice(), [Output::Close(ConnId(conn), _)] if *conn == 3 + session),
+            matches!(out.as_slice(), [ServerOutput::Close(ConnId(conn), _)] if *conn == 3 + session),
             "{out:?}"
         );
     }
@@ -140,7 +145,7 @@ fn a_newer_session_of_the_same_engine_replaces_the_older_and_not_the_other_way()
     assert_eq!(rig.promise(2, 5, 7, A).epoch.get(), 5);
     rig.send(2, ToReplica::Fence(fence(5, A), StreamSession(7)));
     let out = rig.says();
-    assert!(matches!(out.as_slice(), [Output::Close(ConnId(2), _)]), "{out:?}");
+    assert!(matches!(out.as_slice(), [ServerOutput::Close(ConnId(2), _)]), "{out:?}");
 }
 
 #[test]
@@ -151,7 +156,7 @@ fn what_the_replica_refuses_fences_nobody() {
     let refused = |rig: &mut Rig, fence: Fence, session: u64| {
         rig.send(2, ToReplica::Fence(fence, StreamSession(session)));
         match rig.says().as_slice() {
-            [Output::Send(ConnId(2), FromReplica::Promised(Err(refusal)))] => *refusal,
+            [ServerOutput::Send(ConnId(2), FromReplica::Promised(Err(refusal)))] => *refusal,
             other => panic!("{other:?}"),
         }
     };
@@ -174,15 +179,15 @@ fn the_local_engine_is_one_of_them() {
     remote.send(&mut rig, vec![write(0, 1, 1)]);
     let fence = fence(6, HERE);
     let (tag, now_ms) = (rig.tag(), rig.now_ms);
-    rig.server.local_fence(&fence, &mut rig.shelf, now_ms);
-    rig.shelf.fence(tag, &fence);
+    rig.server.local_fence(&fence, &mut rig.disk_store, now_ms);
+    rig.disk_store.fence(tag, &fence);
     let out = rig.says();
     assert!(
         matches!(
             out.as_slice(),
             [
-                Output::Send(ConnId(1), FromReplica::Refused(_, Refusal::Fenced { .. })),
-                Output::Close(ConnId(1), _),
+                ServerOutput::Send(ConnId(1), FromReplica::Refused(_, Refusal::Fenced { .. })),
+                ServerOutput::Close(ConnId(1), _),
             ]
         ),
         "{out:?}"
@@ -196,7 +201,7 @@ fn the_local_engine_is_one_of_them() {
     rig.others.clear();
     let mut local = super::rig::Engine { conn: 0, epoch: 6, session: 1, last: 1, last_epoch: 5 };
     let append = local.append(vec![write(1, 1, 2)]);
-    rig.shelf.append(append);
+    rig.disk_store.append(append);
     assert!(rig.says().is_empty());
     assert!(
         matches!(rig.others.as_slice(), [Event::Ack(ack)] if ack.durable_lsn.get() == 2),
@@ -209,7 +214,7 @@ fn the_local_engine_is_one_of_them() {
     rig.send(2, ToReplica::Fence(super::rig::fence(7, B), StreamSession(1)));
     let out = rig.outputs_now();
     assert!(
-        matches!(out.first(), Some(Output::EngineFenced { volume: VOLUME, promised }) if promised.get() == 7),
+        matches!(out.first(), Some(ServerOutput::EngineFenced { volume: VOLUME, promised }) if promised.get() == 7),
         "{out:?}"
     );
     assert!(rig.server.owed_ms(VOLUME, Epoch::new(7), B, rig.now_ms) == 1000, "A's, still");
@@ -220,10 +225,10 @@ fn a_refused_local_fence_changes_nothing() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     let now_ms = rig.now_ms;
-    rig.server.local_fence(&fence(4, HERE), &mut rig.shelf, now_ms);
-    rig.server.local_fence(&fence(5, HERE), &mut rig.shelf, now_ms);
+    rig.server.local_fence(&fence(4, HERE), &mut rig.disk_store, now_ms);
+    rig.server.local_fence(&fence(5, HERE), &mut rig.disk_store, now_ms);
     let unknown = Fence { volume: VolumeId::from_u128(9), ..fence(9, HERE) };
-    rig.server.local_fence(&unknown, &mut rig.shelf, now_ms);
+    rig.server.local_fence(&unknown, &mut rig.disk_store, now_ms);
     assert!(rig.outputs().is_empty());
     assert_eq!(renew(&mut rig, A).fenced, []);
 }
@@ -233,17 +238,17 @@ fn only_a_replica_that_is_here_is_connected_to() {
     let mut rig = Rig::new();
     let other = VolumeId::from_u128(9);
     let server = &mut rig.server;
-    let open = server.open_stream(ConnId(1), VOLUME, replica(other), A, &rig.shelf);
+    let open = server.open_stream(ConnId(1), VOLUME, replica(other), A, &rig.disk_store);
     assert_eq!(open, Err(Refusal::Unknown));
-    let open = server.open_stream(ConnId(1), other, replica(other), A, &rig.shelf);
+    let open = server.open_stream(ConnId(1), other, replica(other), A, &rig.disk_store);
     assert_eq!(open, Err(Refusal::Unknown));
-    let open = server.open_source(ConnId(1), VOLUME, replica(other), A, &rig.shelf);
+    let open = server.open_source(ConnId(1), VOLUME, replica(other), A, &rig.disk_store);
     assert_eq!(open, Err(Refusal::Unknown));
     let mut engine = rig.attach(1, 5, A);
     rig.disk.fails = true;
     engine.send(&mut rig, vec![write(0, 1, 1)]);
     rig.settle();
-    let open = rig.server.open_stream(ConnId(8), VOLUME, replica(VOLUME), A, &rig.shelf);
+    let open = rig.server.open_stream(ConnId(8), VOLUME, replica(VOLUME), A, &rig.disk_store);
     assert_eq!(open, Err(Refusal::DiskFailed));
 }
 
@@ -261,13 +266,13 @@ fn a_failed_disk_is_said_on_every_stream_which_ends() {
         matches!(
             out.as_slice(),
             [
-                Output::Send(
+                ServerOutput::Send(
                     ConnId(1),
                     FromReplica::Refused(StreamSession(1), Refusal::DiskFailed)
                 ),
-                Output::Send(ConnId(2), FromReplica::Refused(_, Refusal::DiskFailed)),
-                Output::Close(ConnId(1), _),
-                Output::Close(ConnId(2), _),
+                ServerOutput::Send(ConnId(2), FromReplica::Refused(_, Refusal::DiskFailed)),
+                ServerOutput::Close(ConnId(1), _),
+                ServerOutput::Close(ConnId(2), _),
             ]
         ),
         "{out:?}"
@@ -291,13 +296,13 @@ fn a_deleted_replica_ends_its_streams_and_its_leases() {
         },
     );
     let (tag, now_ms) = (rig.tag(), rig.now_ms);
-    rig.server.delete(VOLUME, &mut rig.shelf, now_ms);
-    rig.shelf.delete_volume(tag, VOLUME);
+    rig.server.delete(VOLUME, &mut rig.disk_store, now_ms);
+    rig.disk_store.delete_volume(tag, VOLUME);
     let out = rig.outputs();
-    assert!(matches!(out.last(), Some(Output::Close(ConnId(1), _))), "{out:?}");
+    assert!(matches!(out.last(), Some(ServerOutput::Close(ConnId(1), _))), "{out:?}");
     engine.send(&mut rig, vec![write(0, 4, 2)]);
     rig.close(1);
     assert!(rig.outputs().is_empty());
     assert_eq!(renew(&mut rig, B).fenced, []);
-    assert_eq!(rig.server.slots_lent(rig.shelf.disk_id()), 0);
+    assert_eq!(rig.server.slots_lent(rig.disk_store.disk_id()), 0);
 }

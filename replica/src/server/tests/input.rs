@@ -1,17 +1,17 @@
 //! Whatever a peer sends is input: what no engine sends ends its connection, and harms no one.
 
 use super::rig::{A, B, BLOCKS, Engine, HERE, HISTORY, Rig, VOLUME, fence, range, replica, write};
-use crate::server::{ConnId, Output};
+use crate::server::{ConnId, ServerOutput};
 use holdfast_io::BufPool;
 use holdfast_types::{BlockNo, BlockRange, Epoch, Generation, Lsn, VolumeId};
 use holdfast_wire::{
     Append, BlockCrcs, Fence, FromReplica, Record, RecordOp, Refusal, StreamSession, StreamTag,
     ToReplica, Truncate,
-    catchup::{CatchUp, Question},
+    catchup::{CatchUp, CatchUpRequest},
 };
 
-fn is_closed(out: &[Output], conn: u64) -> bool {
-    matches!(out, [Output::Close(ConnId(closed), _)] if *closed == conn)
+fn is_closed(out: &[ServerOutput], conn: u64) -> bool {
+    matches!(out, [ServerOutput::Close(ConnId(closed), _)] if *closed == conn)
 }
 
 fn append() -> Append {
@@ -145,7 +145,7 @@ fn records_that_make_no_sense_are_refused_and_nothing_is_counted_for_them() {
         assert!(
             matches!(
                 said.as_slice(),
-                [Output::Send(
+                [ServerOutput::Send(
                     ConnId(1),
                     FromReplica::Refused(StreamSession(1), Refusal::Mismatch { .. })
                 )]
@@ -162,8 +162,8 @@ fn records_that_make_no_sense_are_refused_and_nothing_is_counted_for_them() {
         matches!(
             said.as_slice(),
             [
-                Output::Send(_, FromReplica::Refused(_, Refusal::Mismatch { .. })),
-                Output::Send(_, FromReplica::Refused(_, Refusal::History { .. })),
+                ServerOutput::Send(_, FromReplica::Refused(_, Refusal::Mismatch { .. })),
+                ServerOutput::Send(_, FromReplica::Refused(_, Refusal::History { .. })),
             ]
         ),
         "{said:?}"
@@ -196,32 +196,40 @@ fn a_number_in_use_is_not_used_again() {
 #[test]
 fn a_source_is_asked_one_question_at_a_time_and_about_what_there_is() {
     let questions = [
-        Question::Open { above: Lsn::new(u64::MAX), settle: Lsn::ZERO },
-        Question::Open { above: Lsn::ZERO, settle: Lsn::new(u64::MAX) },
-        Question::Slots { from: holdfast_types::SlotNo::new(u64::MAX / 32), above: Lsn::ZERO },
-        Question::Slots { from: holdfast_types::SlotNo::new(0), above: Lsn::new(u64::MAX) },
-        Question::Records { from: Lsn::ZERO },
-        Question::Records { from: Lsn::new(u64::MAX) },
+        CatchUpRequest::Open { above: Lsn::new(u64::MAX), settle: Lsn::ZERO },
+        CatchUpRequest::Open { above: Lsn::ZERO, settle: Lsn::new(u64::MAX) },
+        CatchUpRequest::Slots {
+            from: holdfast_types::SlotNo::new(u64::MAX / 32),
+            above: Lsn::ZERO,
+        },
+        CatchUpRequest::Slots { from: holdfast_types::SlotNo::new(0), above: Lsn::new(u64::MAX) },
+        CatchUpRequest::Records { from: Lsn::ZERO },
+        CatchUpRequest::Records { from: Lsn::new(u64::MAX) },
     ];
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     for (number, question) in (10..).zip(questions) {
         let conn = ConnId(number);
-        rig.server.open_source(conn, VOLUME, replica(VOLUME), B, &rig.shelf).unwrap();
-        rig.server.question(conn, question, &mut rig.shelf, rig.now_ms);
+        rig.server.open_source(conn, VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
+        rig.server.question(conn, question, &mut rig.disk_store, rig.now_ms);
         let out = rig.says();
         assert!(is_closed(&out, number), "{out:?}");
     }
     let conn = ConnId(50);
-    rig.server.open_source(conn, VOLUME, replica(VOLUME), B, &rig.shelf).unwrap();
+    rig.server.open_source(conn, VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
     for _ in 0..2 {
-        let question = Question::Records { from: Lsn::new(1) };
-        rig.server.question(conn, question, &mut rig.shelf, rig.now_ms);
+        let question = CatchUpRequest::Records { from: Lsn::new(1) };
+        rig.server.question(conn, question, &mut rig.disk_store, rig.now_ms);
     }
     assert!(is_closed(&rig.says(), 50));
     // A stream is no source, and a source no stream.
-    rig.server.question(ConnId(1), Question::Records { from: Lsn::new(1) }, &mut rig.shelf, 0);
-    rig.server.open_source(ConnId(51), VOLUME, replica(VOLUME), B, &rig.shelf).unwrap();
+    rig.server.question(
+        ConnId(1),
+        CatchUpRequest::Records { from: Lsn::new(1) },
+        &mut rig.disk_store,
+        0,
+    );
+    rig.server.open_source(ConnId(51), VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
     rig.send(51, ToReplica::Commit(Lsn::ZERO));
     assert!(rig.says().is_empty());
 }
@@ -231,6 +239,11 @@ fn an_unknown_connection_is_nobody() {
     let mut rig = Rig::new();
     rig.send(77, ToReplica::Fence(fence(6, A), StreamSession(2)));
     rig.close(77);
-    rig.server.question(ConnId(77), Question::Records { from: Lsn::new(1) }, &mut rig.shelf, 0);
+    rig.server.question(
+        ConnId(77),
+        CatchUpRequest::Records { from: Lsn::new(1) },
+        &mut rig.disk_store,
+        0,
+    );
     assert!(rig.outputs().is_empty());
 }

@@ -1,4 +1,4 @@
-//! The server with a real shelf on a disk in memory.
+//! The server with a real disk store on a disk in memory.
 
 mod credits;
 mod disk;

@@ -1,14 +1,14 @@
-//! Catch-up from end to end: one real shelf pulls from another, through both servers.
+//! Catch-up from end to end: one real disk store pulls from another, through both servers.
 
 use super::rig::{A, B, BLOCKS, Engine, HERE, HISTORY, Rig, VOLUME, fence, range, replica, write};
-use crate::catchup::{CONNECT_MS, PAUSE_MS, ROUNDS_MAX};
+use crate::catchup::{CONNECT_MS, PAUSE_MS, SOURCE_PASSES_MAX};
+use crate::disk_store::NewVolume;
 use crate::server::pulls::PULLS_PER_DISK;
-use crate::server::{ConnId, Output, PullId};
-use crate::shelf::NewVolume;
+use crate::server::{ConnId, PullId, ServerOutput};
 use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::{
     Fence, FromReplica, RecordOp, Refusal, StreamSession, ToReplica,
-    catchup::{CatchUp, CatchUpError, Source},
+    catchup::{CatchUp, CatchUpError, CatchUpSource},
 };
 
 /// The replica that is complete, and the one that is not; both under epoch 5.
@@ -22,8 +22,8 @@ struct Pair {
 
 const COMPLETE: NodeId = NodeId::from_u128(200);
 
-fn sources(nodes: &[NodeId]) -> Vec<Source> {
-    nodes.iter().map(|node| Source { node: *node, replica: replica(VOLUME) }).collect()
+fn sources(nodes: &[NodeId]) -> Vec<CatchUpSource> {
+    nodes.iter().map(|node| CatchUpSource { node: *node, replica: replica(VOLUME) }).collect()
 }
 
 impl Pair {
@@ -42,7 +42,7 @@ impl Pair {
 
     /// The source's log is empty: all of it is in its store.
     fn apply(&mut self) {
-        self.source.shelf.drain();
+        self.source.disk_store.drain();
         let _ = self.source.outputs();
     }
 
@@ -58,7 +58,7 @@ impl Pair {
 
     /// Carries everything back and forth until nothing moves; what else the sink says.
     /// `meddle` sees each question before it is asked.
-    fn run(&mut self, mut meddle: impl FnMut(&mut Rig, &mut Engine)) -> Vec<Output> {
+    fn run(&mut self, mut meddle: impl FnMut(&mut Rig, &mut Engine)) -> Vec<ServerOutput> {
         let mut said = Vec::new();
         for _ in 0..1000 {
             let out = self.sink.says();
@@ -73,42 +73,47 @@ impl Pair {
     /// Carries out what the sink wants of the source, and the answers back; what else it says.
     fn carry(
         &mut self,
-        out: Vec<Output>,
+        out: Vec<ServerOutput>,
         meddle: &mut impl FnMut(&mut Rig, &mut Engine),
-    ) -> Vec<Output> {
+    ) -> Vec<ServerOutput> {
         let mut said = Vec::new();
         for out in out {
             let Self { source, sink, .. } = self;
             match out {
-                Output::Connect { pull, source: Source { node, replica }, volume, disk } => {
-                    assert_eq!(disk, sink.shelf.disk_id());
+                ServerOutput::Connect {
+                    pull,
+                    source: CatchUpSource { node, replica },
+                    volume,
+                    disk,
+                } => {
+                    assert_eq!(disk, sink.disk_store.disk_id());
                     self.tried.push(node);
                     let conn = ConnId(1000 + pull.0);
                     let open =
-                        source.server.open_source(conn, volume, replica, HERE, &source.shelf);
+                        source.server.open_source(conn, volume, replica, HERE, &source.disk_store);
                     if node == COMPLETE && open.is_ok() {
-                        sink.server.source_up(pull, &mut sink.shelf, sink.now_ms);
+                        sink.server.source_up(pull, &mut sink.disk_store, sink.now_ms);
                     } else {
                         let cause = "unreachable".to_owned();
-                        sink.server.source_down(pull, cause, &mut sink.shelf, sink.now_ms);
+                        sink.server.source_down(pull, cause, &mut sink.disk_store, sink.now_ms);
                     }
                 }
-                Output::Ask(pull, question) => {
+                ServerOutput::Ask(pull, question) => {
                     meddle(source, &mut self.ahead);
                     let (conn, now_ms) = (ConnId(1000 + pull.0), source.now_ms);
-                    source.server.question(conn, question, &mut source.shelf, now_ms);
+                    source.server.question(conn, question, &mut source.disk_store, now_ms);
                 }
-                Output::Hangup(pull) => source.close(1000 + pull.0),
+                ServerOutput::Hangup(pull) => source.close(1000 + pull.0),
                 // What it holds, said once more when it has been said.
-                Output::Send(_, FromReplica::Ack(_)) => {}
+                ServerOutput::Send(_, FromReplica::Ack(_)) => {}
                 out => said.push(out),
             }
         }
         for out in self.source.outputs() {
-            if let Output::Answer(ConnId(conn), answer) = out {
+            if let ServerOutput::Answer(ConnId(conn), answer) = out {
                 let Self { sink, .. } = self;
                 let now_ms = sink.now_ms;
-                sink.server.answer(PullId(conn - 1000), answer, &mut sink.shelf, now_ms);
+                sink.server.answer(PullId(conn - 1000), answer, &mut sink.disk_store, now_ms);
             }
         }
         said
@@ -121,9 +126,11 @@ impl Pair {
     }
 }
 
-fn caught_up(said: &[Output]) -> u64 {
+fn caught_up(said: &[ServerOutput]) -> u64 {
     match said {
-        [Output::Send(ConnId(1), FromReplica::CaughtUp(StreamSession(1), Ok(last)))] => last.get(),
+        [ServerOutput::Send(ConnId(1), FromReplica::CaughtUp(StreamSession(1), Ok(last)))] => {
+            last.get()
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -136,7 +143,7 @@ fn records_are_fetched_as_long_as_the_source_has_them() {
     pair.write((0..40).map(|i| write(i * 3, 1, i as u8 + 1)).collect());
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 40);
-    let report = pair.sink.shelf.volume_report(VOLUME).unwrap();
+    let report = pair.sink.disk_store.volume_report(VOLUME).unwrap();
     assert_eq!((report.last_lsn.get(), report.fetched_lsn), (40, Lsn::ZERO));
     pair.is_level();
     // Level already: nothing to do.
@@ -159,11 +166,11 @@ fn an_engine_hears_its_credits_as_of_the_end_of_a_pull() {
         }
         said.extend(pair.carry(out, &mut quiet));
     }
-    let [.., Output::Send(_, level), Output::Send(_, credits)] = said.as_slice() else {
+    let [.., ServerOutput::Send(_, level), ServerOutput::Send(_, credits)] = said.as_slice() else {
         panic!("{said:?}")
     };
     assert!(matches!(level, FromReplica::CaughtUp(_, Ok(last)) if last.get() == 40), "{level:?}");
-    let all = pair.sink.shelf.credits_of(VOLUME).wal_bytes;
+    let all = pair.sink.disk_store.credits_of(VOLUME).wal_bytes;
     assert!(
         matches!(credits, FromReplica::Credits { as_of, wal_bytes, .. } if as_of.get() == 40 && *wal_bytes == all),
         "{credits:?}"
@@ -185,7 +192,7 @@ fn slots_are_fetched_where_the_log_does_not_reach_back() {
     assert_eq!(pair.sink.contents(range(5, 1)), [99]);
     // And it is all there after a restart.
     let mut sink = pair.sink.restart();
-    assert_eq!(sink.shelf.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(53));
+    assert_eq!(sink.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(53));
     assert_eq!(sink.contents(range(140, 2)), [3, 3]);
 }
 
@@ -202,7 +209,7 @@ fn a_pull_says_how_far_it_is() {
         if left > 0 {
             left -= 1;
             ahead.commit(source, vec![write(u64::from(left) * 16, 3, 100 + left)]);
-            source.shelf.drain();
+            source.disk_store.drain();
             source.settle();
         }
     };
@@ -231,7 +238,7 @@ fn a_source_that_moves_on_is_followed_pass_by_pass() {
         if left > 0 {
             left -= 1;
             ahead.commit(source, vec![write(u64::from(left) * 16, 3, 100 + left)]);
-            source.shelf.drain();
+            source.disk_store.drain();
             source.settle();
         }
     });
@@ -252,7 +259,7 @@ fn sources_are_tried_in_order_and_then_again() {
     pair.write(vec![write(1, 1, 1)]);
     pair.catch_up(&[lost, gone]);
     let mut said = pair.run(quiet);
-    for round in 1..ROUNDS_MAX {
+    for round in 1..SOURCE_PASSES_MAX {
         assert!(said.is_empty() && pair.tried.len() == 2 * round as usize, "{said:?}");
         pair.sink.now_ms += PAUSE_MS - 1;
         pair.sink.server.tick(pair.sink.now_ms);
@@ -264,7 +271,7 @@ fn sources_are_tried_in_order_and_then_again() {
     let cause = "unreachable".to_owned();
     let expected = Err(CatchUpError::NoSource(cause));
     assert!(
-        matches!(said.as_slice(), [Output::Send(_, FromReplica::CaughtUp(_, result))] if *result == expected),
+        matches!(said.as_slice(), [ServerOutput::Send(_, FromReplica::CaughtUp(_, result))] if *result == expected),
         "{said:?}"
     );
     pair.catch_up(&[]);
@@ -272,7 +279,7 @@ fn sources_are_tried_in_order_and_then_again() {
     assert!(
         matches!(
             said.as_slice(),
-            [Output::Send(_, FromReplica::CaughtUp(_, Err(CatchUpError::NoSource(_))))]
+            [ServerOutput::Send(_, FromReplica::CaughtUp(_, Err(CatchUpError::NoSource(_))))]
         ),
         "{said:?}"
     );
@@ -281,7 +288,7 @@ fn sources_are_tried_in_order_and_then_again() {
 /// The connection that the sink has asked for.
 fn connecting(rig: &mut Rig) -> PullId {
     match rig.says().as_slice() {
-        [Output::Connect { pull, .. }] => *pull,
+        [ServerOutput::Connect { pull, .. }] => *pull,
         other => panic!("{other:?}"),
     }
 }
@@ -294,19 +301,20 @@ fn what_comes_newer_ends_a_pull_without_a_word() {
     let first = connecting(&mut pair.sink);
     pair.catch_up(&[COMPLETE]);
     let out = pair.sink.says();
-    let [Output::Hangup(hung), Output::Connect { pull: second, .. }] = out.as_slice() else {
+    let [ServerOutput::Hangup(hung), ServerOutput::Connect { pull: second, .. }] = out.as_slice()
+    else {
         panic!("{out:?}")
     };
     assert_eq!(*hung, first);
     // The older one's connection is nobody's now.
     let Pair { sink, .. } = &mut pair;
-    sink.server.source_up(first, &mut sink.shelf, sink.now_ms);
+    sink.server.source_up(first, &mut sink.disk_store, sink.now_ms);
     assert!(sink.says().is_empty());
     // A newer session of the same engine.
     sink.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     let out = sink.says();
     assert!(
-        matches!(out.as_slice(), [Output::Hangup(hung), Output::Send(_, FromReplica::Promised(Ok(_)))] if hung == second),
+        matches!(out.as_slice(), [ServerOutput::Hangup(hung), ServerOutput::Send(_, FromReplica::Promised(Ok(_)))] if hung == second),
         "{out:?}"
     );
     let catch_up = |session, epoch| {
@@ -324,34 +332,36 @@ fn what_comes_newer_ends_a_pull_without_a_word() {
     assert_eq!(sink.server.pulls().len(), 1, "{third:?} ended with its stream");
     // The end of the stream.
     sink.close(2);
-    assert!(matches!(sink.says().as_slice(), [Output::Hangup(_)]));
+    assert!(matches!(sink.says().as_slice(), [ServerOutput::Hangup(_)]));
     // The local engine.
     let _ = sink.attach(3, 7, B);
     sink.send(3, catch_up(1, 7));
     let _ = connecting(sink);
     let now_ms = sink.now_ms;
-    sink.server.local_fence(&fence(8, HERE), &mut sink.shelf, now_ms);
-    assert!(sink.says().iter().any(|out| matches!(out, Output::Hangup(_))));
+    sink.server.local_fence(&fence(8, HERE), &mut sink.disk_store, now_ms);
+    assert!(sink.says().iter().any(|out| matches!(out, ServerOutput::Hangup(_))));
     assert!(sink.server.pulls().is_empty());
 }
 
 #[test]
-fn what_the_shelf_answers_to_an_earlier_pull_is_not_the_later_ones() {
+fn what_the_disk_store_answers_to_an_earlier_pull_is_not_the_later_ones() {
     let mut pair = Pair::new();
     pair.write((0..50).map(|i| write(i * 70, 8, i as u8 + 1)).collect());
     pair.apply();
     pair.catch_up(&[COMPLETE]);
     let Pair { source, sink, .. } = &mut pair;
     let (pull, now_ms) = (connecting(sink), sink.now_ms);
-    sink.server.source_up(pull, &mut sink.shelf, now_ms);
-    let Some(Output::Ask(_, question)) = sink.outputs_now().pop() else { panic!("it asks") };
+    sink.server.source_up(pull, &mut sink.disk_store, now_ms);
+    let Some(ServerOutput::Ask(_, question)) = sink.outputs_now().pop() else { panic!("it asks") };
     let conn = ConnId(1);
     source.close(1);
-    source.server.open_source(conn, VOLUME, replica(VOLUME), HERE, &source.shelf).unwrap();
-    source.server.question(conn, question, &mut source.shelf, now_ms);
-    let Some(Output::Answer(_, answer)) = source.outputs().pop() else { panic!("it answers") };
-    sink.server.answer(pull, answer, &mut sink.shelf, now_ms);
-    // The shelf is about to answer.
+    source.server.open_source(conn, VOLUME, replica(VOLUME), HERE, &source.disk_store).unwrap();
+    source.server.question(conn, question, &mut source.disk_store, now_ms);
+    let Some(ServerOutput::Answer(_, answer)) = source.outputs().pop() else {
+        panic!("it answers")
+    };
+    sink.server.answer(pull, answer, &mut sink.disk_store, now_ms);
+    // The disk store is about to answer.
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 50);
     pair.is_level();
@@ -364,8 +374,8 @@ fn the_local_replica_is_made_level_for_the_local_engine() {
     pair.apply();
     let Pair { sink, ahead, .. } = &mut pair;
     let (tag, now_ms) = (sink.tag(), sink.now_ms);
-    sink.server.local_fence(&fence(6, HERE), &mut sink.shelf, now_ms);
-    sink.shelf.fence(tag, &fence(6, HERE));
+    sink.server.local_fence(&fence(6, HERE), &mut sink.disk_store, now_ms);
+    sink.disk_store.fence(tag, &fence(6, HERE));
     let _ = sink.outputs();
     let catch_up = CatchUp {
         session: StreamSession(4),
@@ -373,11 +383,11 @@ fn the_local_replica_is_made_level_for_the_local_engine() {
         settle: Lsn::new(ahead.last),
         sources: sources(&[COMPLETE]),
     };
-    sink.server.local_catch_up(VOLUME, catch_up, &mut sink.shelf, now_ms);
+    sink.server.local_catch_up(VOLUME, catch_up, &mut sink.disk_store, now_ms);
     let said = pair.run(quiet);
     let session = StreamSession(4);
     assert!(
-        matches!(said.as_slice(), [Output::CaughtUp { volume: VOLUME, session: s, result: Ok(last), .. }] if *s == session && last.get() == 2),
+        matches!(said.as_slice(), [ServerOutput::CaughtUp { volume: VOLUME, session: s, result: Ok(last), .. }] if *s == session && last.get() == 2),
         "{said:?}"
     );
     pair.is_level();
@@ -393,7 +403,7 @@ fn a_failed_disk_ends_a_pull() {
     let said = pair.run(quiet);
     let failed = Err(CatchUpError::Refused(Refusal::DiskFailed));
     assert!(
-        matches!(said.first(), Some(Output::Send(_, FromReplica::CaughtUp(_, result))) if *result == failed),
+        matches!(said.first(), Some(ServerOutput::Send(_, FromReplica::CaughtUp(_, result))) if *result == failed),
         "{said:?}"
     );
     assert!(pair.sink.server.pulls().is_empty());
@@ -412,7 +422,7 @@ fn a_source_that_dies_in_a_pass_costs_the_pass_and_no_more() {
             asked += 1;
             if asked == questions {
                 let now_ms = source.now_ms;
-                source.server.close_all(&mut source.shelf, now_ms, "gone", |_| true);
+                source.server.close_all(&mut source.disk_store, now_ms, "gone", |_| true);
             }
         });
         // Nobody tells the sink but the clock.
@@ -442,10 +452,10 @@ fn so_many_pulls_run_on_a_disk_and_the_others_wait_their_turn() {
             blocks: 64,
             encrypted: false,
         };
-        rig.shelf.create_volume(tag, &new);
+        rig.disk_store.create_volume(tag, &new);
         rig.settle();
         let conn = ConnId(number);
-        rig.server.open_stream(conn, volume, replica(volume), A, &rig.shelf).unwrap();
+        rig.server.open_stream(conn, volume, replica(volume), A, &rig.disk_store).unwrap();
         let fence = Fence { volume, ..fence(5, A) };
         rig.send(number, ToReplica::Fence(fence, StreamSession(1)));
         let _ = rig.says();
@@ -465,18 +475,19 @@ fn so_many_pulls_run_on_a_disk_and_the_others_wait_their_turn() {
     let out = rig.says();
     let expected = VolumeId::from_u128(50 + PULLS_PER_DISK as u128);
     assert!(
-        matches!(out.as_slice(), [Output::Hangup(_), Output::Connect { volume, .. }] if *volume == expected),
+        matches!(out.as_slice(), [ServerOutput::Hangup(_), ServerOutput::Connect { volume, .. }] if *volume == expected),
         "{out:?}"
     );
     // One that cannot be reached makes room in the end.
-    for _ in 0..ROUNDS_MAX {
+    for _ in 0..SOURCE_PASSES_MAX {
         rig.now_ms += CONNECT_MS;
         rig.server.tick(rig.now_ms);
         rig.now_ms += PAUSE_MS;
         rig.server.tick(rig.now_ms);
     }
     let out = rig.says();
-    let ended = out.iter().filter(|out| matches!(out, Output::Send(_, FromReplica::CaughtUp(..))));
+    let ended =
+        out.iter().filter(|out| matches!(out, ServerOutput::Send(_, FromReplica::CaughtUp(..))));
     assert_eq!(ended.count(), PULLS_PER_DISK);
     assert_eq!(rig.server.pulls().len(), 2);
 }

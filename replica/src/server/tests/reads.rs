@@ -2,7 +2,7 @@
 
 use super::rig::{A, BLOCKS, Rig, VOLUME, range, write};
 use crate::server::messages::READ_BYTES_MAX;
-use crate::server::{ConnId, Output};
+use crate::server::{ConnId, ServerOutput};
 use holdfast_types::{BLOCK_BYTES, BlockRange, Epoch, Lsn};
 use holdfast_wire::{FromReplica, ReadFailure, Refusal, StreamSession, StreamTag, ToReplica};
 
@@ -17,8 +17,12 @@ fn reads_and_questions_are_answered_under_their_number() {
     engine.commit(&mut rig, vec![write(2, 2, 9)]);
     rig.send(1, read(11, 1, range(1, 3)));
     let said = rig.says();
-    let [Output::Send(ConnId(1), FromReplica::ReadDone { tag: StreamTag(11), result: Ok(data) })] =
-        said.as_slice()
+    let [
+        ServerOutput::Send(
+            ConnId(1),
+            FromReplica::ReadDone { tag: StreamTag(11), result: Ok(data) },
+        ),
+    ] = said.as_slice()
     else {
         panic!("{said:?}")
     };
@@ -35,7 +39,7 @@ fn reads_and_questions_are_answered_under_their_number() {
         },
     );
     let said = rig.says();
-    let [Output::Send(_, FromReplica::StatusDone { tag: StreamTag(12), result: Ok(runs) })] =
+    let [ServerOutput::Send(_, FromReplica::StatusDone { tag: StreamTag(12), result: Ok(runs) })] =
         said.as_slice()
     else {
         panic!("{said:?}")
@@ -60,7 +64,7 @@ fn what_is_not_here_is_refused_and_what_is_beyond_the_volume_is_not_here() {
         .says()
         .into_iter()
         .map(|out| match out {
-            Output::Send(
+            ServerOutput::Send(
                 _,
                 FromReplica::ReadDone {
                     tag,
@@ -82,7 +86,10 @@ fn what_is_not_here_is_refused_and_what_is_beyond_the_volume_is_not_here() {
     rig.send(1, read(5, 2, range(BLOCKS - 1, 2)));
     let said = rig.says();
     assert!(
-        matches!(said.as_slice(), [Output::Send(_, FromReplica::ReadDone { result: Ok(_), .. })]),
+        matches!(
+            said.as_slice(),
+            [ServerOutput::Send(_, FromReplica::ReadDone { result: Ok(_), .. })]
+        ),
         "{said:?}"
     );
 }
@@ -94,15 +101,15 @@ fn a_volume_that_has_grown_in_what_was_fetched_has_grown_for_the_stream() {
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 9)]);
     let grown = engine.append(vec![holdfast_wire::RecordOp::Resize { blocks: BLOCKS + 64 }]);
-    rig.shelf.append(grown);
+    rig.disk_store.append(grown);
     rig.says();
     rig.send(1, ToReplica::Reserve { tag: StreamTag(1), range: range(BLOCKS, 1) });
     rig.send(1, read(2, 2, range(BLOCKS, 1)));
     let said = rig.says();
-    let fits = |out: &Output| {
+    let fits = |out: &ServerOutput| {
         matches!(
             out,
-            Output::Send(
+            ServerOutput::Send(
                 _,
                 FromReplica::Reserved { granted: true, .. }
                     | FromReplica::ReadDone { result: Ok(_), .. }
@@ -113,7 +120,7 @@ fn a_volume_that_has_grown_in_what_was_fetched_has_grown_for_the_stream() {
 }
 
 #[test]
-fn the_shelf_has_so_many_bytes_to_read_at_a_time_and_all_are_read() {
+fn the_disk_store_has_so_many_bytes_to_read_at_a_time_and_all_are_read() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     let blocks = BLOCKS;
@@ -136,46 +143,49 @@ fn the_shelf_has_so_many_bytes_to_read_at_a_time_and_all_are_read() {
 fn space_is_set_aside_and_given_back_by_the_engine_or_when_it_goes() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
-    let before = rig.shelf.credits().slots;
+    let before = rig.disk_store.credits().slots;
     let reserve = |tag| ToReplica::Reserve { tag: StreamTag(tag), range: range(0, 160) };
     rig.send(1, reserve(1));
     let said = rig.outputs();
     // The credits behind the answer have the slots taken off.
     let [
-        Output::Send(_, FromReplica::Reserved { tag: StreamTag(1), granted: true }),
-        Output::Send(_, FromReplica::Credits { slots, .. }),
+        ServerOutput::Send(_, FromReplica::Reserved { tag: StreamTag(1), granted: true }),
+        ServerOutput::Send(_, FromReplica::Credits { slots, .. }),
     ] = said.as_slice()
     else {
         panic!("{said:?}")
     };
-    assert_eq!(rig.shelf.credits().slots, before - 10);
+    assert_eq!(rig.disk_store.credits().slots, before - 10);
     assert!(*slots <= before - 10);
     rig.send(1, ToReplica::Unreserve { tag: StreamTag(1), range: range(16, 144) });
     rig.settle();
-    assert_eq!(rig.shelf.credits().slots, before - 1);
+    assert_eq!(rig.disk_store.credits().slots, before - 1);
     rig.close(1);
     rig.settle();
-    assert_eq!(rig.shelf.credits().slots, before);
+    assert_eq!(rig.disk_store.credits().slots, before);
     // What is granted when nobody is there any more goes back, too.
     let _ = rig.attach(2, 5 + 1, A);
     rig.send(2, reserve(1));
     rig.close(2);
     rig.settle();
-    assert_eq!(rig.shelf.credits().slots, before);
-    assert!(rig.shelf.volume_report(VOLUME).is_some());
+    assert_eq!(rig.disk_store.credits().slots, before);
+    assert!(rig.disk_store.volume_report(VOLUME).is_some());
 }
 
 #[test]
 fn a_new_promise_forgets_what_was_asked_for_before() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
-    let before = rig.shelf.credits().slots;
+    let before = rig.disk_store.credits().slots;
     rig.send(1, read(1, 0, range(0, 8)));
     rig.send(1, ToReplica::Reserve { tag: StreamTag(1), range: range(0, 160) });
     rig.send(1, ToReplica::Fence(super::rig::fence(5, A), StreamSession(2)));
     let said = rig.says();
-    assert!(matches!(said.as_slice(), [Output::Send(_, FromReplica::Promised(Ok(_)))]), "{said:?}");
-    assert_eq!(rig.shelf.credits().slots, before);
+    assert!(
+        matches!(said.as_slice(), [ServerOutput::Send(_, FromReplica::Promised(Ok(_)))]),
+        "{said:?}"
+    );
+    assert_eq!(rig.disk_store.credits().slots, before);
     assert_eq!(rig.server.stream(ConnId(1)).unwrap().read_bytes, 0);
     rig.send(1, read(1, 0, range(0, 8)));
     assert_eq!(rig.says().len(), 1);
@@ -197,7 +207,7 @@ fn a_tail_is_dropped_when_it_is_durable() {
     assert!(rig.outputs_now().is_empty());
     let said = rig.says();
     assert!(
-        matches!(said.as_slice(), [Output::Send(_, FromReplica::Truncated(Ok(())))]),
+        matches!(said.as_slice(), [ServerOutput::Send(_, FromReplica::Truncated(Ok(())))]),
         "{said:?}"
     );
     rig.send(1, truncate(0));
@@ -205,15 +215,15 @@ fn a_tail_is_dropped_when_it_is_durable() {
     assert!(
         matches!(
             said.as_slice(),
-            [Output::Send(_, FromReplica::Truncated(Err(Refusal::Mismatch { .. })))]
+            [ServerOutput::Send(_, FromReplica::Truncated(Err(Refusal::Mismatch { .. })))]
         ),
         "{said:?}"
     );
     rig.send(1, truncate(u64::MAX));
     let said = rig.says();
     assert!(
-        matches!(said.as_slice(), [Output::Send(_, FromReplica::Truncated(Ok(())))]),
+        matches!(said.as_slice(), [ServerOutput::Send(_, FromReplica::Truncated(Ok(())))]),
         "{said:?}"
     );
-    assert_eq!(rig.shelf.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(1));
+    assert_eq!(rig.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(1));
 }

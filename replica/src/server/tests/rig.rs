@@ -1,9 +1,11 @@
-//! One node: a shelf on a disk in memory, and the server before it. Its peers are the
+//! One node: a disk store on a disk in memory, and the server before it. Its peers are the
 //! test itself, which sends messages and sees exactly what comes of them.
 
 use super::disk::MemDisk;
-use crate::server::{ConnId, Output, Server};
-use crate::shelf::{Event, FormatOptions, NewVolume, Shelf, ShelfOptions, SpareSpace, Tag};
+use crate::disk_store::{
+    DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, SpareSpace, Tag,
+};
+use crate::server::{ConnId, ReplicaServer, ServerOutput};
 use holdfast_io::{Buf, BufPool, Disk, IoQueue};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId,
@@ -45,11 +47,11 @@ pub(crate) fn write(start: u64, count: u64, value: u8) -> RecordOp {
     RecordOp::Write { range: range(start, count), data, crcs }
 }
 
-/// A test node: a `Server` in front of a disk store on an in-memory disk.
+/// A test node: a `ReplicaServer` in front of a disk store on an in-memory disk.
 pub(crate) struct Rig {
     pub(crate) disk: MemDisk,
-    pub(crate) shelf: Shelf,
-    pub(crate) server: Server,
+    pub(crate) disk_store: DiskStore,
+    pub(crate) server: ReplicaServer,
     pub(crate) now_ms: u64,
     queue: IoQueue,
     /// What the server did not take.
@@ -68,25 +70,25 @@ impl Rig {
         let mut disk = MemDisk::new(disk_mib * MIB);
         let segments = 4 * unapplied_mib as u32;
         let format = FormatOptions { segment_bytes: MIB as u32, segments, capacity_bytes: None };
-        Shelf::format(&mut disk, &format).unwrap();
+        DiskStore::format(&mut disk, &format).unwrap();
         let mut rig = Self::open(disk, 10_000, unapplied_mib);
         rig.create(VOLUME);
         rig
     }
 
     fn open(mut disk: MemDisk, now_ms: u64, unapplied_mib: u64) -> Self {
-        let options = ShelfOptions {
+        let options = DiskStoreOptions {
             unapplied_bytes_max: unapplied_mib * MIB,
             payload_cache_bytes: MIB,
             map_cache_bytes: MIB,
             spare: SpareSpace::default(),
-            slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+            slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
         };
-        let (shelf, _) = Shelf::open(&mut disk, BufPool::new(0), options).unwrap();
-        let mut server = Server::new(HERE, LEASE_MS, now_ms);
-        server.adopt(&shelf, now_ms);
+        let (disk_store, _) = DiskStore::open(&mut disk, BufPool::new(0), options).unwrap();
+        let mut server = ReplicaServer::new(HERE, LEASE_MS, now_ms);
+        server.adopt(&disk_store, now_ms);
         let (queue, others) = (IoQueue::new(), Vec::new());
-        Self { disk, shelf, server, now_ms, queue, others, next_tag: 0 }
+        Self { disk, disk_store, server, now_ms, queue, others, next_tag: 0 }
     }
 
     /// The process dies and starts again.
@@ -103,7 +105,7 @@ impl Rig {
             encrypted: false,
         };
         let tag = self.tag();
-        self.shelf.create_volume(tag, &new);
+        self.disk_store.create_volume(tag, &new);
         self.settle();
         let done = self.others.pop();
         assert!(matches!(done, Some(Event::VolumeChanged { result: Ok(()), .. })), "{done:?}");
@@ -118,19 +120,19 @@ impl Rig {
     /// Turns until nothing is in flight.
     pub(crate) fn settle(&mut self) {
         for _ in 0..10_000 {
-            self.shelf.flush(&mut self.queue);
+            self.disk_store.flush(&mut self.queue);
             let mut moved = !self.queue.is_empty();
             self.disk.submit(&mut self.queue);
             let mut done = Vec::new();
             self.disk.poll(&mut done);
             for completion in done {
-                self.shelf.complete(completion);
+                self.disk_store.complete(completion);
             }
             let mut events = Vec::new();
-            self.shelf.drain_events(&mut events);
+            self.disk_store.drain_events(&mut events);
             moved |= !events.is_empty();
             for event in events {
-                let other = self.server.event(event, &mut self.shelf, self.now_ms);
+                let other = self.server.event(event, &mut self.disk_store, self.now_ms);
                 self.others.extend(other.filter(|other| !matches!(other, Event::CreditsGrew)));
             }
             if !moved && self.disk.in_flight() == 0 {
@@ -140,45 +142,47 @@ impl Rig {
         panic!("never quiet");
     }
 
-    /// What the server wants done since the last call, after the shelf has done its part.
-    pub(crate) fn outputs(&mut self) -> Vec<Output> {
+    /// What the server wants done since the last call, after the disk store has done its part.
+    pub(crate) fn outputs(&mut self) -> Vec<ServerOutput> {
         self.settle();
         self.outputs_now()
     }
 
-    pub(crate) fn outputs_now(&mut self) -> Vec<Output> {
+    pub(crate) fn outputs_now(&mut self) -> Vec<ServerOutput> {
         let mut out = Vec::new();
         self.server.take(&mut out);
         out
     }
 
     /// As [`Self::outputs`], but for credits.
-    pub(crate) fn says(&mut self) -> Vec<Output> {
+    pub(crate) fn says(&mut self) -> Vec<ServerOutput> {
         let mut out = self.outputs();
-        out.retain(|out| !matches!(out, Output::Send(_, FromReplica::Credits { .. })));
+        out.retain(|out| !matches!(out, ServerOutput::Send(_, FromReplica::Credits { .. })));
         out
     }
 
     pub(crate) fn connect(&mut self, conn: u64, from: NodeId) {
-        self.server.open_stream(ConnId(conn), VOLUME, replica(VOLUME), from, &self.shelf).unwrap();
+        self.server
+            .open_stream(ConnId(conn), VOLUME, replica(VOLUME), from, &self.disk_store)
+            .unwrap();
     }
 
     pub(crate) fn send(&mut self, conn: u64, message: ToReplica) {
-        self.server.message(ConnId(conn), message, &mut self.shelf, self.now_ms);
+        self.server.message(ConnId(conn), message, &mut self.disk_store, self.now_ms);
     }
 
     pub(crate) fn close(&mut self, conn: u64) {
-        self.server.close(ConnId(conn), &mut self.shelf, self.now_ms);
+        self.server.close(ConnId(conn), &mut self.disk_store, self.now_ms);
     }
 
     /// Asks for a promise on a stream, on a session, and gets it.
     pub(crate) fn promise(&mut self, conn: u64, epoch: u64, session: u64, node: NodeId) -> Promise {
         self.send(conn, ToReplica::Fence(fence(epoch, node), StreamSession(session)));
         let mut said = self.says();
-        said.retain(|out| matches!(out, Output::Send(..)));
-        said.retain(|out| !matches!(out, Output::Send(_, FromReplica::Refused(..))));
+        said.retain(|out| matches!(out, ServerOutput::Send(..)));
+        said.retain(|out| !matches!(out, ServerOutput::Send(_, FromReplica::Refused(..))));
         match said.as_slice() {
-            [Output::Send(ConnId(to), FromReplica::Promised(Ok(promise)))] if *to == conn => {
+            [ServerOutput::Send(ConnId(to), FromReplica::Promised(Ok(promise)))] if *to == conn => {
                 promise.clone()
             }
             other => panic!("{other:?}"),
@@ -200,9 +204,9 @@ impl Rig {
 
     /// What the replica reads, at the latest.
     pub(crate) fn contents(&mut self, range: BlockRange) -> Vec<u8> {
-        let report = self.shelf.volume_report(VOLUME).unwrap();
+        let report = self.disk_store.volume_report(VOLUME).unwrap();
         let (tag, at) = (self.tag(), report.commit_lsn);
-        self.shelf.read(tag, VOLUME, report.promised, at, range);
+        self.disk_store.read(tag, VOLUME, report.promised, at, range);
         self.settle();
         match self.others.pop() {
             Some(Event::Read { result: Ok(segments), .. }) => {
@@ -261,7 +265,7 @@ impl Engine {
     pub(crate) fn commit(&mut self, rig: &mut Rig, ops: Vec<RecordOp>) {
         self.send(rig, ops);
         let said = rig.says();
-        let acked = |out: &Output| matches!(out, Output::Send(_, FromReplica::Ack(ack)) if ack.durable_lsn.get() == self.last);
+        let acked = |out: &ServerOutput| matches!(out, ServerOutput::Send(_, FromReplica::Ack(ack)) if ack.durable_lsn.get() == self.last);
         assert!(said.iter().any(acked), "{said:?}");
         rig.send(self.conn, ToReplica::Commit(Lsn::new(self.last)));
     }

@@ -1,7 +1,7 @@
 //! What a checkpoint makes durable, whole, wherever the power goes.
 
 use super::{
-    super::{page::SLOT_PAGES, slots::Use, *},
+    super::{page::SLOT_PAGES, slots::SlotState, *},
     disk::{Fail, Rng, TestDisk},
     rig::{CACHE_BYTES, Rig, fsck_clean, volume_state},
 };
@@ -59,7 +59,7 @@ fn a_thousand_random_checkpoints_leak_nothing() {
     assert!(report.volumes.is_empty());
     assert_eq!(report.data_slots, 0);
     assert!(report.meta_slots * SLOT_PAGES <= rig.store.pages_wanted() + SLOT_PAGES, "{report}");
-    assert_eq!(rig.store.slots.total(Use::Held), 0);
+    assert_eq!(rig.store.slots.total(SlotState::Held), 0);
 }
 
 /// Wherever the power went: while both copies are valid, either may be lost.
@@ -67,7 +67,10 @@ fn one_copy_is_enough(disk: &TestDisk) {
     let mut both = disk.fork(9);
     let file = both.open("superblock", OpenMode::ReadOnly).unwrap();
     let (a, b) = image::read_copies(&mut both, &BufPool::new(0), file).unwrap();
-    if !matches!((a, b), (superblock::Stored::Valid(_), superblock::Stored::Valid(_))) {
+    if !matches!(
+        (a, b),
+        (superblock::SuperblockCopy::Valid(_), superblock::SuperblockCopy::Valid(_))
+    ) {
         return;
     }
     for at in [100, 4096 + 100] {
@@ -278,8 +281,8 @@ fn a_large_sparse_volume_costs_what_it_holds() {
     let model = rig.model.clone();
     let mut rig = Rig::open(rig.disk);
     assert_eq!(rig.contents(), model);
-    assert_eq!(rig.lookup(volume, far - 1), Lookup::Absent);
-    assert_eq!(rig.lookup(volume, far + 1_000_000), Lookup::Absent);
+    assert_eq!(rig.lookup(volume, far - 1), MapLookup::Absent);
+    assert_eq!(rig.lookup(volume, far + 1_000_000), MapLookup::Absent);
 }
 
 #[test]
@@ -323,7 +326,7 @@ fn reads_go_on_while_a_checkpoint_runs() {
     let mut slot = 0;
     while rig.store.checkpoint.is_some() {
         let record = rig.model.maps[&volume][&(slot % 200 * 46)];
-        assert_eq!(rig.lookup(volume, slot % 200 * 46), Lookup::Record(record));
+        assert_eq!(rig.lookup(volume, slot % 200 * 46), MapLookup::Record(record));
         slot += 7;
         rig.turn();
     }
@@ -342,7 +345,7 @@ fn a_pinned_or_fresh_leaf_stays_and_loads_are_merged() {
     }
     rig.checkpoint();
     let mut rig = Rig::open(rig.disk);
-    assert_eq!(rig.store.lookup(volume, SlotNo::new(0)), Lookup::Miss);
+    assert_eq!(rig.store.lookup(volume, SlotNo::new(0)), MapLookup::Miss);
     rig.store.load(volume, SlotNo::new(0));
     rig.store.load(volume, SlotNo::new(1));
     let mut queue = IoQueue::new();
@@ -356,13 +359,13 @@ fn a_pinned_or_fresh_leaf_stays_and_loads_are_merged() {
     rig.store.lookup(volume, SlotNo::new(0));
     rig.store.pin(volume, SlotNo::new(0));
     for leaf in 1..300 {
-        assert!(matches!(rig.lookup(volume, leaf * 46), Lookup::Record(_)));
+        assert!(matches!(rig.lookup(volume, leaf * 46), MapLookup::Record(_)));
     }
-    assert_ne!(rig.store.lookup(volume, SlotNo::new(0)), Lookup::Miss);
-    assert_eq!(rig.store.lookup(volume, SlotNo::new(46)), Lookup::Miss, "others gave way");
+    assert_ne!(rig.store.lookup(volume, SlotNo::new(0)), MapLookup::Miss);
+    assert_eq!(rig.store.lookup(volume, SlotNo::new(46)), MapLookup::Miss, "others gave way");
     rig.store.unpin(volume, SlotNo::new(0));
     for leaf in 1..300 {
         rig.lookup(volume, leaf * 46);
     }
-    assert_eq!(rig.store.lookup(volume, SlotNo::new(0)), Lookup::Miss);
+    assert_eq!(rig.store.lookup(volume, SlotNo::new(0)), MapLookup::Miss);
 }

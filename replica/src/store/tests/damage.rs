@@ -17,7 +17,7 @@ fn prepared() -> (TestDisk, VolumeId) {
 }
 
 /// Byte offsets of all metadata pages in use: level, offset, and whether in a map.
-fn pages(store: &Store) -> Vec<(usize, u64, bool)> {
+fn pages(store: &SlotStore) -> Vec<(usize, u64, bool)> {
     let map = store.volumes.iter().flat_map(|(_, volume)| volume.map.pages());
     let others = store.slots.tree.pages().chain(store.volumes.catalogue.pages());
     map.map(|(level, _, child)| (level, child.page, true))
@@ -38,7 +38,7 @@ fn a_flipped_bit_in_any_page_is_found() {
             hurt.flip("data", offset + rng.below(PAGE_BYTES as u64), rng.below(8) as u32);
             let report = fsck(&mut hurt, &FsckOptions::default()).unwrap();
             assert!(!report.faults.is_empty(), "level {level} at {offset}");
-            let opened = Store::open(&mut hurt, BufPool::new(0), CACHE_BYTES);
+            let opened = SlotStore::open(&mut hurt, BufPool::new(0), CACHE_BYTES);
             if !map || level > 0 {
                 assert!(matches!(opened, Err(StoreError::Damaged(_))));
                 continue;
@@ -46,7 +46,7 @@ fn a_flipped_bit_in_any_page_is_found() {
             // A leaf is found when it is asked for, and only what it maps is lost.
             let mut rig = Rig::open(hurt);
             let misses =
-                (0..20).filter(|leaf| rig.lookup(volume, leaf * 46) == Lookup::Miss).count();
+                (0..20).filter(|leaf| rig.lookup(volume, leaf * 46) == MapLookup::Miss).count();
             assert_eq!(misses, 1);
         }
     }
@@ -58,7 +58,7 @@ fn a_stale_or_misplaced_page_is_found() {
     let mut rig = Rig::open(disk);
     rig.model = rig.contents();
     let before = rig.disk.fork(0);
-    let leaf = |store: &Store| store.volumes.get(0).unwrap().map.leaf(0);
+    let leaf = |store: &SlotStore| store.volumes.get(0).unwrap().map.leaf(0);
     let file = rig.store.files.data;
     let old = leaf(&rig.store);
     rig.write(volume, 0, 1).unwrap();
@@ -79,16 +79,16 @@ fn a_stale_or_misplaced_page_is_found() {
     let offset = rig.store.superblock.page_offset(new.page);
     rig.disk.overwrite(file, offset, &page);
     let mut rig = Rig::open(rig.disk);
-    assert_eq!(rig.lookup(volume, 0), Lookup::Miss);
-    assert_ne!(rig.lookup(volume, 46), Lookup::Miss);
+    assert_eq!(rig.lookup(volume, 0), MapLookup::Miss);
+    assert_ne!(rig.lookup(volume, 46), MapLookup::Miss);
 }
 
 #[test]
 fn a_flipped_bit_in_a_block_is_found_by_a_deep_check_only_and_can_be_excused() {
     let (disk, volume) = prepared();
     let mut rig = Rig::open(disk);
-    let Lookup::Record(record) = rig.lookup(volume, 46) else { panic!("it was written") };
-    let (_, offset) = rig.store.place(record.phys.unwrap());
+    let MapLookup::Record(record) = rig.lookup(volume, 46) else { panic!("it was written") };
+    let (_, offset) = rig.store.location(record.phys.unwrap());
     rig.disk.flip("data", offset + 2 * 4096 + 17, 3);
     rig.disk.flip("data", offset + 5 * 4096, 3);
     let shallow = fsck(&mut rig.disk.fork(0), &FsckOptions::default()).unwrap();
@@ -96,7 +96,7 @@ fn a_flipped_bit_in_a_block_is_found_by_a_deep_check_only_and_can_be_excused() {
     let deep = FsckOptions { deep: true, ..FsckOptions::default() };
     let report = fsck(&mut rig.disk.fork(0), &deep).unwrap();
     let block = holdfast_types::BlockNo::new(46 * 16 + 2);
-    assert_eq!(report.faults, [Fault::Block { volume, block }], "block 5 is not present");
+    assert_eq!(report.faults, [Inconsistency::Block { volume, block }], "block 5 is not present");
     assert_eq!(report.blocks_checked, 80);
     let excused = FsckOptions { skip: &|_, at| at == block, ..deep };
     assert_eq!(fsck(&mut rig.disk.fork(0), &excused).unwrap().faults, []);
@@ -106,40 +106,45 @@ fn a_flipped_bit_in_a_block_is_found_by_a_deep_check_only_and_can_be_excused() {
 fn slot_states_that_disagree_with_the_maps_are_found() {
     let (disk, volume) = prepared();
     let mut rig = Rig::open(disk);
-    let Lookup::Record(record) = rig.lookup(volume, 0) else { panic!("it was written") };
+    let MapLookup::Record(record) = rig.lookup(volume, 0) else { panic!("it was written") };
     let (phys, other) = (record.phys.unwrap(), PhysSlot(900));
-    rig.store.slots.set(phys, slots::Use::Held);
-    rig.store.slots.set(other, slots::Use::Data);
+    rig.store.slots.set(phys, slots::SlotState::Held);
+    rig.store.slots.set(other, slots::SlotState::Data);
     rig.checkpoint();
     let report = fsck(&mut rig.disk, &FsckOptions::default()).unwrap();
-    assert_eq!(report.faults, [Fault::SlotNotData { phys, volume }, Fault::SlotLeaked(other)]);
-    assert_eq!(Rig::open(rig.disk).lookup(volume, 0), Lookup::Miss, "never served");
+    assert_eq!(
+        report.faults,
+        [Inconsistency::SlotNotData { phys, volume }, Inconsistency::SlotLeaked(other)]
+    );
+    assert_eq!(Rig::open(rig.disk).lookup(volume, 0), MapLookup::Miss, "never served");
 
     let (disk, _) = prepared();
     let mut rig = Rig::open(disk);
     rig.lookup(volume, 46);
     // Two records for one slot: past the check in `update`, as a bug would.
-    rig.store.slots.set(phys, slots::Use::Held);
+    rig.store.slots.set(phys, slots::SlotState::Held);
     rig.store.update(volume, holdfast_types::SlotNo::new(46), Some(record));
     rig.checkpoint();
     let report = fsck(&mut rig.disk, &FsckOptions::default()).unwrap();
-    assert_eq!(report.faults, [Fault::SlotSharedTwice { phys, volume }]);
+    assert_eq!(report.faults, [Inconsistency::SlotSharedTwice { phys, volume }]);
 
     let slot = holdfast_types::SlotNo::new(46);
     let lsn = holdfast_types::Lsn::new(99);
     rig.store.update(volume, slot, Some(MapRecord { lsn, ..record }));
-    for (fetched, faults) in [(98, vec![Fault::SlotNewer { volume, slot, lsn }]), (99, vec![])] {
+    for (fetched, faults) in
+        [(98, vec![Inconsistency::SlotNewer { volume, slot, lsn }]), (99, vec![])]
+    {
         rig.store.volume_mut(volume).unwrap().fetched = holdfast_types::Lsn::new(fetched);
         rig.checkpoint();
         let mut found = fsck(&mut rig.disk, &FsckOptions::default()).unwrap().faults;
-        found.retain(|fault| matches!(fault, Fault::SlotNewer { .. }));
+        found.retain(|fault| matches!(fault, Inconsistency::SlotNewer { .. }));
         assert_eq!(found, faults);
     }
 
-    let meta = rig.store.slots.all(slots::Use::Meta).next().unwrap();
+    let meta = rig.store.slots.all(slots::SlotState::Meta).next().unwrap();
     let options = FsckOptions { external: &[meta, PhysSlot(901)], ..FsckOptions::default() };
     let report = fsck(&mut rig.disk, &options).unwrap();
-    assert_eq!(report.faults.last(), Some(&Fault::ExternalNotFree(meta)));
+    assert_eq!(report.faults.last(), Some(&Inconsistency::ExternalNotFree(meta)));
 }
 
 #[test]
@@ -159,6 +164,6 @@ fn a_removal_frees_all_but_what_a_damaged_leaf_named() {
     let report = fsck(&mut rig.disk, &FsckOptions::default()).unwrap();
     assert_eq!(report.volumes.len(), 0);
     // Nobody knows whose they are: they are not given out again.
-    let leaked = |fault: &Fault| matches!(fault, Fault::SlotLeaked(_));
+    let leaked = |fault: &Inconsistency| matches!(fault, Inconsistency::SlotLeaked(_));
     assert!(!report.faults.is_empty() && report.faults.iter().all(leaked), "{report}");
 }

@@ -8,8 +8,8 @@ use super::{
 use crate::store::page::crc_without;
 use holdfast_types::SLOT_BYTES;
 
-fn open(disk: &mut TestDisk) -> Result<(Store, LogInfo), StoreError> {
-    Store::open(disk, BufPool::new(0), CACHE_BYTES)
+fn open(disk: &mut TestDisk) -> Result<(SlotStore, LogInfo), StoreError> {
+    SlotStore::open(disk, BufPool::new(0), CACHE_BYTES)
 }
 
 #[test]
@@ -22,20 +22,20 @@ fn a_cut_in_the_middle_of_a_format_leaves_nothing_half_valid() {
             let mut disk = blank();
             disk.rng.0 = cut;
             disk.cut_after(cut);
-            let done = Store::format(&mut disk, &options(), &Leave::default()).is_ok();
+            let done = SlotStore::format(&mut disk, &options(), &WipeConsent::default()).is_ok();
             disk.power_on();
             match open(&mut disk) {
                 Ok(_) => formatted += 1,
                 Err(StoreError::NotFormatted) => {
                     assert!(!done);
                     unformatted += 1;
-                    Store::format(&mut disk, &options(), &Leave::default()).unwrap();
+                    SlotStore::format(&mut disk, &options(), &WipeConsent::default()).unwrap();
                 }
                 Err(other) => panic!("cut {cut}: {other}"),
             }
             let report = fsck_clean(&mut disk, true);
             assert_eq!((report.generation, report.device), (1, device));
-            let again = Store::format(&mut disk, &options(), &Leave::default());
+            let again = SlotStore::format(&mut disk, &options(), &WipeConsent::default());
             assert!(matches!(again, Err(StoreError::AlreadyFormatted)), "{again:?}");
             if done {
                 break;
@@ -50,7 +50,7 @@ fn what_is_not_ours_is_left_alone() {
     let mut disk = TestDisk::directory(1 << 30);
     disk.add_file("data", &[9; 4096]);
     assert!(matches!(
-        Store::format(&mut disk, &options(), &Leave::default()),
+        SlotStore::format(&mut disk, &options(), &WipeConsent::default()),
         Err(StoreError::Foreign(_))
     ));
     assert!(matches!(open(&mut disk), Err(StoreError::NotFormatted)));
@@ -58,7 +58,7 @@ fn what_is_not_ours_is_left_alone() {
     let mut disk = TestDisk::directory(1 << 30);
     disk.add_file("superblock", &[9; 8192]);
     assert!(matches!(
-        Store::format(&mut disk, &options(), &Leave::default()),
+        SlotStore::format(&mut disk, &options(), &WipeConsent::default()),
         Err(StoreError::Foreign(_))
     ));
     assert!(matches!(open(&mut disk), Err(StoreError::NotFormatted)));
@@ -66,7 +66,7 @@ fn what_is_not_ours_is_left_alone() {
     // An ext4 superblock lies at byte 1024.
     let mut disk = TestDisk::device(64 << 20);
     disk.flip("device", 1080, 1);
-    let refused = Store::format(&mut disk, &options(), &Leave::default());
+    let refused = SlotStore::format(&mut disk, &options(), &WipeConsent::default());
     assert!(matches!(refused, Err(StoreError::Occupied { held, .. }) if held.contains("unknown")));
     assert!(matches!(open(&mut disk), Err(StoreError::NotFormatted)));
 }
@@ -87,7 +87,7 @@ fn a_newer_format_is_named_and_damage_of_one_copy_is_survived() {
     let found = open(&mut disk).map(|_| ());
     assert!(matches!(found, Err(StoreError::NewerFormat { found: 4, supported: 3 })));
     assert!(matches!(
-        Store::format(&mut disk, &options(), &Leave::default()),
+        SlotStore::format(&mut disk, &options(), &WipeConsent::default()),
         Err(StoreError::NewerFormat { .. })
     ));
 
@@ -101,7 +101,7 @@ fn a_newer_format_is_named_and_damage_of_one_copy_is_survived() {
     disk.flip("superblock", 4096 + 60, 2);
     assert!(matches!(open(&mut disk).map(|_| ()), Err(StoreError::Damaged(_))));
     assert!(matches!(
-        Store::format(&mut disk, &options(), &Leave::default()),
+        SlotStore::format(&mut disk, &options(), &WipeConsent::default()),
         Err(StoreError::AlreadyFormatted)
     ));
 
@@ -137,11 +137,12 @@ fn a_shortened_or_missing_file_and_a_changed_kind_are_damage() {
 #[test]
 fn a_disk_too_small_says_what_it_needs() {
     for mut disk in [TestDisk::directory(4 << 20), TestDisk::device(4 << 20)] {
-        let result = Store::format(&mut disk, &options(), &Leave::default());
+        let result = SlotStore::format(&mut disk, &options(), &WipeConsent::default());
         assert!(matches!(result, Err(StoreError::TooSmall { needed, .. }) if needed > 4 << 20));
     }
     let odd = StoreOptions { segment_bytes: 1000, ..options() };
-    let result = Store::format(&mut TestDisk::directory(1 << 30), &odd, &Leave::default());
+    let result =
+        SlotStore::format(&mut TestDisk::directory(1 << 30), &odd, &WipeConsent::default());
     assert!(matches!(result, Err(StoreError::Options(_))));
 }
 
@@ -153,7 +154,7 @@ fn a_ring_of_holes_is_no_space_for_data() {
     disk.add_file("superblock", &[0; 8192]);
     disk.add_file("wal", &vec![0; ring as usize]);
     disk.holes = ring;
-    Store::format(&mut disk, &options(), &Leave::default()).unwrap();
+    SlotStore::format(&mut disk, &options(), &WipeConsent::default()).unwrap();
     assert!(fsck_clean(&mut disk, true).slots <= (16 << 20) / SLOT_BYTES as u64);
 }
 

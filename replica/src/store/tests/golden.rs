@@ -3,13 +3,13 @@
 
 use super::{
     super::{
-        log_place::LogPlace, page::*, slots::Slots, superblock::*, tree::Tree,
+        log_location::LogLocation, page::*, slots::SlotAllocator, superblock::*, tree::PageTree,
         volume::StoredReplica, *,
     },
     rig::volume_state,
 };
 use holdfast_types::{Epoch, EpochSpan, Lsn};
-use holdfast_wal::{Config, Position, StreamId};
+use holdfast_wal::{Position, RingConfig, StreamId};
 use std::fmt::Write;
 
 /// Sixteen bytes a line; lines of zeroes left out.
@@ -31,8 +31,8 @@ fn pinned(name: &str, page: &[u8], golden: &str) {
     assert_eq!(found, golden, "{name} changed; it is now:\n{found}");
 }
 
-fn child(n: u64) -> Child {
-    Child { page: 0x1000 + n, generation: 0x20 + n, crc: 0xaabb_cc00 + n as u32 }
+fn child(n: u64) -> PageRef {
+    PageRef { page: 0x1000 + n, generation: 0x20 + n, crc: 0xaabb_cc00 + n as u32 }
 }
 
 fn a_superblock() -> Superblock {
@@ -43,14 +43,14 @@ fn a_superblock() -> Superblock {
         wal_base: 1 << 20,
         data_base: 65 << 20,
         stream: StreamId::from_bytes([0x5a; 16]),
-        config: Config { segment_bytes: 64 << 20, segments: 16 },
-        log: LogPlace { second: false, apart: false },
+        config: RingConfig { segment_bytes: 64 << 20, segments: 16 },
+        log: LogLocation { second: false, apart: false },
         indexed: false,
         slot_capacity: 0x0123_4567,
         slots: 0x0001_2345,
-        catalogue: Root { child: child(1), height: 1 },
-        states: Root { child: child(2), height: 2 },
-        start: Start {
+        catalogue: TreeRoot { child: child(1), height: 1 },
+        states: TreeRoot { child: child(2), height: 2 },
+        start: RecoveryStart {
             position: Position::new(0x1122_3344_5000),
             mark: Position::new(0x1122_3344_6000),
             incarnation: 9,
@@ -64,7 +64,7 @@ fn superblock() {
     let superblock = a_superblock();
     let page = superblock.encode();
     pinned("superblock", &page[..], include_str!("golden/superblock.txt"));
-    assert_eq!(Superblock::decode(&page[..]), Stored::Valid(Box::new(superblock)));
+    assert_eq!(Superblock::decode(&page[..]), SuperblockCopy::Valid(Box::new(superblock)));
 }
 
 /// Version 1 differs in its number, and in the volume page's fetched LSN.
@@ -75,11 +75,11 @@ fn a_superblock_of_version_1_is_read() {
     let crc = crc_without(&page[..], 12);
     page[12..16].copy_from_slice(&crc.to_le_bytes());
     pinned("superblock of version 1", &page[..], include_str!("golden/superblock-v1.txt"));
-    assert_eq!(Superblock::decode(&page[..]), Stored::Valid(Box::new(a_superblock())));
+    assert_eq!(Superblock::decode(&page[..]), SuperblockCopy::Valid(Box::new(a_superblock())));
     page[8] = 0;
     let crc = crc_without(&page[..], 12);
     page[12..16].copy_from_slice(&crc.to_le_bytes());
-    assert!(matches!(Superblock::decode(&page[..]), Stored::Damaged(_)));
+    assert!(matches!(Superblock::decode(&page[..]), SuperblockCopy::Damaged(_)));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn map_leaf() {
     let tombstone = MapRecord::tombstone(Lsn::new(0x5678));
     record.encode(&mut page[HEADER_BYTES..]);
     tombstone.encode(&mut page[HEADER_BYTES + 45 * 88..]);
-    let identity = Identity {
+    let identity = PageIdentity {
         tree: TreeKind::Map,
         level: 0,
         owner: VolumeId::from_u128(0xabc).to_bytes(),
@@ -105,31 +105,32 @@ fn map_leaf() {
     };
     let crc = seal(&mut page[..], &identity, 12);
     pinned("map leaf", &page[..], include_str!("golden/map-leaf.txt"));
-    let found: Vec<_> = LeafForm::Plain.decode(3, &page[..]).map(|(at, r)| (at.get(), r)).collect();
+    let found: Vec<_> =
+        LeafFormat::Plain.decode(3, &page[..]).map(|(at, r)| (at.get(), r)).collect();
     assert_eq!(found, [(3 * 46, record), (3 * 46 + 45, tombstone)]);
-    let child = Child { page: 0, generation: 12, crc };
+    let child = PageRef { page: 0, generation: 12, crc };
     assert_eq!(check(&page[..], &identity, child), Ok(()));
     for other in [
-        Identity { tree: TreeKind::Catalogue, ..identity },
-        Identity { level: 1, ..identity },
-        Identity { owner: [0; 16], ..identity },
-        Identity { index: 4, ..identity },
+        PageIdentity { tree: TreeKind::Catalogue, ..identity },
+        PageIdentity { level: 1, ..identity },
+        PageIdentity { owner: [0; 16], ..identity },
+        PageIdentity { index: 4, ..identity },
     ] {
         assert!(check(&page[..], &other, child).is_err());
     }
-    assert!(check(&page[..], &identity, Child { generation: 11, ..child }).is_err());
-    assert!(check(&page[..], &identity, Child { crc: crc ^ 1, ..child }).is_err());
+    assert!(check(&page[..], &identity, PageRef { generation: 11, ..child }).is_err());
+    assert!(check(&page[..], &identity, PageRef { crc: crc ^ 1, ..child }).is_err());
 }
 
 #[test]
 fn map_leaf_with_stamps() {
-    let (form, slot) = (LeafForm::Stamped, holdfast_types::SlotNo::new(3 * 6 + 5));
+    let (form, slot) = (LeafFormat::Authenticated, holdfast_types::SlotNo::new(3 * 6 + 5));
     let (mut page, mut crcs) = (blank(), [0; 16]);
     crcs[15] = 0x1010_1010;
     let (phys, lsn) = (Some(PhysSlot(0x99)), Lsn::new(0x1234));
     let record = MapRecord { phys, lsn, mask: 0x8000, flags: 0, crcs };
     record.encode(&mut page[form.record_at(slot)]);
-    page[form.stamps_at(slot)][15 * holdfast_wire::STAMP_BYTES..].fill(0x5a);
+    page[form.auth_at(slot)][15 * holdfast_wire::BLOCK_AUTH_BYTES..].fill(0x5a);
     pinned("map leaf with stamps", &page[..], include_str!("golden/map-leaf-stamps.txt"));
     assert_eq!(form.decode(3, &page[..]).collect::<Vec<_>>(), [(slot, record)]);
 }
@@ -146,7 +147,7 @@ fn the_page_of_an_encrypted_volume_has_flag_8() {
 
 #[test]
 fn interior_page() {
-    let mut tree = Tree::new(TreeKind::Map, VolumeId::from_u128(0xabc).to_bytes());
+    let mut tree = PageTree::new(TreeKind::Map, VolumeId::from_u128(0xabc).to_bytes());
     tree.touch(399);
     tree.set(0, 200, child(5));
     tree.set(0, 399, child(6));
@@ -154,7 +155,7 @@ fn interior_page() {
     assert!(tree.encode_node(1, 1, &mut page[..]));
     seal(&mut page[..], &tree.identity(1, 1), 12);
     pinned("interior page", &page[..], include_str!("golden/interior.txt"));
-    let mut read = Tree::with_root(TreeKind::Map, [0; 16], Child::NONE, 2);
+    let mut read = PageTree::with_root(TreeKind::Map, [0; 16], PageRef::NONE, 2);
     let children = read.insert_node(1, 1, &page[..]);
     assert_eq!(children, [(200, child(5)), (399, child(6))]);
 }
@@ -178,7 +179,7 @@ fn a_volume(fetched: u64) -> (StoredReplica, Box<Page>) {
     volume.encode(&mut page[..]);
     volume.encode_root(&mut page[..]);
     let owner = volume.state.volume.to_bytes();
-    let identity = Identity { tree: TreeKind::Catalogue, level: 0, owner, index: 2 };
+    let identity = PageIdentity { tree: TreeKind::Catalogue, level: 0, owner, index: 2 };
     seal(&mut page[..], &identity, 12);
     volume.state.epochs.pop();
     (volume, page)
@@ -203,8 +204,8 @@ fn a_volume_page_of_format_version_1_is_read() {
 
 #[test]
 fn slot_state_page() {
-    use slots::Use::{Data, Held, Meta};
-    let mut slots = Slots::new(Slots::empty_tree());
+    use slots::SlotState::{Data, Held, Meta};
+    let mut slots = SlotAllocator::new(SlotAllocator::empty_tree());
     slots.grow(40_000);
     for (slot, state) in [(0, Data), (1, Meta), (2, Held), (16_191, Data), (16_192, Meta)] {
         slots.set(PhysSlot(slot), state);
@@ -213,13 +214,13 @@ fn slot_state_page() {
     assert!(slots.encode(0, &mut page[..]));
     seal(&mut page[..], &slots.tree.identity(0, 0), 12);
     pinned("slot-state page", &page[..], include_str!("golden/slot-states.txt"));
-    let mut read = Slots::new(Slots::empty_tree());
+    let mut read = SlotAllocator::new(SlotAllocator::empty_tree());
     read.grow(40_000);
     read.decode(0, &page).unwrap();
     assert_eq!((read.total(Data), read.total(Meta), read.total(Held)), (2, 1, 0));
     assert_eq!(read.get(PhysSlot(16_191)), Some(Data));
     assert!(!slots.encode(2, &mut page[..]), "a page of free slots is not stored");
-    let mut short = Slots::new(Slots::empty_tree());
+    let mut short = SlotAllocator::new(SlotAllocator::empty_tree());
     short.grow(16_191);
     slots.encode(0, &mut page[..]);
     assert!(short.decode(0, &page).is_err(), "a slot beyond the end");

@@ -2,25 +2,25 @@
 //! and never blank in between.
 
 use super::{
-    super::{vacancy::read_ends, *},
+    super::{blank_check::read_ends, *},
     disk::TestDisk,
     rig::{CACHE_BYTES, Rig, fsck_clean, options},
 };
 use holdfast_io::{
     FileId,
-    signature::{self, Attachment, Fingerprint},
+    signature::{self, DeviceInstance, Fingerprint},
 };
 
 const SIZE: u64 = 64 << 20;
 const DEVICE: FileId = FileId(0);
 
 fn format(disk: &mut TestDisk, overwrite: &[Fingerprint]) -> Result<DiskId, StoreError> {
-    let leave = Leave { device: Attachment::default(), given: overwrite.to_vec() };
-    Store::format(disk, &options(), &leave)
+    let leave = WipeConsent { device: DeviceInstance::default(), given: overwrite.to_vec() };
+    SlotStore::format(disk, &options(), &leave)
 }
 
-fn open(disk: &mut TestDisk) -> Result<Store, StoreError> {
-    Store::open(disk, BufPool::new(0), CACHE_BYTES).map(|(store, _)| store)
+fn open(disk: &mut TestDisk) -> Result<SlotStore, StoreError> {
+    SlotStore::open(disk, BufPool::new(0), CACHE_BYTES).map(|(store, _)| store)
 }
 
 /// Puts `bytes` there, in a sector of its own.
@@ -124,7 +124,7 @@ fn a_cut_while_a_holdfast_disk_is_overwritten_leaves_the_old_one_or_the_new() {
     rig.write(volume, 3, 0xffff).unwrap();
     rig.checkpoint();
     let old = rig.store.disk_id();
-    let leave = Fingerprint::of_id(old.to_bytes(), Attachment::default());
+    let leave = Fingerprint::of_id(old.to_bytes(), DeviceInstance::default());
     let other = Fingerprint::from_bytes([7; 16]);
     assert!(matches!(format(&mut rig.disk, &[other]), Err(StoreError::AlreadyFormatted)));
     let (mut kept, mut marked) = (0, 0);

@@ -28,7 +28,7 @@ pub(super) fn volume_state(id: u128) -> VolumeState {
         suspect: false,
         map_lost: false,
         epochs: Vec::new(),
-        memo: std::sync::Arc::default(),
+        replica_label: std::sync::Arc::default(),
         encrypted: false,
     }
 }
@@ -42,7 +42,7 @@ pub(super) struct Model {
 
 pub(super) struct Rig {
     pub(super) disk: TestDisk,
-    pub(super) store: Store,
+    pub(super) store: SlotStore,
     pub(super) log: LogInfo,
     pub(super) model: Model,
     pub(super) events: Vec<StoreEvent>,
@@ -51,12 +51,12 @@ pub(super) struct Rig {
 
 impl Rig {
     pub(super) fn new(mut disk: TestDisk) -> Self {
-        Store::format(&mut disk, &options(), &Leave::default()).unwrap();
+        SlotStore::format(&mut disk, &options(), &WipeConsent::default()).unwrap();
         Self::open(disk)
     }
 
     pub(super) fn open(mut disk: TestDisk) -> Self {
-        let (store, log) = Store::open(&mut disk, BufPool::new(1 << 20), CACHE_BYTES).unwrap();
+        let (store, log) = SlotStore::open(&mut disk, BufPool::new(1 << 20), CACHE_BYTES).unwrap();
         Self { disk, store, log, model: Model::default(), events: Vec::new(), lsn: 0 }
     }
 
@@ -100,11 +100,11 @@ impl Rig {
         assert!(self.store.failure.is_none(), "{:?}", self.store.failure);
     }
 
-    pub(super) fn lookup(&mut self, volume: VolumeId, slot: u64) -> Lookup {
+    pub(super) fn lookup(&mut self, volume: VolumeId, slot: u64) -> MapLookup {
         let slot = SlotNo::new(slot);
         loop {
             match self.store.lookup(volume, slot) {
-                Lookup::Miss => {
+                MapLookup::Miss => {
                     self.store.load(volume, slot);
                     while !self.events.iter().any(|event| {
                         matches!(
@@ -115,7 +115,7 @@ impl Rig {
                         self.turn();
                     }
                     if let Some(StoreEvent::LeafFailed { .. }) = self.events.pop() {
-                        return Lookup::Miss;
+                        return MapLookup::Miss;
                     }
                 }
                 found => return found,
@@ -125,7 +125,7 @@ impl Rig {
 
     /// Writes one slot of data into a fresh slot and maps it.
     pub(super) fn write(&mut self, volume: VolumeId, slot: u64, mask: u16) -> Option<PhysSlot> {
-        assert_ne!(self.lookup(volume, slot), Lookup::Miss);
+        assert_ne!(self.lookup(volume, slot), MapLookup::Miss);
         let phys = self.store.alloc_run(1)?.start;
         self.lsn += 1;
         let mut data = vec![0; SLOT_BYTES];
@@ -137,7 +137,7 @@ impl Rig {
                 crcs[i] = bound_crc(block_crc(block), volume, at);
             }
         }
-        let (file, offset) = self.store.place(phys);
+        let (file, offset) = self.store.location(phys);
         let mut buf = self.store.pool.alloc(SLOT_BYTES);
         buf.copy_from_slice(&data);
         let bufs = vec![buf.freeze()];
@@ -163,7 +163,7 @@ impl Rig {
     }
 
     pub(super) fn discard(&mut self, volume: VolumeId, slot: u64) {
-        if let Lookup::Record(record) = self.lookup(volume, slot) {
+        if let MapLookup::Record(record) = self.lookup(volume, slot) {
             self.lsn += 1;
             let tombstone = MapRecord::tombstone(Lsn::new(self.lsn).max(record.lsn));
             self.update(volume, slot, Some(tombstone));
@@ -208,9 +208,9 @@ impl Rig {
             while let Some(leaf) = self.store.volumes.get(index).unwrap().map.next_leaf(from) {
                 for slot in leaf * 46..(leaf + 1) * 46 {
                     match self.lookup(volume, slot) {
-                        Lookup::Record(record) => drop(map.insert(slot, record)),
-                        Lookup::Absent => {}
-                        Lookup::Miss => panic!("leaf {leaf} cannot be read"),
+                        MapLookup::Record(record) => drop(map.insert(slot, record)),
+                        MapLookup::Absent => {}
+                        MapLookup::Miss => panic!("leaf {leaf} cannot be read"),
                     }
                 }
                 from = leaf + 1;

@@ -1,7 +1,7 @@
 //! Giving slots out and taking them back.
 
 use super::{
-    super::{slots::Use, *},
+    super::{slots::SlotState, *},
     disk::TestDisk,
     rig::{Rig, options},
 };
@@ -10,8 +10,12 @@ use holdfast_types::SlotNo;
 fn small(capacity_mib: u64) -> Rig {
     let mut disk = TestDisk::directory(1 << 30);
     let capacity_bytes = Some(capacity_mib << 20);
-    Store::format(&mut disk, &StoreOptions { capacity_bytes, ..options() }, &Leave::default())
-        .unwrap();
+    SlotStore::format(
+        &mut disk,
+        &StoreOptions { capacity_bytes, ..options() },
+        &WipeConsent::default(),
+    )
+    .unwrap();
     Rig::open(disk)
 }
 
@@ -26,7 +30,7 @@ fn a_freed_slot_is_not_given_out_before_its_checkpoint_is_durable() {
     // Take all there is: neither before the checkpoint nor while it runs may
     // the freed slot be among it.
     let mut held = Vec::new();
-    let mut take_all = |store: &mut Store| {
+    let mut take_all = |store: &mut SlotStore| {
         while let Some(run) = store.alloc_run(16) {
             held.extend(run.start.0..run.start.0 + u64::from(run.count));
         }
@@ -38,8 +42,8 @@ fn a_freed_slot_is_not_given_out_before_its_checkpoint_is_durable() {
         assert!(!take_all(&mut rig.store), "given out while the checkpoint ran");
         rig.turn();
     }
-    assert_eq!(rig.store.slots.get(first), Some(Use::Free));
-    assert_eq!(rig.store.slots.get(second), Some(Use::Data));
+    assert_eq!(rig.store.slots.get(first), Some(SlotState::Free));
+    assert_eq!(rig.store.slots.get(second), Some(SlotState::Data));
     assert_eq!(rig.store.deferred_slots(), 0);
 }
 
@@ -58,7 +62,7 @@ fn slots_taken_but_never_mapped_are_free_after_a_restart() {
     rig.store.free_deferred(PhysSlot(2));
     rig.checkpoint();
     rig.store.free_unused(run.start);
-    assert_eq!(rig.store.slots.get(PhysSlot(2)), Some(Use::Free));
+    assert_eq!(rig.store.slots.get(PhysSlot(2)), Some(SlotState::Free));
 }
 
 #[test]
@@ -91,7 +95,7 @@ fn what_is_promised_can_be_written_however_scattered() {
 #[test]
 fn the_data_file_grows_until_there_is_no_space_and_again_when_there_is() {
     let mut disk = TestDisk::directory(400 << 20);
-    Store::format(&mut disk, &options(), &Leave::default()).unwrap();
+    SlotStore::format(&mut disk, &options(), &WipeConsent::default()).unwrap();
     let mut rig = Rig::open(disk);
     let mut taken = Vec::new();
     for _ in 0..100_000 {
@@ -133,12 +137,12 @@ fn an_emptied_metadata_slot_that_a_record_names_is_given_over() {
     // A metadata slot without pages, as the state on disk has it when a slot was
     // emptied by the last checkpoint.
     let empty = PhysSlot(100);
-    rig.store.slots.set(empty, Use::Meta);
+    rig.store.slots.set(empty, SlotState::Meta);
     rig.checkpoint();
     let mut rig = Rig::open(rig.disk);
-    assert_eq!(rig.store.slots.get(empty), Some(Use::Meta));
+    assert_eq!(rig.store.slots.get(empty), Some(SlotState::Meta));
     assert!(rig.store.mark_used(empty));
-    let full = rig.store.slots.all(Use::Meta).next().unwrap();
+    let full = rig.store.slots.all(SlotState::Meta).next().unwrap();
     assert!(!rig.store.mark_used(full));
     assert_eq!(rig.fsck().meta_slots, 2);
 }
@@ -168,18 +172,18 @@ fn mapping_a_slot_that_was_not_taken_is_a_programmers_error() {
     let mut rig = small(16);
     let volume = rig.add(1);
     rig.write(volume, 0, 1).unwrap();
-    let Lookup::Record(record) = rig.lookup(volume, 0) else { panic!("it was written") };
+    let MapLookup::Record(record) = rig.lookup(volume, 0) else { panic!("it was written") };
     rig.store.update(volume, SlotNo::new(1), Some(record));
 }
 
 #[test]
 fn a_whole_run_is_found_before_a_part_of_one() {
-    let mut slots = slots::Slots::new(slots::Slots::empty_tree());
+    let mut slots = slots::SlotAllocator::new(slots::SlotAllocator::empty_tree());
     slots.grow(100_000);
-    let taken = |slots: &mut slots::Slots, max| {
+    let taken = |slots: &mut slots::SlotAllocator, max| {
         let run = slots.find_run(max).unwrap();
         for slot in run.start.0..run.start.0 + u64::from(run.count) {
-            slots.set(PhysSlot(slot), Use::Held);
+            slots.set(PhysSlot(slot), SlotState::Held);
         }
         (run.start.0, run.count)
     };
@@ -187,9 +191,9 @@ fn a_whole_run_is_found_before_a_part_of_one() {
         assert_eq!(taken(&mut slots, 4), (start * 4, 4));
     }
     assert_eq!(slots.find_run(1), None);
-    assert_eq!(slots.total(Use::Free), 0);
+    assert_eq!(slots.total(SlotState::Free), 0);
     for slot in [31, 32, 33, 16191, 16192, 16193, 16194, 99_999] {
-        slots.set(PhysSlot(slot), Use::Free);
+        slots.set(PhysSlot(slot), SlotState::Free);
     }
     assert_eq!(taken(&mut slots, 4), (16191, 4), "a whole run before a lower part of one");
     assert_eq!(taken(&mut slots, 4), (31, 3));
@@ -200,23 +204,24 @@ fn a_whole_run_is_found_before_a_part_of_one() {
 
 #[test]
 fn one_slot_fills_a_hole_and_a_run_takes_the_lowest_row() {
-    let mut slots = slots::Slots::new(slots::Slots::empty_tree());
+    let mut slots = slots::SlotAllocator::new(slots::SlotAllocator::empty_tree());
     slots.grow(1000);
     for slot in 0..1000 {
-        slots.set(PhysSlot(slot), Use::Held);
+        slots.set(PhysSlot(slot), SlotState::Held);
     }
     // A hundred holes, then room.
-    (0..100).for_each(|hole| slots.set(PhysSlot(5 * hole), Use::Free));
-    (600..700).for_each(|slot| slots.set(PhysSlot(slot), Use::Free));
-    let single = |slots: &mut slots::Slots| slots.find_run(1).map(|run| run.start.0);
+    (0..100).for_each(|hole| slots.set(PhysSlot(5 * hole), SlotState::Free));
+    (600..700).for_each(|slot| slots.set(PhysSlot(slot), SlotState::Free));
+    let single = |slots: &mut slots::SlotAllocator| slots.find_run(1).map(|run| run.start.0);
     assert_eq!(single(&mut slots), Some(0));
-    let run = |slots: &mut slots::Slots| slots.find_run(4).map(|run| (run.start.0, run.count));
+    let run =
+        |slots: &mut slots::SlotAllocator| slots.find_run(4).map(|run| (run.start.0, run.count));
     assert_eq!(run(&mut slots), Some((600, 4)));
     // Across two words, and its last slot comes free last.
-    (61..64).for_each(|slot| slots.set(PhysSlot(slot), Use::Free));
-    slots.set(PhysSlot(60), Use::Held);
+    (61..64).for_each(|slot| slots.set(PhysSlot(slot), SlotState::Free));
+    slots.set(PhysSlot(60), SlotState::Held);
     assert_eq!(run(&mut slots), Some((600, 4)));
-    slots.set(PhysSlot(64), Use::Free);
+    slots.set(PhysSlot(64), SlotState::Free);
     assert_eq!(run(&mut slots), Some((61, 4)));
     assert_eq!(single(&mut slots), Some(0));
 }

@@ -4,7 +4,7 @@ mod guard;
 
 use crate::Labels;
 use holdfast_api::{
-    Answer, Service,
+    Service, ServiceFuture,
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, Cluster, ClusterExport, CreateVolume,
         DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
@@ -14,8 +14,8 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::{
-    Attachment, Carrier, Catalogue, Command, Disk, FillLimits, Member, Node, Outcome, Phase,
-    PlaceRules, Rejected, Tags, Volume, VolumeName, Zones,
+    Attachment, Catalogue, Command, CommandOutcome, Disk, FillLimits, LifecyclePhase, Node,
+    PlacementRules, Rejected, ReplicaMember, TagOwner, Tags, Volume, VolumeName, ZonePolicy,
 };
 use holdfast_types::{DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
 use serde::{Serialize, de::DeserializeOwned};
@@ -75,7 +75,7 @@ impl Daemon {
         self.catalogue().by_name(&name).cloned().ok_or_else(none)
     }
 
-    fn apply(&self, command: &Command) -> Result<Outcome, ErrorBody> {
+    fn apply(&self, command: &Command) -> Result<CommandOutcome, ErrorBody> {
         self.catalogue().apply(command).map_err(|rejected| {
             let code = match rejected {
                 Rejected::Geometry(_) | Rejected::Members(_) | Rejected::Text(_) => {
@@ -92,14 +92,14 @@ impl Daemon {
 
     fn change(&self, command: &Command) -> Result<Changed, ErrorBody> {
         match self.apply(command)? {
-            Outcome::Volume(volume) => Ok(Changed { volume: shown(&volume), notice: None }),
+            CommandOutcome::Volume(volume) => Ok(Changed { volume: shown(&volume), notice: None }),
             other => panic!("a volume's change ended as {other:?}"),
         }
     }
 
-    fn tag(&self, carrier: Carrier, change: &ChangeTags) -> Result<Outcome, ErrorBody> {
+    fn tag(&self, carrier: TagOwner, change: &ChangeTags) -> Result<CommandOutcome, ErrorBody> {
         let (add, remove) = (tags(&change.add)?, tags(&change.remove)?);
-        self.apply(&Command::GiveTags { carrier, add, remove })
+        self.apply(&Command::ChangeTags { owner: carrier, add, remove })
     }
 
     fn create(&self, create: &CreateVolume) -> Result<Changed, ErrorBody> {
@@ -114,7 +114,7 @@ impl Daemon {
             size_bytes: create.size_bytes,
             logical_block_bytes: create.logical_block_bytes.unwrap_or(512),
             history: HistoryId::from_u128(1),
-            members: vec![Member {
+            members: vec![ReplicaMember {
                 replica: ReplicaId::from_u128(count + 1),
                 node: NODE,
                 disk: DISK,
@@ -134,8 +134,8 @@ fn shown(volume: &Volume) -> VolumeStatus {
         size_bytes: volume.size_bytes,
         logical_block_bytes: volume.logical_block_bytes,
         phase: match volume.phase {
-            Phase::Active => VolumePhase::Active,
-            Phase::Deleting => VolumePhase::Deleting,
+            LifecyclePhase::Active => VolumePhase::Active,
+            LifecyclePhase::Deleting => VolumePhase::Deleting,
         },
         state: "detached".to_owned(),
         attached: volume.attached.map(|Attachment { node, read_only }| {
@@ -185,16 +185,16 @@ fn same_again<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
     assert!(matches!(&again, Ok(Ok(again)) if again == value), "{value:?} is now {again:?}");
 }
 
-fn answer<'a, T: Send + 'a>(result: Result<T, ErrorBody>) -> Answer<'a, T> {
+fn answer<'a, T: Send + 'a>(result: Result<T, ErrorBody>) -> ServiceFuture<'a, T> {
     Box::pin(std::future::ready(result))
 }
 
-fn refuse<'a, T: Send + 'a>(code: ErrorCode) -> Answer<'a, T> {
+fn refuse<'a, T: Send + 'a>(code: ErrorCode) -> ServiceFuture<'a, T> {
     answer(Err(ErrorBody::new(code, "not here", "ask a real one")))
 }
 
 impl Service for Daemon {
-    fn ready(&self) -> Answer<'_, ()> {
+    fn ready(&self) -> ServiceFuture<'_, ()> {
         self.asked("ready");
         refuse(ErrorCode::Unavailable)
     }
@@ -204,12 +204,12 @@ impl Service for Daemon {
         Version { version: "0".to_owned(), protocol: 1 }
     }
 
-    fn metrics(&self) -> Answer<'_, String> {
+    fn metrics(&self) -> ServiceFuture<'_, String> {
         self.asked("metrics");
         answer(Ok(String::new()))
     }
 
-    fn status(&self) -> Answer<'_, Status> {
+    fn status(&self) -> ServiceFuture<'_, Status> {
         self.asked("status");
         answer(Ok(Status {
             security: Default::default(),
@@ -224,33 +224,33 @@ impl Service for Daemon {
         }))
     }
 
-    fn events(&self, _since_ms: u64) -> Answer<'_, Vec<Event>> {
+    fn events(&self, _since_ms: u64) -> ServiceFuture<'_, Vec<Event>> {
         self.asked("events");
         answer(Ok(Vec::new()))
     }
 
-    fn export(&self) -> Answer<'_, ClusterExport> {
+    fn export(&self) -> ServiceFuture<'_, ClusterExport> {
         self.asked("export");
         refuse(ErrorCode::Unavailable)
     }
 
-    fn volumes(&self) -> Answer<'_, Vec<VolumeStatus>> {
+    fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
         self.asked("volumes");
         answer(Ok(self.catalogue().volumes().map(shown).collect()))
     }
 
-    fn volume(&self, name: String) -> Answer<'_, VolumeStatus> {
+    fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
         self.asked("volume");
         answer(self.named(&name).map(|volume| shown(&volume)))
     }
 
-    fn create_volume(&self, create: CreateVolume) -> Answer<'_, Changed> {
+    fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
         self.asked("create");
         same_again(&create);
         answer(self.create(&create))
     }
 
-    fn delete_volume(&self, name: String, _: Expect) -> Answer<'_, ()> {
+    fn delete_volume(&self, name: String, _: Expect) -> ServiceFuture<'_, ()> {
         self.asked("delete");
         let volume = self.named(&name);
         answer(
@@ -258,7 +258,12 @@ impl Service for Daemon {
         )
     }
 
-    fn resize_volume(&self, name: String, _: Expect, resize: ResizeVolume) -> Answer<'_, Changed> {
+    fn resize_volume(
+        &self,
+        name: String,
+        _: Expect,
+        resize: ResizeVolume,
+    ) -> ServiceFuture<'_, Changed> {
         self.asked("resize");
         same_again(&resize);
         let size_bytes = resize.size_bytes;
@@ -266,7 +271,12 @@ impl Service for Daemon {
         answer(volume.and_then(|v| self.change(&Command::Resize { volume: v.id, size_bytes })))
     }
 
-    fn attach_volume(&self, name: String, _: Expect, attach: AttachVolume) -> Answer<'_, Changed> {
+    fn attach_volume(
+        &self,
+        name: String,
+        _: Expect,
+        attach: AttachVolume,
+    ) -> ServiceFuture<'_, Changed> {
         self.asked("attach");
         same_again(&attach);
         let node = match attach.node.as_deref() {
@@ -278,7 +288,7 @@ impl Service for Daemon {
         answer(volume.and_then(|v| self.change(&Command::Attach { volume: v.id, node, read_only })))
     }
 
-    fn detach_volume(&self, name: String, _: Expect) -> Answer<'_, Changed> {
+    fn detach_volume(&self, name: String, _: Expect) -> ServiceFuture<'_, Changed> {
         self.asked("detach");
         let volume = self.named(&name);
         answer(volume.and_then(|v| self.change(&Command::Detach { volume: v.id })))
@@ -289,7 +299,7 @@ impl Service for Daemon {
         name: String,
         expect: Expect,
         with: AttachVolume,
-    ) -> Answer<'_, Changed> {
+    ) -> ServiceFuture<'_, Changed> {
         self.attach_volume(name, expect, with)
     }
 
@@ -298,12 +308,12 @@ impl Service for Daemon {
         name: String,
         expect: Expect,
         from: ReleaseVolume,
-    ) -> Answer<'_, Changed> {
+    ) -> ServiceFuture<'_, Changed> {
         same_again(&from);
         self.detach_volume(name, expect)
     }
 
-    fn move_volume(&self, name: String, wanted: MoveVolume) -> Answer<'_, Changed> {
+    fn move_volume(&self, name: String, wanted: MoveVolume) -> ServiceFuture<'_, Changed> {
         self.asked("move");
         same_again(&wanted);
         let to = self.catalogue().node_by_name(&wanted.node).map_or(NODE, |node| node.id);
@@ -311,7 +321,7 @@ impl Service for Daemon {
         answer(volume.and_then(|v| self.change(&Command::MoveEngine { volume: v.id, to })))
     }
 
-    fn relay_volume(&self, name: String, wanted: RelayVolume) -> Answer<'_, Changed> {
+    fn relay_volume(&self, name: String, wanted: RelayVolume) -> ServiceFuture<'_, Changed> {
         self.asked("relay");
         same_again(&wanted);
         let node = self.catalogue().node_by_name(&wanted.node).map_or(NODE, |node| node.id);
@@ -319,7 +329,7 @@ impl Service for Daemon {
         answer(self.named(&name).and_then(|volume| self.change(&relay(volume.id))))
     }
 
-    fn set_replicas(&self, name: String, set: SetReplicas) -> Answer<'_, Changed> {
+    fn set_replicas(&self, name: String, set: SetReplicas) -> ServiceFuture<'_, Changed> {
         self.asked("replicas");
         same_again(&set);
         let (replicas, min_replicas) = (set.replicas, set.min_replicas.unwrap_or(1));
@@ -327,24 +337,24 @@ impl Service for Daemon {
         answer(self.named(&name).and_then(|volume| self.change(&command(volume.id))))
     }
 
-    fn set_placement(&self, name: String, set: SetPlacement) -> Answer<'_, Changed> {
+    fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
         self.asked("placement");
         same_again(&set);
         let rules = tags(&set.tags.unwrap_or_default());
-        let rules = rules.map(|tags| PlaceRules { tags, zones: Zones::Soft });
-        let command = |volume, rules| Command::SetPlaceRules { volume, rules };
+        let rules = rules.map(|tags| PlacementRules { tags, zones: ZonePolicy::Soft });
+        let command = |volume, rules| Command::SetPlacementRules { volume, rules };
         let volume = self.named(&name);
         answer(volume.and_then(|volume| self.change(&command(volume.id, rules?))))
     }
 
-    fn recovery(&self, name: String) -> Answer<'_, Recovery> {
+    fn recovery(&self, name: String) -> ServiceFuture<'_, Recovery> {
         self.asked("recovery");
         let (needed, reason, best) = (false, String::new(), None);
         let replicas = Vec::new();
         answer(self.named(&name).map(|_| Recovery { volume: name, needed, reason, best, replicas }))
     }
 
-    fn recover_volume(&self, name: String, recover: RecoverVolume) -> Answer<'_, Changed> {
+    fn recover_volume(&self, name: String, recover: RecoverVolume) -> ServiceFuture<'_, Changed> {
         self.asked("recover");
         same_again(&recover);
         let command = |volume: &Volume| Command::RecoverVolume {
@@ -357,24 +367,24 @@ impl Service for Daemon {
         answer(self.named(&name).and_then(|volume| self.change(&command(&volume))))
     }
 
-    fn strays(&self) -> Answer<'_, Vec<StrayVolume>> {
+    fn orphans(&self) -> ServiceFuture<'_, Vec<StrayVolume>> {
         self.asked("strays");
         answer(Ok(Vec::new()))
     }
 
-    fn adopt_volume(&self, volume: String) -> Answer<'_, Changed> {
+    fn adopt_volume(&self, volume: String) -> ServiceFuture<'_, Changed> {
         self.asked("adopt");
         let volume = self.named(&volume);
         answer(volume.map(|volume| Changed { volume: shown(&volume), notice: None }))
     }
 
-    fn scrub_volume(&self, name: String) -> Answer<'_, Changed> {
+    fn scrub_volume(&self, name: String) -> ServiceFuture<'_, Changed> {
         self.asked("scrub");
         let volume = self.named(&name);
         answer(volume.map(|volume| Changed { volume: shown(&volume), notice: None }))
     }
 
-    fn verify_volume(&self, name: String) -> Answer<'_, VerifyReport> {
+    fn verify_volume(&self, name: String) -> ServiceFuture<'_, VerifyReport> {
         self.asked("verify");
         match self.named(&name) {
             Ok(_) => refuse(ErrorCode::Timeout),
@@ -382,43 +392,43 @@ impl Service for Daemon {
         }
     }
 
-    fn nodes(&self) -> Answer<'_, Vec<NodeStatus>> {
+    fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         self.asked("nodes");
         answer(Ok(Vec::new()))
     }
 
-    fn join(&self, join: JoinCluster) -> Answer<'_, Vec<NodeStatus>> {
+    fn join(&self, join: JoinCluster) -> ServiceFuture<'_, Vec<NodeStatus>> {
         self.asked("join");
         same_again(&join);
         refuse(ErrorCode::Conflict)
     }
 
-    fn set_duty(&self, _node: String, set: SetDuty) -> Answer<'_, NodeStatus> {
+    fn set_scheduling_state(&self, _node: String, set: SetDuty) -> ServiceFuture<'_, NodeStatus> {
         self.asked("duty");
         same_again(&set);
         refuse(ErrorCode::NotFound)
     }
 
-    fn remove_node(&self, node: String, force: bool) -> Answer<'_, ()> {
+    fn remove_node(&self, node: String, force: bool) -> ServiceFuture<'_, ()> {
         self.asked(if force { "remove node by force" } else { "remove node" });
         let id = self.catalogue().node_by_name(&node).map(|node| node.id);
         let node = id.unwrap_or(NodeId::from_u128(9));
         answer(self.apply(&Command::RemoveNode { node, force }).map(|_| ()))
     }
 
-    fn tag_node(&self, _node: String, change: ChangeTags) -> Answer<'_, NodeStatus> {
+    fn tag_node(&self, _node: String, change: ChangeTags) -> ServiceFuture<'_, NodeStatus> {
         self.asked("tag node");
         same_again(&change);
-        let changed = self.tag(Carrier::Node(NODE), &change);
+        let changed = self.tag(TagOwner::Node(NODE), &change);
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 
-    fn preview_drain(&self, _node: String) -> Answer<'_, MovePlan> {
+    fn preview_drain(&self, _node: String) -> ServiceFuture<'_, MovePlan> {
         self.asked("preview drain");
         answer(Ok(MovePlan::default()))
     }
 
-    fn rebalance(&self, rebalance: RebalanceCluster) -> Answer<'_, MovePlan> {
+    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
         self.asked("rebalance");
         same_again(&rebalance);
         let volume = rebalance.volume.map(|name| self.named(&name).map(|volume| volume.id));
@@ -427,25 +437,25 @@ impl Service for Daemon {
         answer(asked.map(|_| MovePlan::default()))
     }
 
-    fn disks(&self) -> Answer<'_, Vec<DiskStatus>> {
+    fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
         self.asked("disks");
         answer(Ok(Vec::new()))
     }
 
-    fn add_disk(&self, add: AddDisk) -> Answer<'_, DiskStatus> {
+    fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
         self.asked("add disk");
         same_again(&add);
         refuse(ErrorCode::Internal)
     }
 
-    fn tag_disk(&self, _disk: String, change: ChangeTags) -> Answer<'_, DiskStatus> {
+    fn tag_disk(&self, _disk: String, change: ChangeTags) -> ServiceFuture<'_, DiskStatus> {
         self.asked("tag disk");
         same_again(&change);
-        let changed = self.tag(Carrier::Disk(DISK), &change);
+        let changed = self.tag(TagOwner::Disk(DISK), &change);
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 
-    fn set_disk_limits(&self, _disk: String, set: SetDiskLimits) -> Answer<'_, DiskStatus> {
+    fn set_disk_limits(&self, _disk: String, set: SetDiskLimits) -> ServiceFuture<'_, DiskStatus> {
         self.asked("disk limits");
         same_again(&set);
         let default = FillLimits::default();
@@ -455,18 +465,18 @@ impl Service for Daemon {
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 
-    fn preview_disk_drain(&self, _disk: String) -> Answer<'_, MovePlan> {
+    fn preview_disk_drain(&self, _disk: String) -> ServiceFuture<'_, MovePlan> {
         self.asked("preview drain");
         answer(Ok(MovePlan::default()))
     }
 
-    fn drain_disk(&self, _disk: String, draining: bool) -> Answer<'_, DiskStatus> {
+    fn drain_disk(&self, _disk: String, draining: bool) -> ServiceFuture<'_, DiskStatus> {
         self.asked("drain disk");
         let changed = self.apply(&Command::DrainDisk { disk: DISK, draining });
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 
-    fn remove_disk(&self, disk: String) -> Answer<'_, ()> {
+    fn remove_disk(&self, disk: String) -> ServiceFuture<'_, ()> {
         self.asked("remove disk");
         same_again(&disk);
         answer(self.apply(&Command::RemoveDisk { disk: DISK }).map(|_| ()))

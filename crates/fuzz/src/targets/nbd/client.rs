@@ -1,6 +1,6 @@
 //! What a client says, by an input's description; and what becomes of it, by the specification.
 
-use super::{Habits, NAMES, REQUEST_BYTES_MAX, SIZE_BYTES, array, geometry};
+use super::{NAMES, REQUEST_BYTES_MAX, SIZE_BYTES, TransportBehavior, array, geometry};
 use crate::{Input, Labels};
 use holdfast_frontend::nbd::{
     Mode, Negotiated,
@@ -9,7 +9,7 @@ use holdfast_frontend::nbd::{
         command, command_flag, option, state,
     },
 };
-use holdfast_sim::nbd::{Expected, Header, request};
+use holdfast_sim::nbd::{ExpectedReply, Header, request};
 use holdfast_types::BLOCK_BYTES;
 use std::ops::Range;
 
@@ -128,21 +128,21 @@ fn payload_bytes(mode: Mode, command: u16, flags: u16, len: u64) -> Option<u64> 
 
 /// How it must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum ExpectedEnd {
     Violation,
     Disconnected,
     Closed,
 }
 
 /// A request that arrives whole.
-pub(super) struct Asked {
+pub(super) struct SentRequest {
     pub(super) header: Header,
     payload: Range<usize>,
 }
 
 /// What a request was answered; data as its checksum.
 #[derive(Clone, Debug)]
-pub(super) enum Answer {
+pub(super) enum ReplySummary {
     Done,
     Data(u32),
     Extents(Vec<(u64, u64)>),
@@ -150,24 +150,24 @@ pub(super) enum Answer {
 }
 
 /// All that a client says behind its handshake.
-pub(super) struct Conversation {
+pub(super) struct ClientScript {
     /// The bytes, each request named by its number.
     pub(super) bytes: Vec<u8>,
-    pub(super) requests: Vec<Asked>,
-    pub(super) end: Ending,
+    pub(super) requests: Vec<SentRequest>,
+    pub(super) end: ExpectedEnd,
 }
 
-impl Conversation {
+impl ClientScript {
     pub(super) fn of(mode: Mode, said: &[u8]) -> Self {
         let (magic, header_bytes) = match mode {
             Mode::Simple | Mode::Structured => (REQUEST_MAGIC, REQUEST_BYTES),
             Mode::Extended => (EXTENDED_REQUEST_MAGIC, EXTENDED_REQUEST_BYTES),
         };
-        let mut all = Self { bytes: said.to_vec(), requests: Vec::new(), end: Ending::Closed };
+        let mut all = Self { bytes: said.to_vec(), requests: Vec::new(), end: ExpectedEnd::Closed };
         let mut at = 0;
         while let Some(header) = said.get(at..at + header_bytes) {
             if u32::from_be_bytes(array(header)) != magic {
-                all.end = Ending::Violation;
+                all.end = ExpectedEnd::Violation;
                 break;
             }
             let len = match mode {
@@ -184,11 +184,11 @@ impl Conversation {
                 len,
             };
             let Some(payload) = payload_bytes(mode, header.command, header.flags, len) else {
-                all.end = Ending::Violation;
+                all.end = ExpectedEnd::Violation;
                 break;
             };
             if header.command == command::DISC {
-                all.end = Ending::Disconnected;
+                all.end = ExpectedEnd::Disconnected;
                 break;
             }
             all.bytes[at + 8..at + 16].copy_from_slice(&header.cookie.to_be_bytes());
@@ -197,7 +197,7 @@ impl Conversation {
             if at > said.len() {
                 break;
             }
-            all.requests.push(Asked { header, payload });
+            all.requests.push(SentRequest { header, payload });
         }
         all
     }
@@ -206,9 +206,9 @@ impl Conversation {
     /// unless that is not known.
     pub(super) fn check(
         &self,
-        answers: &[Option<Answer>],
+        answers: &[Option<ReplySummary>],
         negotiated: &Negotiated,
-        habits: Habits,
+        habits: TransportBehavior,
         labels: &mut Labels,
     ) -> Option<Vec<u8>> {
         let mut bytes = vec![0; SIZE_BYTES];
@@ -218,7 +218,7 @@ impl Conversation {
             let answer = answer.as_ref()?;
             let name = command_name(header.command);
             let right = asked.is_right(negotiated);
-            if let Answer::Error(error) = answer {
+            if let ReplySummary::Error(error) = answer {
                 let failed = right && habits.fails_every > 0 && *error == EIO;
                 assert!(!right || failed, "{header:?} fails with {error}");
                 labels.see(format_args!("{name}: error {}", error_name(*error)));
@@ -231,7 +231,7 @@ impl Conversation {
             }
             let range = header.offset as usize..(header.offset + header.len) as usize;
             match (header.command, answer) {
-                (command::READ, Answer::Data(crc)) => {
+                (command::READ, ReplySummary::Data(crc)) => {
                     assert_eq!(*crc, crc32fast::hash(&bytes[range]), "{header:?} reads wrong data");
                 }
                 (command::WRITE, _) => {
@@ -245,7 +245,7 @@ impl Conversation {
                         bytes[start..end].fill(0);
                     }
                 }
-                (command::BLOCK_STATUS, Answer::Extents(extents)) => {
+                (command::BLOCK_STATUS, ReplySummary::Extents(extents)) => {
                     let mut at = range.start;
                     for (len, flags) in extents {
                         let end = at + *len as usize;
@@ -255,7 +255,7 @@ impl Conversation {
                         at = end;
                     }
                 }
-                (command::FLUSH | command::CACHE, Answer::Done) => {}
+                (command::FLUSH | command::CACHE, ReplySummary::Done) => {}
                 _ => panic!("{header:?} is answered with {answer:?}"),
             }
         }
@@ -263,18 +263,18 @@ impl Conversation {
     }
 }
 
-impl Asked {
+impl SentRequest {
     /// What may come of it.
-    pub(super) fn expected(&self, mode: Mode) -> Expected {
+    pub(super) fn expected(&self, mode: Mode) -> ExpectedReply {
         let Header { flags, command, offset, len, .. } = self.header;
         match (command, u32::try_from(len)) {
             (command::READ, Ok(len @ 1..=REQUEST_BYTES_MAX)) => {
-                Expected::Data { offset, len, unfragmented: flags & command_flag::DF != 0 }
+                ExpectedReply::Data { offset, len, unfragmented: flags & command_flag::DF != 0 }
             }
             (command::BLOCK_STATUS, _) if mode != Mode::Simple => {
-                Expected::Extents { len, one: flags & command_flag::REQ_ONE != 0 }
+                ExpectedReply::Extents { len, one: flags & command_flag::REQ_ONE != 0 }
             }
-            _ => Expected::Done,
+            _ => ExpectedReply::Done,
         }
     }
 

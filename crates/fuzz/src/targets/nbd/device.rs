@@ -1,6 +1,6 @@
 //! A device in memory that carries out every request at once and answers when it likes.
 
-use super::{Habits, SIZE_BYTES};
+use super::{SIZE_BYTES, TransportBehavior};
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Extent, Geometry, Op, Reply, Request, Segments, Session,
     SessionId,
@@ -14,10 +14,10 @@ use std::{
     rc::Rc,
 };
 
-pub(crate) struct Memory {
+pub(crate) struct MemoryDevice {
     geometry: Geometry,
     pool: BufPool,
-    habits: Habits,
+    habits: TransportBehavior,
     bytes: RefCell<Vec<u8>>,
     /// By block.
     allocated: RefCell<Vec<bool>>,
@@ -25,8 +25,8 @@ pub(crate) struct Memory {
     taken: Cell<u64>,
 }
 
-impl Memory {
-    pub(crate) fn new(geometry: Geometry, pool: BufPool, habits: Habits) -> Self {
+impl MemoryDevice {
+    pub(crate) fn new(geometry: Geometry, pool: BufPool, habits: TransportBehavior) -> Self {
         Self {
             geometry,
             pool,
@@ -166,7 +166,7 @@ fn extents(allocated: &[bool], range: Range<usize>, one: bool) -> Vec<Extent> {
     extents
 }
 
-impl BlockDevice for Memory {
+impl BlockDevice for MemoryDevice {
     fn geometry(&self) -> Geometry {
         self.geometry.clone()
     }

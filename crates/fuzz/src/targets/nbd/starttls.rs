@@ -3,18 +3,18 @@
 //! Checked: where it is required, the exports are not so much as looked at before it; it begins once;
 //! and from then on the server behaves as if nothing had been said in the clear.
 
-use super::{OPTIONS_MAX, Offered, STARTTLS};
+use super::{FuzzExports, OPTIONS_MAX, STARTTLS};
 use crate::{Input, Labels};
-use holdfast_frontend::nbd::{HandshakeEnd, Negotiation, Progress, Tls, proto::option};
+use holdfast_frontend::nbd::{HandshakeEnd, HandshakeProgress, Negotiation, Tls, proto::option};
 use holdfast_frontend::{Export, Exports};
 
-const OFFERED: Offered = Offered { read_only: false };
+const OFFERED: FuzzExports = FuzzExports { read_only: false };
 /// Fixed newstyle, and no zeroes.
 const FLAGS: [u8; 4] = [0, 0, 0, 3];
 
-struct Hidden;
+struct HiddenExports;
 
-impl Exports for Hidden {
+impl Exports for HiddenExports {
     fn list(&self) -> Vec<Export> {
         panic!("a client without TLS has got at the exports")
     }
@@ -22,41 +22,45 @@ impl Exports for Hidden {
 
 /// The input is what arrives at once, again and again, each time behind its length.
 pub(super) fn run(mut input: Input<'_>, labels: &mut Labels) {
-    let (tls, exports) =
-        input.pick::<(_, &dyn Exports)>(&[(Tls::Required, &Hidden), (Tls::Offered, &OFFERED)]);
+    let (tls, exports) = input
+        .pick::<(_, &dyn Exports)>(&[(Tls::Required, &HiddenExports), (Tls::Offered, &OFFERED)]);
     let mut negotiation = Negotiation::with_tls(OPTIONS_MAX, tls);
-    match haggle(&mut negotiation, &mut input, exports) {
-        Progress::StartTls => {}
-        Progress::End(HandshakeEnd::Violation(why)) => {
+    match negotiate(&mut negotiation, &mut input, exports) {
+        HandshakeProgress::StartTls => {}
+        HandshakeProgress::End(HandshakeEnd::Violation(why)) => {
             return labels.see(format_args!("TLS {tls:?}: {why}"));
         }
         _ => return labels.see(format_args!("TLS {tls:?}: never begun")),
     }
     let mut fresh = Negotiation::new(OPTIONS_MAX);
     fresh.received(&FLAGS);
-    let wanted = haggle(&mut fresh, &mut { input }, &OFFERED);
-    match (haggle(&mut negotiation, &mut input, &OFFERED), wanted) {
-        (Progress::Done(it), Progress::Done(wanted)) => {
+    let wanted = negotiate(&mut fresh, &mut { input }, &OFFERED);
+    match (negotiate(&mut negotiation, &mut input, &OFFERED), wanted) {
+        (HandshakeProgress::Done(it), HandshakeProgress::Done(wanted)) => {
             assert_eq!(
                 (it.export, it.mode, it.contexts),
                 (wanted.export, wanted.mode, wanted.contexts)
             );
             labels.see(format_args!("TLS {tls:?}: agreed"));
         }
-        (Progress::End(_), _) => labels.see(format_args!("TLS {tls:?}: begun, and left")),
+        (HandshakeProgress::End(_), _) => labels.see(format_args!("TLS {tls:?}: begun, and left")),
         (progress, wanted) => panic!("{progress:?} in place of {wanted:?}"),
     }
 }
 
-fn haggle(negotiation: &mut Negotiation, input: &mut Input<'_>, exports: &dyn Exports) -> Progress {
+fn negotiate(
+    negotiation: &mut Negotiation,
+    input: &mut Input<'_>,
+    exports: &dyn Exports,
+) -> HandshakeProgress {
     loop {
         negotiation.sent();
         match negotiation.step(exports) {
             None => {}
-            Some(Progress::NeedMore) if input.is_empty() => {
-                return Progress::End(HandshakeEnd::Closed);
+            Some(HandshakeProgress::NeedMore) if input.is_empty() => {
+                return HandshakeProgress::End(HandshakeEnd::Closed);
             }
-            Some(Progress::NeedMore) => {
+            Some(HandshakeProgress::NeedMore) => {
                 let len = input.u8().into();
                 negotiation.received(input.bytes(len));
             }

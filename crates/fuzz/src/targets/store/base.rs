@@ -9,7 +9,7 @@ use crate::{
     target::uncounted,
 };
 use holdfast_types::{BlockNo, BlockRange, VolumeId};
-use holdfast_wal::{Config, Ring, StreamId};
+use holdfast_wal::{Ring, RingConfig, StreamId};
 use holdfast_wire::RecordOp;
 use std::{collections::BTreeMap, sync::OnceLock};
 
@@ -22,7 +22,7 @@ pub(super) const VOLUMES: [(VolumeId, u64); 2] =
     [(VolumeId::from_u128(0xa1), 128), (VolumeId::from_u128(0xa2), 1600)];
 
 /// The intact disk image that each fuzz input corrupts, with the locations of its structures.
-pub(super) struct Base {
+pub(super) struct BaseImage {
     pub(super) image: Image,
     pub(super) files: store::Files,
     pub(super) ring: Ring,
@@ -37,19 +37,19 @@ pub(super) struct Base {
     fills: BTreeMap<(VolumeId, u64), u8>,
 }
 
-impl Base {
+impl BaseImage {
     /// What a block is filled with.
     pub(super) fn fill(&self, volume: VolumeId, block: u64) -> u8 {
         self.fills.get(&(volume, block)).copied().unwrap_or(0)
     }
 }
 
-pub(super) fn base() -> &'static Base {
-    static BASE: OnceLock<Base> = OnceLock::new();
+pub(super) fn base() -> &'static BaseImage {
+    static BASE: OnceLock<BaseImage> = OnceLock::new();
     BASE.get_or_init(|| uncounted(make))
 }
 
-fn make() -> Base {
+fn make() -> BaseImage {
     let mut rig = Rig::format();
     let mut fills = BTreeMap::new();
     for (number, (volume, size)) in (1u8..).zip(VOLUMES) {
@@ -110,7 +110,7 @@ fn range(start: u64, count: u64) -> BlockRange {
     BlockRange::new(BlockNo::new(start), count)
 }
 
-fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> Base {
+fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> BaseImage {
     let file = |name| image.file(name).unwrap_or_else(|| panic!("{name} is a file of a disk"));
     let files = store::Files { superblock: file("superblock"), data: file("data") };
     let wal = file("wal");
@@ -120,7 +120,7 @@ fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> Base {
     let ring = Ring {
         file: wal,
         base: 0,
-        config: Config { segment_bytes: 1 << 20, segments: 4 },
+        config: RingConfig { segment_bytes: 1 << 20, segments: 4 },
         stream: StreamId::from_bytes(stream),
         indexed: true,
     };
@@ -139,7 +139,7 @@ fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> Base {
     assert!(image == before, "the pages are found");
     let pages = store::pages(&image, files, 0);
     assert!(pages.len() > 6, "{pages:?}");
-    Base {
+    BaseImage {
         pages,
         data: image.blocks(files.data).collect(),
         log: image.blocks(wal).collect(),

@@ -7,10 +7,13 @@ use holdfast_types::{
     HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
 };
 use holdfast_wire::{
-    Ack, Append, Fence, Frame, FromReplica, Kind, Promise, ReadFailure, Record, RecordOp, Refusal,
-    Stamp, StreamSession, StreamTag, ToReplica, Truncate,
-    catchup::{Answer, CatchUp, CatchUpError, Opened, Question, SlotCopy, Source},
-    peer::{Grant, Hello, PROTOCOL_VERSION, Purpose, Renew, Welcome},
+    Ack, Append, BlockAuth, Fence, Frame, FromReplica, Kind, Promise, ReadFailure, Record,
+    RecordOp, Refusal, StreamSession, StreamTag, ToReplica, Truncate,
+    catchup::{
+        CatchUp, CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource, SlotCopy,
+        SourceState,
+    },
+    peer::{Hello, HelloPurpose, LeaseGrant, LeaseRenewal, PROTOCOL_VERSION, Welcome},
 };
 
 /// Each frame by itself, all that one side takes in a row, damaged ones, and raw bytes.
@@ -78,7 +81,7 @@ fn write(lsn: u64, start: u64, fills: &[u8]) -> Record {
 /// As of an encrypted volume.
 fn stamped(mut record: Record) -> Record {
     if let RecordOp::Write { crcs, .. } = &mut record.op {
-        *crcs = crcs.clone().with_stamps(crcs.iter().map(|_| Stamp([5; _])).collect());
+        *crcs = crcs.clone().with_auth(crcs.iter().map(|_| BlockAuth([5; _])).collect());
     }
     record
 }
@@ -112,12 +115,12 @@ fn frames() -> Vec<Frame> {
 fn between_nodes() -> Vec<Frame> {
     let (volume, replica) = (VolumeId::from_u128(3), ReplicaId::from_u128(4));
     let purposes = [
-        Purpose::Meta,
-        Purpose::Pair,
-        Purpose::Stream { volume, replica },
-        Purpose::CatchUp { volume, replica },
-        Purpose::Volume { volume },
-        Purpose::Reserved { volume, fence: 7, attachment: AttachmentNo::new(5) },
+        HelloPurpose::Meta,
+        HelloPurpose::Pair,
+        HelloPurpose::Stream { volume, replica },
+        HelloPurpose::CatchUp { volume, replica },
+        HelloPurpose::Volume { volume },
+        HelloPurpose::Reserved { volume, fence: 7, attachment: AttachmentNo::new(5) },
     ];
     let hello = |purpose| {
         Frame::Hello(Hello {
@@ -133,8 +136,8 @@ fn between_nodes() -> Vec<Frame> {
         Frame::Welcome(Welcome::Accepted { node: NodeId::from_u128(1) }),
         Frame::Welcome(Welcome::Refused { reason: "no".to_owned() }),
         Frame::Meta(vec![1, 2, 3]),
-        Frame::Renew(Renew { seq: 1, confirmed: vec![(volume, Epoch::new(3))] }),
-        Frame::Grant(Grant { seq: 1, lease_ms: 1000, fenced: vec![(volume, Epoch::new(3))] }),
+        Frame::Renew(LeaseRenewal { seq: 1, confirmed: vec![(volume, Epoch::new(3))] }),
+        Frame::Grant(LeaseGrant { seq: 1, lease_ms: 1000, fenced: vec![(volume, Epoch::new(3))] }),
     ]);
     all
 }
@@ -153,7 +156,7 @@ fn to_replica() -> Vec<ToReplica> {
             Fence { volume, history, epoch, node: NodeId::from_u128(7), encrypted: true },
             StreamSession(5),
         ),
-        ToReplica::Stamps { tag, epoch, at, range },
+        ToReplica::ReadAuth { tag, epoch, at, range },
         append(vec![stamped(write(7, 10, &[1, 2]))]),
         ToReplica::Truncate(Truncate { volume, epoch, last: at }),
         append(Vec::new()),
@@ -173,7 +176,10 @@ fn to_replica() -> Vec<ToReplica> {
             session: StreamSession(5),
             epoch,
             settle: at,
-            sources: vec![Source { node: NodeId::from_u128(1), replica: ReplicaId::from_u128(2) }],
+            sources: vec![CatchUpSource {
+                node: NodeId::from_u128(1),
+                replica: ReplicaId::from_u128(2),
+            }],
         }),
         ToReplica::Release(epoch),
     ]
@@ -249,24 +255,28 @@ fn catch_up() -> Vec<Frame> {
     };
     let slots = vec![slot(1, 0, &[]), slot(2, 0x8001, &[1, 2]), slot(9, 0xffff, &[3; 16])];
     vec![
-        Frame::Question(Question::Open { above: at, settle: Lsn::new(100) }),
-        Frame::Question(Question::Slots { from: SlotNo::new(3), above: at }),
-        Frame::Question(Question::Records { from: at }),
-        Frame::Answer(Answer::Opened(Opened {
+        Frame::Question(CatchUpRequest::Open { above: at, settle: Lsn::new(100) }),
+        Frame::Question(CatchUpRequest::Slots { from: SlotNo::new(3), above: at }),
+        Frame::Question(CatchUpRequest::Records { from: at }),
+        Frame::Answer(CatchUpResponse::Opened(SourceState {
             applied: at,
             applied_epoch: epoch,
             epochs: spans(),
             blocks: 1 << 20,
             commit: Lsn::new(100),
         })),
-        Frame::Answer(Answer::Slots { slots, next: Some(SlotNo::new(10)), applied: at }),
-        Frame::Answer(Answer::Slots { slots: Vec::new(), next: None, applied: at }),
-        Frame::Answer(Answer::Records {
+        Frame::Answer(CatchUpResponse::Slots { slots, next: Some(SlotNo::new(10)), applied: at }),
+        Frame::Answer(CatchUpResponse::Slots { slots: Vec::new(), next: None, applied: at }),
+        Frame::Answer(CatchUpResponse::Records {
             records: vec![write(7, 1, &[4, 5]), write(8, 1, &[6])],
             prev_epoch: epoch,
             commit: at,
         }),
-        Frame::Answer(Answer::Records { records: vec![], prev_epoch: Epoch::ZERO, commit: at }),
-        Frame::Answer(Answer::Failed("gone".to_owned())),
+        Frame::Answer(CatchUpResponse::Records {
+            records: vec![],
+            prev_epoch: Epoch::ZERO,
+            commit: at,
+        }),
+        Frame::Answer(CatchUpResponse::Failed("gone".to_owned())),
     ]
 }

@@ -17,7 +17,7 @@ pub(super) const NONCE_BYTES: usize = 12;
 pub(super) const TAG_BYTES: usize = 16;
 
 #[derive(Clone, Copy)]
-pub(super) enum Key<'a> {
+pub(super) enum AeadKey<'a> {
     Aes128Gcm(&'a [u8; 16]),
     Aes256Gcm(&'a [u8; 32]),
     Chacha20Poly1305(&'a [u8; 32]),
@@ -36,13 +36,13 @@ pub(super) struct Aead(NonNull<EVP_CIPHER_CTX>);
 unsafe impl Send for Aead {}
 
 impl Aead {
-    pub(super) fn new(key: Key<'_>) -> Option<Self> {
+    pub(super) fn new(key: AeadKey<'_>) -> Option<Self> {
         // SAFETY: the context is new, and each key has the length that its cipher reads.
         unsafe {
             let (cipher, key) = match key {
-                Key::Aes128Gcm(key) => (EVP_aes_128_gcm(), key.as_ptr()),
-                Key::Aes256Gcm(key) => (EVP_aes_256_gcm(), key.as_ptr()),
-                Key::Chacha20Poly1305(key) => (EVP_chacha20_poly1305(), key.as_ptr()),
+                AeadKey::Aes128Gcm(key) => (EVP_aes_128_gcm(), key.as_ptr()),
+                AeadKey::Aes256Gcm(key) => (EVP_aes_256_gcm(), key.as_ptr()),
+                AeadKey::Chacha20Poly1305(key) => (EVP_chacha20_poly1305(), key.as_ptr()),
             };
             let aead = Self(NonNull::new(EVP_CIPHER_CTX_new())?);
             let keyed = EVP_CipherInit_ex(aead.0.as_ptr(), cipher, null_mut(), key, null(), 1);
@@ -56,14 +56,14 @@ impl Aead {
         direction: Direction,
         nonce: &[u8; NONCE_BYTES],
         additional: &[u8],
-    ) -> Message<'_> {
+    ) -> AeadOperation<'_> {
         let (context, direction) = (self.0.as_ptr(), direction as c_int);
         // SAFETY: the context keeps its cipher and key, and reads a nonce of this length. Without a
         // place for output, input is additional data.
         unsafe {
             let begun =
                 EVP_CipherInit_ex(context, null(), null_mut(), null(), nonce.as_ptr(), direction);
-            let mut message = Message { aead: self, is_sound: begun == 1 };
+            let mut message = AeadOperation { aead: self, is_sound: begun == 1 };
             message.update(additional.as_ptr(), null_mut(), additional.len());
             message
         }
@@ -78,13 +78,13 @@ impl Drop for Aead {
 }
 
 /// One message on its way through the cipher. Its output counts only if its end succeeds.
-pub(super) struct Message<'a> {
+pub(super) struct AeadOperation<'a> {
     aead: &'a mut Aead,
     /// No call has failed.
     is_sound: bool,
 }
 
-impl Message<'_> {
+impl AeadOperation<'_> {
     /// The next piece.
     pub(super) fn pass(&mut self, from: &[u8], to: &mut [u8]) {
         assert_eq!(from.len(), to.len());

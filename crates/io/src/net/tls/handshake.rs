@@ -3,11 +3,11 @@
 
 use super::{
     invalid,
-    keys::{Keys, Schedule},
+    keys::{KeySchedule, TrafficKeys},
     record::HEADER_BYTES,
-    session::{Session, discard_unread},
+    session::{TlsSession, discard_unread},
 };
-use crate::net::{Cutter, Stream};
+use crate::net::{ShutdownHandle, Stream};
 use rustls::{
     ClientConfig, Error, InvalidMessage, ServerConfig,
     client::{ClientConnectionData, UnbufferedClientConnection},
@@ -27,14 +27,14 @@ pub(in crate::net) async fn connect(
     stream: &mut Stream,
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
-) -> io::Result<Session> {
+) -> io::Result<TlsSession> {
     shake(stream, UnbufferedClientConnection::new(config, name).map(Box::new)).await
 }
 
 pub(in crate::net) async fn accept(
     stream: &mut Stream,
     config: Arc<ServerConfig>,
-) -> io::Result<Session> {
+) -> io::Result<TlsSession> {
     shake(stream, UnbufferedServerConnection::new(config).map(Box::new)).await
 }
 
@@ -43,10 +43,10 @@ pub(super) fn face_to_face(
     client: Arc<ClientConfig>,
     name: ServerName<'static>,
     server: Arc<ServerConfig>,
-) -> Result<[Keys; 2], Error> {
+) -> Result<[TrafficKeys; 2], Error> {
     let mut client = UnbufferedClientConnection::new(client, name)?;
     let mut server = UnbufferedServerConnection::new(server)?;
-    let (mut of_client, mut of_server) = (Exchange::default(), Exchange::default());
+    let (mut of_client, mut of_server) = (HandshakeBuffers::default(), HandshakeBuffers::default());
     loop {
         of_client.decide(&mut client)?;
         if of_client.output.is_empty() {
@@ -59,12 +59,12 @@ pub(super) fn face_to_face(
 }
 
 /// What rustls has twice, for clients and for servers.
-trait Side<Data>: Deref<Target = UnbufferedConnectionCommon<Data>> {
+trait HandshakeSide<Data>: Deref<Target = UnbufferedConnectionCommon<Data>> {
     fn process<'c, 'i>(&'c mut self, input: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Data>;
-    fn into_keys(self) -> Result<Keys, Error>;
+    fn into_keys(self) -> Result<TrafficKeys, Error>;
 }
 
-impl Side<ClientConnectionData> for UnbufferedClientConnection {
+impl HandshakeSide<ClientConnectionData> for UnbufferedClientConnection {
     fn process<'c, 'i>(
         &'c mut self,
         input: &'i mut [u8],
@@ -72,13 +72,13 @@ impl Side<ClientConnectionData> for UnbufferedClientConnection {
         self.process_tls_records(input)
     }
 
-    fn into_keys(self) -> Result<Keys, Error> {
+    fn into_keys(self) -> Result<TrafficKeys, Error> {
         let (secrets, schedule) = self.dangerous_into_kernel_connection()?;
-        Keys::new(secrets, Schedule::Client(schedule))
+        TrafficKeys::new(secrets, KeySchedule::Client(schedule))
     }
 }
 
-impl Side<ServerConnectionData> for UnbufferedServerConnection {
+impl HandshakeSide<ServerConnectionData> for UnbufferedServerConnection {
     fn process<'c, 'i>(
         &'c mut self,
         input: &'i mut [u8],
@@ -86,16 +86,16 @@ impl Side<ServerConnectionData> for UnbufferedServerConnection {
         self.process_tls_records(input)
     }
 
-    fn into_keys(self) -> Result<Keys, Error> {
+    fn into_keys(self) -> Result<TrafficKeys, Error> {
         let (secrets, schedule) = self.dangerous_into_kernel_connection()?;
-        Keys::new(secrets, Schedule::Server(schedule))
+        TrafficKeys::new(secrets, KeySchedule::Server(schedule))
     }
 }
 
 /// Cuts a stream whose handshake failed or was given up: nobody can go on in the clear.
-struct Unfinished(Option<Cutter>);
+struct HandshakeGuard(Option<ShutdownHandle>);
 
-impl Drop for Unfinished {
+impl Drop for HandshakeGuard {
     fn drop(&mut self) {
         if let Some(cutter) = &self.0 {
             cutter.cut();
@@ -103,14 +103,14 @@ impl Drop for Unfinished {
     }
 }
 
-async fn shake<Data, S: Side<Data>>(
+async fn shake<Data, S: HandshakeSide<Data>>(
     stream: &mut Stream,
     side: Result<Box<S>, Error>,
-) -> io::Result<Session> {
+) -> io::Result<TlsSession> {
     assert!(!stream.is_tls(), "a stream has one handshake");
-    let mut unfinished = Unfinished(Some(stream.cutter()));
+    let mut unfinished = HandshakeGuard(Some(stream.cutter()));
     let mut side = side.map_err(invalid)?;
-    let mut exchange = Exchange::default();
+    let mut exchange = HandshakeBuffers::default();
     loop {
         let decided = exchange.decide(&mut *side);
         let said = stream.write_all(&exchange.output).await;
@@ -125,11 +125,11 @@ async fn shake<Data, S: Side<Data>>(
     let certificates = side.peer_certificates().unwrap_or_default().to_vec();
     let keys = side.into_keys().map_err(invalid)?;
     unfinished.0.take();
-    Ok(Session::new(stream.socket().clone(), certificates, keys))
+    Ok(TlsSession::new(stream.socket().clone(), certificates, keys))
 }
 
 #[derive(Default)]
-struct Exchange {
+struct HandshakeBuffers {
     input: Vec<u8>,
     output: Vec<u8>,
     /// The length of the body whose header has been read.
@@ -137,9 +137,9 @@ struct Exchange {
     heard_bytes: usize,
 }
 
-impl Exchange {
+impl HandshakeBuffers {
     /// Goes on as far as the input allows. On an error, the output ends with the alert.
-    fn decide<Data>(&mut self, side: &mut impl Side<Data>) -> Result<(), Error> {
+    fn decide<Data>(&mut self, side: &mut impl HandshakeSide<Data>) -> Result<(), Error> {
         loop {
             match self.step(side) {
                 Ok(true) => {}
@@ -153,7 +153,7 @@ impl Exchange {
     }
 
     /// Whether there is another step to take.
-    fn step<Data>(&mut self, side: &mut impl Side<Data>) -> Result<bool, Error> {
+    fn step<Data>(&mut self, side: &mut impl HandshakeSide<Data>) -> Result<bool, Error> {
         let UnbufferedStatus { discard, state } = side.process(&mut self.input);
         let outcome = state.and_then(|state| match state {
             ConnectionState::EncodeTlsData(data) => encode(data, &mut self.output).map(|()| true),

@@ -2,13 +2,13 @@
 //! nothing of one counts as read before its tag has been checked.
 
 use super::{
-    carrier::Carrier,
     invalid,
-    keys::Keys,
-    messages::Messages,
-    pieces::Room,
-    record::{HEADER_BYTES, Opened},
-    spool::Spool,
+    keys::TrafficKeys,
+    messages::PostHandshakeParser,
+    record::{DecryptedRecord, HEADER_BYTES},
+    record_buffer::RecordBuffer,
+    transport::RecordTransport,
+    vectored::ScatterCursor,
 };
 use rustix::io::Errno;
 use rustls::{AlertDescription, ContentType, Error, InvalidMessage, PeerMisbehaved};
@@ -20,7 +20,7 @@ const EMPTY_RECORDS_MAX: u32 = 32;
 const CALLS_MAX: u32 = 8;
 
 /// Why nothing more will be read.
-pub(super) enum End {
+pub(super) enum ReadEnd {
     /// By `close_notify`, or between two records without it, as when a process dies. What is
     /// spoken here says its own lengths, and so notices what is missing.
     Closed,
@@ -31,37 +31,37 @@ pub(super) enum End {
 }
 
 #[derive(Default)]
-pub(super) struct Incoming {
-    spool: Spool,
+pub(super) struct RecordReader {
+    spool: RecordBuffer,
     /// So much at the front of the spool is decrypted data that the reader had no room for,
     data_bytes: usize,
     /// and so much behind it is the rest of its record.
     trailer_bytes: usize,
-    messages: Messages,
+    messages: PostHandshakeParser,
     empty_records: u32,
     /// The last read left the socket empty and no whole record in the spool.
     is_drained: bool,
-    end: Option<End>,
+    end: Option<ReadEnd>,
 }
 
-impl Incoming {
+impl RecordReader {
     /// Whether a read may yield something although the kernel has no news.
     pub(super) fn has_more(&self) -> bool {
         !self.is_drained
     }
 
-    pub(super) fn end(&self) -> Option<&End> {
+    pub(super) fn end(&self) -> Option<&ReadEnd> {
         self.end.as_ref()
     }
 
     /// As readv(2). An end is told when the data before it has been read.
     pub(super) fn read(
         &mut self,
-        socket: &impl Carrier,
-        keys: &mut Keys,
+        socket: &impl RecordTransport,
+        keys: &mut TrafficKeys,
         bufs: &mut [IoSliceMut<'_>],
     ) -> io::Result<usize> {
-        let (mut room, mut calls, mut is_socket_empty) = (Room::new(bufs), 0, false);
+        let (mut room, mut calls, mut is_socket_empty) = (ScatterCursor::new(bufs), 0, false);
         self.is_drained = false;
         while !room.is_full() && self.end.is_none() {
             if self.data_bytes > 0 {
@@ -79,18 +79,18 @@ impl Incoming {
         match &self.end {
             _ if room.filled() > 0 => Ok(room.filled()),
             None if self.is_drained => Err(io::ErrorKind::WouldBlock.into()),
-            None | Some(End::Closed) => Ok(0),
-            Some(End::Torn) => {
+            None | Some(ReadEnd::Closed) => Ok(0),
+            Some(ReadEnd::Torn) => {
                 let message = "the connection was closed in the middle of a TLS record";
                 Err(io::Error::new(io::ErrorKind::UnexpectedEof, message))
             }
-            Some(End::Socket(errno)) => Err((*errno).into()),
-            Some(End::Protocol(error)) => Err(invalid(error.clone())),
+            Some(ReadEnd::Socket(errno)) => Err((*errno).into()),
+            Some(ReadEnd::Protocol(error)) => Err(invalid(error.clone())),
         }
     }
 
     /// Finds an end that is next in the stream; data stays for the next read.
-    pub(super) fn look_ahead(&mut self, socket: &impl Carrier, keys: &mut Keys) {
+    pub(super) fn look_ahead(&mut self, socket: &impl RecordTransport, keys: &mut TrafficKeys) {
         self.is_drained = false;
         if !self.has_data(keys) && self.end.is_none() {
             self.receive(socket);
@@ -100,23 +100,23 @@ impl Incoming {
     }
 
     /// One system call; whether it left the socket empty.
-    fn receive(&mut self, socket: &impl Carrier) -> bool {
-        let room = self.spool.room();
+    fn receive(&mut self, socket: &impl RecordTransport) -> bool {
+        let room = self.spool.unfilled();
         let wanted = room.len();
         match socket.receive(room) {
-            Ok(0) if self.spool.is_empty() => self.end = Some(End::Closed),
-            Ok(0) => self.end = Some(End::Torn),
+            Ok(0) if self.spool.is_empty() => self.end = Some(ReadEnd::Closed),
+            Ok(0) => self.end = Some(ReadEnd::Torn),
             Ok(received) => {
                 self.spool.filled(received);
                 return received < wanted;
             }
             Err(Errno::AGAIN) => {}
-            Err(errno) => self.end = Some(End::Socket(errno)),
+            Err(errno) => self.end = Some(ReadEnd::Socket(errno)),
         }
         true
     }
 
-    fn give(&mut self, room: &mut Room<'_, '_>) {
+    fn give(&mut self, room: &mut ScatterCursor<'_, '_>) {
         let data = &mut self.spool.bytes()[..self.data_bytes];
         let given = room.beside(data, |data, free| free.copy_from_slice(data));
         room.advance(given);
@@ -129,15 +129,15 @@ impl Incoming {
     }
 
     /// Opens the spool's records up to the first with data.
-    fn has_data(&mut self, keys: &mut Keys) -> bool {
-        let mut none = Room::new(&mut []);
+    fn has_data(&mut self, keys: &mut TrafficKeys) -> bool {
+        let mut none = ScatterCursor::new(&mut []);
         while self.data_bytes == 0 && self.end.is_none() && self.open_next(keys, &mut none) {}
         self.data_bytes > 0
     }
 
     /// Whether the spool had enough for a step: a whole record, or what ends the stream.
-    fn open_next(&mut self, keys: &mut Keys, room: &mut Room<'_, '_>) -> bool {
-        let mut none = Room::new(&mut []);
+    fn open_next(&mut self, keys: &mut TrafficKeys, room: &mut ScatterCursor<'_, '_>) -> bool {
+        let mut none = ScatterCursor::new(&mut []);
         // Amid a message, data is refused: none of it may reach the reader.
         let opened = if self.messages.is_amid() {
             self.open(keys, &mut none)
@@ -145,16 +145,20 @@ impl Incoming {
             self.open(keys, room)
         };
         opened.unwrap_or_else(|error| {
-            self.end = Some(End::Protocol(error));
+            self.end = Some(ReadEnd::Protocol(error));
             true
         })
     }
 
     /// Whether there was a whole record.
-    fn open(&mut self, keys: &mut Keys, room: &mut Room<'_, '_>) -> Result<bool, Error> {
+    fn open(
+        &mut self,
+        keys: &mut TrafficKeys,
+        room: &mut ScatterCursor<'_, '_>,
+    ) -> Result<bool, Error> {
         let bytes = self.spool.bytes();
-        let Some(len) = keys.opening.whole(bytes)? else { return Ok(false) };
-        let Opened { kind, given, rest } = keys.opening.open(&mut bytes[..len], room)?;
+        let Some(len) = keys.opening.complete_record_len(bytes)? else { return Ok(false) };
+        let DecryptedRecord { kind, given, rest } = keys.opening.open(&mut bytes[..len], room)?;
         match (kind, rest) {
             (ContentType::Handshake, content) => self.messages.take(content, keys)?,
             _ if self.messages.is_amid() => {
@@ -170,7 +174,7 @@ impl Incoming {
                 return Ok(true);
             }
             (ContentType::Alert, &[_level, alert]) => match AlertDescription::from(alert) {
-                AlertDescription::CloseNotify => self.end = Some(End::Closed),
+                AlertDescription::CloseNotify => self.end = Some(ReadEnd::Closed),
                 // A `close_notify` follows (RFC 8446, 6.1).
                 AlertDescription::UserCanceled => {}
                 alert => return Err(Error::AlertReceived(alert)),

@@ -1,7 +1,8 @@
 //! The same handshake and records without a socket, for the simulator.
 
 use super::{
-    carrier::Carrier, handshake, incoming::Incoming, invalid, keys::Keys, outgoing::Outgoing,
+    handshake, incoming::RecordReader, invalid, keys::TrafficKeys, outgoing::RecordWriter,
+    transport::RecordTransport,
 };
 use rustix::io::Errno;
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
@@ -13,13 +14,13 @@ use std::{
 };
 
 /// One end of a connection whose records the caller carries.
-pub struct MemoryEnd {
-    keys: Keys,
-    incoming: Incoming,
-    outgoing: Outgoing,
+pub struct MemoryEndpoint {
+    keys: TrafficKeys,
+    incoming: RecordReader,
+    outgoing: RecordWriter,
 }
 
-impl MemoryEnd {
+impl MemoryEndpoint {
     /// Client and server behind their handshake.
     ///
     /// # Errors
@@ -32,8 +33,8 @@ impl MemoryEnd {
         let keys = handshake::face_to_face(client, name, server).map_err(invalid)?;
         Ok(keys.map(|keys| Self {
             keys,
-            incoming: Incoming::default(),
-            outgoing: Outgoing::default(),
+            incoming: RecordReader::default(),
+            outgoing: RecordWriter::default(),
         }))
     }
 
@@ -58,7 +59,7 @@ impl MemoryEnd {
     }
 }
 
-impl Carrier for RefCell<&mut VecDeque<u8>> {
+impl RecordTransport for RefCell<&mut VecDeque<u8>> {
     fn send(&self, bytes: &[u8]) -> Result<usize, Errno> {
         self.borrow_mut().extend(bytes);
         Ok(bytes.len())

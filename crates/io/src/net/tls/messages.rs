@@ -1,6 +1,6 @@
 //! Handshake messages behind the handshake (RFC 8446, 4.6), however records cut them.
 
-use super::keys::Keys;
+use super::keys::TrafficKeys;
 use rustls::{Error, InvalidMessage, PeerMisbehaved};
 
 const NEW_SESSION_TICKET: u8 = 4;
@@ -10,7 +10,7 @@ pub(super) const OWN_KEY_UPDATE: [u8; 5] = [KEY_UPDATE, 0, 0, 1, 0];
 
 /// How far a message has been read.
 #[derive(Default)]
-pub(super) struct Messages {
+pub(super) struct PostHandshakeParser {
     /// Its kind, its length, and the first byte of its body: none is empty.
     head: [u8; 5],
     head_bytes: usize,
@@ -18,14 +18,14 @@ pub(super) struct Messages {
     skip_bytes: u32,
 }
 
-impl Messages {
+impl PostHandshakeParser {
     /// Whether one has begun: no record of another kind may come before its end.
     pub(super) fn is_amid(&self) -> bool {
         self.head_bytes > 0 || self.skip_bytes > 0
     }
 
     /// Takes the content of one record.
-    pub(super) fn take(&mut self, content: &[u8], keys: &mut Keys) -> Result<(), Error> {
+    pub(super) fn take(&mut self, content: &[u8], keys: &mut TrafficKeys) -> Result<(), Error> {
         if content.is_empty() {
             return Err(InvalidMessage::InvalidEmptyPayload.into());
         }

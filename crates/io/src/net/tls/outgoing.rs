@@ -6,8 +6,8 @@
 //! everything has nothing to flush.
 
 use super::{
-    carrier::Carrier, invalid, keys::Keys, messages::OWN_KEY_UPDATE, pieces::Source,
-    record::CONTENT_BYTES_MAX, spool::Spool,
+    invalid, keys::TrafficKeys, messages::OWN_KEY_UPDATE, record::CONTENT_BYTES_MAX,
+    record_buffer::RecordBuffer, transport::RecordTransport, vectored::GatherCursor,
 };
 use rustls::{AlertDescription, ContentType, Error};
 use std::{
@@ -20,26 +20,26 @@ const WARNING: u8 = 1;
 const FATAL: u8 = 2;
 
 #[derive(Default)]
-pub(super) struct Outgoing {
-    spool: Spool,
+pub(super) struct RecordWriter {
+    spool: RecordBuffer,
     /// The byte that is sealed and not yet counted as written.
     withheld: Option<u8>,
     /// Nothing more is sealed.
     is_closed: bool,
 }
 
-impl Outgoing {
+impl RecordWriter {
     /// As writev(2): it takes less than all only if the socket is full or broken.
     pub(super) fn write(
         &mut self,
-        socket: &impl Carrier,
-        keys: &mut Keys,
+        socket: &impl RecordTransport,
+        keys: &mut TrafficKeys,
         bufs: &[IoSlice<'_>],
     ) -> io::Result<usize> {
         if self.is_closed {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let mut source = Source::new(bufs);
+        let mut source = GatherCursor::new(bufs);
         let total = source.bytes();
         if let Some(withheld) = self.withheld.filter(|_| total > 0) {
             if source.take(1) != [withheld] {
@@ -65,8 +65,8 @@ impl Outgoing {
     /// Says the last word, once. To be called again if it would block.
     pub(super) fn close(
         &mut self,
-        socket: &impl Carrier,
-        keys: &mut Keys,
+        socket: &impl RecordTransport,
+        keys: &mut TrafficKeys,
         alert: AlertDescription,
     ) -> io::Result<()> {
         self.flush(socket)?;
@@ -78,7 +78,11 @@ impl Outgoing {
     }
 
     /// Fills the spool, which is empty.
-    fn seal_data(&mut self, keys: &mut Keys, source: &mut Source<'_>) -> Result<(), Error> {
+    fn seal_data(
+        &mut self,
+        keys: &mut TrafficKeys,
+        source: &mut GatherCursor<'_>,
+    ) -> Result<(), Error> {
         if keys.is_due() {
             self.seal(keys, ContentType::Handshake, &OWN_KEY_UPDATE)?;
             keys.update_sealing()?;
@@ -86,23 +90,28 @@ impl Outgoing {
         while source.bytes() > 0 {
             let len = source.bytes().min(CONTENT_BYTES_MAX);
             let record_bytes = keys.sealing.record_bytes(len);
-            let Some(record) = self.spool.room().get_mut(..record_bytes) else { break };
+            let Some(record) = self.spool.unfilled().get_mut(..record_bytes) else { break };
             keys.sealing.seal(ContentType::ApplicationData, source, record)?;
             self.spool.filled(record_bytes);
         }
         Ok(())
     }
 
-    fn seal(&mut self, keys: &mut Keys, kind: ContentType, content: &[u8]) -> Result<(), Error> {
+    fn seal(
+        &mut self,
+        keys: &mut TrafficKeys,
+        kind: ContentType,
+        content: &[u8],
+    ) -> Result<(), Error> {
         let record_bytes = keys.sealing.record_bytes(content.len());
-        let record = &mut self.spool.room()[..record_bytes];
-        keys.sealing.seal(kind, &mut Source::new(&[IoSlice::new(content)]), record)?;
+        let record = &mut self.spool.unfilled()[..record_bytes];
+        keys.sealing.seal(kind, &mut GatherCursor::new(&[IoSlice::new(content)]), record)?;
         self.spool.filled(record_bytes);
         Ok(())
     }
 
     /// Would block unless the socket takes all that is sealed.
-    fn flush(&mut self, socket: &impl Carrier) -> io::Result<()> {
+    fn flush(&mut self, socket: &impl RecordTransport) -> io::Result<()> {
         while !self.spool.is_empty() {
             let sent = socket.send(self.spool.bytes())?;
             self.spool.consume(sent);

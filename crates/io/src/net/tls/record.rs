@@ -11,8 +11,8 @@
 //! follows the content.
 
 use super::{
-    aead::{Aead, Direction, Key, Message, NONCE_BYTES, TAG_BYTES},
-    pieces::{Room, Source},
+    aead::{Aead, AeadKey, AeadOperation, Direction, NONCE_BYTES, TAG_BYTES},
+    vectored::{GatherCursor, ScatterCursor},
 };
 use rustls::{ConnectionTrafficSecrets as Secrets, ContentType, Error, InvalidMessage};
 
@@ -29,7 +29,7 @@ pub(super) enum Version {
 }
 
 /// A record whose tag is right.
-pub(super) struct Opened<'a> {
+pub(super) struct DecryptedRecord<'a> {
     pub(super) kind: ContentType,
     /// So much data has gone to the reader,
     pub(super) given: usize,
@@ -38,23 +38,23 @@ pub(super) struct Opened<'a> {
 }
 
 /// The key of one direction, and the number of its next record.
-pub(super) struct Cipher {
+pub(super) struct RecordCipher {
     version: Version,
     aead: Aead,
     iv: [u8; NONCE_BYTES],
     records: u64,
 }
 
-impl Cipher {
+impl RecordCipher {
     pub(super) fn new(version: Version, (records, secrets): (u64, Secrets)) -> Result<Self, Error> {
         let unknown = || Error::General("the negotiated cipher suite is not supported".to_owned());
         let (key, iv) = match &secrets {
             Secrets::Chacha20Poly1305 { key, iv } => {
-                (key.as_ref().try_into().map(Key::Chacha20Poly1305), iv)
+                (key.as_ref().try_into().map(AeadKey::Chacha20Poly1305), iv)
             }
             _ if version == Version::Tls12 => return Err(unknown()),
-            Secrets::Aes128Gcm { key, iv } => (key.as_ref().try_into().map(Key::Aes128Gcm), iv),
-            Secrets::Aes256Gcm { key, iv } => (key.as_ref().try_into().map(Key::Aes256Gcm), iv),
+            Secrets::Aes128Gcm { key, iv } => (key.as_ref().try_into().map(AeadKey::Aes128Gcm), iv),
+            Secrets::Aes256Gcm { key, iv } => (key.as_ref().try_into().map(AeadKey::Aes256Gcm), iv),
             _ => return Err(unknown()),
         };
         let aead = key.ok().and_then(Aead::new).ok_or_else(unknown)?;
@@ -73,7 +73,7 @@ impl Cipher {
     }
 
     /// The length of the record that `bytes` begin with, if all of it is there.
-    pub(super) fn whole(&self, bytes: &[u8]) -> Result<Option<usize>, Error> {
+    pub(super) fn complete_record_len(&self, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let Some(&[kind, _, _, high, low]) = bytes.first_chunk() else { return Ok(None) };
         match (ContentType::from(kind), self.version) {
             (ContentType::ApplicationData, _) | (ContentType::Alert, Version::Tls12) => {}
@@ -100,7 +100,7 @@ impl Cipher {
         direction: Direction,
         header: &[u8],
         encrypted_bytes: usize,
-    ) -> Option<Message<'_>> {
+    ) -> Option<AeadOperation<'_>> {
         let (mut nonce, number) = (self.iv, self.records);
         self.records = number.checked_add(1)?;
         for (byte, count) in nonce.iter_mut().rev().zip(number.to_le_bytes()) {
@@ -120,7 +120,7 @@ impl Cipher {
     pub(super) fn seal(
         &mut self,
         kind: ContentType,
-        content: &mut Source<'_>,
+        content: &mut GatherCursor<'_>,
         record: &mut [u8],
     ) -> Result<(), Error> {
         assert!((self.record_bytes(0)..=RECORD_BYTES_MAX).contains(&record.len()));
@@ -143,13 +143,13 @@ impl Cipher {
         Ok(())
     }
 
-    /// Decrypts a [`Self::whole`] record into `room`, and where it is as far as it does not fit. Only its end
+    /// Decrypts a [`Self::complete_record_len`] record into `room`, and where it is as far as it does not fit. Only its end
     /// tells whether it is sound, and data without padding. If not, nothing of it stays in `room`.
     pub(super) fn open<'a>(
         &mut self,
         record: &'a mut [u8],
-        room: &mut Room<'_, '_>,
-    ) -> Result<Opened<'a>, Error> {
+        room: &mut ScatterCursor<'_, '_>,
+    ) -> Result<DecryptedRecord<'a>, Error> {
         let (header, body) = record.split_at_mut(HEADER_BYTES);
         let (inner, tag) = body.split_last_chunk_mut().ok_or(Error::DecryptError)?;
         let len = inner.len().saturating_sub(self.kind_bytes());
@@ -161,7 +161,7 @@ impl Cipher {
         let kind = if self.version == Version::Tls12 { header.first() } else { inner.last() };
         if is_sound && kind == Some(&ContentType::ApplicationData.into()) {
             room.advance(given);
-            return Ok(Opened {
+            return Ok(DecryptedRecord {
                 kind: ContentType::ApplicationData,
                 given,
                 rest: &inner[given..len],
@@ -175,10 +175,10 @@ impl Cipher {
             return Err(Error::DecryptError);
         }
         if self.version == Version::Tls12 {
-            return Ok(Opened { kind: header[0].into(), given: 0, rest: inner });
+            return Ok(DecryptedRecord { kind: header[0].into(), given: 0, rest: inner });
         }
         let kind_at = inner.iter().rposition(|byte| *byte != 0);
         let kind_at = kind_at.ok_or(InvalidMessage::InvalidContentType)?;
-        Ok(Opened { kind: inner[kind_at].into(), given: 0, rest: &inner[..kind_at] })
+        Ok(DecryptedRecord { kind: inner[kind_at].into(), given: 0, rest: &inner[..kind_at] })
     }
 }

@@ -1,10 +1,10 @@
 //! A connection behind its handshake: both directions, and how it ends.
 
 use super::{
-    incoming::{End, Incoming},
+    incoming::{ReadEnd, RecordReader},
     invalid,
-    keys::Keys,
-    outgoing::Outgoing,
+    keys::TrafficKeys,
+    outgoing::RecordWriter,
 };
 use crate::net::Hangup;
 use rustls::{AlertDescription, Error, InvalidMessage, pki_types::CertificateDer};
@@ -15,31 +15,32 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-pub(in crate::net) struct Session {
+pub(in crate::net) struct TlsSession {
     socket: Arc<OwnedFd>,
     certificates: Vec<CertificateDer<'static>>,
     /// Nobody ever waits for it: one thread at a time uses a stream. It is what lets tasks
     /// that borrow one move between the threads of the control plane.
-    state: Mutex<State>,
+    state: Mutex<TlsState>,
 }
 
-struct State {
-    keys: Keys,
-    incoming: Incoming,
-    outgoing: Outgoing,
+struct TlsState {
+    keys: TrafficKeys,
+    incoming: RecordReader,
+    outgoing: RecordWriter,
 }
 
-impl Session {
+impl TlsSession {
     pub(super) fn new(
         socket: Arc<OwnedFd>,
         certificates: Vec<CertificateDer<'static>>,
-        keys: Keys,
+        keys: TrafficKeys,
     ) -> Self {
-        let state = State { keys, incoming: Incoming::default(), outgoing: Outgoing::default() };
+        let state =
+            TlsState { keys, incoming: RecordReader::default(), outgoing: RecordWriter::default() };
         Self { socket, certificates, state: Mutex::new(state) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TlsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -56,18 +57,18 @@ impl Session {
     pub(in crate::net) fn hangup(&self) -> Hangup {
         match self.state().incoming.end() {
             None => Hangup::No,
-            Some(End::Closed) => Hangup::Half,
+            Some(ReadEnd::Closed) => Hangup::Half,
             Some(_) => Hangup::Full,
         }
     }
 
     pub(in crate::net) fn read(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
-        let State { keys, incoming, .. } = &mut *self.state();
+        let TlsState { keys, incoming, .. } = &mut *self.state();
         incoming.read(&*self.socket, keys, bufs)
     }
 
     pub(in crate::net) fn write(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-        let State { keys, incoming, outgoing } = &mut *self.state();
+        let TlsState { keys, incoming, outgoing } = &mut *self.state();
         unless_failed(incoming)?;
         let outcome = outgoing.write(&*self.socket, keys, bufs);
         if outcome.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
@@ -80,9 +81,9 @@ impl Session {
 
     /// Tells the peer that nothing more comes, and why. To be called again if it would block.
     pub(in crate::net) fn close(&self) -> io::Result<()> {
-        let State { keys, incoming, outgoing } = &mut *self.state();
+        let TlsState { keys, incoming, outgoing } = &mut *self.state();
         let alert = match incoming.end() {
-            Some(End::Protocol(error)) => match error {
+            Some(ReadEnd::Protocol(error)) => match error {
                 Error::AlertReceived(_) => return Ok(()),
                 Error::DecryptError => AlertDescription::BadRecordMac,
                 Error::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
@@ -97,9 +98,9 @@ impl Session {
     }
 }
 
-fn unless_failed(incoming: &Incoming) -> io::Result<()> {
+fn unless_failed(incoming: &RecordReader) -> io::Result<()> {
     match incoming.end() {
-        Some(End::Protocol(error)) => Err(invalid(error.clone())),
+        Some(ReadEnd::Protocol(error)) => Err(invalid(error.clone())),
         _ => Ok(()),
     }
 }
@@ -110,7 +111,7 @@ pub(super) fn discard_unread(socket: &OwnedFd) {
     let _ = rustix::io::read(socket, &mut [0; 4096]);
 }
 
-impl Drop for Session {
+impl Drop for TlsSession {
     fn drop(&mut self) {
         // A peer that takes nothing is not waited for.
         let _ = self.close();
@@ -119,7 +120,7 @@ impl Drop for Session {
 }
 
 /// Shows neither keys nor data.
-impl fmt::Debug for Session {
+impl fmt::Debug for TlsSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session").finish_non_exhaustive()
     }

@@ -46,11 +46,11 @@ fn the_volume_goes_on_from_one_replica_and_the_others_are_given_up() {
         let again = Command::AddReplica {
             volume: VOLUME,
             generation: Generation::new(3),
-            member: Member { replica: replica(1), ..member(4) },
+            member: ReplicaMember { replica: replica(1), ..member(4) },
         };
         assert!(matches!(reject(&mut catalogue, &again), Rejected::Members(_)));
         let gone = Command::ReplicaGone { volume: VOLUME, replica: replica(1) };
-        assert_eq!(catalogue.apply(&gone), Ok(Outcome::Gone));
+        assert_eq!(catalogue.apply(&gone), Ok(CommandOutcome::Gone));
         assert_eq!(catalogue.dropped().count(), 1);
     }
 }
@@ -77,7 +77,7 @@ fn a_late_or_repeated_recovery_does_nothing() {
 #[test]
 fn only_a_replica_that_was_made_can_be_gone_on_from() {
     let mut catalogue = shrunk();
-    let new = Member { ready: false, ..member(4) };
+    let new = ReplicaMember { ready: false, ..member(4) };
     let generation = Generation::new(2);
     catalogue.apply(&Command::AddReplica { volume: VOLUME, generation, member: new }).unwrap();
     assert!(matches!(reject(&mut catalogue, &recover(1, 3, 4, 10)), Rejected::Members(_)));
@@ -92,8 +92,9 @@ fn only_a_replica_that_was_made_can_be_gone_on_from() {
 #[test]
 fn whoever_tended_the_volume_does_so_no_longer() {
     let mut catalogue = sample();
-    let tend = Command::Tend { volume: VOLUME, epoch: Epoch::ZERO, node: Some(node_id(2)) };
+    let tend =
+        Command::MaintenanceAttach { volume: VOLUME, epoch: Epoch::ZERO, node: Some(node_id(2)) };
     catalogue.apply(&tend).unwrap();
     catalogue.apply(&recover(0, 1, 3, 10)).unwrap();
-    assert_eq!(catalogue.tended(VOLUME), None);
+    assert_eq!(catalogue.maintenance_attachment(VOLUME), None);
 }

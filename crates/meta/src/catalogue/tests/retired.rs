@@ -1,7 +1,7 @@
 //! Replicas that their volume no longer lists: when they are deleted, and recovery from them.
 
 use super::*;
-use crate::Lineage;
+use crate::Incarnation;
 
 const NEW: HistoryId = HistoryId::from_u128(10);
 
@@ -29,13 +29,13 @@ fn a_retired_replica_is_deleted_only_while_a_majority_of_the_members_is_intact()
     assert_eq!(catalogue.may_delete(VOLUME, &old, &[one, two]), Ok(()));
     let damaged = ReplicaState { intact: false, ..two };
     for no_proof in [one, old, damaged, ReplicaState { history: NEW, ..two }] {
-        let kept = Retain::NoQuorum { intact: 1, members: 2 };
+        let kept = RetainReason::NoQuorum { intact: 1, members: 2 };
         assert_eq!(catalogue.may_delete(VOLUME, &old, &[one, no_proof]), Err(kept));
     }
-    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 9), &[one, two]), Err(Retain::Ahead));
-    assert_eq!(catalogue.may_delete(VOLUME, &two, &[one, two]), Err(Retain::Listed));
-    let restored = catalogue.brought_back(Lineage::FIRST, Lineage(100));
-    assert_eq!(restored.may_delete(VOLUME, &old, &[one, two]), Err(Retain::Unconfirmed));
+    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 9), &[one, two]), Err(RetainReason::Ahead));
+    assert_eq!(catalogue.may_delete(VOLUME, &two, &[one, two]), Err(RetainReason::Listed));
+    let restored = catalogue.restored(Incarnation::FIRST, Incarnation(100));
+    assert_eq!(restored.may_delete(VOLUME, &old, &[one, two]), Err(RetainReason::Unconfirmed));
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     assert_eq!(catalogue.may_delete(VOLUME, &old, &[]), Ok(()));
@@ -43,7 +43,7 @@ fn a_retired_replica_is_deleted_only_while_a_majority_of_the_members_is_intact()
 
 #[test]
 fn a_volume_is_recovered_from_a_dropped_or_unknown_replica() {
-    let restored = superseded().brought_back(Lineage::FIRST, Lineage(100));
+    let restored = superseded().restored(Incarnation::FIRST, Incarnation(100));
     for (mut before, kept) in
         [(superseded(), 3), (superseded(), 4), (restored.clone(), 3), (restored, 4)]
     {
@@ -54,7 +54,7 @@ fn a_volume_is_recovered_from_a_dropped_or_unknown_replica() {
         }
         let now = catalogue.volume(VOLUME).unwrap();
         assert_eq!((now.history, &now.set.members), (NEW, &vec![member(kept)]));
-        assert!(catalogue.doubt(VOLUME).is_none());
+        assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
         assert!(catalogue.dropped().all(|dropped| dropped.copy.replica != replica(kept)));
     }
 }

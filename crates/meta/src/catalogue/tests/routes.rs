@@ -51,7 +51,7 @@ fn an_engine_that_has_to_leave_goes_where_clients_are() {
     let mut catalogue = served();
     let home = |catalogue: &Catalogue, away: &[u128]| {
         let able = |node| !away.iter().any(|away| node_id(*away) == node);
-        catalogue.next_home(catalogue.volume(VOLUME).unwrap(), able)
+        catalogue.next_engine_node(catalogue.volume(VOLUME).unwrap(), able)
     };
     assert_eq!(home(&catalogue, &[]), Some(node_id(2)), "to a replica");
     assert_eq!(home(&catalogue, &[2, 3]), None, "neither home nor to a stranger");

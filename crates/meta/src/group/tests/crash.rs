@@ -10,7 +10,7 @@ const DIR: &str = "HOLDFAST_META_CRASH_DIR";
 const ROUNDS: u128 = 12;
 
 fn host(dir: &std::path::Path) -> Host {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut host = Host::new(&world, 1);
     // Snapshots and purges come in between.
     host.tuning = Tuning { snapshot_logs: 30, keep_logs: 5 };

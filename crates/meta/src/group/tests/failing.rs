@@ -1,12 +1,12 @@
 //! Nodes that die, are cut off, are wiped, are removed.
 
 use super::*;
-use crate::store::{LogStore, Store};
+use crate::store::{LogStore, MetaStore};
 use openraft::storage::RaftLogStorage as _;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_leader_is_followed_by_another() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
     let leader = leader_of(&hosts.iter().collect::<Vec<_>>()).await.id;
@@ -25,7 +25,7 @@ async fn a_dead_leader_is_followed_by_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_cut_off_learns_what_it_missed_and_reads_nothing_stale() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
     let all: Vec<&Host> = hosts.iter().collect();
@@ -60,7 +60,7 @@ async fn who_is_cut_off_learns_what_it_missed_and_reads_nothing_stale() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_agrees_on_nothing() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     propose(&hosts[2], put_node(1)).await.unwrap();
     hosts[0].stop().await;
@@ -74,7 +74,7 @@ async fn a_minority_agrees_on_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_that_was_answered_is_there_after_all_were_down() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
     for number in 1..=20 {
@@ -98,7 +98,7 @@ async fn all_that_was_answered_is_there_after_all_were_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_comes_back_as_a_learner_and_takes_its_old_vote() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     let seeds = seeds(&hosts);
     for number in 1..=3 {
@@ -119,7 +119,7 @@ async fn a_wiped_node_comes_back_as_a_learner_and_takes_its_old_vote() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_voter_is_removed_and_replaced_and_does_not_come_back() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     let mut spare = Host::new(&world, 4);
     spare.go(&seeds(&hosts)).await;
@@ -141,8 +141,8 @@ async fn a_lost_voter_is_removed_and_replaced_and_does_not_come_back() {
     // Its candidacies disturb nobody, and it is not let in again.
     propose(&spare, mark(1)).await.unwrap();
     let vote = crate::raft::Vote::new(1_000_000, crate::raft::RaftId(hosts[1].id)).into();
-    let join = message::Request::Join { address: hosts[1].address.clone() };
-    for request in [message::Request::Vote { vote, last: None }, join] {
+    let join = message::GroupRequest::Join { address: hosts[1].address.clone() };
+    for request in [message::GroupRequest::Vote { vote, last: None }, join] {
         let shared = &hosts[1].group().inner.shared;
         let answer = shared.ask(Some(spare.id), &spare.address, request, LONG).await;
         let error = answer.expect_err("refused").to_string();
@@ -153,7 +153,7 @@ async fn a_lost_voter_is_removed_and_replaced_and_does_not_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_stays_away_makes_room_and_returns_as_a_learner() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=4).map(|number| Host::new(&world, number)).collect();
     let first_three = seeds(&hosts[..3]);
     for host in &mut hosts {
@@ -182,7 +182,7 @@ async fn a_voter_that_stays_away_makes_room_and_returns_as_a_learner() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_takes_itself_out() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     for number in 1..=3 {
         propose(&hosts[0], put_node(number)).await.unwrap();
@@ -200,7 +200,7 @@ async fn a_leader_takes_itself_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_node_stays() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 1, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
     let last = hosts[0].group().remove_node(hosts[0].id, true, LONG).await;
@@ -210,7 +210,7 @@ async fn the_last_node_stays() {
 /// The proposer hears nothing of the leader's answers for a while, and asks again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_proposal_is_carried_out_once_and_gets_the_first_answer() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
     let all: Vec<&Host> = hosts.iter().collect();
@@ -225,7 +225,7 @@ async fn a_repeated_proposal_is_carried_out_once_and_gets_the_first_answer() {
         size_bytes: 1 << 20,
         logical_block_bytes: 4096,
         history: holdfast_types::HistoryId::from_u128(1),
-        members: vec![crate::Member {
+        members: vec![crate::ReplicaMember {
             replica: holdfast_types::ReplicaId::from_u128(1),
             node: NodeId::from_u128(1),
             disk: DiskId::from_u128(1),
@@ -239,12 +239,12 @@ async fn a_repeated_proposal_is_carried_out_once_and_gets_the_first_answer() {
     until("carried out", || leader.group().catalogue().borrow().volumes().count() == 1).await;
     world.deaf.lock().unwrap().clear();
     let answer = asked.await.unwrap();
-    assert!(matches!(answer, Ok(Outcome::Volume(_))), "{answer:?}");
+    assert!(matches!(answer, Ok(CommandOutcome::Volume(_))), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_missed_more_than_the_log_holds_gets_a_snapshot() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=3).map(|number| Host::new(&world, number)).collect();
     let seeds = seeds(&hosts);
     for host in &mut hosts {
@@ -278,14 +278,14 @@ async fn who_missed_more_than_the_log_holds_gets_a_snapshot() {
 /// As an earlier release could leave it: the log is purged up to a snapshot that was never stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_lacks_what_was_agreed_on_gets_it_from_another_member() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
     for number in 1..=5 {
         propose(&hosts[2], mark(number)).await.unwrap();
     }
     hosts[2].stop().await;
-    let store = Store::open(&hosts[2].dir.path().join("meta"), hosts[2].id).unwrap();
+    let store = MetaStore::open(&hosts[2].dir.path().join("meta"), hosts[2].id).unwrap();
     let mut log = LogStore::alone(store.clone());
     let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
     log.purge(last).await.unwrap();
@@ -302,12 +302,12 @@ async fn a_store_that_lacks_what_was_agreed_on_gets_it_from_another_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_or_flush_that_fails_does_not_end_a_members_part() {
-    let mut host = Host::new(&Arc::new(World::default()), 1);
+    let mut host = Host::new(&Arc::new(TestCluster::default()), 1);
     host.go(&[]).await;
     part_of(&host).await;
     propose(&host, put_node(1)).await.unwrap();
     for (number, faults) in (1..).zip([1, 2, 3, 4, 5, 6, 7]) {
-        host.group().inner.store.room().fail(faults);
+        host.group().inner.store.space_gate().fail(faults);
         propose(&host, mark(number)).await.unwrap();
     }
     assert_eq!(host.status().failed, None);
@@ -321,16 +321,16 @@ async fn a_write_or_flush_that_fails_does_not_end_a_members_part() {
 /// The device fails for longer: it is said, and the others go on meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_fails_for_long_stands_still_and_goes_on() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
-    hosts[1].group().inner.store.room().fail(u32::MAX);
+    hosts[1].group().inner.store.space_gate().fail(u32::MAX);
     propose(&hosts[0], mark(1)).await.unwrap();
     until("it says so", || hosts[1].status().failed.is_some()).await;
     let failed = hosts[1].status().failed.unwrap();
     assert!(failed.contains("unwritable") && failed.contains("injected"), "{failed}");
     propose(&hosts[0], mark(2)).await.unwrap();
-    hosts[1].group().inner.store.room().fail(0);
+    hosts[1].group().inner.store.space_gate().fail(0);
     until("it goes on", || hosts[1].status().failed.is_none()).await;
     hosts[1].group().read_barrier(LONG).await.unwrap();
     assert_eq!(marks(hosts[1].group()), [1, 2]);

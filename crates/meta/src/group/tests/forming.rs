@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_is_a_cluster() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut host = Host::new(&world, 1);
     let group = host.start().await;
     assert_eq!(group.cluster(), None);
@@ -12,7 +12,7 @@ async fn one_node_is_a_cluster() {
     let cluster = group.cluster().unwrap();
     assert_eq!(group.catalogue().borrow().cluster(), Some(cluster));
     let node = propose(&host, put_node(1)).await.unwrap();
-    assert!(matches!(node, Outcome::Node(_)));
+    assert!(matches!(node, CommandOutcome::Node(_)));
     let again = propose(&host, Command::InitCluster { cluster: ClusterId::from_u128(9) }).await;
     assert_eq!(again, Err(ProposeError::Rejected(Rejected::Cluster(cluster))));
     host.stop().await;
@@ -26,7 +26,7 @@ async fn one_node_is_a_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_that_start_together_form_one_cluster_and_serve_on_each() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     for host in &hosts {
         assert_eq!(host.group().cluster(), hosts[0].group().cluster());
@@ -45,7 +45,7 @@ async fn three_that_start_together_form_one_cluster_and_serve_on_each() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_form_a_cluster_of_five_voters() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 5, 5).await;
     for host in &hosts {
         until_voters(host, &[1, 2, 3, 4, 5]).await;
@@ -55,7 +55,7 @@ async fn five_form_a_cluster_of_five_voters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_five_nodes_on_five_vote_unless_it_is_said() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=5).map(|number| Host::new(&world, number)).collect();
     let first_three = seeds(&hosts[..3]);
     for host in &mut hosts {
@@ -75,7 +75,7 @@ async fn from_five_nodes_on_five_vote_unless_it_is_said() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_seed_of_three_forms_nothing_and_a_late_third_joins() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=3).map(|number| Host::new(&world, number)).collect();
     let seeds = seeds(&hosts);
     hosts[2].go(&seeds).await;
@@ -101,7 +101,7 @@ async fn one_seed_of_three_forms_nothing_and_a_late_third_joins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_are_told_of_the_others_only_form_one_cluster() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=3).map(|number| Host::new(&world, number)).collect();
     let all = seeds(&hosts);
     // One more that nobody names, and that comes before there is a cluster.
@@ -120,7 +120,7 @@ async fn nodes_that_are_told_of_the_others_only_form_one_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_beyond_the_seeds_join_through_any_member_as_learners() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
     for (number, through) in [(4, 0), (5, 2)] {
@@ -137,7 +137,7 @@ async fn nodes_beyond_the_seeds_join_through_any_member_as_learners() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_one_grows_to_three_voters() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut first = Host::new(&world, 1);
     first.go(&[]).await;
     part_of(&first).await;
@@ -153,7 +153,7 @@ async fn a_cluster_of_one_grows_to_three_voters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_moved_is_found_at_its_new_address() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     hosts[1].stop().await;
     hosts[1].address = "moved:1".to_owned();
@@ -165,7 +165,7 @@ async fn a_node_that_moved_is_found_at_its_new_address() {
     })
     .await;
     // All three at once, a lone one too: it leads, and tells itself.
-    let mut lone = Host::new(&Arc::new(World::default()), 7);
+    let mut lone = Host::new(&Arc::new(TestCluster::default()), 7);
     lone.go(&[]).await;
     part_of(&lone).await;
     lone.stop().await;
@@ -177,15 +177,16 @@ async fn a_node_that_moved_is_found_at_its_new_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_do_not_mix() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 1, 1).await;
     let mut stranger = Host::new(&world, 2);
     stranger.go(&[]).await;
     part_of(&stranger).await;
     assert_ne!(stranger.group().cluster(), hosts[0].group().cluster());
-    for request in
-        [message::Request::ReadPoint, message::Request::Join { address: "x:1".to_owned() }]
-    {
+    for request in [
+        message::GroupRequest::ReadPoint,
+        message::GroupRequest::Join { address: "x:1".to_owned() },
+    ] {
         let shared = &stranger.group().inner.shared;
         let answer = shared.ask(Some(hosts[0].id), "h1:1", request, LONG).await;
         let error = answer.expect_err("refused").to_string();
@@ -193,14 +194,14 @@ async fn clusters_do_not_mix() {
     }
     for garbage in [vec![], vec![1], vec![9, 9, 9], vec![1; 100]] {
         let answer = hosts[0].group().handle(garbage).await;
-        let answer: message::Answer = message::decode(&answer).unwrap();
-        assert!(matches!(answer, message::Answer::Refused(_)), "{answer:?}");
+        let answer: message::GroupResponse = message::decode(&answer).unwrap();
+        assert!(matches!(answer, message::GroupResponse::Refused(_)), "{answer:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_lost_its_store_does_not_come_back_under_its_id() {
-    let world = Arc::new(World::default());
+    let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     let seeds = seeds(&hosts);
     hosts[0].stop().await;

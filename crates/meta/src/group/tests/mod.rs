@@ -2,11 +2,11 @@
 //! never judges how long it took: the machine may be busy.
 
 mod crash;
+mod disk_full;
 mod failing;
 mod forming;
 mod moving;
 mod recovered;
-mod room;
 
 use super::*;
 use crate::{Disk, Node};
@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(120);
 
 /// Who is at which address, and which ways are cut.
 #[derive(Default)]
-struct World {
+struct TestCluster {
     at: Mutex<BTreeMap<String, (NodeId, MetaGroup)>>,
     /// (from, to): nothing passes in that direction.
     cut: Mutex<BTreeSet<(String, String)>>,
@@ -27,7 +27,7 @@ struct World {
     deaf: Mutex<BTreeSet<String>>,
 }
 
-impl World {
+impl TestCluster {
     fn cut(&self, from: &Host, to: &Host) {
         self.cut.lock().unwrap().insert((from.address.clone(), to.address.clone()));
     }
@@ -47,7 +47,7 @@ impl World {
 
 /// One node's way into the world.
 struct Link {
-    world: Arc<World>,
+    world: Arc<TestCluster>,
     address: String,
 }
 
@@ -61,7 +61,7 @@ impl Transport for Link {
         assert!(request.len() <= MESSAGE_BYTES_MAX);
         let (world, from, to_address) =
             (self.world.clone(), self.address.clone(), address.to_owned());
-        let passes = move |world: &World, from: &str, to: &str| {
+        let passes = move |world: &TestCluster, from: &str, to: &str| {
             !world.cut.lock().unwrap().contains(&(from.to_owned(), to.to_owned()))
         };
         Box::pin(async move {
@@ -86,7 +86,7 @@ impl Transport for Link {
 
 /// A machine: its address and data stay when its process ends.
 struct Host {
-    world: Arc<World>,
+    world: Arc<TestCluster>,
     address: String,
     dir: TempDir,
     id: NodeId,
@@ -98,7 +98,7 @@ struct Host {
 }
 
 impl Host {
-    fn new(world: &Arc<World>, number: u128) -> Self {
+    fn new(world: &Arc<TestCluster>, number: u128) -> Self {
         Self {
             world: world.clone(),
             address: format!("h{number}:1"),
@@ -119,7 +119,7 @@ impl Host {
     async fn try_start(&mut self) -> Result<MetaGroup, MetaError> {
         let config = MetaConfig {
             only_joins: false,
-            forms: crate::Forms::Together,
+            bootstrap_mode: crate::BootstrapMode::Together,
             dir: self.dir.path().join("meta"),
             node: self.id,
             advertise: self.address.clone(),
@@ -189,7 +189,7 @@ fn seeds(hosts: &[Host]) -> Vec<String> {
 }
 
 /// Hosts 1 to `count`, all of them voters of one cluster.
-async fn cluster(world: &Arc<World>, count: u128, voters: u8) -> Vec<Host> {
+async fn cluster(world: &Arc<TestCluster>, count: u128, voters: u8) -> Vec<Host> {
     let mut hosts: Vec<Host> = (1..=count).map(|number| Host::new(world, number)).collect();
     let seeds = seeds(&hosts);
     for host in &mut hosts {
@@ -264,13 +264,13 @@ fn marks(group: &MetaGroup) -> Vec<u128> {
     catalogue.disks().map(|disk| u128::from_be_bytes(disk.id.to_bytes())).collect()
 }
 
-async fn propose(host: &Host, command: Command) -> Result<Outcome, ProposeError> {
+async fn propose(host: &Host, command: Command) -> Result<CommandOutcome, ProposeError> {
     host.group().propose(command, LONG).await
 }
 
 /// A formed cluster of so many, with [`mark`] 1 made.
-async fn marked(count: u128) -> (Arc<World>, Vec<Host>) {
-    let world = Arc::new(World::default());
+async fn marked(count: u128) -> (Arc<TestCluster>, Vec<Host>) {
+    let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, count, 3).await;
     for number in 1..=count {
         propose(&hosts[0], put_node(number)).await.unwrap();

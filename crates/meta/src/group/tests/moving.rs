@@ -75,7 +75,7 @@ async fn who_finds_strangers_at_the_old_addresses_goes_on_when_the_seeds_are_rig
     for host in &mut hosts {
         host.go(&["h1:1".to_owned(), "h2:1".to_owned()]).await;
     }
-    until("it finds nobody", || !hosts[0].group().inner.counts()).await;
+    until("it finds nobody", || !hosts[0].group().inner.is_active_member()).await;
     assert_eq!(stranger.group().cluster(), cluster);
     assert_eq!(stranger.status().addresses.len(), 1, "they do not mix");
     // Started again with what is true now; one suffices.
@@ -151,14 +151,14 @@ async fn an_old_image_is_noticed_and_brought_up_to_date_before_it_counts() {
     let mut image = hosts[at].copy(&hosts[at].address);
     hosts[at].go(&[]).await;
     part_of(&hosts[at]).await;
-    assert_eq!(hosts[at].group().inner.owed, None, "it knows all that it said");
+    assert_eq!(hosts[at].group().inner.lost_log_id, None, "it knows all that it said");
     for number in 2..=30 {
         propose(&hosts[at], mark(number)).await.unwrap();
     }
     let had = hosts[at].status().last_log;
     hosts[at].stop().await;
     image.go(&[]).await;
-    let owed = image.group().inner.owed.expect("noticed");
+    let owed = image.group().inner.lost_log_id.expect("noticed");
     assert!(owed.index >= had, "{owed} {had}");
     assert!(!image.group().inner.may_vote_for(None));
     part_of(&image).await;

@@ -1,7 +1,7 @@
 //! A majority that is gone for good, and what may turn up of it later.
 
 use super::*;
-use crate::{Export, Member, recover};
+use crate::{CatalogueExport, ReplicaMember, recover};
 use holdfast_types::{Epoch, HistoryId, ReplicaId, VolumeId};
 
 const SOME_TIME: Duration = Duration::from_secs(1_800_000_000);
@@ -11,8 +11,8 @@ fn meta_dir(host: &Host) -> std::path::PathBuf {
 }
 
 /// A stopped node's own store is what the group goes on with.
-fn recover_from_its_store(host: &Host) -> Lineage {
-    let remains = recover::look(&meta_dir(host), host.id).unwrap().unwrap();
+fn recover_from_its_store(host: &Host) -> Incarnation {
+    let remains = recover::load(&meta_dir(host), host.id).unwrap().unwrap();
     recover::rebuild(&meta_dir(host), host.id, &remains.export, SOME_TIME).unwrap()
 }
 
@@ -35,14 +35,14 @@ async fn create_volume(host: &Host) -> Epoch {
         size_bytes: 1 << 20,
         logical_block_bytes: 4096,
         history: HistoryId::from_u128(1),
-        members: vec![Member { replica: ReplicaId::from_u128(1), node, disk, ready: false }],
+        members: vec![ReplicaMember { replica: ReplicaId::from_u128(1), node, disk, ready: false }],
         replicas: 1,
         min_replicas: 1,
     };
     propose(host, create).await.unwrap();
     propose(host, Command::Attach { volume: id, node, read_only: false }).await.unwrap();
     let grant = Command::GrantEpoch { volume: id, node, expected: Epoch::ZERO };
-    let Outcome::Volume(volume) = propose(host, grant).await.unwrap() else { panic!() };
+    let CommandOutcome::Volume(volume) = propose(host, grant).await.unwrap() else { panic!() };
     volume.epoch
 }
 
@@ -55,12 +55,12 @@ async fn one_that_is_left_goes_on_and_the_others_join_it() {
     for host in &mut hosts {
         host.stop().await;
     }
-    let lineage = recover_from_its_store(&hosts[0]);
+    let incarnation = recover_from_its_store(&hosts[0]);
     hosts[0].go(&[]).await;
     part_of(&hosts[0]).await;
     propose(&hosts[0], mark(2)).await.unwrap();
     let status = hosts[0].status();
-    assert_eq!((status.cluster, status.lineage), (cluster, lineage));
+    assert_eq!((status.cluster, status.incarnation), (cluster, incarnation));
     assert_eq!(marks(hosts[0].group()), [1, 2]);
     let volume = hosts[0].group().catalogue().borrow().volumes().next().unwrap().clone();
     assert!(volume.epoch.get() > epoch.get() + 1_000_000, "{volume:?}");
@@ -76,7 +76,7 @@ async fn one_that_is_left_goes_on_and_the_others_join_it() {
         until_voters(host, &[1, 2, 3]).await;
         host.group().read_barrier(LONG).await.unwrap();
         assert_eq!(marks(host.group()), [1, 2]);
-        assert_eq!(host.status().lineage, lineage);
+        assert_eq!(host.status().incarnation, incarnation);
     }
     hosts[0].stop().await;
     propose(&hosts[2], mark(3)).await.unwrap();
@@ -109,7 +109,7 @@ async fn one_that_runs_and_does_not_vote_joins_by_itself() {
 async fn an_old_majority_that_turns_up_gives_way() {
     let (world, mut hosts) = marked(3).await;
     hosts[0].stop().await;
-    let lineage = recover_from_its_store(&hosts[0]);
+    let incarnation = recover_from_its_store(&hosts[0]);
     propose(&hosts[1], mark(2)).await.unwrap();
     world.isolate(&hosts[0], &[&hosts[1], &hosts[2]]);
     hosts[0].go(&[]).await;
@@ -124,7 +124,7 @@ async fn an_old_majority_that_turns_up_gives_way() {
         host.stop().await;
         host.go(&[]).await;
         part_of(host).await;
-        assert_eq!(host.status().lineage, lineage);
+        assert_eq!(host.status().incarnation, incarnation);
     }
     for host in &hosts {
         host.group().read_barrier(LONG).await.unwrap();
@@ -136,13 +136,13 @@ async fn an_old_majority_that_turns_up_gives_way() {
 async fn an_export_is_enough_and_new_nodes_join() {
     let (world, mut hosts) = marked(3).await;
     let text = hosts[2].group().export("2026-12-22T21:50:43Z".to_owned()).unwrap().to_text();
-    let export = Export::from_text(&text).unwrap();
+    let export = CatalogueExport::from_text(&text).unwrap();
     assert_eq!(export.voters().len(), 3);
     for host in &mut hosts {
         host.stop().await;
     }
     hosts[0].dir = tempfile::tempdir().unwrap();
-    assert!(recover::look(&meta_dir(&hosts[0]), hosts[0].id).unwrap().is_none());
+    assert!(recover::load(&meta_dir(&hosts[0]), hosts[0].id).unwrap().is_none());
     recover::rebuild(&meta_dir(&hosts[0]), hosts[0].id, &export, SOME_TIME).unwrap();
     hosts[0].go(&[]).await;
     part_of(&hosts[0]).await;
@@ -155,7 +155,7 @@ async fn an_export_is_enough_and_new_nodes_join() {
     new.stop().await;
     new.go(&[]).await;
     part_of(&new).await;
-    assert_eq!(new.status().lineage, hosts[0].status().lineage);
+    assert_eq!(new.status().incarnation, hosts[0].status().incarnation);
 }
 
 /// By mistake, or because nobody knew better.
@@ -175,7 +175,7 @@ async fn of_two_that_were_recovered_the_later_one_counts() {
     }
     let later = first.max(second);
     for host in &mut hosts {
-        if host.status().lineage != later {
+        if host.status().incarnation != later {
             tokio::time::timeout(LONG, host.group().is_superseded()).await.expect("it is told");
             host.stop().await;
             host.go(&[]).await;
@@ -184,7 +184,7 @@ async fn of_two_that_were_recovered_the_later_one_counts() {
     }
     for host in &hosts {
         until_voters(host, &[1, 2, 3]).await;
-        assert_eq!(host.status().lineage, later);
+        assert_eq!(host.status().incarnation, later);
     }
 }
 
@@ -192,17 +192,17 @@ async fn of_two_that_were_recovered_the_later_one_counts() {
 async fn who_is_there_is_seen_before_anything_is_done() {
     let (world, mut hosts) = marked(3).await;
     hosts[0].stop().await;
-    let remains = recover::look(&meta_dir(&hosts[0]), hosts[0].id).unwrap().unwrap();
+    let remains = recover::load(&meta_dir(&hosts[0]), hosts[0].id).unwrap().unwrap();
     let link: Arc<dyn Transport> =
         Arc::new(Link { world: world.clone(), address: hosts[0].address.clone() });
     let works =
         |answer: BTreeMap<NodeId, bool>| answer.into_values().filter(|works| *works).count();
-    let answer = recover::who_answers(link.clone(), hosts[0].id, &remains.export).await;
+    let answer = recover::probe_voters(link.clone(), hosts[0].id, &remains.export).await;
     assert_eq!((answer.len(), works(answer)), (2, 2), "they go on without it");
     hosts[1].stop().await;
     let started = Instant::now();
     loop {
-        let answer = recover::who_answers(link.clone(), hosts[0].id, &remains.export).await;
+        let answer = recover::probe_voters(link.clone(), hosts[0].id, &remains.export).await;
         assert_eq!(answer.len(), 1);
         if works(answer) == 0 {
             break;
@@ -225,7 +225,7 @@ async fn a_recovered_copy_beside_a_group_that_works_harms_nobody() {
     assert!(matches!(refused, Err(MetaError::RunsTwice { .. })), "{refused:?}");
     propose(&hosts[1], mark(2)).await.unwrap();
     for host in &hosts {
-        assert_eq!((host.status().lineage, host.status().failed), (Lineage::FIRST, None));
+        assert_eq!((host.status().incarnation, host.status().failed), (Incarnation::FIRST, None));
     }
 }
 
@@ -235,22 +235,22 @@ async fn raft_messages_of_the_old_group_are_refused() {
     let (_world, mut hosts) = marked(1).await;
     let cluster = hosts[0].group().cluster();
     hosts[0].stop().await;
-    let lineage = recover_from_its_store(&hosts[0]);
+    let incarnation = recover_from_its_store(&hosts[0]);
     hosts[0].go(&[]).await;
     part_of(&hosts[0]).await;
     let from = NodeId::from_u128(2);
     let vote = crate::raft::Vote::new_committed(1_000_000, crate::raft::RaftId(from)).into();
     for request in [
-        message::Request::Vote { vote, last: None },
-        message::Request::Append { vote, prev: None, entries: vec![], commit: None },
-        message::Request::Join { address: "h2:1".to_owned() },
+        message::GroupRequest::Vote { vote, last: None },
+        message::GroupRequest::Append { vote, prev: None, entries: vec![], commit: None },
+        message::GroupRequest::Join { address: "h2:1".to_owned() },
     ] {
         let envelope = message::Envelope { from, cluster, request };
         let answer = hosts[0].group().handle(message::encode(&envelope)).await;
-        let (said, answer) = Lineage::hear(&answer).unwrap();
-        let answer: message::Answer = message::decode(answer).unwrap();
-        assert_eq!(answer, message::Answer::Refused(message::Refused::Superseded));
-        assert_eq!(said, lineage);
+        let (said, answer) = Incarnation::strip_from(&answer).unwrap();
+        let answer: message::GroupResponse = message::decode(answer).unwrap();
+        assert_eq!(answer, message::GroupResponse::Refused(message::RefusalReason::Superseded));
+        assert_eq!(said, incarnation);
     }
     assert!(hosts[0].status().term < 1_000_000);
 }

@@ -1,10 +1,10 @@
 //! Each version against its golden file.
 
 use super::*;
-use crate::raft::{Entry, LogId, Membership, Proposal, RaftId, RequestId, forms::EntryForm};
+use crate::raft::{Entry, LogId, Membership, Proposal, RaftId, RequestId, repr::EntryRepr};
 use crate::{
-    Carrier, Command, Disk, Expected, FillLimits, Fullness, Member, Node, PlaceRules, ReplicaSet,
-    Volume, VolumeChange, Zones,
+    Command, Disk, FillLimits, Fullness, Node, PlacementRules, Precondition, ReplicaMember,
+    ReplicaSet, TagOwner, Volume, VolumeChange, ZonePolicy,
 };
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
@@ -17,13 +17,13 @@ fn commands() -> Vec<Command> {
     let volume = VolumeId::from_u128(0x11);
     let (node, disk) = (NodeId::from_u128(0x44), DiskId::from_u128(0x55));
     let replica = ReplicaId::from_u128(0x33);
-    let second = Member {
+    let second = ReplicaMember {
         replica: ReplicaId::from_u128(0x34),
         node: NodeId::from_u128(0x45),
         disk: DiskId::from_u128(0x56),
         ready: true,
     };
-    let member = Member { replica, node, disk, ready: false };
+    let member = ReplicaMember { replica, node, disk, ready: false };
     let put = |id: NodeId, name: &str, peer: &str| {
         let (zone, api, nbd) = ("z".to_owned(), "h:3".to_owned(), "h:4".to_owned());
         Command::PutNode(Node { id, name: name.to_owned(), zone, peer: peer.to_owned(), api, nbd })
@@ -31,7 +31,7 @@ fn commands() -> Vec<Command> {
     let disk_of = |node: NodeId, id: DiskId| {
         Command::PutDisk(Disk { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 })
     };
-    let create = |id: VolumeId, name: &str, members: Vec<Member>| Command::CreateVolume {
+    let create = |id: VolumeId, name: &str, members: Vec<ReplicaMember>| Command::CreateVolume {
         volume: id,
         name: name.parse().unwrap(),
         size_bytes: 1 << 30,
@@ -41,7 +41,7 @@ fn commands() -> Vec<Command> {
         members,
         min_replicas: 1,
     };
-    let other = Member { replica: ReplicaId::from_u128(0x35), ..member };
+    let other = ReplicaMember { replica: ReplicaId::from_u128(0x35), ..member };
     vec![
         Command::InitCluster { cluster: ClusterId::from_u128(0x66) },
         put(node, "a", "h:1"),
@@ -87,8 +87,8 @@ fn entries() -> Vec<Entry> {
     payloads.into_iter().enumerate().map(entry).collect()
 }
 
-fn sample() -> State {
-    let mut state = State::default();
+fn sample() -> ReplicatedState {
+    let mut state = ReplicatedState::default();
     for entry in entries() {
         state.apply(entry);
     }
@@ -121,7 +121,7 @@ fn caring() -> Vec<Command> {
     let add = |replica: u128, generation: u64| Command::AddReplica {
         volume,
         generation: Generation::new(generation),
-        member: Member { replica: ReplicaId::from_u128(replica), node, disk, ready: false },
+        member: ReplicaMember { replica: ReplicaId::from_u128(replica), node, disk, ready: false },
     };
     let generation = Generation::new(3);
     vec![
@@ -131,8 +131,8 @@ fn caring() -> Vec<Command> {
         Command::DropReplica { volume, generation, replica: ReplicaId::from_u128(0x70) },
         add(0x71, 4),
         Command::Detach { volume },
-        Command::Tend { volume, epoch: Epoch::new(1), node: Some(node) },
-        Command::SetDuty { node, duty: crate::Duty::Draining },
+        Command::MaintenanceAttach { volume, epoch: Epoch::new(1), node: Some(node) },
+        Command::SetSchedulingState { node, state: crate::SchedulingState::Draining },
         Command::SetReplicas { volume, replicas: 2, min_replicas: 2 },
     ]
 }
@@ -146,7 +146,7 @@ fn what_cares_for_volumes_is_stored_behind_the_rest() {
         let payload = EntryPayload::Normal(proposal);
         let log_id = LogId { leader_id, index: index as u64 };
         let applied = state.apply(Entry { log_id, payload });
-        assert!(matches!(applied, crate::raft::Applied::Done(Ok(_))), "{applied:?}");
+        assert!(matches!(applied, crate::raft::ApplyResult::Done(Ok(_))), "{applied:?}");
     }
     let bytes = encode(&state);
     assert_eq!(bytes[8], 3);
@@ -188,9 +188,9 @@ fn placing() -> Vec<Command> {
     let (peer, api, nbd) = ("h:5".to_owned(), String::new(), String::new());
     let (name, zone) = ("c".to_owned(), String::new());
     let tags = |words: &[&str]| words.iter().map(|word| word.parse().unwrap()).collect();
-    let rules = PlaceRules { tags: tags(&["ssd"]), zones: Zones::Hard };
+    let rules = PlacementRules { tags: tags(&["ssd"]), zones: ZonePolicy::Hard };
     let new = sample().catalogue.volume(volume).unwrap().clone();
-    let copy = Member { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
+    let copy = ReplicaMember { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
     let set = ReplicaSet { members: vec![copy], ..new.set.clone() };
     let (id, named) = (VolumeId::from_u128(0x13), "placed".parse().unwrap());
     let new = Box::new(Volume { id, name: named, set, replicas: 1, ..new });
@@ -198,14 +198,14 @@ fn placing() -> Vec<Command> {
     vec![
         Command::PutNode(Node { id: node, name, zone, peer, api, nbd }),
         Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
-        Command::DeclareTags { carrier: Carrier::Node(node), tags: tags(&["rack"]) },
-        Command::GiveTags {
-            carrier: Carrier::Disk(disk),
+        Command::DeclareTags { owner: TagOwner::Node(node), tags: tags(&["rack"]) },
+        Command::ChangeTags {
+            owner: TagOwner::Disk(disk),
             add: tags(&["ssd", "fast"]),
             remove: tags(&["fast"]),
         },
-        Command::CreatePlaced { volume: new, rules: rules.clone() },
-        Command::SetPlaceRules { volume, rules },
+        Command::CreateWithPlacement { volume: new, rules: rules.clone() },
+        Command::SetPlacementRules { volume, rules },
         Command::MoveReplica { volume, generation: Generation::new(2), replica, to: disk },
         Command::SetFillLimits { disk, limits: Some(FillLimits { nearly_full: 70, full: 80 }) },
         Command::NoteFullness { disk, fullness: Fullness::Nearly },
@@ -230,7 +230,7 @@ fn where_replicas_are_to_be_is_stored_behind_that() {
 #[test]
 fn the_numbers_of_attachments_are_stored_behind_that() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-    let take = Command::Take { volume, node, read_only: false };
+    let take = Command::AttachNumbered { volume, node, read_only: false };
     let mut state = sample();
     Arc::make_mut(&mut state.catalogue).apply(&take).unwrap();
     let bytes = encode(&state);
@@ -244,7 +244,7 @@ fn the_numbers_of_attachments_are_stored_behind_that() {
 #[test]
 fn who_shares_a_volume_is_stored_behind_that() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-    let change = |change| Command::Change { volume, expected: Expected::default(), change };
+    let change = |change| Command::Change { volume, expected: Precondition::default(), change };
     let commands = [
         change(VolumeChange::Release { node }),
         change(VolumeChange::Share { node, read_only: true }),
@@ -267,15 +267,21 @@ fn who_shares_a_volume_is_stored_behind_that() {
 #[test]
 fn who_is_let_in_is_stored_behind_that() {
     use crate::SecurityChange as Change;
-    use holdfast_trust::{Authority, Fingerprint, Grant, Right, RollChange, Step};
+    use holdfast_trust::{Authority, Fingerprint, Grant, Right, RotationStep, TrustStoreChange};
     let (node, volume) = (NodeId::from_u128(0x44), VolumeId::from_u128(0x13));
     let hash = |byte| Fingerprint([byte; 32]);
     let renew = |from, key| {
         let authority = Authority { key, root: vec![1], bridge: vec![2] };
-        Change::Roll(RollChange::Renew { from, authority, maker: node })
+        Change::TrustStore(TrustStoreChange::Renew { from, authority, maker: node })
     };
-    let advance =
-        |step| Change::Roll(RollChange::Advance { authority: hash(1), node, key: hash(2), step });
+    let advance = |step| {
+        Change::TrustStore(TrustStoreChange::Advance {
+            authority: hash(1),
+            node,
+            key: hash(2),
+            step,
+        })
+    };
     let grant = |(at, right)| {
         Change::Grant(
             format!("g{at}"),
@@ -296,16 +302,19 @@ fn who_is_let_in_is_stored_behind_that() {
         ..catalogue.node(node).unwrap().clone()
     };
     let mut changes = vec![renew(0, hash(1))];
-    changes.extend([Step::Listed, Step::Ready, Step::Showing, Step::Moved].map(advance));
+    changes.extend(
+        [RotationStep::Listed, RotationStep::Ready, RotationStep::Showing, RotationStep::Moved]
+            .map(advance),
+    );
     changes.extend((10..).zip(rights).map(grant));
     changes.extend([
         Change::Revoke("g10".to_owned()),
         Change::Enrol(joins, hash(3)),
-        Change::Roll(RollChange::Strike(NodeId::from_u128(0x45))),
+        Change::TrustStore(TrustStoreChange::RemoveNode(NodeId::from_u128(0x45))),
         renew(1, hash(4)),
         Change::CreateEncrypted {
             volume: new,
-            rules: PlaceRules::default(),
+            rules: PlacementRules::default(),
             wrapped: "a".to_owned(),
         },
         Change::Rewrap { volume, old: "a".to_owned(), new: "b".to_owned() },
@@ -328,7 +337,7 @@ fn who_is_let_in_is_stored_behind_that() {
 #[test]
 fn the_form_of_what_is_expected_is_pinned() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-    let every = Expected {
+    let every = Precondition {
         free: true,
         node: Some(node),
         attachment: Some(AttachmentNo::new(1)),
@@ -346,19 +355,24 @@ fn the_form_of_what_is_expected_is_pinned() {
 
 #[test]
 fn who_may_use_a_volume_is_stored_behind_that() {
-    use holdfast_types::reservations::{Change, Claimant, Kind};
+    use holdfast_types::reservations::{InitiatorNexus, ReservationChange, ReservationType};
     let volume = VolumeId::from_u128(0x11);
-    let by = |name: &str| Claimant { initiator: name.to_owned(), isid: [1; 6], port: 2 };
-    let ask = |name: &str, change: Change| Command::Reserve { volume, by: by(name), change };
-    let register =
-        |key: u64| Change::Register { key: None, new: key, ports: vec![], persists: true };
-    let kind = Kind::WriteExclusiveRegistrants;
+    let by = |name: &str| InitiatorNexus { initiator: name.to_owned(), isid: [1; 6], port: 2 };
+    let ask =
+        |name: &str, change: ReservationChange| Command::Reserve { volume, by: by(name), change };
+    let register = |key: u64| ReservationChange::Register {
+        key: None,
+        new: key,
+        ports: vec![],
+        persists: true,
+    };
+    let kind = ReservationType::WriteExclusiveRegistrants;
     let commands = [
         ask("iqn.a", register(1)),
         ask("iqn.b", register(2)),
         ask("iqn.c", register(3)),
-        ask("iqn.a", Change::Reserve { key: 1, kind }),
-        ask("iqn.b", Change::Preempt { key: 2, victim: 3, kind }),
+        ask("iqn.a", ReservationChange::Reserve { key: 1, kind }),
+        ask("iqn.b", ReservationChange::Preempt { key: 2, victim: 3, kind }),
         Command::Enforce { volume, epoch: Epoch::new(1), fence: 2 },
     ];
     let mut state = sample();
@@ -369,8 +383,10 @@ fn who_may_use_a_volume_is_stored_behind_that() {
     assert_eq!(bytes[8], 5);
     check_golden("snapshot", include_str!("../../../golden/catalogue-v5.hex"), &bytes);
     assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-    let others =
-        [ask("iqn.a", Change::Release { key: 1, kind }), ask("iqn.a", Change::Clear { key: 1 })];
+    let others = [
+        ask("iqn.a", ReservationChange::Release { key: 1, kind }),
+        ask("iqn.a", ReservationChange::Clear { key: 1 }),
+    ];
     let commands = codec::encode(&(commands, others));
     check_golden("commands", include_str!("../../../golden/claims-v1.hex"), &commands);
 }
@@ -394,26 +410,25 @@ fn the_forms_of_what_brings_data_back_are_pinned() {
 #[test]
 fn what_is_in_doubt_is_stored_behind_that() {
     let mut state = sample();
-    Arc::make_mut(&mut state.catalogue).doubt_all(crate::Lineage(7));
+    Arc::make_mut(&mut state.catalogue).mark_all_unconfirmed(crate::Incarnation(7));
     let volume = state.catalogue.volume(VolumeId::from_u128(0x11)).unwrap().clone();
-    let memo = crate::Memo::of(&state.catalogue, &volume, crate::Lineage(6));
+    let replica_label = crate::ReplicaLabel::of(&state.catalogue, &volume, crate::Incarnation(6));
     let replica = ReplicaId::from_u128(0x33);
-    let reminder = crate::Reminder {
+    let reminder = crate::LabelReport {
         volume: volume.id,
         replica,
         history: volume.history,
         promised: Epoch::new(5),
         blocks: 8,
-        memo,
+        replica_label,
     };
     let (node, id) = (NodeId::from_u128(0x44), DiskId::from_u128(0x55));
     let disk = Disk { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 };
-    let member = Member { replica, node, disk: id, ready: true };
-    let adopt =
-        Command::Adopt { reminder: Box::new(reminder.clone()), member, floor: Epoch::new(9) };
-    let remind = Command::Remind { disk, replicas: vec![reminder] };
+    let member = ReplicaMember { replica, node, disk: id, ready: true };
+    let adopt = Command::Adopt { report: Box::new(reminder.clone()), member, floor: Epoch::new(9) };
+    let remind = Command::ReportReplicas { disk, replicas: vec![reminder] };
     Arc::make_mut(&mut state.catalogue).apply(&remind).unwrap();
-    Arc::make_mut(&mut state.catalogue).doubt_all(crate::Lineage(7));
+    Arc::make_mut(&mut state.catalogue).mark_all_unconfirmed(crate::Incarnation(7));
     let bytes = encode(&state);
     assert_eq!(bytes[8], 6);
     check_golden("snapshot", include_str!("../../../golden/catalogue-v6.hex"), &bytes);
@@ -425,7 +440,7 @@ fn what_is_in_doubt_is_stored_behind_that() {
 #[test]
 fn draining_disks_are_stored_last() {
     let (node, disk) = (NodeId::from_u128(0x44), DiskId::from_u128(0x58));
-    let member = Member { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
+    let member = ReplicaMember { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
     let (volume, generation) = (VolumeId::from_u128(0x11), Generation::new(2));
     let commands = [
         Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
@@ -446,13 +461,13 @@ fn draining_disks_are_stored_last() {
 
 #[test]
 fn the_form_of_an_entry_is_pinned() {
-    let forms: Vec<EntryForm> = entries().into_iter().map(Into::into).collect();
+    let forms: Vec<EntryRepr> = entries().into_iter().map(Into::into).collect();
     let bytes = codec::encode(&forms);
     check_golden("entries", include_str!("../../../golden/entries-v1.hex"), &bytes);
-    let back: Vec<EntryForm> = codec::decode::<_, 65536>(&bytes).unwrap();
+    let back: Vec<EntryRepr> = codec::decode::<_, 65536>(&bytes).unwrap();
     assert_eq!(back, forms);
     let entries: Vec<Entry> = back.into_iter().map(Into::into).collect();
-    assert_eq!(entries.into_iter().map(EntryForm::from).collect::<Vec<_>>(), forms);
+    assert_eq!(entries.into_iter().map(EntryRepr::from).collect::<Vec<_>>(), forms);
 }
 
 #[test]

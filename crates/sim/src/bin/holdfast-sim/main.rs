@@ -5,13 +5,13 @@ mod options;
 mod shrinking;
 
 use holdfast_sim::{
-    counts::Counts,
-    minima,
+    counters::Counts,
+    coverage_minima,
     plan::Trim,
     runs::{Scenario, run_seeds},
     trace::Trace,
 };
-use options::{Options, What};
+use options::{Options, Subcommand};
 use std::{cell::Cell, process::ExitCode, time::Instant};
 
 thread_local! {
@@ -27,17 +27,17 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    name_the_seed_on_panic(options.what == What::Run && options.shrink);
+    name_the_seed_on_panic(options.what == Subcommand::Run && options.shrink);
     match options.what {
-        What::Run => run(&options),
-        What::Replay(seed) => replay(&options, seed),
-        What::Shrink(seed) => {
+        Subcommand::Run => run(&options),
+        Subcommand::Replay(seed) => replay(&options, seed),
+        Subcommand::Shrink(seed) => {
             for scenario in &options.scenarios {
                 shrinking::shrink(*scenario, seed);
             }
             ExitCode::SUCCESS
         }
-        What::Hashes => hashes(&options),
+        Subcommand::Hashes => hashes(&options),
     }
 }
 
@@ -125,13 +125,13 @@ fn run(options: &Options) -> ExitCode {
             }
             return ExitCode::FAILURE;
         }
-        match minima::missing(*scenario, &counts, options.seeds) {
+        match coverage_minima::missing(*scenario, &counts, options.seeds) {
             Some(missing) => {
                 calm.extend(missing.into_iter().map(|missing| format!("{scenario}: {missing}")));
             }
             None => println!(
                 "{scenario}: fewer than {} seeds: how much happened is not judged",
-                minima::SEEDS_MIN
+                coverage_minima::SEEDS_MIN
             ),
         }
     }

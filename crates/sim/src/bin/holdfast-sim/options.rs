@@ -25,7 +25,7 @@ const SEEDS_HASHED: u64 = 10;
 
 /// What is to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum Subcommand {
     Run,
     Replay(u64),
     Shrink(u64),
@@ -34,7 +34,7 @@ pub(super) enum What {
 
 /// What was asked for.
 pub(super) struct Options {
-    pub(super) what: What,
+    pub(super) what: Subcommand,
     pub(super) seeds: u64,
     pub(super) start: u64,
     pub(super) threads: usize,
@@ -60,7 +60,7 @@ fn numbers(text: &str) -> Result<Vec<usize>, String> {
 /// Reads the arguments behind the program's name.
 pub(super) fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
     let mut options = Options {
-        what: What::Run,
+        what: Subcommand::Run,
         seeds: SEEDS,
         start: 0,
         threads: std::thread::available_parallelism().map_or(1, usize::from),
@@ -80,9 +80,9 @@ pub(super) fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, S
             "--threads" => options.threads = number(&value()?)?.clamp(1, 64) as usize,
             "--no-shrink" => options.shrink = false,
             "--keep-going" => options.keep_going = true,
-            "--replay" => options.what = What::Replay(number(&value()?)?),
-            "--shrink" => options.what = What::Shrink(number(&value()?)?),
-            "--hashes" => options.what = What::Hashes,
+            "--replay" => options.what = Subcommand::Replay(number(&value()?)?),
+            "--shrink" => options.what = Subcommand::Shrink(number(&value()?)?),
+            "--hashes" => options.what = Subcommand::Hashes,
             "--trace" => options.trace = true,
             "--tail" => options.tail = Some(number(&value()?)?.max(1) as usize),
             "--only" => options.trim.only = Some(numbers(&value()?)?),
@@ -94,8 +94,8 @@ pub(super) fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, S
         }
     }
     options.seeds = seeds.unwrap_or(match options.what {
-        What::Hashes => SEEDS_HASHED,
-        What::Run | What::Replay(_) | What::Shrink(_) => SEEDS,
+        Subcommand::Hashes => SEEDS_HASHED,
+        Subcommand::Run | Subcommand::Replay(_) | Subcommand::Shrink(_) => SEEDS,
     });
     if options.scenarios.is_empty() {
         options.scenarios = Scenario::ALL.to_vec();

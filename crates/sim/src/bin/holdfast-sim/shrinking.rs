@@ -5,7 +5,7 @@ use super::replay_line;
 use holdfast_sim::{
     plan::Trim,
     runs::Scenario,
-    shrink::{self, Failing},
+    shrink::{self, FailureSignature},
 };
 use std::process::Command;
 
@@ -35,11 +35,11 @@ pub(super) fn shrink(scenario: Scenario, seed: u64) {
 }
 
 /// How a part of the plan fails, if it does.
-fn attempt(scenario: Scenario, seed: u64, trim: &Trim) -> Option<Failing> {
+fn attempt(scenario: Scenario, seed: u64, trim: &Trim) -> Option<FailureSignature> {
     let output = output(scenario, seed, trim, 0)?;
     let failed = output.lines().find_map(|line| line.strip_prefix("FAILED: "))?;
     let (kind, what) = failed.split_once(": ").unwrap_or((failed, ""));
-    Some(Failing { kind: kind.to_owned(), what: what.to_owned() })
+    Some(FailureSignature { kind: kind.to_owned(), what: what.to_owned() })
 }
 
 /// What a process says that runs it.

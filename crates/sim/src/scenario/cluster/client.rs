@@ -4,16 +4,16 @@
 //! the loss, and a change that the client asked for first on a newer connection is acknowledged,
 //! those are decided: late ones must not take effect behind it.
 
-mod answer;
 mod identify;
+mod replies;
 
 use super::{
-    What, World,
+    SimEvent, World,
     machine::MachineState,
-    packet::{Ask, Packet, Span},
+    nbd_client::{ClientEvent, NbdClientState},
+    packet::{ByteRange, ClientOp, Packet},
+    params::MS,
     relay::is_offered,
-    shape::MS,
-    talk::{Heard, Talk},
 };
 use crate::{
     invariants::{Invariant::I9NoSilentCorruption, Violation},
@@ -32,7 +32,7 @@ const WRITES_MAX: usize = 2;
 /// Before a client that found nobody looks elsewhere.
 const RETRY_NS: std::ops::Range<u64> = 10 * MS..150 * MS;
 /// A client gives a node this long to take it in.
-const PATIENCE_NS: std::ops::Range<u64> = 400 * MS..4000 * MS;
+const MAX_WAIT_NS: std::ops::Range<u64> = 400 * MS..4000 * MS;
 /// Blocks that everybody reads and writes: the first few, across the first slots' border.
 const HOT_BLOCKS: std::ops::Range<u64> = 12..20;
 /// Whole slots, written at once now and then.
@@ -55,7 +55,7 @@ const FAREWELL_PERCENT: u32 = 30;
 
 /// Where a client's connection stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum ConnectionState {
     None,
     Asked(NetConn),
     /// The handshake is over; the volume may not be served yet.
@@ -64,15 +64,15 @@ enum Way {
 
 /// A request under way.
 #[derive(Clone, Copy, Debug)]
-struct Under {
-    ask: Ask,
+struct InFlightRequest {
+    ask: ClientOp,
     begun: u64,
     since_ns: u64,
     /// Asked while nothing went wrong any more.
-    calm: bool,
+    sent_in_quiescence: bool,
 }
 
-impl Under {
+impl InFlightRequest {
     /// The write that it is, or the discard.
     fn write(&self) -> Option<WriteId> {
         self.ask.change().map(|(id, ..)| id)
@@ -87,11 +87,11 @@ pub(super) struct Client {
     /// Bytes of its logical blocks, as its node has said.
     unit: u64,
     /// Its place in the network.
-    place: usize,
+    network_index: usize,
     /// The node that it asks.
     node: usize,
-    way: Way,
-    talk: Option<Talk>,
+    way: ConnectionState,
+    talk: Option<NbdClientState>,
     /// In which it speaks.
     mode: Mode,
     /// Whether it asks for changes.
@@ -105,13 +105,13 @@ pub(super) struct Client {
     lost: Vec<(NetConn, Vec<WriteId>)>,
     /// When this request succeeds, those writes are decided.
     decides: Option<(u64, Vec<WriteId>)>,
-    under: BTreeMap<u64, Under>,
+    under: BTreeMap<u64, InFlightRequest>,
     last_tag: u64,
     /// Counts its plans: a plan that was replaced is void.
     plan: u64,
     rng: SimRng,
     /// How long it waits for an answer before it goes elsewhere.
-    patience_ns: u64,
+    max_wait_ns: u64,
     /// Reads among a hundred requests.
     reads: u32,
     way_since_ns: u64,
@@ -123,8 +123,8 @@ pub(super) struct Client {
 impl Client {
     fn conn(&self) -> Option<NetConn> {
         match self.way {
-            Way::None => None,
-            Way::Asked(conn) | Way::Open(conn) => Some(conn),
+            ConnectionState::None => None,
+            ConnectionState::Asked(conn) | ConnectionState::Open(conn) => Some(conn),
         }
     }
 }
@@ -138,9 +138,9 @@ impl World {
                 volume: index % self.volumes.len(),
                 blocks: self.shape.blocks,
                 unit: BLOCK_BYTES as u64,
-                place: self.machines.len() + index,
+                network_index: self.machines.len() + index,
                 node: rng.within(0..self.machines.len() as u64) as usize,
-                way: Way::None,
+                way: ConnectionState::None,
                 talk: None,
                 mode: MODES[rng.within(0..MODES.len() as u64) as usize],
                 writes: !self.shape.relays || self.shape.identified || index < self.volumes.len(),
@@ -152,7 +152,7 @@ impl World {
                 under: BTreeMap::new(),
                 last_tag: 0,
                 plan: 0,
-                patience_ns: rng.within(PATIENCE_NS),
+                max_wait_ns: rng.within(MAX_WAIT_NS),
                 reads: rng.within(20..80) as u32,
                 rng,
                 way_since_ns: 0,
@@ -168,7 +168,7 @@ impl World {
         let client = &mut self.clients[index];
         let in_ns = client.rng.within(within);
         client.plan += 1;
-        self.sched.after(in_ns, What::Client(index, client.plan));
+        self.sched.after(in_ns, SimEvent::Client(index, client.plan));
     }
 
     /// A client's turn.
@@ -179,8 +179,8 @@ impl World {
             return;
         }
         match client.way {
-            Way::None => {
-                let (place, node) = (client.place, client.node);
+            ConnectionState::None => {
+                let (place, node) = (client.network_index, client.node);
                 let volume = self.metadata.catalogue().volume(self.volumes[client.volume].id);
                 let name = volume.map(|volume| volume.name.to_string()).unwrap_or_default();
                 let conn = self.net.dial(now_ns, place, node, Packet::Knock);
@@ -188,23 +188,24 @@ impl World {
                     format!("client {index} asks node {node} on {}", conn.0)
                 });
                 let client = &mut self.clients[index];
-                let (talk, said) = Talk::begin(&name, client.mode);
-                client.way = Way::Asked(conn);
+                let (talk, said) = NbdClientState::begin(&name, client.mode);
+                client.way = ConnectionState::Asked(conn);
                 client.talk = Some(talk);
                 client.changed = false;
                 client.way_since_ns = now_ns;
                 self.say(index, conn, said);
                 self.plan(index, 20 * MS..100 * MS);
             }
-            Way::Asked(conn) => match now_ns > client.way_since_ns + client.patience_ns {
+            ConnectionState::Asked(conn) => match now_ns > client.way_since_ns + client.max_wait_ns
+            {
                 true => self.client_leaves(index, conn),
                 false => self.plan(index, 20 * MS..100 * MS),
             },
-            Way::Open(conn) => {
+            ConnectionState::Open(conn) => {
                 let oldest = client.under.values().map(|under| under.since_ns).min();
                 let stays = self.stays(index);
                 let client = &self.clients[index];
-                let is_late = |since_ns| now_ns > since_ns + client.patience_ns;
+                let is_late = |since_ns| now_ns > since_ns + client.max_wait_ns;
                 if client.abandons || !stays && oldest.is_some_and(is_late) {
                     return self.client_leaves(index, conn);
                 }
@@ -232,7 +233,7 @@ impl World {
 
     /// Closes the connection and tries another node.
     fn client_leaves(&mut self, index: usize, conn: NetConn) {
-        self.counts.clients_left += 1;
+        self.counters.clients_left += 1;
         let client = &mut self.clients[index];
         if client.rng.percent(FAREWELL_PERCENT)
             && let Some(talk) = client.talk.as_ref().filter(|talk| talk.is_open())
@@ -240,7 +241,8 @@ impl World {
             let said = talk.disconnect();
             // All that was asked for before this is carried out, however late.
             let under = std::mem::take(&mut client.under);
-            self.counts.unknown_outcomes += under.values().filter_map(Under::write).count() as u64;
+            self.counters.unknown_outcomes +=
+                under.values().filter_map(InFlightRequest::write).count() as u64;
             self.say(index, conn, said);
         }
         self.close(EndId { conn, dialled: true });
@@ -259,7 +261,7 @@ impl World {
                 }
                 self.clients[index].node = node;
             } else {
-                self.clients[index].patience_ns = PATIENCE_NS.end;
+                self.clients[index].max_wait_ns = MAX_WAIT_NS.end;
             }
         }
     }
@@ -280,12 +282,12 @@ impl World {
             client.node = node;
         }
         let under = std::mem::take(&mut client.under);
-        let lost: Vec<WriteId> = under.values().filter_map(Under::write).collect();
-        self.counts.unknown_outcomes += lost.len() as u64;
+        let lost: Vec<WriteId> = under.values().filter_map(InFlightRequest::write).collect();
+        self.counters.unknown_outcomes += lost.len() as u64;
         if let Some(conn) = client.conn().filter(|_| !lost.is_empty()) {
             client.lost.push((conn, lost));
         }
-        client.way = Way::None;
+        client.way = ConnectionState::None;
         client.talk = None;
         client.decides = None;
         client.abandons = false;
@@ -322,7 +324,7 @@ impl World {
     }
 
     /// A part of the volume of either kind.
-    fn draw_any(&mut self, index: usize) -> Span {
+    fn draw_any(&mut self, index: usize) -> ByteRange {
         let range = match self.clients[index].rng.percent(LOOSE_PERCENT) {
             true => self.draw_loose(index),
             false => self.draw_range(index),
@@ -331,8 +333,8 @@ impl World {
     }
 
     /// Where logical blocks are smaller than blocks, some of the range's, more often than not.
-    fn draw_part(&mut self, index: usize, range: BlockRange) -> Span {
-        let (Client { rng, unit, .. }, span) = (&mut self.clients[index], Span::from(range));
+    fn draw_part(&mut self, index: usize, range: BlockRange) -> ByteRange {
+        let (Client { rng, unit, .. }, span) = (&mut self.clients[index], ByteRange::from(range));
         if *unit == BLOCK_BYTES as u64 || rng.percent(WHOLE_PERCENT) {
             return span;
         }
@@ -340,11 +342,11 @@ impl World {
         let (skipped, left_out) = (rng.within(0..per_block), rng.within(0..per_block));
         let (skipped, units) = (skipped * *unit, span.len / *unit);
         let len = (units * *unit - skipped).saturating_sub(left_out * *unit).max(*unit);
-        Span { offset: span.offset + skipped, len }
+        ByteRange { offset: span.offset + skipped, len }
     }
 
     /// What it asks for next; only to read if it is `stuck`.
-    fn draw_ask(&mut self, index: usize, stuck: bool) -> Ask {
+    fn draw_ask(&mut self, index: usize, stuck: bool) -> ClientOp {
         let Client { rng, reads, .. } = &mut self.clients[index];
         let (kind, is_read) = (rng.within(0..100), rng.percent(*reads));
         let range = match kind {
@@ -353,17 +355,17 @@ impl World {
         };
         let span = self.draw_part(index, range);
         match kind {
-            0..4 if !stuck => Ask::Discard(self.draw_any(index), self.next_write()),
+            0..4 if !stuck => ClientOp::Discard(self.draw_any(index), self.next_write()),
             4..6 if !stuck => {
                 let keep = self.clients[index].rng.percent(50);
-                Ask::Zeroes(self.draw_any(index), self.next_write(), keep)
+                ClientOp::Zeroes(self.draw_any(index), self.next_write(), keep)
             }
-            6..11 if !stuck => Ask::Write(span, self.next_write()),
-            11 => Ask::Flush,
-            12..15 => Ask::Status(self.draw_any(index)),
-            15..20 => Ask::Read(span),
-            _ if stuck || is_read => Ask::Read(span),
-            _ => Ask::Write(span, self.next_write()),
+            6..11 if !stuck => ClientOp::Write(span, self.next_write()),
+            11 => ClientOp::Flush,
+            12..15 => ClientOp::Status(self.draw_any(index)),
+            15..20 => ClientOp::Read(span),
+            _ if stuck || is_read => ClientOp::Read(span),
+            _ => ClientOp::Write(span, self.next_write()),
         }
     }
 
@@ -371,14 +373,14 @@ impl World {
         let Client { volume, unit, under, .. } = &self.clients[index];
         let (volume, unit) = (*volume, *unit);
         // Writes that are not answered keep nobody from reading.
-        let writes = under.values().filter(|under| !matches!(under.ask, Ask::Read(_))).count();
+        let writes = under.values().filter(|under| !matches!(under.ask, ClientOp::Read(_))).count();
         let stuck = writes >= WRITES_MAX || !self.clients[index].writes;
         let ask = self.draw_ask(index, stuck);
         let (begun, since_ns) = (self.next_moment(), self.now_ns());
         let calm = !self.storming;
         let (history, client) = (&mut self.volumes[volume].clients, index as u64);
         if let Some((id, span, zeroes)) = ask.change() {
-            for place in span.places(unit) {
+            for place in span.locations(unit) {
                 match zeroes {
                     true => history.zeroing_begins(place, id, client, begun),
                     false => history.write_begins(place, id, client, begun),
@@ -388,7 +390,7 @@ impl World {
         let client = &mut self.clients[index];
         client.last_tag += 1;
         let tag = client.last_tag;
-        let under = Under { ask, begun, since_ns, calm };
+        let under = InFlightRequest { ask, begun, since_ns, sent_in_quiescence: calm };
         if let (false, Some(_)) = (client.changed, under.write()) {
             client.changed = true;
             // Connections of which the node knows by now that they are closed; what a node has passed on for
@@ -451,9 +453,14 @@ impl World {
         Ok(())
     }
 
-    fn client_hears(&mut self, index: usize, conn: NetConn, heard: Heard) -> Result<(), Violation> {
+    fn client_hears(
+        &mut self,
+        index: usize,
+        conn: NetConn,
+        heard: ClientEvent,
+    ) -> Result<(), Violation> {
         match heard {
-            Heard::Welcome(size_bytes, block_bytes) => {
+            ClientEvent::Welcome(size_bytes, block_bytes) => {
                 self.trace.note(&[71, index as u64, conn.0], || {
                     format!("client {index} is welcome on {}", conn.0)
                 });
@@ -464,18 +471,18 @@ impl World {
                     false => self.client_begins(index, conn),
                 }
             }
-            Heard::Answer(identify::TAG, Ok(_)) => self.client_begins(index, conn),
-            Heard::Refused | Heard::Answer(identify::TAG, Err(_)) => {
+            ClientEvent::Answer(identify::TAG, Ok(_)) => self.client_begins(index, conn),
+            ClientEvent::Refused | ClientEvent::Answer(identify::TAG, Err(_)) => {
                 self.close(EndId { conn, dialled: true });
                 self.client_lost(index);
             }
-            Heard::Answer(tag, result) => self.client_answered(index, tag, result)?,
+            ClientEvent::Answer(tag, result) => self.client_answered(index, tag, result)?,
         }
         Ok(())
     }
 
     fn client_begins(&mut self, index: usize, conn: NetConn) {
-        self.clients[index].way = Way::Open(conn);
+        self.clients[index].way = ConnectionState::Open(conn);
         self.plan(index, 1..MS);
     }
 

@@ -4,11 +4,11 @@ use super::{
     World,
     machine::{Machine, MachineState},
 };
-use crate::disk::{Flip, SimDisk};
+use crate::disk::{BitFlip, SimDisk};
 use holdfast_types::{DiskId, NodeId};
 
 /// Where a replica is: the index of its machine, and that of the disk in the machine.
-pub(super) type Site = (usize, usize);
+pub(super) type ReplicaLocation = (usize, usize);
 
 /// A disk of a machine. It outlives the machine's processes.
 pub(super) struct Drive {
@@ -21,7 +21,7 @@ pub(super) struct Drive {
     /// Something in its store was: what it answers is right, or an error.
     pub(super) harmed: bool,
     /// The bit that flipped in it.
-    pub(super) flip: Option<Flip>,
+    pub(super) flip: Option<BitFlip>,
 }
 
 impl Drive {
@@ -31,7 +31,7 @@ impl Drive {
 
     /// It has lost something, or may find out that it has.
     pub(super) fn is_hurt(&self) -> bool {
-        self.damaged || self.harmed || self.disk.is_astray()
+        self.damaged || self.harmed || self.disk.has_stray_writes()
     }
 }
 
@@ -54,12 +54,12 @@ impl Machine {
 }
 
 impl World {
-    pub(super) fn drive_at(&self, (node, at): Site) -> &Drive {
+    pub(super) fn drive_at(&self, (node, at): ReplicaLocation) -> &Drive {
         &self.machines[node].drives[at]
     }
 
     /// Where a disk is, unless its node is unknown by now.
-    pub(super) fn site_of(&self, node: NodeId, disk: DiskId) -> Option<Site> {
+    pub(super) fn site_of(&self, node: NodeId, disk: DiskId) -> Option<ReplicaLocation> {
         let node = self.node_of(node)?;
         Some((node, self.machines[node].drives.iter().position(|drive| drive.id == disk)?))
     }
@@ -67,7 +67,7 @@ impl World {
     /// What a replica at `site` stores was damaged: it answers what is right, or an
     /// error, and nothing heals it yet, so nothing is asked of it. Nor of one whose node has a log
     /// that cannot be read at all, or that has lost that it was created.
-    pub(super) fn is_excused(&self, site: Site) -> bool {
+    pub(super) fn is_excused(&self, site: ReplicaLocation) -> bool {
         self.drive_at(site).harmed || self.machines[site.0].is_ruined()
     }
 }

@@ -1,19 +1,19 @@
 //! A node's NBD server: the shipping handshake and transmission of each client's
-//! connection, with the simulated network for a socket and an engine's seat for a device.
+//! connection, with the simulated network for a socket and an engine's attached volume for a device.
 //!
 //! What arrived lies in a connection's `unread` until it is its turn, as in a socket's
 //! receive buffer; the end of the stream is known before all in front of it is read, as it is
 //! to `poll(2)`. Connections are looked at in another order every turn, and now and then one
 //! is left out, so that a newer connection's writes overtake what an older one has sent.
 
-use super::{World, machine::Process, packet::Packet, relay::is_offered, shape::SECOND};
+use super::{World, machine::Process, packet::Packet, params::SECOND, relay::is_offered};
 use crate::net::{ConnId as NetConn, EndId};
-use holdfast_block::Peer;
+use holdfast_block::PeerProbe;
 use holdfast_block::{BlockDevice, Geometry};
-use holdfast_engine::{core::REQUEST_BYTES_MAX, shard::Desk};
+use holdfast_engine::{core::REQUEST_BYTES_MAX, shard::RequestQueue};
 use holdfast_frontend::{
     Export, Exports,
-    nbd::{Connections, End, Negotiated, Negotiation, Progress, Transmission},
+    nbd::{ConnectionEnd, Connections, HandshakeProgress, Negotiated, Negotiation, Transmission},
 };
 use holdfast_io::{BufPool, net::Hangup};
 use holdfast_meta::{Catalogue, Volume};
@@ -39,9 +39,9 @@ const SEND_BYTES_MAX: usize = 64 << 10;
 
 /// The client's end, as the machine sees it.
 #[derive(Debug)]
-pub(super) struct Far(Cell<Hangup>);
+pub(super) struct SimPeer(Cell<Hangup>);
 
-impl Peer for Far {
+impl PeerProbe for SimPeer {
     fn hangup(&self) -> Hangup {
         self.0.get()
     }
@@ -49,7 +49,7 @@ impl Peer for Far {
 
 /// A connection of a client.
 pub(super) struct Frontend {
-    far: Rc<Far>,
+    far: Rc<SimPeer>,
     unread: Vec<u8>,
     stage: Stage,
 }
@@ -57,12 +57,12 @@ pub(super) struct Frontend {
 enum Stage {
     Handshake(Negotiation),
     /// For a volume that is not served yet.
-    Waiting(Box<Waiting>),
+    Waiting(Box<WaitingClient>),
     Serving(Box<Transmission>),
 }
 
 /// A client that has asked for a volume.
-struct Waiting {
+struct WaitingClient {
     negotiated: Negotiated,
     volume: VolumeId,
     since_ns: u64,
@@ -71,7 +71,7 @@ struct Waiting {
 }
 
 /// What came of looking at a connection.
-enum Look {
+enum PollOutcome {
     Nothing,
     Moved,
     /// It is to be closed.
@@ -82,7 +82,7 @@ impl Frontend {
     /// A connection that was just taken.
     pub(super) fn new() -> Self {
         Self {
-            far: Rc::new(Far(Cell::new(Hangup::No))),
+            far: Rc::new(SimPeer(Cell::new(Hangup::No))),
             unread: Vec::new(),
             stage: Stage::Handshake(Negotiation::new(OPTIONS_MAX)),
         }
@@ -95,7 +95,7 @@ impl Frontend {
         connections: &Connections,
         pool: BufPool,
     ) -> Self {
-        let far = Rc::new(Far(Cell::new(Hangup::No)));
+        let far = Rc::new(SimPeer(Cell::new(Hangup::No)));
         let transmission = Transmission::new(negotiated, device, connections, far.clone(), pool);
         Self { far, unread: Vec::new(), stage: Stage::Serving(Box::new(transmission)) }
     }
@@ -128,18 +128,18 @@ impl Frontend {
 }
 
 /// The volumes that are attached to a node, as it knows the catalogue.
-struct Offered<'a> {
+struct SimExports<'a> {
     view: &'a Catalogue,
     me: NodeId,
 }
 
-impl Offered<'_> {
+impl SimExports<'_> {
     fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.view.volumes().filter(|volume| is_offered(self.view, volume, self.me))
     }
 }
 
-impl Exports for Offered<'_> {
+impl Exports for SimExports<'_> {
     fn list(&self) -> Vec<Export> {
         let export = |volume: &Volume| Export {
             name: volume.name.to_string(),
@@ -177,16 +177,16 @@ impl World {
             let look = match left_out && frontend.waits() {
                 true => {
                     process.look_again = true;
-                    Look::Nothing
+                    PollOutcome::Nothing
                 }
                 false => self.look(node, process, conn, &mut frontend),
             };
-            any |= !matches!(look, Look::Nothing);
+            any |= !matches!(look, PollOutcome::Nothing);
             match look {
-                Look::Nothing | Look::Moved => {
+                PollOutcome::Nothing | PollOutcome::Moved => {
                     process.frontends.insert(conn, frontend);
                 }
-                Look::Over => self.close(EndId { conn, dialled: false }),
+                PollOutcome::Over => self.close(EndId { conn, dialled: false }),
             }
         }
         any
@@ -198,37 +198,37 @@ impl World {
         process: &mut Process,
         conn: NetConn,
         frontend: &mut Frontend,
-    ) -> Look {
+    ) -> PollOutcome {
         if frontend.far.hangup() == Hangup::Full {
             self.trace.note(&[74, node as u64, conn.0], || {
                 format!("{node}: the client on {} is gone", conn.0)
             });
-            return Look::Over;
+            return PollOutcome::Over;
         }
         match &mut frontend.stage {
             Stage::Handshake(negotiation) => {
                 if frontend.unread.is_empty() && frontend.far.hangup() != Hangup::No {
-                    return Look::Over;
+                    return PollOutcome::Over;
                 }
                 negotiation.received(&std::mem::take(&mut frontend.unread));
-                self.haggle(node, process, conn, frontend)
+                self.negotiate(node, process, conn, frontend)
             }
             Stage::Waiting(waiting) => {
-                let Waiting { negotiated, volume, welcome, .. } = &mut **waiting;
+                let WaitingClient { negotiated, volume, welcome, .. } = &mut **waiting;
                 let Some(device) = process.device(*volume, &negotiated.geometry) else {
-                    return Look::Nothing;
+                    return PollOutcome::Nothing;
                 };
                 let welcome = std::mem::take(welcome);
                 self.send(EndId { conn, dialled: false }, Packet::Bytes(welcome));
                 let connections = process.connections.entry(*volume).or_default();
-                let far: Rc<Far> = Rc::clone(&frontend.far);
+                let far: Rc<SimPeer> = Rc::clone(&frontend.far);
                 let pool = self.pool.clone();
                 let transmission = Transmission::new(negotiated, device, connections, far, pool);
                 self.trace.note(&[75, node as u64, conn.0], || {
                     format!("{node}: {volume} for the client on {}", conn.0)
                 });
                 frontend.stage = Stage::Serving(Box::new(transmission));
-                Look::Moved
+                PollOutcome::Moved
             }
             Stage::Serving(transmission) => {
                 let now = self.time_at(node).instant;
@@ -240,13 +240,13 @@ impl World {
                     self.send(EndId { conn, dialled: false }, Packet::Bytes(piece));
                 }
                 match looked {
-                    Ok(moved) if moved || any => Look::Moved,
-                    Ok(_) => Look::Nothing,
+                    Ok(moved) if moved || any => PollOutcome::Moved,
+                    Ok(_) => PollOutcome::Nothing,
                     Err(end) => {
                         self.trace.note(&[76, node as u64, conn.0], || {
                             format!("{node}: the connection {} ends: {end}", conn.0)
                         });
-                        Look::Over
+                        PollOutcome::Over
                     }
                 }
             }
@@ -254,15 +254,17 @@ impl World {
     }
 
     /// Goes on with a handshake.
-    fn haggle(
+    fn negotiate(
         &mut self,
         node: usize,
         process: &Process,
         conn: NetConn,
         frontend: &mut Frontend,
-    ) -> Look {
-        let Stage::Handshake(negotiation) = &mut frontend.stage else { return Look::Nothing };
-        let exports = Offered { view: &process.view, me: self.machines[node].id };
+    ) -> PollOutcome {
+        let Stage::Handshake(negotiation) = &mut frontend.stage else {
+            return PollOutcome::Nothing;
+        };
+        let exports = SimExports { view: &process.view, me: self.machines[node].id };
         let progress = loop {
             if let Some(progress) = negotiation.step(&exports) {
                 break progress;
@@ -271,24 +273,26 @@ impl World {
         let said = negotiation.output().to_vec();
         negotiation.sent();
         let any = !said.is_empty();
-        if let Progress::Done(negotiated) = progress {
+        if let HandshakeProgress::Done(negotiated) = progress {
             let name = |volume: &&Volume| volume.name.as_str() == negotiated.export;
             let Some(volume) = exports.volumes().find(name).map(|volume| volume.id) else {
-                return Look::Over;
+                return PollOutcome::Over;
             };
             let since_ns = self.now_ns();
-            let waiting = Waiting { negotiated, volume, since_ns, welcome: said };
+            let waiting = WaitingClient { negotiated, volume, since_ns, welcome: said };
             frontend.stage = Stage::Waiting(Box::new(waiting));
-            return Look::Moved;
+            return PollOutcome::Moved;
         }
         if any {
             self.send(EndId { conn, dialled: false }, Packet::Bytes(said));
         }
         match progress {
-            Progress::StartTls => unreachable!("no TLS is offered"),
-            Progress::NeedMore if any => Look::Moved,
-            Progress::NeedMore => Look::Nothing,
-            Progress::Done(_) | Progress::End(_) | Progress::Undecided(_) => Look::Over,
+            HandshakeProgress::StartTls => unreachable!("no TLS is offered"),
+            HandshakeProgress::NeedMore if any => PollOutcome::Moved,
+            HandshakeProgress::NeedMore => PollOutcome::Nothing,
+            HandshakeProgress::Done(_)
+            | HandshakeProgress::End(_)
+            | HandshakeProgress::Undecided(_) => PollOutcome::Over,
         }
     }
 
@@ -319,18 +323,18 @@ impl World {
 fn converse(
     transmission: &mut Transmission,
     unread: &mut Vec<u8>,
-    far: &Far,
+    far: &SimPeer,
     now: Instant,
     told: &mut Vec<Vec<u8>>,
-) -> Result<bool, End> {
+) -> Result<bool, ConnectionEnd> {
     let cx = &mut Context::from_waker(Waker::noop());
-    transmission.follow(cx);
+    transmission.apply_directive(cx);
     if transmission.session().is_closed() {
-        return Err(End::SessionClosed);
+        return Err(ConnectionEnd::SessionClosed);
     }
     let mut moved = transmission.complete();
     if moved {
-        transmission.follow(cx);
+        transmission.apply_directive(cx);
     }
     while transmission.has_output() {
         let (pieces, total) = transmission.gather();
@@ -353,7 +357,7 @@ fn converse(
             break;
         }
         let mut bytes = &unread[..unread.len().min(left)];
-        let read = bytes.read_vectored(&mut transmission.room()).unwrap_or_default();
+        let read = bytes.read_vectored(&mut transmission.read_buffers()).unwrap_or_default();
         transmission.received(read);
         unread.drain(..read);
         left -= read;
@@ -362,7 +366,7 @@ fn converse(
     }
     if unread.is_empty() && far.hangup() != Hangup::No && transmission.leaving().is_none() {
         transmission.hang_up();
-        transmission.leave(End::Closed);
+        transmission.leave(ConnectionEnd::Closed);
         moved = true;
     }
     match transmission.ended() {
@@ -373,9 +377,16 @@ fn converse(
 
 impl Process {
     /// The device for a client that was told of `told`, once the volume is served.
-    pub(super) fn desk(&self, volume: VolumeId, told: &Geometry) -> Option<Rc<Desk>> {
-        let seat = self.core.seat_of(volume).filter(|seat| self.core.is_serving(*seat))?;
-        let desk = self.core.desk(seat)?;
-        (desk.geometry().size_bytes >= told.size_bytes).then(|| Rc::clone(desk))
+    pub(super) fn request_queue(
+        &self,
+        volume: VolumeId,
+        told: &Geometry,
+    ) -> Option<Rc<RequestQueue>> {
+        let attached_volume = self
+            .core
+            .attached_volume_of(volume)
+            .filter(|attached_volume| self.core.is_serving(*attached_volume))?;
+        let request_queue = self.core.request_queue(attached_volume)?;
+        (request_queue.geometry().size_bytes >= told.size_bytes).then(|| Rc::clone(request_queue))
     }
 }

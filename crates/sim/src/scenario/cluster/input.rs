@@ -3,17 +3,17 @@
 
 use super::{
     World,
-    machine::{Input, Outward, Process, Use},
+    engine_host::MemberStreamState,
+    machine::{ConnectionPurpose, Input, OutboundConn, Process},
     packet::Packet,
-    post::Link,
-    shape::MS,
+    params::MS,
 };
 use crate::{
     invariants::{Violation, i10_bounded},
     net::{Arrival, ConnId as NetConn, EndId},
 };
-use holdfast_engine::shard::Arrival as ToShard;
-use holdfast_wire::peer::{Grant, Welcome};
+use holdfast_engine::shard::ServerInput as ToShard;
+use holdfast_wire::peer::{LeaseGrant, Welcome};
 
 /// Before a connection that was lost or refused is made again.
 const REDIAL_NS: std::ops::Range<u64> = 20 * MS..400 * MS;
@@ -71,19 +71,21 @@ impl World {
             return Ok(());
         }
         match (outward.what, packet) {
-            (Use::Stream(seat, member), Packet::FromReplica(message)) => {
-                if let Err(why) = process.core.member_says(seat, member, message) {
+            (ConnectionPurpose::Stream(attached_volume, member), Packet::FromReplica(message)) => {
+                if let Err(why) =
+                    process.core.deliver_member_message(attached_volume, member, message)
+                {
                     return Err(i10_bounded::misunderstood(node, &why));
                 }
             }
-            (Use::Pair(peer), Packet::Grant(grant)) => {
+            (ConnectionPurpose::Pair(peer), Packet::Grant(grant)) => {
                 self.take_grant(node, process, peer, &grant)?;
             }
-            (Use::Pull(pull), Packet::Answer(answer)) => {
+            (ConnectionPurpose::Pull(pull), Packet::Answer(answer)) => {
                 self.count_answer(&answer);
                 process.core.arrived(ToShard::Answer(pull, answer));
             }
-            (Use::Relay(volume), Packet::Bytes(bytes)) => {
+            (ConnectionPurpose::Relay(volume), Packet::Bytes(bytes)) => {
                 if let Err(why) = Self::relay_hears(process, volume, &bytes) {
                     self.close(EndId { conn, dialled: true });
                     self.outward_gone(node, process, conn, &why);
@@ -95,17 +97,27 @@ impl World {
     }
 
     /// A connection that this node made is welcome.
-    fn outward_up(&mut self, node: usize, process: &mut Process, conn: NetConn, outward: Outward) {
+    fn outward_up(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        conn: NetConn,
+        outward: OutboundConn,
+    ) {
         let now_ns = self.now_ns();
         match outward.what {
-            Use::Stream(seat, member) => {
-                let post = process.posts.get_mut(&seat);
+            ConnectionPurpose::Stream(attached_volume, member) => {
+                let post = process.posts.get_mut(&attached_volume);
                 if let Some(line) = post.and_then(|post| post.line(member)) {
-                    line.link = Link::Open(conn);
-                    process.core.member_up(seat, member, self.machines[node].clock.ms(now_ns));
+                    line.link = MemberStreamState::Open(conn);
+                    process.core.member_up(
+                        attached_volume,
+                        member,
+                        self.machines[node].clock.ms(now_ns),
+                    );
                 }
             }
-            Use::Pair(peer) => {
+            ConnectionPurpose::Pair(peer) => {
                 if let Some(pair) = process.pairs.get_mut(&peer) {
                     pair.open = true;
                     pair.heard_ns = now_ns;
@@ -113,8 +125,8 @@ impl World {
                 }
                 self.renew_leases(node, process);
             }
-            Use::Pull(pull) => process.core.arrived(ToShard::SourceUp(pull)),
-            Use::Relay(volume) => Self::relay_up(process, volume),
+            ConnectionPurpose::Pull(pull) => process.core.arrived(ToShard::SourceUp(pull)),
+            ConnectionPurpose::Relay(volume) => Self::relay_up(process, volume),
         }
     }
 
@@ -130,14 +142,15 @@ impl World {
         process.look_again = true;
         let now_ns = self.now_ns();
         match outward.what {
-            Use::Stream(seat, member) => {
-                let post = process.posts.get_mut(&seat);
+            ConnectionPurpose::Stream(attached_volume, member) => {
+                let post = process.posts.get_mut(&attached_volume);
                 if let Some(line) = post.and_then(|post| post.line(member)) {
-                    line.link = Link::Not(now_ns + self.machines[node].rng.within(REDIAL_NS));
-                    process.core.member_down(seat, member);
+                    line.link =
+                        MemberStreamState::Not(now_ns + self.machines[node].rng.within(REDIAL_NS));
+                    process.core.member_down(attached_volume, member);
                 }
             }
-            Use::Pair(peer) => {
+            ConnectionPurpose::Pair(peer) => {
                 if let Some(pair) = process.pairs.get_mut(&peer) {
                     pair.conn = None;
                     pair.open = false;
@@ -146,10 +159,10 @@ impl World {
                     process.core.disconnected(id);
                 }
             }
-            Use::Pull(pull) => {
+            ConnectionPurpose::Pull(pull) => {
                 process.core.arrived(ToShard::SourceDown(pull, cause.to_owned()));
             }
-            Use::Relay(volume) => self.relay_down(node, process, volume),
+            ConnectionPurpose::Relay(volume) => self.relay_down(node, process, volume),
         }
     }
 
@@ -158,7 +171,7 @@ impl World {
         node: usize,
         process: &mut Process,
         peer: usize,
-        grant: &Grant,
+        grant: &LeaseGrant,
     ) -> Result<(), Violation> {
         let Some(pair) = process.pairs.get_mut(&peer) else { return Ok(()) };
         pair.heard_ns = self.sched.now_ns();

@@ -1,8 +1,8 @@
 //! A machine, what outlives its processes, and what a process keeps in memory.
 
 use super::{
-    Packet, QuestionId, drive::Drive, frontend::Frontend, post::Post, reconcile::Pending,
-    relay::Routes, resort::Memos,
+    MetadataRequestId, Packet, disaster_recovery::ReplicaLabels, drive::Drive,
+    engine_host::EngineHost, frontend::Frontend, reconcile::RequestPurpose, relay::RelayState,
 };
 use crate::{
     clock::SimClock,
@@ -12,11 +12,11 @@ use crate::{
 };
 use holdfast_engine::{
     core::{MemberId, StopReason},
-    shard::{SeatNo, ShardCore},
+    shard::{AttachedVolumeNo, ShardCore},
 };
 use holdfast_frontend::nbd::Connections;
 use holdfast_io::Completion;
-use holdfast_meta::{Catalogue, Lineage};
+use holdfast_meta::{Catalogue, Incarnation};
 use holdfast_replica::{PullId, Tag, VolumeReport};
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{
@@ -36,7 +36,7 @@ pub(super) struct Machine {
     /// What its processes draw: when they take turns, how long their questions travel.
     pub(super) rng: SimRng,
     /// It loses power when its next process does this; and what that draws.
-    pub(super) aim: Option<(Aim, u64)>,
+    pub(super) aim: Option<(PowerCutTrigger, u64)>,
     /// It loses power when its next process has done so many operations of its recovery; and
     /// what that draws.
     pub(super) cut_opening: Option<(u64, u64)>,
@@ -53,7 +53,7 @@ pub(super) enum MachineState {
 
 /// A moment that a power cut is aimed at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Aim {
+pub(super) enum PowerCutTrigger {
     /// Its next checkpoint is being written.
     Checkpoint,
     /// Its log is being written.
@@ -64,15 +64,15 @@ pub(super) enum Aim {
 #[derive(Debug)]
 pub(super) enum Input {
     Arrived(EndId, Arrival<Packet>),
-    Answered(QuestionId, crate::metadata::Answer),
+    Answered(MetadataRequestId, crate::metadata::CommandResult),
     View(u64, Rc<Catalogue>),
 }
 
 /// What a connection that this node made is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
-    /// The stream of a member of the engine in this seat.
-    Stream(SeatNo, MemberId),
+pub(super) enum ConnectionPurpose {
+    /// The stream of a member of the engine in this attached volume.
+    Stream(AttachedVolumeNo, MemberId),
     /// Lease renewals with this node.
     Pair(usize),
     /// A catch-up from a source replica.
@@ -83,15 +83,15 @@ pub(super) enum Use {
 
 /// A connection that this node made.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Outward {
-    pub(super) what: Use,
+pub(super) struct OutboundConn {
+    pub(super) what: ConnectionPurpose,
     pub(super) welcomed: bool,
     pub(super) since_ns: u64,
 }
 
 /// A connection that this node took.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Inward {
+pub(super) enum InboundConn {
     Pair(NodeId),
     Stream(ReplicaId),
     Source,
@@ -99,7 +99,7 @@ pub(super) enum Inward {
 
 /// What this node holds of its peers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pair {
+pub(super) struct PeerLeaseState {
     pub(super) conn: Option<crate::net::ConnId>,
     /// Who it was when that was made.
     pub(super) id: NodeId,
@@ -113,19 +113,19 @@ pub(super) struct Pair {
 pub(super) struct Process {
     pub(super) core: ShardCore,
     /// What the node keeps for each engine.
-    pub(super) posts: BTreeMap<SeatNo, Post>,
+    pub(super) posts: BTreeMap<AttachedVolumeNo, EngineHost>,
     /// Engines that have stopped, and are to be let go of when clients have their last answers.
-    pub(super) stopped: Vec<(SeatNo, StopReason)>,
-    pub(super) outward: BTreeMap<crate::net::ConnId, Outward>,
-    pub(super) inward: BTreeMap<crate::net::ConnId, Inward>,
+    pub(super) stopped: Vec<(AttachedVolumeNo, StopReason)>,
+    pub(super) outward: BTreeMap<crate::net::ConnId, OutboundConn>,
+    pub(super) inward: BTreeMap<crate::net::ConnId, InboundConn>,
     /// Connections of clients, and what those of one volume know of each other.
     pub(super) frontends: BTreeMap<crate::net::ConnId, Frontend>,
     pub(super) connections: BTreeMap<VolumeId, Connections>,
-    pub(super) routes: Routes,
+    pub(super) routes: RelayState,
     /// Something was left for the next turn.
     pub(super) look_again: bool,
-    pub(super) pairs: BTreeMap<usize, Pair>,
-    pub(super) pending: BTreeMap<QuestionId, Pending>,
+    pub(super) pairs: BTreeMap<usize, PeerLeaseState>,
+    pub(super) pending: BTreeMap<MetadataRequestId, RequestPurpose>,
     pub(super) view: Rc<Catalogue>,
     pub(super) view_version: u64,
     /// Replicas that are being created.
@@ -142,18 +142,18 @@ pub(super) struct Process {
     /// What was seen of its operations, for each disk.
     pub(super) observers: Vec<Observer>,
     /// The metadata group that it is part of.
-    pub(super) lineage: Lineage,
-    pub(super) memos: Memos,
+    pub(super) incarnation: Incarnation,
+    pub(super) replica_labels: ReplicaLabels,
 }
 
 impl Process {
     pub(super) fn new(
         core: ShardCore,
-        (lineage, view): (Lineage, Rc<Catalogue>),
+        (incarnation, view): (Incarnation, Rc<Catalogue>),
         view_version: u64,
         now_ns: u64,
     ) -> Self {
-        let observers = core.shelves().map(|_| Observer::default()).collect();
+        let observers = core.disk_stores().map(|_| Observer::default()).collect();
         Self {
             core,
             posts: BTreeMap::new(),
@@ -162,7 +162,7 @@ impl Process {
             inward: BTreeMap::new(),
             frontends: BTreeMap::new(),
             connections: BTreeMap::new(),
-            routes: Routes::default(),
+            routes: RelayState::default(),
             look_again: false,
             pairs: BTreeMap::new(),
             pending: BTreeMap::new(),
@@ -176,8 +176,8 @@ impl Process {
             turn: 0,
             turn_at_ns: None,
             observers,
-            lineage,
-            memos: Memos::new(),
+            incarnation,
+            replica_labels: ReplicaLabels::new(),
         }
     }
 
@@ -186,8 +186,10 @@ impl Process {
         &self,
         volume: VolumeId,
     ) -> impl Iterator<Item = (DiskId, VolumeReport)> {
-        let shelves = self.core.shelves().map(|(_, shelf)| shelf);
-        shelves.filter_map(move |shelf| Some((shelf.disk_id(), shelf.volume_report(volume)?)))
+        let disk_stores = self.core.disk_stores().map(|(_, disk_store)| disk_store);
+        disk_stores.filter_map(move |disk_store| {
+            Some((disk_store.disk_id(), disk_store.volume_report(volume)?))
+        })
     }
 
     pub(super) fn replica(
@@ -200,6 +202,6 @@ impl Process {
 
     /// Whether it has given a disk up.
     pub(super) fn has_failed(&self) -> bool {
-        self.core.shelves().any(|(_, shelf)| shelf.failure().is_some())
+        self.core.disk_stores().any(|(_, disk_store)| disk_store.failure().is_some())
     }
 }

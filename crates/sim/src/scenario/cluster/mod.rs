@@ -1,4 +1,4 @@
-//! Whole clusters: the shipping engine cores, replica shelves with their logs and
+//! Whole clusters: the shipping engine cores, replica disk stores with their logs and
 //! stores, servers and leases of every node, and the shipping catalogue, on
 //! simulated disks, clocks and a simulated network, under everything that
 //! operators and bad luck do to them.
@@ -18,70 +18,70 @@
 //! `scrub` reads and compares replicas, `rot` gives it something to find; `coded` puts messages into
 //! bytes and back, `sealed` takes those through TLS; `watch` holds everything against the invariants, `calm` is the end.
 
-mod blow;
-mod calm;
-mod care;
+mod bit_rot;
+mod checker;
 mod client;
-mod coded;
+mod codec;
+mod disaster_recovery;
+mod disk_faults;
 mod drive;
-mod forget;
+mod engine_host;
+mod fault;
 mod frontend;
-mod hands;
-mod harm;
+mod inbound;
 mod input;
-mod inward;
+mod lease_restart;
+mod lifecycle;
 mod machine;
-mod operate;
-mod outward;
+mod nbd_client;
+mod network_faults;
+mod node_faults;
+mod outbound;
 mod packet;
-mod places;
+mod params;
+mod placement;
 mod plan;
-mod post;
+mod quiescence;
 mod reconcile;
 mod rejoin;
 mod relay;
-mod resort;
+mod repair;
 mod retire;
-mod rot;
 mod scrub;
-mod sealed;
-mod shape;
-mod storm;
-mod talk;
+mod shard_io;
+mod tls;
+mod trace_format;
 mod turn;
-mod watch;
-mod weather;
-mod words;
 
 use crate::{
-    counts::Counts,
+    counters::Counts,
     history::History,
     invariants::Violation,
-    metadata::{Metadata, QuestionId},
-    model::{Lineage, Secrets, WriteId},
+    metadata::{MetadataRequestId, SimMetadata},
+    model::{EncryptionModel, ReferenceLog, WriteId},
     net::Network,
     plan::{Plan, Trim},
     sched::Schedule,
     trace::Trace,
 };
+use checker::{ReplicaPromises, WatchedEngine};
 use client::Client;
 use holdfast_io::BufPool;
 use holdfast_types::{ReplicaId, VolumeId};
 use machine::Machine;
+use network_faults::Outage;
+use node_faults::IsolationMode;
 use packet::Packet;
-use plan::Planned;
-use shape::Shape;
+use params::ClusterParams;
+use plan::PlannedFault;
 use std::{collections::BTreeMap, time::Instant};
-use storm::Desert;
-use watch::{Held, Watched};
-use weather::Outage;
 
 /// What every process's buffers come from: more than all that can be under way.
 const POOL_BYTES: usize = 64 << 20;
 
 /// What happens at some moment, besides what arrives and what disks end.
 #[derive(Clone, Debug)]
-enum What {
+enum SimEvent {
     /// A process takes a turn, unless another one was arranged since.
     Turn(usize, u64),
     /// A paused process goes on.
@@ -89,28 +89,28 @@ enum What {
     /// A node that is down starts.
     Start(usize, u64),
     /// A question reaches the metadata group.
-    Ask(Question),
+    Ask(MetadataRequest),
     /// Its answer reaches the process that asked.
-    Answer(usize, u64, QuestionId, crate::metadata::Answer),
+    Answer(usize, u64, MetadataRequestId, crate::metadata::CommandResult),
     /// A node learns of the catalogue.
     View(usize),
     /// A client does something.
     Client(usize, u64),
     /// Something goes wrong.
-    Blow(Planned),
+    Fault(PlannedFault),
     /// What a blow has waited for has come.
     Aimed { node: usize, life: u64, seed: u64 },
     /// A node whose engine hears late is heard by nobody any more.
-    Desert(Desert),
+    Desert(IsolationMode),
     /// Those who owe an old engine its lease restart.
-    Forget(Desert),
+    Forget(IsolationMode),
     /// All lose power, one of them a part of its log; this one had lagged.
     Damage { lagging: usize, seed: u64 },
     /// A direction or a node's whole network works again.
-    Mend(u64),
+    EndOutage(u64),
     /// The metadata group has its quorum again.
     Return,
-    /// Caretakers look at the cluster.
+    /// Repair controllers look at the cluster.
     Look,
     /// The scrubs of a volume take a step.
     Scrub(usize),
@@ -120,19 +120,19 @@ enum What {
 
 /// A question on its way to the metadata group.
 #[derive(Clone, Debug)]
-struct Question {
+struct MetadataRequest {
     node: usize,
     life: u64,
-    id: QuestionId,
+    id: MetadataRequestId,
     command: holdfast_meta::Command,
 }
 
 /// A volume, as the simulation knows it.
 struct VolumeFacts {
     id: VolumeId,
-    lineage: Lineage,
+    reference_log: ReferenceLog,
     /// If it is encrypted.
-    secrets: Option<Secrets>,
+    secrets: Option<EncryptionModel>,
     /// The node that was given each epoch.
     granted: BTreeMap<holdfast_types::Epoch, usize>,
     /// The highest epoch under which something was committed.
@@ -143,21 +143,21 @@ struct VolumeFacts {
     /// Highest size that an operator asked for, in blocks.
     blocks: u64,
     /// What each replica has said.
-    held: BTreeMap<drive::Site, Held>,
-    replicas: BTreeMap<drive::Site, ReplicaId>,
+    held: BTreeMap<drive::ReplicaLocation, ReplicaPromises>,
+    replicas: BTreeMap<drive::ReplicaLocation, ReplicaId>,
     /// What is watched of each engine, by node and epoch.
-    engines: BTreeMap<(usize, holdfast_types::Epoch), Watched>,
+    engines: BTreeMap<(usize, holdfast_types::Epoch), WatchedEngine>,
     /// Where it was attached last.
     home: usize,
 }
 
 /// A cluster and everything around it.
 pub struct World {
-    shape: Shape,
-    sched: Schedule<What>,
+    shape: ClusterParams,
+    sched: Schedule<SimEvent>,
     net: Network<Packet>,
     machines: Vec<Machine>,
-    metadata: Metadata,
+    metadata: SimMetadata,
     questions: u64,
     volumes: Vec<VolumeFacts>,
     clients: Vec<Client>,
@@ -167,25 +167,25 @@ pub struct World {
     base: Instant,
     pool: BufPool,
     /// Messages pass as bytes.
-    codec: Option<coded::Codec>,
+    codec: Option<codec::Codec>,
     /// What did not pass.
     garbled: Option<Violation>,
-    care: care::Care,
+    repair: repair::RepairState,
     scrubs: scrub::Scrubs,
-    backups: resort::Backups,
+    backups: disaster_recovery::Backups,
     trace: Trace,
     storming: bool,
-    mends: u64,
+    outage_counter: u64,
     outages: BTreeMap<u64, Outage>,
     /// Turns in all: bounds a run that never ends.
     turns: u64,
     /// What happened.
-    pub counts: Counts,
+    pub counters: Counts,
 }
 
 /// How much of their disks clusters have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum DiskCapacity {
     /// All of them, but for a few seeds.
     Drawn,
     /// Less than their volumes take.
@@ -194,14 +194,14 @@ pub enum Room {
 
 /// What a seed's run is made of: blows.
 #[must_use]
-pub fn plan(seed: u64, room: Room, trim: &Trim) -> Plan {
-    let shape = Shape::of(seed, room, trim);
-    let text = |planned: &Planned| {
-        (planned.number, format!("{:?} at {} ms", planned.blow, planned.at_ns / shape::MS))
+pub fn plan(seed: u64, room: DiskCapacity, trim: &Trim) -> Plan {
+    let shape = ClusterParams::of(seed, room, trim);
+    let text = |planned: &PlannedFault| {
+        (planned.number, format!("{:?} at {} ms", planned.fault, planned.at_ns / params::MS))
     };
     Plan {
         steps: plan::draw(seed, &shape, trim).iter().map(text).collect(),
-        until: shape.storm_ns / shape::MS,
+        until: shape.fault_phase_ns / params::MS,
         volumes: shape.volumes,
         clients: shape.clients,
     }
@@ -210,7 +210,7 @@ pub fn plan(seed: u64, room: Room, trim: &Trim) -> Plan {
 /// Runs one seed, but for what `trim` leaves out.
 pub fn run_seed(
     seed: u64,
-    room: Room,
+    room: DiskCapacity,
     trim: &Trim,
     trace: Trace,
 ) -> (Counts, Result<(), Violation>) {
@@ -219,7 +219,7 @@ pub fn run_seed(
 
 /// The same while scrubs go on, and with blocks that rot in the end.
 pub fn run_scrubbed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
-    run(World::new(seed, Room::Drawn, trim, trace), |world| {
+    run(World::new(seed, DiskCapacity::Drawn, trim, trace), |world| {
         (0..world.volumes.len()).try_for_each(|index| world.scrub(index))?;
         world.live()?;
         world.rot_and_scrub()

@@ -1,15 +1,15 @@
 //! What travels between nodes, and between clients and nodes.
 
 use crate::{
-    history::Place,
+    history::Location,
     model::{SECTOR_BYTES, WriteId},
 };
 use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange};
 use holdfast_wire::{
     FromReplica, Record, RecordOp, ToReplica,
-    catchup::{Answer, Question},
-    peer::{Grant, Hello, Renew, Welcome},
+    catchup::{CatchUpRequest, CatchUpResponse},
+    peer::{Hello, LeaseGrant, LeaseRenewal, Welcome},
 };
 
 /// One message on a connection.
@@ -19,10 +19,10 @@ pub(super) enum Packet {
     Welcome(Welcome),
     ToReplica(ToReplica),
     FromReplica(FromReplica),
-    Renew(Renew),
-    Grant(Grant),
-    Question(Question),
-    Answer(Answer),
+    Renew(LeaseRenewal),
+    Grant(LeaseGrant),
+    Question(CatchUpRequest),
+    Answer(CatchUpResponse),
     /// A client connects.
     Knock,
     /// A part of what it says, or is told.
@@ -31,25 +31,25 @@ pub(super) enum Packet {
 
 /// A part of a volume, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct ByteRange {
     pub(super) offset: u64,
     pub(super) len: u64,
 }
 
-impl From<BlockRange> for Span {
+impl From<BlockRange> for ByteRange {
     fn from(range: BlockRange) -> Self {
         Self { offset: range.start.offset(), len: range.bytes() }
     }
 }
 
-impl Span {
+impl ByteRange {
     /// The blocks that lie in it; or the sectors, if `unit` is a sector's bytes.
-    pub(super) fn places(self, unit: u64) -> impl Iterator<Item = Place> {
+    pub(super) fn locations(self, unit: u64) -> impl Iterator<Item = Location> {
         let first = self.offset.div_ceil(unit);
         let place = move |nth: u64| {
             let (block, rest) = (BlockNo::containing(nth * unit), nth * unit % BLOCK_BYTES as u64);
             let sector = (unit == SECTOR_BYTES as u64).then_some((rest / unit) as u8);
-            Place { block, sector }
+            Location { block, sector }
         };
         (first..((self.offset + self.len) / unit).max(first)).map(place)
     }
@@ -65,22 +65,22 @@ impl Span {
 
 /// What a client asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ask {
-    Read(Span),
+pub(super) enum ClientOp {
+    Read(ByteRange),
     /// Stores the content of this write.
-    Write(Span, WriteId),
+    Write(ByteRange, WriteId),
     /// A number of its own tells a discard from others.
-    Discard(Span, WriteId),
+    Discard(ByteRange, WriteId),
     /// Writes zeroes; whether they keep their space.
-    Zeroes(Span, WriteId, bool),
+    Zeroes(ByteRange, WriteId, bool),
     Flush,
-    Status(Span),
+    Status(ByteRange),
 }
 
-impl Ask {
+impl ClientOp {
     /// What it changes: its number, where, and whether to zeroes. A discard does so with whole
     /// blocks only.
-    pub(super) fn change(self) -> Option<(WriteId, Span, bool)> {
+    pub(super) fn change(self) -> Option<(WriteId, ByteRange, bool)> {
         match self {
             Self::Write(span, id) => Some((id, span, false)),
             Self::Zeroes(span, id, _) => Some((id, span, true)),
@@ -104,10 +104,10 @@ impl Packet {
             Self::FromReplica(FromReplica::ReadDone { result: Ok(read), .. }) => {
                 read.iter().collect()
             }
-            Self::Answer(Answer::Records { records, .. }) => {
+            Self::Answer(CatchUpResponse::Records { records, .. }) => {
                 records.iter().filter_map(data).collect()
             }
-            Self::Answer(Answer::Slots { slots, .. }) => {
+            Self::Answer(CatchUpResponse::Slots { slots, .. }) => {
                 slots.iter().flat_map(|slot| &slot.data).collect()
             }
             _ => Vec::new(),
@@ -127,7 +127,7 @@ impl Packet {
                 }
                 ToReplica::Commit(lsn) => 6 | lsn.get() << 8,
                 ToReplica::Read { tag, at, .. } => 7 | at.get() << 8 | tag.0 << 32,
-                ToReplica::Stamps { at, .. } => 13 | at.get() << 8,
+                ToReplica::ReadAuth { at, .. } => 13 | at.get() << 8,
                 ToReplica::Status { at, .. } => 8 | at.get() << 8,
                 ToReplica::Reserve { tag, .. } => 9 | tag.0 << 32,
                 ToReplica::Unreserve { tag, .. } => 10 | tag.0 << 32,
@@ -154,15 +154,15 @@ impl Packet {
             Self::Renew(renew) => 40 | (renew.confirmed.len() as u64) << 8,
             Self::Grant(grant) => 41 | (grant.fenced.len() as u64) << 8,
             Self::Question(question) => match question {
-                Question::Open { above, .. } => 50 | above.get() << 8,
-                Question::Slots { from, .. } => 51 | from.get() << 8,
-                Question::Records { from } => 52 | from.get() << 8,
+                CatchUpRequest::Open { above, .. } => 50 | above.get() << 8,
+                CatchUpRequest::Slots { from, .. } => 51 | from.get() << 8,
+                CatchUpRequest::Records { from } => 52 | from.get() << 8,
             },
             Self::Answer(answer) => match answer {
-                Answer::Opened(opened) => 60 | opened.applied.get() << 8,
-                Answer::Slots { slots, .. } => 61 | (slots.len() as u64) << 8,
-                Answer::Records { records, .. } => 62 | (records.len() as u64) << 8,
-                Answer::Failed(_) => 63,
+                CatchUpResponse::Opened(opened) => 60 | opened.applied.get() << 8,
+                CatchUpResponse::Slots { slots, .. } => 61 | (slots.len() as u64) << 8,
+                CatchUpResponse::Records { records, .. } => 62 | (records.len() as u64) << 8,
+                CatchUpResponse::Failed(_) => 63,
             },
             Self::Knock => 70,
             Self::Bytes(bytes) => 71 | (bytes.len() as u64) << 8 | digest(bytes) << 32,
@@ -185,10 +185,10 @@ impl Packet {
             Self::FromReplica(FromReplica::ReadDone { tag, result: Ok(_) }) => {
                 format!("read {} done", tag.0)
             }
-            Self::Answer(Answer::Slots { slots, next, applied }) => {
+            Self::Answer(CatchUpResponse::Slots { slots, next, applied }) => {
                 format!("{} slots, next {next:?}, applied {applied}", slots.len())
             }
-            Self::Answer(Answer::Records { records, prev_epoch, commit }) => {
+            Self::Answer(CatchUpResponse::Records { records, prev_epoch, commit }) => {
                 format!("{} records behind epoch {prev_epoch}, commit {commit}", records.len())
             }
             Self::Bytes(bytes) => format!("{} bytes of NBD", bytes.len()),

@@ -3,24 +3,26 @@
 //! what its engines ask of the metadata group.
 
 use super::{
-    Question, What, World,
+    MetadataRequest, SimEvent, World,
+    engine_host::{EngineHost, MemberStream, MemberStreamState},
     machine::{Input, MachineState, Process},
-    post::{Line, Link, Post},
-    shape::MS,
+    params::MS,
 };
 use crate::{
     invariants::{Violation, i11_moves_keep_copies},
-    metadata::{Answer, QuestionId},
-    model::Secrets,
+    metadata::{CommandResult, MetadataRequestId},
+    model::EncryptionModel,
 };
 use holdfast_engine::{
     Encryption,
     cipher::Salt,
-    core::{EngineCore, Link as Stage, MEMBERS_MAX, MemberId, MemberView, StopReason},
-    shard::{AttachVolume, MemberSpec, Replicas, SeatNo, SetAnswer},
+    core::{EngineCore, LinkState as Stage, MEMBERS_MAX, MemberId, MemberView, StopReason},
+    shard::{AttachVolume, AttachedVolumeNo, MemberSpec, ReplicaList, SetAnswer},
 };
-use holdfast_meta::{Catalogue, Command, Member, Outcome, Rejected, Volume, placement};
-use holdfast_replica::{NewVolume, ShelfError, Tag};
+use holdfast_meta::{
+    Catalogue, Command, CommandOutcome, Rejected, ReplicaMember, Volume, placement,
+};
+use holdfast_replica::{DiskStoreError, NewVolume, Tag};
 use holdfast_types::{BLOCK_BYTES, Epoch, Generation, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
@@ -42,15 +44,15 @@ const DRAIN: Duration = Duration::from_secs(2);
 
 /// What a question is for.
 #[derive(Clone, Debug)]
-pub(super) struct Pending {
+pub(super) struct RequestPurpose {
     pub(super) command: Command,
     /// Ask again then.
     pub(super) again_ns: u64,
     /// The engine whose set is to change.
-    pub(super) seat: Option<SeatNo>,
+    pub(super) attached_volume: Option<AttachedVolumeNo>,
 }
 
-impl Pending {
+impl RequestPurpose {
     /// The volume that a new epoch is asked for.
     fn grants(&self) -> Option<VolumeId> {
         match &self.command {
@@ -91,20 +93,20 @@ impl World {
         node: usize,
         process: &mut Process,
         command: Command,
-        seat: Option<SeatNo>,
+        attached_volume: Option<AttachedVolumeNo>,
     ) {
         self.questions += 1;
-        let id = QuestionId(self.questions);
+        let id = MetadataRequestId(self.questions);
         let again_ns = self.now_ns() + ASK_AGAIN_NS;
         self.send_question(node, id, &command);
-        process.pending.insert(id, Pending { command, again_ns, seat });
+        process.pending.insert(id, RequestPurpose { command, again_ns, attached_volume });
     }
 
-    fn send_question(&mut self, node: usize, id: QuestionId, command: &Command) {
+    fn send_question(&mut self, node: usize, id: MetadataRequestId, command: &Command) {
         let question =
-            Question { node, life: self.machines[node].life, id, command: command.clone() };
+            MetadataRequest { node, life: self.machines[node].life, id, command: command.clone() };
         let in_ns = self.question_ns(node);
-        self.sched.after(in_ns, What::Ask(question));
+        self.sched.after(in_ns, SimEvent::Ask(question));
     }
 
     pub(super) fn ask_again(&mut self, node: usize, process: &mut Process) {
@@ -125,15 +127,15 @@ impl World {
     pub(super) fn reaches_metadata(&self, node: usize) -> bool {
         let up = |peer: &usize| {
             self.machines[*peer].state == MachineState::Up
-                && (*peer == node || self.net.weather().connects(node, *peer))
+                && (*peer == node || self.net.conditions().connects(node, *peer))
         };
         let reached = (0..self.machines.len()).filter(up).count();
         self.machines[node].state != MachineState::Down && reached > self.machines.len() / 2
     }
 
     /// A question arrives.
-    pub(super) fn question_arrives(&mut self, question: Question) {
-        let Question { node, life, id, command } = question;
+    pub(super) fn question_arrives(&mut self, question: MetadataRequest) {
+        let MetadataRequest { node, life, id, command } = question;
         if !self.reaches_metadata(node) || !self.is_of_this_group(node) {
             return;
         }
@@ -142,26 +144,28 @@ impl World {
         self.trace.note(&[60, node as u64, id.0, u64::from(answer.is_ok())], || {
             format!("metadata: {node} asks {command:?}: {}", outcome_text(&answer))
         });
-        self.counts.questions += 1;
+        self.counters.questions += 1;
         if !Rc::ptr_eq(&before, self.metadata.catalogue()) {
             self.note_change(&command, &answer);
-            if matches!(command, Command::Remind { .. } | Command::DropReplica { .. }) {
+            if matches!(command, Command::ReportReplicas { .. } | Command::DropReplica { .. }) {
                 self.follow_sets();
             }
             self.spread();
         }
         let in_ns = self.question_ns(node);
-        self.sched.after(in_ns, What::Answer(node, life, id, answer));
+        self.sched.after(in_ns, SimEvent::Answer(node, life, id, answer));
     }
 
-    fn note_change(&mut self, command: &Command, answer: &Answer) {
+    fn note_change(&mut self, command: &Command, answer: &CommandResult) {
         match (command, answer) {
-            (Command::GrantEpoch { .. }, Ok(_)) => self.counts.epochs += 1,
-            (Command::HandOver { .. }, Ok(Outcome::Volume(volume))) => self.engine_moved(volume),
-            (Command::ChangeSet { members, .. }, Ok(Outcome::Volume(volume))) => {
+            (Command::GrantEpoch { .. }, Ok(_)) => self.counters.epochs += 1,
+            (Command::HandOver { .. }, Ok(CommandOutcome::Volume(volume))) => {
+                self.engine_moved(volume)
+            }
+            (Command::ChangeSet { members, .. }, Ok(CommandOutcome::Volume(volume))) => {
                 let grown = volume.set.learners.is_empty();
-                self.counts.set_grown += u64::from(grown);
-                self.counts.set_shrunk += u64::from(!grown);
+                self.counters.set_grown += u64::from(grown);
+                self.counters.set_shrunk += u64::from(!grown);
                 debug_assert_eq!(members.len(), volume.set.members.len());
             }
             _ => {}
@@ -172,7 +176,7 @@ impl World {
     pub(super) fn spread(&mut self) {
         for node in 0..self.machines.len() {
             let in_ns = self.question_ns(node);
-            self.sched.after(in_ns, What::View(node));
+            self.sched.after(in_ns, SimEvent::View(node));
         }
     }
 
@@ -183,10 +187,10 @@ impl World {
             return;
         }
         if !self.reaches_metadata(node) || self.metadata.is_away() || !self.is_of_this_group(node) {
-            return self.sched.after(LATE_NEWS_NS, What::View(node));
+            return self.sched.after(LATE_NEWS_NS, SimEvent::View(node));
         }
         let view = Rc::clone(self.metadata.catalogue());
-        let version = self.counts.questions;
+        let version = self.counters.questions;
         self.hand(node, Input::View(version, view));
     }
 
@@ -194,8 +198,8 @@ impl World {
         &mut self,
         node: usize,
         life: u64,
-        id: QuestionId,
-        answer: Answer,
+        id: MetadataRequestId,
+        answer: CommandResult,
     ) {
         if self.machines[node].life == life && self.reaches_metadata(node) {
             self.hand(node, Input::Answered(id, answer));
@@ -207,12 +211,12 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        id: QuestionId,
-        answer: Answer,
+        id: MetadataRequestId,
+        answer: CommandResult,
     ) -> Result<(), Violation> {
         let Some(pending) = process.pending.remove(&id) else { return Ok(()) };
         match (&pending.command, answer) {
-            (Command::GrantEpoch { .. }, Ok(Outcome::Volume(volume))) => {
+            (Command::GrantEpoch { .. }, Ok(CommandOutcome::Volume(volume))) => {
                 self.watch_grant(node, &volume)?;
                 self.start_engine(node, process, &volume)?;
             }
@@ -220,17 +224,17 @@ impl World {
                 self.handed_over(process, *volume, answer.is_ok());
             }
             (Command::ChangeSet { volume, epoch, generation, .. }, answer)
-                if pending.seat.is_none() =>
+                if pending.attached_volume.is_none() =>
             {
                 self.rejoin_answered(node, process, (*volume, *epoch, *generation), answer);
             }
             (Command::ChangeSet { volume, generation, .. }, answer) => {
-                let Some(seat) = pending.seat else { return Ok(()) };
-                let Some(post) = process.posts.get_mut(&seat) else { return Ok(()) };
+                let Some(attached_volume) = pending.attached_volume else { return Ok(()) };
+                let Some(post) = process.posts.get_mut(&attached_volume) else { return Ok(()) };
                 debug_assert_eq!(post.volume, *volume, "a question ends with its engine");
                 let answer = set_in_force(post, *generation, answer);
                 return self.with_core(node, process, |core, hands| {
-                    core.set_answered(seat, &answer, hands);
+                    core.set_answered(attached_volume, &answer, hands);
                 });
             }
             _ => {}
@@ -243,17 +247,17 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        seat: SeatNo,
+        attached_volume: AttachedVolumeNo,
         generation: Generation,
         members: Vec<ReplicaId>,
     ) {
-        self.counts.set_proposals += 1;
-        let Some(post) = process.posts.get(&seat) else { return };
+        self.counters.set_proposals += 1;
+        let Some(post) = process.posts.get(&attached_volume) else { return };
         let (volume, epoch) = (post.volume, post.epoch);
         let good = |view: &MemberView| view.link == Stage::Streaming && !view.slow;
-        let engine = process.core.engine(seat).into_iter();
+        let engine = process.core.engine(attached_volume).into_iter();
         let good = engine.flat_map(EngineCore::status).filter(good);
-        let good = good.filter_map(|view| process.core.member(seat, view.member));
+        let good = good.filter_map(|view| process.core.member(attached_volume, view.member));
         let goes = |replica| post.voters.contains(&replica) && !members.contains(&replica);
         if good.map(|spec| spec.replica).any(goes) {
             let held = process.view.volume(volume);
@@ -263,16 +267,17 @@ impl World {
             let kept = i11_moves_keep_copies::check_left(volume, members.len(), wanted);
             self.garbled = self.garbled.take().or(kept.err());
         }
-        let specs = (0..MEMBERS_MAX).filter_map(|id| process.core.member(seat, MemberId(id)));
+        let specs =
+            (0..MEMBERS_MAX).filter_map(|id| process.core.member(attached_volume, MemberId(id)));
         let voters = specs.filter(|spec| members.contains(&spec.replica));
         let nodes: BTreeSet<NodeId> = voters.map(|spec| spec.node).collect();
         let apart = i11_moves_keep_copies::check_apart(volume, members.len(), nodes.len());
         self.garbled = self.garbled.take().or(apart.err());
         let is_swap =
             members.len() == post.voters.len() && post.voters.iter().any(|old| goes(*old));
-        self.counts.set_swapped += u64::from(is_swap);
+        self.counters.set_swapped += u64::from(is_swap);
         let command = Command::ChangeSet { volume, epoch, generation, members };
-        self.ask(node, process, command, Some(seat));
+        self.ask(node, process, command, Some(attached_volume));
     }
 
     fn start_engine(
@@ -281,12 +286,12 @@ impl World {
         process: &mut Process,
         volume: &Volume,
     ) -> Result<(), Violation> {
-        if process.core.seat_of(volume.id).is_some() {
+        if process.core.attached_volume_of(volume.id).is_some() {
             return Ok(());
         }
         let secrets = self.volume_of(volume.id).and_then(|at| self.volumes[at].secrets.as_mut());
         let (encryption, salt) =
-            secrets.map_or((Encryption::Plain, Salt([0; 12])), Secrets::for_engine);
+            secrets.map_or((Encryption::Plain, Salt([0; 12])), EncryptionModel::for_engine);
         let attach = AttachVolume {
             volume: volume.id,
             history: volume.history,
@@ -303,8 +308,8 @@ impl World {
         let now = self.time_at(node);
         let attached =
             self.with_core(node, process, |core, hands| core.attach(attach, salt, now, hands))?;
-        let seat = match attached {
-            Ok(seat) => seat,
+        let attached_volume = match attached {
+            Ok(attached_volume) => attached_volume,
             Err(error) => {
                 self.trace.note(&[68, node as u64, volume.epoch.get()], || {
                     format!("{node}: engine {} cannot begin: {error}", volume.epoch)
@@ -313,24 +318,34 @@ impl World {
                 return Ok(());
             }
         };
-        let post = Post {
+        let post = EngineHost {
             volume: volume.id,
             epoch: volume.epoch,
-            lines: process.core.remotes(seat).filter_map(|remote| self.line_to(remote)).collect(),
+            lines: process
+                .core
+                .remotes(attached_volume)
+                .filter_map(|remote| self.line_to(remote))
+                .collect(),
             voters: volume.set.members.iter().map(|member| member.replica).collect(),
             detaching: false,
             blocks_asked: volume.size_bytes / BLOCK_BYTES as u64,
         };
         self.watch_beginning(node, &post);
-        process.posts.insert(seat, post);
-        self.watch_members(node, process, seat);
+        process.posts.insert(attached_volume, post);
+        self.watch_members(node, process, attached_volume);
         self.dial_members(node, process);
         Ok(())
     }
 
-    fn line_to(&self, (member, spec): (MemberId, MemberSpec)) -> Option<Line> {
+    fn line_to(&self, (member, spec): (MemberId, MemberSpec)) -> Option<MemberStream> {
         let node = self.node_of(spec.node)?;
-        Some(Line { member, replica: spec.replica, node, id: spec.node, link: Link::Not(0) })
+        Some(MemberStream {
+            member,
+            replica: spec.replica,
+            node,
+            id: spec.node,
+            link: MemberStreamState::Not(0),
+        })
     }
 
     /// Tells an engine of replicas that are new, and of those that are none any more.
@@ -338,14 +353,15 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        seat: SeatNo,
+        attached_volume: AttachedVolumeNo,
         volume: &Volume,
     ) {
-        let joined = process.core.set_replicas(seat, &replicas(volume, &process.view));
-        let lines: Vec<Line> = joined.into_iter().filter_map(|new| self.line_to(new)).collect();
-        let Some(post) = process.posts.get_mut(&seat) else { return };
+        let joined = process.core.set_replicas(attached_volume, &replicas(volume, &process.view));
+        let lines: Vec<MemberStream> =
+            joined.into_iter().filter_map(|new| self.line_to(new)).collect();
+        let Some(post) = process.posts.get_mut(&attached_volume) else { return };
         post.lines.extend(&lines);
-        self.watch_members(node, process, seat);
+        self.watch_members(node, process, attached_volume);
     }
 
     /// Does what the catalogue, as it is known here, asks for.
@@ -365,16 +381,16 @@ impl World {
             }
             self.rejoin(node, process, volume, me);
             let here = view.engine_node(volume) == Some(me);
-            let Some(seat) = process.core.seat_of(volume.id) else {
+            let Some(attached_volume) = process.core.attached_volume_of(volume.id) else {
                 if here {
                     self.take_epoch(node, process, volume, me);
                 }
                 continue;
             };
-            self.follow_replicas(node, process, seat, volume);
-            let Some(post) = process.posts.get_mut(&seat) else { continue };
+            self.follow_replicas(node, process, attached_volume, volume);
+            let Some(post) = process.posts.get_mut(&attached_volume) else { continue };
             let blocks = volume.size_bytes / BLOCK_BYTES as u64;
-            let moved = |line: &Line| {
+            let moved = |line: &MemberStream| {
                 let mut all = volume.set.all();
                 all.any(|copy| copy.replica == line.replica && copy.node != line.id)
             };
@@ -382,11 +398,11 @@ impl World {
             let is_void = post.epoch <= volume.epoch && post.lines.iter().any(moved);
             if is_void || !here && post.epoch <= volume.epoch {
                 if !std::mem::replace(&mut post.detaching, true) {
-                    process.core.detach(seat, self.time_at(node).instant + DRAIN);
+                    process.core.detach(attached_volume, self.time_at(node).instant + DRAIN);
                 }
             } else if blocks > post.blocks_asked {
                 post.blocks_asked = blocks;
-                process.core.resize(seat, blocks);
+                process.core.resize(attached_volume, blocks);
             }
         }
     }
@@ -410,7 +426,7 @@ impl World {
         node: usize,
         process: &mut Process,
         volume: &Volume,
-        member: &Member,
+        member: &ReplicaMember,
     ) {
         if member.ready {
             return;
@@ -447,7 +463,7 @@ impl World {
         node: usize,
         process: &mut Process,
         tag: Tag,
-        result: &Result<(), ShelfError>,
+        result: &Result<(), DiskStoreError>,
     ) {
         let Some((volume, replica)) = process.creating.remove(&tag) else { return };
         if result.is_ok() {
@@ -456,9 +472,9 @@ impl World {
     }
 }
 
-fn replicas(volume: &Volume, view: &Catalogue) -> Replicas {
+fn replicas(volume: &Volume, view: &Catalogue) -> ReplicaList {
     let leaving = placement::leaving(view, volume);
-    let spec = |member: &Member, voter| MemberSpec {
+    let spec = |member: &ReplicaMember, voter| MemberSpec {
         replica: member.replica,
         node: member.node,
         disk: member.disk,
@@ -467,7 +483,7 @@ fn replicas(volume: &Volume, view: &Catalogue) -> Replicas {
     };
     let voters = volume.set.members.iter().map(|member| spec(member, true));
     let learners = volume.set.learners.iter().map(|member| spec(member, false));
-    Replicas {
+    ReplicaList {
         generation: volume.set.generation,
         members: voters.chain(learners).collect(),
         wanted: volume.replicas,
@@ -476,14 +492,14 @@ fn replicas(volume: &Volume, view: &Catalogue) -> Replicas {
 }
 
 /// What the group's answer to a proposal means.
-fn set_in_force(post: &mut Post, asked: Generation, answer: Answer) -> SetAnswer {
+fn set_in_force(post: &mut EngineHost, asked: Generation, answer: CommandResult) -> SetAnswer {
     let generation = match answer {
-        Ok(Outcome::Volume(volume)) => {
+        Ok(CommandOutcome::Volume(volume)) => {
             post.voters = volume.set.members.iter().map(|member| member.replica).collect();
             volume.set.generation
         }
         Err(Rejected::EpochMoved { held, .. }) => return SetAnswer::Fenced { epoch: held },
-        // Only a node that has its replica start over moves it beside the engine, and caretakers;
+        // Only a node that has its replica start over moves it beside the engine, and repair controllers;
         // they leave the members as they are.
         Err(Rejected::GenerationMoved { held, .. }) => held,
         _ => asked,
@@ -491,9 +507,9 @@ fn set_in_force(post: &mut Post, asked: Generation, answer: Answer) -> SetAnswer
     SetAnswer::InForce { generation, members: post.voters.clone() }
 }
 
-fn outcome_text(answer: &Answer) -> String {
+fn outcome_text(answer: &CommandResult) -> String {
     match answer {
-        Ok(Outcome::Volume(volume)) => format!(
+        Ok(CommandOutcome::Volume(volume)) => format!(
             "epoch {}, generation {}, {} members",
             volume.epoch,
             volume.set.generation,

@@ -2,8 +2,8 @@
 //! promises can have been, and has it start over once the catalogue has it out of the set.
 
 use super::{World, machine::Process};
-use crate::metadata::Answer;
-use holdfast_meta::{Command, Outcome, Phase, Rejected, Volume};
+use crate::metadata::CommandResult;
+use holdfast_meta::{Command, CommandOutcome, LifecyclePhase, Rejected, Volume};
 use holdfast_types::{DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId};
 
 /// Of no set. A change of it is refused, and the refusal says which epoch is in force: a
@@ -27,7 +27,10 @@ impl World {
             return;
         }
         let asks = |command: &Command| matches!(command, Command::ChangeSet { volume: of, .. } if *of == volume.id);
-        if process.pending.values().any(|pending| pending.seat.is_none() && asks(&pending.command))
+        if process
+            .pending
+            .values()
+            .any(|pending| pending.attached_volume.is_none() && asks(&pending.command))
         {
             return;
         }
@@ -69,7 +72,7 @@ impl World {
     pub(super) fn volume_now(&self, node: usize, id: VolumeId) -> Option<Volume> {
         let answers = self.reaches_metadata(node) && !self.metadata.is_away();
         let now = answers.then(|| self.metadata.catalogue().volume(id).cloned()).flatten();
-        now.filter(|now| now.phase == Phase::Active)
+        now.filter(|now| now.phase == LifecyclePhase::Active)
     }
 
     /// The metadata group's answer to such a question.
@@ -78,7 +81,7 @@ impl World {
         node: usize,
         process: &mut Process,
         (id, epoch, generation): (VolumeId, Epoch, Generation),
-        answer: Answer,
+        answer: CommandResult,
     ) {
         let Some((disk, report)) = process.replicas(id).find(|(_, report)| report.suspect) else {
             return;
@@ -91,11 +94,11 @@ impl World {
             Err(Rejected::GenerationMoved { .. }) if generation == NO_GENERATION => {
                 self.set_floor(node, process, disk, (id, replica), Epoch::ZERO);
             }
-            Ok(Outcome::Volume(volume))
+            Ok(CommandOutcome::Volume(volume))
                 if volume.epoch == epoch
                     && volume.set.learners.iter().any(|learner| learner.replica == replica) =>
             {
-                self.counts.rejoins += 1;
+                self.counters.rejoins += 1;
                 self.trace.note(&[64, node as u64, epoch.get()], || {
                     format!("{node}: replica of {id} starts over above {}", report.applied_lsn)
                 });

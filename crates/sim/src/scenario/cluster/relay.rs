@@ -7,19 +7,19 @@
 use super::{
     World,
     frontend::{Frontend, geometry},
-    machine::{Process, Use},
+    machine::{ConnectionPurpose, Process},
     packet::Packet,
-    shape::MS,
+    params::MS,
 };
 use crate::net::{ConnId as NetConn, EndId};
-use holdfast_block::{Arrival, BlockDevice, Geometry, Identity};
+use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry};
 use holdfast_frontend::{
     Relay,
     nbd::{Connections, Contexts, Mode, Negotiated},
 };
 use holdfast_meta::{Catalogue, Command, Volume};
 use holdfast_types::{Epoch, NodeId, VolumeId};
-use holdfast_wire::peer::Purpose;
+use holdfast_wire::peer::HelloPurpose;
 use std::{
     collections::BTreeMap,
     io::Read,
@@ -41,17 +41,17 @@ const SEND_BYTES_MAX: usize = 64 << 10;
 
 /// What a process has of this.
 #[derive(Default)]
-pub(super) struct Routes {
-    passing: BTreeMap<VolumeId, Passing>,
+pub(super) struct RelayState {
+    passing: BTreeMap<VolumeId, RelayedVolume>,
     /// What clients were given last.
     offered: BTreeMap<VolumeId, Rc<dyn BlockDevice>>,
     /// Nodes that relay to an engine here, each with one connection.
     nodes: BTreeMap<(VolumeId, NodeId), Connections>,
-    leaving: BTreeMap<VolumeId, Leaving>,
+    leaving: BTreeMap<VolumeId, PendingHandOver>,
 }
 
 /// A volume that is relayed here.
-struct Passing {
+struct RelayedVolume {
     relay: Rc<Relay>,
     engine: NodeId,
     conn: Option<NetConn>,
@@ -59,15 +59,15 @@ struct Passing {
 }
 
 /// An engine that is to go elsewhere, or could not.
-struct Leaving {
+struct PendingHandOver {
     to: NodeId,
     epoch: Epoch,
-    step: Step,
+    step: HandOverStep,
     until_ns: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum HandOverStep {
     /// Its clients wait, and what they have asked is being answered.
     Pausing,
     /// The metadata group is asked.
@@ -79,8 +79,8 @@ enum Step {
 impl Process {
     /// Who answers the clients of a volume here.
     pub(super) fn device(&self, volume: VolumeId, told: &Geometry) -> Option<Rc<dyn BlockDevice>> {
-        if let Some(desk) = self.desk(volume, told) {
-            return Some(desk);
+        if let Some(request_queue) = self.request_queue(volume, told) {
+            return Some(request_queue);
         }
         let passing = self.routes.passing.get(&volume)?;
         let relay: Rc<dyn BlockDevice> = passing.relay.clone();
@@ -94,7 +94,7 @@ impl Process {
 
     fn is_leaving(&self, volume: VolumeId) -> bool {
         let leaving = self.routes.leaving.get(&volume);
-        leaving.is_some_and(|leaving| leaving.step != Step::Resting)
+        leaving.is_some_and(|leaving| leaving.step != HandOverStep::Resting)
     }
 }
 
@@ -127,9 +127,10 @@ impl World {
                 None if at.node != me => {
                     // No other relay is made for this volume on this node in the same turn.
                     let client = (node as u64 + 1) << 48 | self.turns;
-                    let identity = Identity { client, generation: 0 };
+                    let identity = ClientIdentity { client, generation: 0 };
                     let relay = Relay::new(self.pool.clone(), geometry, identity);
-                    let passing = Passing { relay, engine: at.node, conn: None, dial_at_ns: 0 };
+                    let passing =
+                        RelayedVolume { relay, engine: at.node, conn: None, dial_at_ns: 0 };
                     process.routes.passing.insert(volume.id, passing);
                 }
                 None => {}
@@ -174,7 +175,10 @@ impl World {
 
     /// An engine here that shall go has its clients wait.
     fn begin_leaving(&mut self, process: &mut Process, view: &Catalogue, volume: &Volume) {
-        let serves = process.core.seat_of(volume.id).filter(|seat| process.core.is_serving(*seat));
+        let serves = process
+            .core
+            .attached_volume_of(volume.id)
+            .filter(|attached_volume| process.core.is_serving(*attached_volume));
         let Some(to) = view.moves_to(volume.id).filter(|_| serves.is_some()) else { return };
         let reached = self.node_of(to).and_then(|to| process.pairs.get(&to));
         if !reached.is_some_and(|pair| pair.open) || process.routes.leaving.contains_key(&volume.id)
@@ -185,7 +189,8 @@ impl World {
         let nodes = process.routes.nodes.iter().filter(|((of, _), _)| *of == volume.id);
         nodes.for_each(|(_, connections)| connections.stop());
         let until_ns = self.now_ns() + PAUSE_NS;
-        let leaving = Leaving { to, epoch: volume.epoch, step: Step::Pausing, until_ns };
+        let leaving =
+            PendingHandOver { to, epoch: volume.epoch, step: HandOverStep::Pausing, until_ns };
         process.routes.leaving.insert(volume.id, leaving);
         process.look_again = true;
     }
@@ -195,7 +200,7 @@ impl World {
         let now_ns = self.now_ns();
         for volume in process.routes.leaving.keys().copied().collect::<Vec<_>>() {
             let clients = process.connections.entry(volume).or_default().clone();
-            let is_at_rest = is_ready(clients.rest())
+            let is_at_rest = is_ready(clients.quiesced())
                 && process
                     .routes
                     .nodes
@@ -205,13 +210,13 @@ impl World {
             let Some(leaving) = process.routes.leaving.get_mut(&volume) else { continue };
             let late = now_ns >= leaving.until_ns;
             match leaving.step {
-                Step::Pausing if is_at_rest => {
-                    (leaving.step, leaving.until_ns) = (Step::Asking, now_ns + AGREE_NS);
+                HandOverStep::Pausing if is_at_rest => {
+                    (leaving.step, leaving.until_ns) = (HandOverStep::Asking, now_ns + AGREE_NS);
                     let (to, epoch) = (leaving.to, leaving.epoch);
                     self.ask(node, process, Command::HandOver { volume, epoch, to }, None);
                 }
-                Step::Pausing | Step::Asking if late => self.stay(process, volume),
-                Step::Resting if late => drop(process.routes.leaving.remove(&volume)),
+                HandOverStep::Pausing | HandOverStep::Asking if late => self.stay(process, volume),
+                HandOverStep::Resting if late => drop(process.routes.leaving.remove(&volume)),
                 _ => {}
             }
         }
@@ -221,7 +226,7 @@ impl World {
     fn stay(&mut self, process: &mut Process, volume: VolumeId) {
         let now_ns = self.now_ns();
         if let Some(leaving) = process.routes.leaving.get_mut(&volume) {
-            (leaving.step, leaving.until_ns) = (Step::Resting, now_ns + AGAIN_NS);
+            (leaving.step, leaving.until_ns) = (HandOverStep::Resting, now_ns + AGAIN_NS);
         }
         // Its clients go on with it.
         process.routes.offered.remove(&volume);
@@ -233,7 +238,7 @@ impl World {
     pub(super) fn engine_moved(&mut self, volume: &Volume) {
         let to = volume.attached.and_then(|at| self.node_of(at.node));
         if let (Some(index), Some(to)) = (self.volume_of(volume.id), to) {
-            self.counts.engines_moved += u64::from(self.volumes[index].home != to);
+            self.counters.engines_moved += u64::from(self.volumes[index].home != to);
             self.volumes[index].home = to;
         }
     }
@@ -280,7 +285,7 @@ impl World {
                 bytes.truncate(SEND_BYTES_MAX);
                 core.sent(bytes.len());
                 drop(core);
-                self.counts.relayed_bytes += bytes.len() as u64;
+                self.counters.relayed_bytes += bytes.len() as u64;
                 self.send(EndId { conn, dialled: true }, Packet::Bytes(bytes));
                 moved = true;
             }
@@ -294,12 +299,12 @@ impl World {
             let told = geometry(0, 0);
             let Some(device) = process.device(volume, &told) else { continue };
             let offered = process.routes.offered.get(&volume);
-            if process.is_leaving(volume) && process.desk(volume, &told).is_some()
+            if process.is_leaving(volume) && process.request_queue(volume, &told).is_some()
                 || offered.is_some_and(|offered| Rc::ptr_eq(offered, &device))
             {
                 continue;
             }
-            process.connections.entry(volume).or_default().go_on(device.clone());
+            process.connections.entry(volume).or_default().resume_with(device.clone());
             process.routes.offered.insert(volume, device);
             any = true;
         }
@@ -309,13 +314,14 @@ impl World {
     /// Connects relays to the nodes of their engines.
     pub(super) fn dial_engines(&mut self, node: usize, process: &mut Process) {
         let now_ns = self.now_ns();
-        let waits = |passing: &Passing| passing.conn.is_none() && now_ns >= passing.dial_at_ns;
+        let waits =
+            |passing: &RelayedVolume| passing.conn.is_none() && now_ns >= passing.dial_at_ns;
         let passing = process.routes.passing.iter().filter(|(_, passing)| waits(passing));
         let wanted: Vec<_> = passing.map(|(volume, passing)| (*volume, passing.engine)).collect();
         for (volume, engine) in wanted {
             let Some(peer) = self.node_of(engine) else { continue };
-            let purpose = Purpose::Volume { volume };
-            let conn = self.dial(node, process, peer, purpose, Use::Relay(volume));
+            let purpose = HelloPurpose::Volume { volume };
+            let conn = self.dial(node, process, peer, purpose, ConnectionPurpose::Relay(volume));
             if let Some(passing) = process.routes.passing.get_mut(&volume) {
                 passing.conn = Some(conn);
             }
@@ -348,7 +354,7 @@ impl World {
         let mut core = passing.relay.core().borrow_mut();
         let mut left = bytes;
         while !left.is_empty() {
-            let read = left.read_vectored(&mut core.room()).unwrap_or_default();
+            let read = left.read_vectored(&mut core.read_buffers()).unwrap_or_default();
             core.received(read).map_err(|broken| broken.0.to_owned())?;
         }
         Ok(())
@@ -368,18 +374,18 @@ impl World {
         let here = known.is_some_and(|known| known.attached.is_some_and(|at| at.node == me));
         let relays = from == me || process.view.relays(volume).any(|relays| relays == from);
         let told = geometry(0, 0);
-        let desk = process.desk(volume, &told).filter(|_| here && relays);
-        let Some(desk) = desk.filter(|_| !process.is_leaving(volume)) else {
+        let request_queue = process.request_queue(volume, &told).filter(|_| here && relays);
+        let Some(request_queue) = request_queue.filter(|_| !process.is_leaving(volume)) else {
             return Err("the volume is not served here, or not to that node".to_owned());
         };
-        let geometry = Geometry { size_bytes: u64::MAX, ..desk.geometry() };
+        let geometry = Geometry { size_bytes: u64::MAX, ..request_queue.geometry() };
         let negotiated = Negotiated {
             export: volume.to_string(),
             geometry,
             mode: Mode::Extended,
             contexts: Contexts { allocation: true },
             by_node: true,
-            arrival: Arrival::next(),
+            arrival: ArrivalOrder::next(),
             leftover: Vec::new(),
         };
         let connections = Connections::new();
@@ -387,9 +393,10 @@ impl World {
         if let Some(older) = process.routes.nodes.insert((volume, from), connections.clone()) {
             older.close();
         }
-        let frontend = Frontend::of_node(&negotiated, desk, &connections, self.pool.clone());
+        let frontend =
+            Frontend::of_node(&negotiated, request_queue, &connections, self.pool.clone());
         process.frontends.insert(conn, frontend);
-        self.counts.relays_admitted += 1;
+        self.counters.relays_admitted += 1;
         Ok(())
     }
 }

@@ -3,11 +3,11 @@
 
 use super::{
     World,
+    checker::end_of,
     machine::{MachineState, Process},
-    watch::end_of,
 };
 use crate::invariants::i13_last_copy_is_kept;
-use holdfast_meta::{Catalogue, Command, Dropped, ReplicaState, Retain};
+use holdfast_meta::{Catalogue, Command, DroppedReplica, ReplicaState, RetainReason};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{NodeId, VolumeId};
 
@@ -19,12 +19,18 @@ impl World {
             return;
         }
         for retired in candidates(&process.view, process, me) {
-            let Dropped { volume, copy } = retired;
-            let shelf = process.core.shelves().find(|(_, shelf)| shelf.disk_id() == copy.disk);
-            let Some((_, shelf)) = shelf.filter(|(_, shelf)| shelf.failure().is_none()) else {
+            let DroppedReplica { volume, copy } = retired;
+            let disk_store = process
+                .core
+                .disk_stores()
+                .find(|(_, disk_store)| disk_store.disk_id() == copy.disk);
+            let Some((_, disk_store)) =
+                disk_store.filter(|(_, disk_store)| disk_store.failure().is_none())
+            else {
                 continue;
             };
-            if let Some(held) = shelf.volume_report(volume).filter(|it| it.replica == copy.replica)
+            if let Some(held) =
+                disk_store.volume_report(volume).filter(|it| it.replica == copy.replica)
             {
                 let now = self.metadata.catalogue();
                 if now.retired(copy.disk, (volume, copy.replica), held.suspect).is_none() {
@@ -32,7 +38,7 @@ impl World {
                 }
                 let answers = |peer: usize| {
                     self.machines[peer].state == MachineState::Up
-                        && self.net.weather().connects(node, peer)
+                        && self.net.conditions().connects(node, peer)
                 };
                 let others = self.replicas_on((node, process), volume, answers);
                 let others: Vec<_> = others.iter().map(state).collect();
@@ -41,7 +47,7 @@ impl World {
                         self.delete(node, process, retired, &held);
                         continue;
                     }
-                    Err(Retain::Listed) => {}
+                    Err(RetainReason::Listed) => {}
                     Err(_) => continue,
                 }
             }
@@ -56,17 +62,22 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        retired: Dropped,
+        retired: DroppedReplica,
         held: &VolumeReport,
     ) {
-        let Dropped { volume, copy } = retired;
+        let DroppedReplica { volume, copy } = retired;
         if let Some(index) = self.volume_of(volume).filter(|_| state(held).intact) {
             let all = self.replicas_on((node, process), volume, |_| true);
             let others = all.iter().filter(|it| it.replica != copy.replica && state(it).intact);
             let others: Vec<_> = others.map(|it| end_of(it, it.last_lsn)).collect();
-            let (lineage, end) = (&self.volumes[index].lineage, end_of(held, held.last_lsn));
-            let kept =
-                i13_last_copy_is_kept::check_deleted((volume, copy.replica), lineage, end, &others);
+            let (reference_log, end) =
+                (&self.volumes[index].reference_log, end_of(held, held.last_lsn));
+            let kept = i13_last_copy_is_kept::check_deleted(
+                (volume, copy.replica),
+                reference_log,
+                end,
+                &others,
+            );
             self.garbled = self.garbled.take().or(kept.err());
         }
         self.backups.note_deleted(copy.replica);
@@ -87,17 +98,17 @@ impl World {
     ) -> Vec<VolumeReport> {
         let peers = (0..self.machines.len()).filter(|peer| *peer != node && include(*peer));
         let processes = peers.filter_map(|peer| self.machines[peer].process.as_deref());
-        let shelves = processes.chain([process]).flat_map(|process| process.core.shelves());
-        let working = shelves.filter(|(_, shelf)| shelf.failure().is_none());
-        working.filter_map(|(_, shelf)| shelf.volume_report(volume)).collect()
+        let disk_stores = processes.chain([process]).flat_map(|process| process.core.disk_stores());
+        let working = disk_stores.filter(|(_, disk_store)| disk_store.failure().is_none());
+        working.filter_map(|(_, disk_store)| disk_store.volume_report(volume)).collect()
     }
 }
 
-fn candidates(view: &Catalogue, process: &Process, me: NodeId) -> Vec<Dropped> {
-    let mut found: Vec<Dropped> = view.dropped().copied().collect();
-    for (_, shelf) in process.core.shelves() {
-        found.extend(shelf.volumes().into_iter().filter_map(|held| {
-            view.revenant(shelf.disk_id(), (held.volume, held.replica), held.suspect)
+fn candidates(view: &Catalogue, process: &Process, me: NodeId) -> Vec<DroppedReplica> {
+    let mut found: Vec<DroppedReplica> = view.dropped().copied().collect();
+    for (_, disk_store) in process.core.disk_stores() {
+        found.extend(disk_store.volumes().into_iter().filter_map(|held| {
+            view.reappeared_replica(disk_store.disk_id(), (held.volume, held.replica), held.suspect)
         }));
     }
     found.retain(|retired| retired.copy.node == me);

@@ -2,19 +2,22 @@
 //! [`Walk`] decide; this carries their questions to the shards, one at a time, as far as the network lets it.
 
 use super::{
-    What, World,
+    SimEvent, World,
     machine::MachineState,
-    shape::{MS, SECOND},
+    params::{MS, SECOND},
 };
 use crate::{
     invariants::{Invariant::I7AppliedIsCommitted, Violation, ensure},
     rng::SimRng,
 };
 use holdfast_engine::{
-    scrub::{Answer, HOLD_MS, Question, Scrub, Standing, Step, Walk, WalkStep, Walked},
+    scrub::{
+        HOLD_MS, ReplicaPosition, Scrub, ScrubStep, Walk, WalkRequest, WalkResponse, WalkResult,
+        WalkStep,
+    },
     shard::ShardCore,
 };
-use holdfast_meta::{Member, Volume};
+use holdfast_meta::{ReplicaMember, Volume};
 use holdfast_replica::{ReadError, SlotDigest, Tag};
 use holdfast_types::VolumeId;
 use std::{collections::BTreeMap, ops::Range};
@@ -33,7 +36,7 @@ const BYTES_PER_S: u64 = 4 << 20;
 pub(super) struct Scrubs {
     pub(super) rng: SimRng,
     /// By volume.
-    runs: BTreeMap<usize, Run>,
+    runs: BTreeMap<usize, ScrubRun>,
     /// The volumes that get one more; none: all, again and again.
     pub(super) wanted: Option<Vec<usize>>,
     /// A node whose control plane answers nothing, and until when.
@@ -41,23 +44,23 @@ pub(super) struct Scrubs {
 }
 
 /// A scrub, which ends with its process.
-struct Run {
+struct ScrubRun {
     node: usize,
     life: u64,
     scrub: Scrub,
-    walking: Option<Walking>,
+    walking: Option<ActiveWalk>,
 }
 
-struct Walking {
+struct ActiveWalk {
     walk: Walk,
-    members: Vec<Member>,
+    members: Vec<ReplicaMember>,
     began_ms: u64,
-    questions: Vec<(usize, Question)>,
-    awaited: Option<Awaited>,
+    questions: Vec<(usize, WalkRequest)>,
+    awaited: Option<PendingDigest>,
 }
 
 /// A digest that a shard is working on.
-struct Awaited {
+struct PendingDigest {
     member: usize,
     /// The node, its life, and what it calls the question.
     from: (usize, u64, Tag),
@@ -80,7 +83,7 @@ impl World {
     pub(super) fn scrub(&mut self, index: usize) -> Result<(), Violation> {
         let pause_ns = self.scrub_step(index)?;
         let in_ns = pause_ns + self.scrubs.rng.within(STEP_NS);
-        self.sched.after(in_ns, What::Scrub(index));
+        self.sched.after(in_ns, SimEvent::Scrub(index));
         Ok(())
     }
 
@@ -99,7 +102,7 @@ impl World {
         let mut run = run.unwrap_or_else(|| {
             let part_slots = self.scrubs.rng.within(PART_SLOTS);
             let scrub = Scrub::new(volume.size_bytes, part_slots, BYTES_PER_S);
-            Run { node, life: machine.life, scrub, walking: None }
+            ScrubRun { node, life: machine.life, scrub, walking: None }
         });
         let wanted = self.scrubs.wanted.as_ref().is_none_or(|wanted| wanted.contains(&index));
         let pause_ns = if machine.state != MachineState::Up {
@@ -116,31 +119,38 @@ impl World {
     }
 
     /// Does what the scrub wants; how long to wait, unless it is done.
-    fn decide(&mut self, index: usize, run: &mut Run, volume: &Volume) -> Option<u64> {
+    fn decide(&mut self, index: usize, run: &mut ScrubRun, volume: &Volume) -> Option<u64> {
         let (node, step) = (run.node, run.scrub.step());
         self.trace.note(&[120, node as u64], || format!("{node}: scrub {}: {step:?}", volume.id));
         match step {
-            Step::Compare(slots) => {
+            ScrubStep::Compare(slots) => {
                 let members = volume.set.members.clone();
                 let (walk, began_ms) =
                     (Walk::new(members.len(), slots), self.time_at(node).boot_ms);
-                run.walking =
-                    Some(Walking { walk, members, began_ms, questions: Vec::new(), awaited: None });
+                run.walking = Some(ActiveWalk {
+                    walk,
+                    members,
+                    began_ms,
+                    questions: Vec::new(),
+                    awaited: None,
+                });
                 Some(0)
             }
-            Step::Mend(blocks) => {
+            ScrubStep::Repair(blocks) => {
                 let core = self.reach(node, node)?;
-                let Some(seat) = core.seat_of(volume.id) else { return Some(REST_NS) };
-                blocks.into_iter().for_each(|block| core.mend(seat, block));
+                let Some(attached_volume) = core.attached_volume_of(volume.id) else {
+                    return Some(REST_NS);
+                };
+                blocks.into_iter().for_each(|block| core.repair(attached_volume, block));
                 Some(0)
             }
-            Step::Pause(ms) => Some(ms * MS),
-            Step::Later(_) => {
-                self.counts.scrubs_put_off += 1;
+            ScrubStep::Pause(ms) => Some(ms * MS),
+            ScrubStep::Later(_) => {
+                self.counters.scrubs_put_off += 1;
                 Some(REST_NS)
             }
-            Step::Done => {
-                self.counts.scrubs += 1;
+            ScrubStep::Done => {
+                self.counters.scrubs += 1;
                 self.scrubs.wanted.as_mut()?.retain(|wanted| *wanted != index);
                 None
             }
@@ -148,18 +158,18 @@ impl World {
     }
 
     /// Does what the walk wants; how long to wait.
-    fn walk_on(&mut self, run: &mut Run, volume: &Volume) -> Result<u64, Violation> {
+    fn walk_on(&mut self, run: &mut ScrubRun, volume: &Volume) -> Result<u64, Violation> {
         let Some(walking) = &mut run.walking else { return Ok(0) };
         let (node, now_ns, now_ms) = (run.node, self.now_ns(), self.time_at(run.node).boot_ms);
         if let Some(late) = walking.awaited.take_if(|awaited| awaited.until_ns < now_ns) {
-            walking.walk.answered(late.member, Answer::Failed("no answer".to_owned()));
+            walking.walk.answered(late.member, WalkResponse::Failed("no answer".to_owned()));
         }
         if walking.awaited.is_some() {
             return Ok(0);
         }
         if let Some(asked) = walking.questions.pop() {
             if let Err(why) = self.put_question(node, volume.id, walking, asked) {
-                walking.walk.answered(asked.0, Answer::Failed(why));
+                walking.walk.answered(asked.0, WalkResponse::Failed(why));
             }
             return Ok(0);
         }
@@ -167,8 +177,10 @@ impl World {
             WalkStep::Ask(questions) => walking.questions = questions,
             WalkStep::AskEngine => {
                 let commit = self.reach(node, node).and_then(|core| {
-                    let seat = core.seat_of(volume.id).filter(|seat| core.is_serving(*seat))?;
-                    Some(core.engine(seat)?.commit_lsn())
+                    let attached_volume = core
+                        .attached_volume_of(volume.id)
+                        .filter(|attached_volume| core.is_serving(*attached_volume))?;
+                    Some(core.engine(attached_volume)?.commit_lsn())
                 });
                 walking.walk.committed(commit, now_ms);
             }
@@ -190,9 +202,9 @@ impl World {
     }
 
     /// Whatever goes on meanwhile, what replicas can read at one LSN is the same.
-    fn check_walk(&mut self, volume: VolumeId, walked: &Walked) -> Result<(), Violation> {
-        let Walked { at, found, .. } = walked;
-        self.counts.blocks_scrubbed += found.blocks;
+    fn check_walk(&mut self, volume: VolumeId, walked: &WalkResult) -> Result<(), Violation> {
+        let WalkResult { at, found, .. } = walked;
+        self.counters.blocks_scrubbed += found.blocks;
         ensure(I7AppliedIsCommitted, found.intact_differences() == 0, || {
             format!("a scrub of {volume} at {at:?} finds {:?}", found.listed.first())
         })
@@ -202,7 +214,7 @@ impl World {
     fn reach(&mut self, from: usize, to: usize) -> Option<&mut ShardCore> {
         let deaf =
             self.scrubs.deaf.is_some_and(|(node, until)| node == to && self.now_ns() < until);
-        let cut_off = from != to && (deaf || !self.net.weather().connects(from, to));
+        let cut_off = from != to && (deaf || !self.net.conditions().connects(from, to));
         if cut_off || self.machines[to].state != MachineState::Up {
             return None;
         }
@@ -214,8 +226,8 @@ impl World {
         &mut self,
         node: usize,
         volume: VolumeId,
-        walking: &mut Walking,
-        (member, question): (usize, Question),
+        walking: &mut ActiveWalk,
+        (member, question): (usize, WalkRequest),
     ) -> Result<(), String> {
         let copy = &walking.members[member];
         let to = self.node_of(copy.node).ok_or("no such node")?;
@@ -225,17 +237,17 @@ impl World {
         let (disk, held) = held.ok_or("not there")?;
         let core = self.reach(node, to).ok_or("away")?;
         match question {
-            Question::Hold => {
+            WalkRequest::Hold => {
                 core.hold(disk, volume, now_ms + HOLD_MS).map_err(|error| error.to_string())?;
                 let (last, commit, fetched) = (held.last_lsn, held.commit_lsn, held.fetched_lsn);
-                let standing = Standing { blocks: held.blocks, last, commit, fetched };
-                walking.walk.answered(member, Answer::Held(standing));
+                let standing = ReplicaPosition { blocks: held.blocks, last, commit, fetched };
+                walking.walk.answered(member, WalkResponse::Held(standing));
             }
-            Question::Digest { at, from, count } => {
+            WalkRequest::Digest { at, from, count } => {
                 let tag = core.digest(disk, volume, at, from, count);
                 let from = (to, life, tag.map_err(|error| error.to_string())?);
                 let until_ns = self.now_ns() + READ_MAX_NS;
-                walking.awaited = Some(Awaited { member, from, until_ns });
+                walking.awaited = Some(PendingDigest { member, from, until_ns });
             }
         }
         Ok(())
@@ -252,9 +264,9 @@ impl World {
         for walking in self.scrubs.runs.values_mut().filter_map(|run| run.walking.as_mut()) {
             if let Some(awaited) = walking.awaited.take_if(|awaited| awaited.from == from) {
                 let answer = match read {
-                    Ok(slots) => Answer::Digest(slots),
-                    Err(ReadError::Corrupt { block }) => Answer::Corrupt(block),
-                    Err(error) => Answer::Failed(error.to_string()),
+                    Ok(slots) => WalkResponse::Digest(slots),
+                    Err(ReadError::Corrupt { block }) => WalkResponse::Corrupt(block),
+                    Err(error) => WalkResponse::Failed(error.to_string()),
                 };
                 return walking.walk.answered(awaited.member, answer);
             }

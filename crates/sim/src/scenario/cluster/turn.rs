@@ -2,12 +2,12 @@
 //! answer each other until nothing moves, as the runtime's driver and tasks do.
 
 use super::{
-    What, World,
+    SimEvent, World,
     machine::{Input, MachineState, Process},
-    shape::MS,
+    params::MS,
 };
 use crate::invariants::{Violation, i10_bounded};
-use holdfast_engine::shard::{Now, PlaceNo, TurnEnd};
+use holdfast_engine::shard::{DiskIndex, TurnEnd, TurnTime};
 use holdfast_io::Disk;
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ impl World {
         }
         process.turn += 1;
         process.turn_at_ns = Some(at_ns);
-        let event = What::Turn(node, machine.life << 40 | process.turn);
+        let event = SimEvent::Turn(node, machine.life << 40 | process.turn);
         self.sched.at(at_ns, event);
     }
 
@@ -72,10 +72,10 @@ impl World {
     }
 
     /// Now, as a process on `node` measures it: deadlines, and leases.
-    pub(super) fn time_at(&self, node: usize) -> Now {
+    pub(super) fn time_at(&self, node: usize) -> TurnTime {
         let (clock, now_ns) = (&self.machines[node].clock, self.now_ns());
         let instant: Instant = self.base + Duration::from_nanos(clock.ns(now_ns));
-        Now { instant, boot_ms: clock.ms(now_ns) }
+        TurnTime { instant, boot_ms: clock.ms(now_ns) }
     }
 
     fn take_turn(&mut self, node: usize, process: &mut Process) -> Result<(), Violation> {
@@ -111,13 +111,13 @@ impl World {
         for ((at, drive), observer) in drives.zip(&mut process.observers) {
             drive.disk.poll(&mut process.done);
             process.done.iter().for_each(|completion| observer.completed(completion.token));
-            process.core.complete(PlaceNo(at), &mut process.done);
+            process.core.complete(DiskIndex(at), &mut process.done);
         }
         let now = self.time_at(node);
         match self.with_core(node, process, |core, hands| core.turn(now, hands))? {
             TurnEnd::Quiet => {}
             TurnEnd::More => process.look_again = true,
-            TurnEnd::BrokenOff => return Err(i10_bounded::stalled("a turn does not end")),
+            TurnEnd::IterationLimit => return Err(i10_bounded::stalled("a turn does not end")),
         }
         Ok(())
     }
@@ -132,6 +132,9 @@ impl World {
         self.dial_engines(node, process);
         self.reconcile(node, process);
         self.ask_again(node, process);
-        process.core.shelves().try_for_each(|(_, shelf)| self.watch_reports(node, shelf))
+        process
+            .core
+            .disk_stores()
+            .try_for_each(|(_, disk_store)| self.watch_reports(node, disk_store))
     }
 }

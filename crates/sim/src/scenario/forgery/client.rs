@@ -57,7 +57,7 @@ fn any_sectors(rig: &mut Rig) -> Range<u64> {
     start..start + unit * rig.rng.within(1..AREA_BLOCKS)
 }
 
-fn place_of(sector: u64) -> (BlockNo, usize) {
+fn locate_sector(sector: u64) -> (BlockNo, usize) {
     (BlockNo::new(sector / PER_BLOCK), (sector % PER_BLOCK) as usize)
 }
 
@@ -67,7 +67,7 @@ fn payload(pool: &BufPool, sectors: Range<u64>, id: impl Fn(u64) -> WriteId) -> 
     for (into, sector) in
         data.parts_mut().flat_map(|part| part.chunks_mut(SECTOR_BYTES)).zip(sectors)
     {
-        let (block, nth) = place_of(sector);
+        let (block, nth) = locate_sector(sector);
         id(sector).fill_sector(block, nth, into);
     }
     data
@@ -139,7 +139,7 @@ impl Content {
         let Ok(Reply::Data(segments)) = reply else { return false };
         let mut found = segments.iter().flat_map(|segment| segment.chunks(SECTOR_BYTES));
         sectors.into_iter().all(|sector| {
-            let ((block, nth), bytes) = (place_of(sector), found.next().unwrap_or_default());
+            let ((block, nth), bytes) = (locate_sector(sector), found.next().unwrap_or_default());
             self.since(sector, since).any(|id| id.matches_sector(block, nth, bytes))
         })
     }

@@ -6,9 +6,9 @@ use super::{
 };
 use crate::invariants::{Invariant::I9NoSilentCorruption, Violation, ensure};
 use holdfast_block::{BlockError, Op, Reply};
-use holdfast_engine::core::{Event, MemberId, MemberSet};
+use holdfast_engine::core::{EngineEvent, MemberId, MemberSet};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, block_crc};
-use holdfast_wire::{RecordOp, STAMP_BYTES};
+use holdfast_wire::{BLOCK_AUTH_BYTES, RecordOp};
 use std::ops::Range;
 
 /// What a replica has in place of a block.
@@ -56,7 +56,7 @@ pub(super) fn forge(rig: &mut Rig, content: &mut Content) -> Result<(), Violatio
     rig.trace.note(&[130, case.block.get(), forgery as u64], || format!("{case:?}"));
     case.plant(rig, content)?;
     let is_mended = match next {
-        Some(key @ (Key::Wrong | Key::None)) => case.mend_without_key(rig, key)?,
+        Some(key @ (Key::Wrong | Key::None)) => case.repair_without_key(rig, key)?,
         Some(Key::Right) | None => false,
     };
     rig.forged = (forgery != Rot).then_some((case.block, on));
@@ -92,7 +92,7 @@ impl Case {
         content.change(rig, change, sectors_of(self.block))?;
         rig.forger = None;
         for member in self.on.iter() {
-            rig.counts.blocks_forged += 1;
+            rig.counters.blocks_forged += 1;
             if self.forgery == Rot || rig.rng.percent(50) {
                 rig.apply(member)?;
             }
@@ -116,23 +116,19 @@ impl Case {
             (Moved | Replayed | Undiscarded, _) => RecordOp::Write { range, data, crcs },
             (Hole, _) => RecordOp::Discard { range },
             (OldCiphertext, RecordOp::Write { crcs: new, .. }) => {
-                RecordOp::Write { range, data, crcs: crcs.with_stamps(new.stamps().clone()) }
+                RecordOp::Write { range, data, crcs: crcs.with_auth(new.auth().clone()) }
             }
             (OtherTag, RecordOp::Write { data, crcs, .. }) => {
-                let mut stamp = crcs.stamps()[0];
-                stamp.0[STAMP_BYTES - 1] ^= 1;
-                RecordOp::Write {
-                    range,
-                    data,
-                    crcs: crcs.with_stamps([stamp].into_iter().collect()),
-                }
+                let mut stamp = crcs.auth()[0];
+                stamp.0[BLOCK_AUTH_BYTES - 1] ^= 1;
+                RecordOp::Write { range, data, crcs: crcs.with_auth([stamp].into_iter().collect()) }
             }
             (_, new) => new,
         }
     }
 
     /// Such an engine serves no data, and changes no good copy. Whether it has mended the bad one.
-    fn mend_without_key(self, rig: &mut Rig, key: Key) -> Result<bool, Violation> {
+    fn repair_without_key(self, rig: &mut Rig, key: Key) -> Result<bool, Violation> {
         rig.forged = Some((self.block, rig.members()));
         rig.start_engine(key)?;
         let before = rig.digests(self.block.slot())?.pop();
@@ -143,7 +139,7 @@ impl Case {
             let zeroes = Op::WriteZeroes { offset: 0, len: 4096, keep_allocated: true };
             self.check(rig.call(zeroes)?.is_err(), "a write is taken without the key")?;
         }
-        rig.tell(Event::Damaged { block: self.block })?;
+        rig.tell(EngineEvent::Damaged { block: self.block })?;
         rig.settle()?;
         self.check(rig.digests(self.block.slot())?.pop() == before, "a good copy is mended away")?;
         let mends =
@@ -168,7 +164,7 @@ impl Case {
         let reply = rig.call(read(&sectors))?;
         rig.settle()?;
         if self.good < needed {
-            rig.counts.damage_answered += 1;
+            rig.counters.damage_answered += 1;
             return self.check(matches!(reply, Err(BlockError::Io)), "the read does not fail");
         }
         self.check(content.is(&reply, sectors), "the read does not give what was written")?;

@@ -1,6 +1,6 @@
 //! An encrypted volume whose replicas are tampered with: the table of ADR 0034, as a test.
 //!
-//! One engine at a time runs over one to five shelves (`rig`). In each round clients use the volume
+//! One engine at a time runs over one to five disk stores (`rig`). In each round clients use the volume
 //! (`client`), and nothing may be taken for forged. Then replicas store something else than they were
 //! sent, with checksums that fit (`forge`), and an engine has to notice.
 
@@ -9,7 +9,7 @@ mod forge;
 mod rig;
 
 use crate::{
-    counts::Counts,
+    counters::Counts,
     invariants::Violation,
     plan::{Plan, Trim},
     rng::SimRng,
@@ -38,5 +38,5 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
         content.churn(&mut rig)?;
         forge::forge(&mut rig, &mut content)
     });
-    (rig.counts, result)
+    (rig.counters, result)
 }

@@ -1,13 +1,13 @@
-//! An engine and its shelves. Records reach each shelf in order; reads and their answers are late by chance.
+//! An engine and its disk stores. Records reach each disk store in order; reads and their answers are late by chance.
 
 use crate::{
-    counts::Counts,
+    counters::Counts,
     disk::{DiskOptions, SimDisk},
     invariants::{
         Violation, i5_nothing_acknowledged_is_lost::check_opens, i9_no_silent_corruption,
         i12_only_ciphertext, liveness,
     },
-    model::Secrets,
+    model::EncryptionModel,
     rng::SimRng,
     scenario::pump::pump,
     trace::Trace,
@@ -15,11 +15,15 @@ use crate::{
 use holdfast_block::{BlockError, Context, Op, Priority, Reply, Request, SessionId};
 use holdfast_engine::{
     Encryption, VolumeKey,
-    core::{Aim, Attach, Command, Config, EngineCore, Event, MemberId, MemberSet, OpTag},
+    core::{
+        Attach, EngineCommand, EngineConfig, EngineCore, EngineEvent, MemberId, MemberSet, OpTag,
+        ReplicaTarget,
+    },
 };
 use holdfast_io::{BufPool, Disk};
 use holdfast_replica::{
-    Event as Said, FormatOptions, NewVolume, Shelf, ShelfOptions, SlotDigest, SpareSpace, Tag,
+    DiskStore, DiskStoreOptions, Event as Said, FormatOptions, NewVolume, SlotDigest, SpareSpace,
+    Tag,
 };
 use holdfast_types::{
     BlockNo, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
@@ -45,25 +49,25 @@ pub(super) enum Key {
 pub(super) type Forger = Box<dyn Fn(MemberId, &RecordOp) -> RecordOp>;
 
 /// What is on its way.
-enum Late {
-    Question(Command),
-    Answer(Event),
+enum DelayedMessage {
+    Question(EngineCommand),
+    Answer(EngineEvent),
 }
 
 pub(super) struct Rig {
     pub(super) rng: SimRng,
-    pub(super) counts: Counts,
+    pub(super) counters: Counts,
     pub(super) pool: BufPool,
     pub(super) trace: Trace,
-    pub(super) replicas: Vec<(SimDisk, Shelf)>,
+    pub(super) replicas: Vec<(SimDisk, DiskStore)>,
     pub(super) forger: Option<Forger>,
     /// The only copies that may be taken for forged.
     pub(super) forged: Option<(BlockNo, MemberSet)>,
     /// The last record that an engine made.
     pub(super) last: RecordOp,
-    secrets: Secrets,
+    secrets: EncryptionModel,
     engine: Option<EngineCore>,
-    late: Vec<Late>,
+    late: Vec<DelayedMessage>,
     replies: BTreeMap<u64, Result<Reply, BlockError>>,
     now: Instant,
 }
@@ -80,25 +84,27 @@ impl Rig {
                 capacity_bytes: Some(12 * MIB),
             };
             let mut disk = SimDisk::new(rng.bits(), options, trace.clone());
-            Shelf::format(&mut disk, &format).map_err(|error| check_opens(&error))?;
-            let mut shelf = open(&mut disk, &pool)?;
+            DiskStore::format(&mut disk, &format).map_err(|error| check_opens(&error))?;
+            let mut disk_store = open(&mut disk, &pool)?;
             let (replica, history) = (ReplicaId::from_u128(number.into()), HISTORY);
             let new =
                 NewVolume { volume: VOLUME, replica, history, blocks: BLOCKS, encrypted: true };
-            shelf.create_volume(Tag(0), &new);
-            pump(&mut shelf, &mut disk, "a creation", |_, _, said| said.iter().any(is_answer))?;
-            replicas.push((disk, shelf));
+            disk_store.create_volume(Tag(0), &new);
+            pump(&mut disk_store, &mut disk, "a creation", |_, _, said| {
+                said.iter().any(is_answer)
+            })?;
+            replicas.push((disk, disk_store));
         }
         Ok(Self {
             rng,
-            counts: Counts::default(),
+            counters: Counts::default(),
             pool,
             trace,
             replicas,
             forger: None,
             forged: None,
             last: RecordOp::EpochStart,
-            secrets: Secrets::new(VOLUME, SimRng::of(seed, "secrets")),
+            secrets: EncryptionModel::new(VOLUME, SimRng::of(seed, "secrets")),
             engine: None,
             late: Vec::new(),
             replies: BTreeMap::new(),
@@ -112,15 +118,15 @@ impl Rig {
 
     /// Another engine serves; some replicas have lost power before.
     pub(super) fn start_engine(&mut self, key: Key) -> Result<(), Violation> {
-        for (disk, shelf) in &mut self.replicas {
+        for (disk, disk_store) in &mut self.replicas {
             if self.rng.percent(15) {
                 *disk = disk.power_cut(self.rng.bits());
-                *shelf = open(disk, &self.pool)?;
-                self.counts.cuts += 1;
+                *disk_store = open(disk, &self.pool)?;
+                self.counters.cuts += 1;
             }
         }
         let (right, salt) = self.secrets.for_engine();
-        self.engine = Some(EngineCore::new(Config {
+        self.engine = Some(EngineCore::new(EngineConfig {
             volume: VOLUME,
             history: HISTORY,
             node: NodeId::from_u128(3),
@@ -133,7 +139,7 @@ impl Rig {
                 Key::None => Encryption::Locked,
             },
             salt,
-            aim: Aim {
+            target: ReplicaTarget {
                 replicas: 7,
                 min_replicas: 1,
                 leaving: MemberSet::EMPTY,
@@ -142,9 +148,9 @@ impl Rig {
             shrink_after_ms: 1000,
             pool: self.pool.clone(),
         }));
-        self.counts.epochs += 1;
-        self.tell(Event::Attach(Attach {
-            epoch: Epoch::new(self.counts.epochs),
+        self.counters.epochs += 1;
+        self.tell(EngineEvent::Attach(Attach {
+            epoch: Epoch::new(self.counters.epochs),
             generation: Generation::new(1),
             members: self.members().iter().collect(),
             current: self.members(),
@@ -154,23 +160,25 @@ impl Rig {
         }))?;
         // All at once: one that came later would have to catch up.
         for member in self.members().iter() {
-            self.engine.iter_mut().for_each(|engine| engine.handle(Event::MemberUp { member }));
+            self.engine
+                .iter_mut()
+                .for_each(|engine| engine.handle(EngineEvent::MemberUp { member }));
         }
         for member in self.members().iter() {
-            self.tell(Event::Lease { member, until_ms: u64::MAX })?;
+            self.tell(EngineEvent::Lease { member, until_ms: u64::MAX })?;
             let credits = Credits { slots: 1 << 40, wal_bytes: 1 << 40 };
-            self.tell(Event::Credits { member, as_of: Lsn::ZERO, credits })?;
+            self.tell(EngineEvent::Credits { member, as_of: Lsn::ZERO, credits })?;
         }
         self.settle()
     }
 
     /// Returns the request's number.
     pub(super) fn submit(&mut self, op: Op) -> Result<u64, Violation> {
-        self.counts.operations += 1;
-        let context = Context { arrived: self.now, priority: Priority::Normal, patience: None };
-        let request = Request { tag: self.counts.operations, context, op };
-        self.tell(Event::Request { session: SessionId(1), request })?;
-        Ok(self.counts.operations)
+        self.counters.operations += 1;
+        let context = Context { arrived: self.now, priority: Priority::Normal, io_timeout: None };
+        let request = Request { tag: self.counters.operations, context, op };
+        self.tell(EngineEvent::Request { session: SessionId(1), request })?;
+        Ok(self.counters.operations)
     }
 
     pub(super) fn reply(&mut self, tag: u64) -> Result<Result<Reply, BlockError>, Violation> {
@@ -201,23 +209,24 @@ impl Rig {
         }
         let nth = self.rng.within(0..self.late.len() as u64) as usize;
         let question = match self.late.swap_remove(nth) {
-            Late::Answer(event) => return self.tell(event).map(|()| true),
-            Late::Question(question) => question,
+            DelayedMessage::Answer(event) => return self.tell(event).map(|()| true),
+            DelayedMessage::Question(question) => question,
         };
-        let (Command::Read { member, tag, epoch, at, range }
-        | Command::Stamps { member, tag, epoch, at, range }) = question
+        let (EngineCommand::Read { member, tag, epoch, at, range }
+        | EngineCommand::ReadAuthMetadata { member, tag, epoch, at, range }) = question
         else {
             unreachable!("only reads are late")
         };
-        let is_poll = matches!(question, Command::Stamps { .. });
-        self.counts.polls += u64::from(is_poll);
-        let read = if is_poll { Shelf::stamps } else { Shelf::read };
-        let said = self.ask(member, |shelf| read(shelf, Tag(tag.0), VOLUME, epoch, at, range))?;
-        self.late.push(Late::Answer(event_of(member, said)?));
+        let is_poll = matches!(question, EngineCommand::ReadAuthMetadata { .. });
+        self.counters.polls += u64::from(is_poll);
+        let read = if is_poll { DiskStore::read_auth } else { DiskStore::read };
+        let said =
+            self.ask(member, |disk_store| read(disk_store, Tag(tag.0), VOLUME, epoch, at, range))?;
+        self.late.push(DelayedMessage::Answer(event_of(member, said)?));
         Ok(true)
     }
 
-    pub(super) fn tell(&mut self, event: Event) -> Result<(), Violation> {
+    pub(super) fn tell(&mut self, event: EngineEvent) -> Result<(), Violation> {
         let (mut events, mut commands) = (vec![event], Vec::new());
         while let Some(engine) = self.engine.as_mut().filter(|_| !events.is_empty()) {
             events.drain(..).for_each(|event| engine.handle(event));
@@ -232,12 +241,15 @@ impl Rig {
         Ok(())
     }
 
-    fn carry_out(&mut self, command: Command) -> Result<Option<(MemberId, Said)>, Violation> {
+    fn carry_out(&mut self, command: EngineCommand) -> Result<Option<(MemberId, Said)>, Violation> {
         match command {
-            Command::Fence { member, fence, .. } => {
-                return Ok(Some((member, self.ask(member, |shelf| shelf.fence(Tag(0), &fence))?)));
+            EngineCommand::Fence { member, fence, .. } => {
+                return Ok(Some((
+                    member,
+                    self.ask(member, |disk_store| disk_store.fence(Tag(0), &fence))?,
+                )));
             }
-            Command::Append { member, mut append } => {
+            EngineCommand::Append { member, mut append } => {
                 for record in &mut append.records {
                     // Without the key, a forgery that all replicas have is written anew as it is.
                     if member == MemberId(0) && self.forged.is_none() {
@@ -248,48 +260,55 @@ impl Rig {
                         record.op = forger(member, &record.op);
                     }
                 }
-                return Ok(Some((member, self.ask(member, |shelf| drop(shelf.append(append)))?)));
+                return Ok(Some((
+                    member,
+                    self.ask(member, |disk_store| drop(disk_store.append(append)))?,
+                )));
             }
-            Command::Commit { member, lsn } => {
+            EngineCommand::Commit { member, lsn } => {
                 self.replicas[usize::from(member.0)].1.advance_commit(VOLUME, lsn)
             }
-            Command::Read { .. } | Command::Stamps { .. } => {
-                self.late.push(Late::Question(command))
+            EngineCommand::Read { .. } | EngineCommand::ReadAuthMetadata { .. } => {
+                self.late.push(DelayedMessage::Question(command))
             }
-            Command::Reply { tag, result, .. } => drop(self.replies.insert(tag, result)),
-            Command::Mends { .. } => self.counts.blocks_mended += 1,
-            Command::Forged { member, block } => {
-                self.counts.forgeries_noticed += 1;
+            EngineCommand::Reply { tag, result, .. } => drop(self.replies.insert(tag, result)),
+            EngineCommand::Repairing { .. } => self.counters.blocks_mended += 1,
+            EngineCommand::Forged { member, block } => {
+                self.counters.forgeries_noticed += 1;
                 let is_forged = self.forged.is_some_and(|(forged, on)| {
                     forged == block && member.is_none_or(|member| on.contains(member))
                 });
                 i9_no_silent_corruption::check_accused(block, is_forged)?;
             }
-            Command::Serving => {}
+            EngineCommand::Serving => {}
             other => return Err(liveness::overdue(&format!("the engine wants {other:?}"))),
         }
         Ok(None)
     }
 
-    fn ask(&mut self, member: MemberId, call: impl FnOnce(&mut Shelf)) -> Result<Said, Violation> {
-        let (disk, shelf) = &mut self.replicas[usize::from(member.0)];
-        call(shelf);
-        let last = shelf.volume_report(VOLUME).map(|report| report.last_lsn);
+    fn ask(
+        &mut self,
+        member: MemberId,
+        call: impl FnOnce(&mut DiskStore),
+    ) -> Result<Said, Violation> {
+        let (disk, disk_store) = &mut self.replicas[usize::from(member.0)];
+        call(disk_store);
+        let last = disk_store.volume_report(VOLUME).map(|report| report.last_lsn);
         let is_early = |said: &Said| matches!(said, Said::Ack(ack) if Some(ack.durable_lsn) < last);
         let mut answer = None;
-        pump(shelf, disk, "an answer", |_, _, said| {
+        pump(disk_store, disk, "an answer", |_, _, said| {
             answer = said.drain(..).find(|said| is_answer(said) && !is_early(said));
             answer.is_some()
         })?;
-        answer.ok_or_else(|| liveness::overdue("a shelf does not answer"))
+        answer.ok_or_else(|| liveness::overdue("a disk store does not answer"))
     }
 
     /// A replica applies its log.
     pub(super) fn apply(&mut self, member: MemberId) -> Result<(), Violation> {
-        let (disk, shelf) = &mut self.replicas[usize::from(member.0)];
-        shelf.drain();
-        pump(shelf, disk, "a drained shelf", |shelf, disk, _| {
-            shelf.is_drained() && disk.in_flight() == 0
+        let (disk, disk_store) = &mut self.replicas[usize::from(member.0)];
+        disk_store.drain();
+        pump(disk_store, disk, "a drained disk store", |disk_store, disk, _| {
+            disk_store.is_drained() && disk.in_flight() == 0
         })
     }
 
@@ -300,11 +319,12 @@ impl Rig {
     ) -> Result<Vec<Option<Vec<SlotDigest>>>, Violation> {
         let at = self.engine.as_ref().map_or(Lsn::ZERO, EngineCore::commit_lsn);
         let members = self.members();
-        let digest =
-            |member| match self.ask(member, |shelf| shelf.digest(Tag(0), VOLUME, at, slot, 1))? {
-                Said::Digest { result, .. } => Ok(result.ok()),
-                other => unreachable!("a digest is answered by {other:?}"),
-            };
+        let digest = |member| match self
+            .ask(member, |disk_store| disk_store.digest(Tag(0), VOLUME, at, slot, 1))?
+        {
+            Said::Digest { result, .. } => Ok(result.ok()),
+            other => unreachable!("a digest is answered by {other:?}"),
+        };
         members.iter().map(digest).collect()
     }
 }
@@ -313,23 +333,25 @@ fn is_answer(said: &Said) -> bool {
     !matches!(said, Said::CreditsGrew)
 }
 
-fn event_of(member: MemberId, said: Said) -> Result<Event, Violation> {
+fn event_of(member: MemberId, said: Said) -> Result<EngineEvent, Violation> {
     match said {
-        Said::Ack(ack) => Ok(Event::Ack { member, ack }),
-        Said::Promised { result, .. } => Ok(Event::Promised { member, result }),
-        Said::Read { tag, result } => Ok(Event::ReadDone { member, tag: OpTag(tag.0), result }),
+        Said::Ack(ack) => Ok(EngineEvent::Ack { member, ack }),
+        Said::Promised { result, .. } => Ok(EngineEvent::Promised { member, result }),
+        Said::Read { tag, result } => {
+            Ok(EngineEvent::ReadDone { member, tag: OpTag(tag.0), result })
+        }
         other => Err(liveness::overdue(&format!("replica {member} says {other:?}"))),
     }
 }
 
-fn open(disk: &mut SimDisk, pool: &BufPool) -> Result<Shelf, Violation> {
-    let options = ShelfOptions {
+fn open(disk: &mut SimDisk, pool: &BufPool) -> Result<DiskStore, Violation> {
+    let options = DiskStoreOptions {
         unapplied_bytes_max: 2 * MIB,
         payload_cache_bytes: 128 << 10,
         map_cache_bytes: 64 << 10,
         spare: SpareSpace::default(),
-        slots_bytes_max: ShelfOptions::SLOTS_BYTES,
+        slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     };
-    let opened = Shelf::open(disk, pool.clone(), options);
-    opened.map(|(shelf, _)| shelf).map_err(|error| check_opens(&error))
+    let opened = DiskStore::open(disk, pool.clone(), options);
+    opened.map(|(disk_store, _)| disk_store).map_err(|error| check_opens(&error))
 }

@@ -1,11 +1,11 @@
 //! A seed's run: work, crash, recover, compare, again.
 
 use super::{
-    EXTERNAL_BASE, LogWorld, Logged, WAL_BASE,
+    EXTERNAL_BASE, LogWorld, LoggedEntry, WAL_BASE,
     node::{LogNode, meta_of},
 };
 use crate::{
-    counts::Counts,
+    counters::Counts,
     disk::Faults,
     invariants::{
         Invariant::{I3CommitIsForever, I5NothingAcknowledgedIsLost, I9NoSilentCorruption},
@@ -44,14 +44,14 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
         Err(violation) => return (Counts::default(), Err(violation)),
     };
     let result = world.run(seed, trim);
-    world.counts.simulated_ms += world.disk.now_ns() / 1_000_000;
+    world.counters.simulated_ms += world.disk.now_ns() / 1_000_000;
     let disk = world.disk.counts();
-    world.counts.bit_flips += disk.bit_flips;
-    world.counts.io_errors += disk.io_errors;
-    (world.counts, result)
+    world.counters.bit_flips += disk.bit_flips;
+    world.counters.io_errors += disk.io_errors;
+    (world.counters, result)
 }
 
-struct Seen {
+struct RecoveredEntries {
     serial_of: [u8; 24],
     payload_at: Position,
     payload_bytes: u32,
@@ -61,7 +61,7 @@ struct Seen {
 struct Collector {
     pool: BufPool,
     external: FileId,
-    seen: Vec<Seen>,
+    seen: Vec<RecoveredEntries>,
 }
 
 impl Visitor for Collector {
@@ -87,7 +87,7 @@ impl Visitor for Collector {
         let mut serial_of = [0; 24];
         let len = entry.meta.len().min(24);
         serial_of[..len].copy_from_slice(&entry.meta[..len]);
-        self.seen.push(Seen {
+        self.seen.push(RecoveredEntries {
             serial_of,
             payload_at: entry.payload_at,
             payload_bytes: entry.payload_bytes,
@@ -126,7 +126,7 @@ impl LogWorld {
                 self.disk.set_faults(Faults { write_errors: 20_000, ..Faults::NONE });
             }
             for _ in 0..turns {
-                let Self { disk, model, rng, pool, counts, .. } = self;
+                let Self { disk, model, rng, pool, counters: counts, .. } = self;
                 node.turn(disk, model, rng, pool, counts)?;
                 if node.in_checkpoint() && rng.percent(CHECKPOINT_CUT_PERCENT) {
                     break;
@@ -143,7 +143,7 @@ impl LogWorld {
 
     /// The process ends, with power or under it.
     fn crash(&mut self, in_checkpoint: bool) {
-        self.counts.simulated_ms += self.disk.now_ns() / 1_000_000;
+        self.counters.simulated_ms += self.disk.now_ns() / 1_000_000;
         let seed = self.rng.bits();
         let kill = !self.disk.is_off() && self.rng.percent(25);
         self.disk = match kill {
@@ -151,12 +151,12 @@ impl LogWorld {
             false => self.disk.power_cut(seed),
         };
         let fate = self.disk.counts();
-        self.counts.kills += u64::from(kill);
-        self.counts.cuts += u64::from(!kill);
-        self.counts.cuts_in_checkpoint += u64::from(in_checkpoint && !kill);
-        self.counts.changes_kept += fate.kept;
-        self.counts.changes_lost += fate.lost;
-        self.counts.changes_torn += fate.torn;
+        self.counters.kills += u64::from(kill);
+        self.counters.cuts += u64::from(!kill);
+        self.counters.cuts_in_checkpoint += u64::from(in_checkpoint && !kill);
+        self.counters.changes_kept += fate.kept;
+        self.counters.changes_lost += fate.lost;
+        self.counters.changes_torn += fate.torn;
         // The superblock is another part's business: whole or not there.
         if let Some((start, below)) = self.model.next_start.take()
             && self.rng.percent(50)
@@ -192,7 +192,7 @@ impl LogWorld {
                 Opened::Log(node) => return Ok(Some(*node)),
                 Opened::Suspect => return Ok(None),
                 Opened::PowerLost => {
-                    self.counts.cuts_in_recovery += 1;
+                    self.counters.cuts_in_recovery += 1;
                     self.crash(false);
                 }
                 Opened::ReadFailed => {
@@ -225,7 +225,7 @@ impl LogWorld {
             Err(error) => return Err(i5_nothing_acknowledged_is_lost::check_opens(&error)),
         };
         self.disk.set_faults(Faults::NONE);
-        self.counts.torn_tails += u64::from(!end.is_suspect() && is_torn(&end.to_string()));
+        self.counters.torn_tails += u64::from(!end.is_suspect() && is_torn(&end.to_string()));
         self.trace.note(&[20, seen.len() as u64, u64::from(end.is_suspect())], || {
             format!("log: recovered {} entries: {end}", seen.len())
         });
@@ -246,15 +246,15 @@ impl LogWorld {
                 return Ok(Opened::PowerLost);
             }
         }
-        self.counts.recoveries += 1;
-        self.counts.records_recovered += seen.len() as u64;
+        self.counters.recoveries += 1;
+        self.counters.records_recovered += seen.len() as u64;
         if end.is_suspect() {
-            self.counts.suspect_logs += 1;
+            self.counters.suspect_logs += 1;
             return Ok(Opened::Suspect);
         }
         let model = &mut self.model;
-        self.counts.unacked_recovered += (seen.len() - model.durable) as u64;
-        self.counts.unacked_lost += (model.entries.len() - seen.len()) as u64;
+        self.counters.unacked_recovered += (seen.len() - model.durable) as u64;
+        self.counters.unacked_lost += (model.entries.len() - seen.len()) as u64;
         model.entries.truncate(seen.len());
         model.durable = seen.len();
         Ok(Opened::Log(Box::new(LogNode::new(
@@ -280,12 +280,12 @@ impl LogWorld {
     fn check_entry(
         &mut self,
         index: usize,
-        seen: &Seen,
+        seen: &RecoveredEntries,
         wal: &Wal,
         external: FileId,
         is_damaged: bool,
     ) -> Result<bool, Violation> {
-        let logged: Logged = self.model.entries[index];
+        let logged: LoggedEntry = self.model.entries[index];
         ensure(I3CommitIsForever, seen.serial_of == meta_of(&logged), || {
             let found = &seen.serial_of[..8];
             format!("entry {index} is not {}, which was appended, but {found:?}", logged.serial)
@@ -307,7 +307,7 @@ impl LogWorld {
             };
             let whole = WriteId(logged.serial).matches(BlockNo::new(block), &bytes);
             if !whole && is_damaged && block_crc(&bytes) != seen.crcs[block as usize] {
-                self.counts.damage_answered += 1;
+                self.counters.damage_answered += 1;
                 continue;
             }
             ensure(I9NoSilentCorruption, whole, || {
@@ -318,9 +318,9 @@ impl LogWorld {
                     logged.serial
                 )
             })?;
-            self.counts.blocks_verified += 1;
+            self.counters.blocks_verified += 1;
         }
-        self.counts.operations += 1;
+        self.counters.operations += 1;
         Ok(true)
     }
 }

@@ -1,15 +1,15 @@
 //! The process that has the log open: appends, external writes, checkpoints.
 
-use super::{EXTERNAL_BASE, EXTERNAL_BLOCKS, LogModel, Logged, fill};
+use super::{EXTERNAL_BASE, EXTERNAL_BLOCKS, LogModel, LoggedEntry, fill};
 use crate::{
-    counts::Counts,
+    counters::Counts,
     disk::SimDisk,
     invariants::{Violation, i7_applied_is_committed, i10_bounded},
     rng::SimRng,
 };
 use holdfast_io::{BufPool, Completion, Disk, FileId, IoQueue, Op, Token};
 use holdfast_types::{BLOCK_BYTES, RECORD_BLOCKS_MAX, block_crc};
-use holdfast_wal::{Entry, EntryId, Placed, Start, Wal};
+use holdfast_wal::{Entry, EntryId, EntryLocation, RecoveryStart, Wal};
 use std::collections::HashMap;
 
 const SUPERBLOCK: Token = Token(0x53 << 56);
@@ -25,7 +25,7 @@ pub(super) struct LogNode {
     pub(super) wal: Wal,
     queue: IoQueue,
     done: Vec<Completion>,
-    placed: Vec<Placed>,
+    placed: Vec<EntryLocation>,
     /// Entries that left the model's front since the log was opened.
     dropped: u64,
     /// Of the model's entries, how many lie in frames.
@@ -48,12 +48,12 @@ enum Checkpoint {
     None,
     /// The mark of everything below `cut` is being recorded.
     Marking {
-        cut: Start,
+        cut: RecoveryStart,
         below: usize,
     },
     /// What is still live below the cut was appended again, up to `last`.
     Carrying {
-        cut: Start,
+        cut: RecoveryStart,
         below: usize,
         last: EntryId,
     },
@@ -66,7 +66,7 @@ fn life_of(wal: &Wal) -> u64 {
 }
 
 /// Encodes what an entry is in its meta bytes.
-pub(super) fn meta_of(logged: &Logged) -> [u8; 24] {
+pub(super) fn meta_of(logged: &LoggedEntry) -> [u8; 24] {
     let mut meta = [0; 24];
     meta[..8].copy_from_slice(&logged.serial.to_le_bytes());
     meta[8..16].copy_from_slice(&logged.blocks.to_le_bytes());
@@ -75,7 +75,7 @@ pub(super) fn meta_of(logged: &Logged) -> [u8; 24] {
 }
 
 /// The content of an entry.
-fn content(pool: &BufPool, logged: &Logged) -> (holdfast_io::Buf, Vec<u32>) {
+fn content(pool: &BufPool, logged: &LoggedEntry) -> (holdfast_io::Buf, Vec<u32>) {
     let mut buf = pool.alloc(logged.blocks as usize * BLOCK_BYTES);
     let mut crcs = Vec::with_capacity(logged.blocks as usize);
     for (index, block) in buf.chunks_exact_mut(BLOCK_BYTES).enumerate() {
@@ -202,7 +202,7 @@ impl LogNode {
             false => None,
         };
         let blocks = external.map_or(blocks, |_| external_blocks);
-        let logged = Logged { serial, blocks, external };
+        let logged = LoggedEntry { serial, blocks, external };
         match self.append(&logged, pool, false) {
             Some(entry) => {
                 model.last_serial = serial;
@@ -219,7 +219,7 @@ impl LogNode {
         }
     }
 
-    fn append(&mut self, logged: &Logged, pool: &BufPool, carried: bool) -> Option<EntryId> {
+    fn append(&mut self, logged: &LoggedEntry, pool: &BufPool, carried: bool) -> Option<EntryId> {
         let meta = meta_of(logged);
         let payload_bytes = match logged.external {
             Some(_) => 0,
@@ -300,7 +300,7 @@ impl LogNode {
                     start.mark = self.wal.durable_mark();
                 }
                 let mut page = pool.alloc_zeroed(BLOCK_BYTES);
-                page[..Start::BYTES].copy_from_slice(&start.to_bytes());
+                page[..RecoveryStart::BYTES].copy_from_slice(&start.to_bytes());
                 let op = Op::Write {
                     file: self.superblock,
                     offset: 0,
@@ -318,7 +318,7 @@ impl LogNode {
 
 impl LogModel {
     /// `start` is the superblock now; the first `below` entries lie below it.
-    pub(super) fn begin_at(&mut self, start: Start, below: usize) {
+    pub(super) fn begin_at(&mut self, start: RecoveryStart, below: usize) {
         self.start = start;
         self.entries.drain(..below);
         self.durable = self.durable.saturating_sub(below);

@@ -1,12 +1,12 @@
-//! What clients and the engine ask of the shelf.
+//! What clients and the engine ask of the disk store.
 
 use super::{
-    Stop, World,
+    StopReason, World,
     node::{Call, Engine, Phase},
 };
 use crate::{
     invariants::i10_bounded,
-    model::{Existence, Sent, VolumeModel},
+    model::{Existence, SentOp, VolumeModel},
 };
 use holdfast_replica::NewVolume;
 use holdfast_types::{
@@ -36,7 +36,7 @@ const RECORD_WAL_BYTES: u64 = 4096;
 
 impl World {
     /// One thing that a client or the engine may do now; often nothing.
-    pub(super) fn act(&mut self) -> Result<(), Stop> {
+    pub(super) fn act(&mut self) -> Result<(), StopReason> {
         if self.model.volumes.is_empty() || (self.model.volumes.len() < 2 && self.rng.percent(20)) {
             self.create_volume();
             return Ok(());
@@ -70,44 +70,46 @@ impl World {
                 }
             }
             180..188 => self.tell_commit(id),
-            // A shelf that drains is about to stop, and leaves its log where it is.
-            188..190 if self.node().shelf.new_log_progress().is_none() => self.node().shelf.drain(),
+            // A disk store that drains is about to stop, and leaves its log where it is.
+            188..190 if self.node().disk_store.new_log_progress().is_none() => {
+                self.node().disk_store.drain()
+            }
             190..196 => {
                 self.now_ms += self.rng.within(1..3000);
                 let now_ms = self.now_ms;
-                self.node().shelf.tick(now_ms);
+                self.node().disk_store.tick(now_ms);
             }
             _ => self.look_at_reports()?,
         }
         Ok(())
     }
 
-    /// What the shelf reports about itself keeps to its limits.
-    fn look_at_reports(&mut self) -> Result<(), Stop> {
-        let reports = self.node().shelf.volumes();
+    /// What the disk store reports about itself keeps to its limits.
+    fn look_at_reports(&mut self) -> Result<(), StopReason> {
+        let reports = self.node().disk_store.volumes();
         let mut unapplied = 0;
         for report in &reports {
             let Some(volume) = self.model.volumes.get(&report.volume) else { continue };
             crate::invariants::i7_applied_is_committed::check_applied(volume, report.applied_lsn)?;
             for (_, entry) in volume.entries_above(report.applied_lsn) {
-                if let Sent::Write(range, _) = entry.sent
+                if let SentOp::Write(range, _) = entry.sent
                     && range.count < SLOT_BLOCKS as u64
                 {
                     unapplied += range.bytes();
                 }
             }
         }
-        i10_bounded::check_unapplied(unapplied, self.shape.shelf.unapplied_bytes_max)?;
+        i10_bounded::check_unapplied(unapplied, self.shape.disk_store.unapplied_bytes_max)?;
         Ok(())
     }
 
-    /// Tells the shelf what is committed, unless the volume is stuck.
+    /// Tells the disk store what is committed, unless the volume is stuck.
     pub(super) fn tell_commit(&mut self, id: VolumeId) {
         let Some(volume) = self.model.volumes.get_mut(&id) else { return };
         let Some(node) = &mut self.node else { return };
         if node.engines.get(&id).is_some_and(|engine| !engine.stuck) {
             volume.told = volume.acked;
-            node.shelf.advance_commit(id, volume.acked);
+            node.disk_store.advance_commit(id, volume.acked);
         }
     }
 
@@ -133,7 +135,7 @@ impl World {
         self.trace.note(&[40, blocks], || format!("engine: create {id}, {blocks} blocks"));
         let node = self.node();
         let tag = node.call(Call::Create(id));
-        node.shelf.create_volume(
+        node.disk_store.create_volume(
             tag,
             &NewVolume { volume: id, replica, history, blocks, encrypted: false },
         );
@@ -152,7 +154,7 @@ impl World {
             engine.phase = Phase::Closed;
         }
         let tag = node.call(Call::Delete(id));
-        node.shelf.delete_volume(tag, id);
+        node.disk_store.delete_volume(tag, id);
     }
 
     /// Starts an engine for a volume that is there.
@@ -185,7 +187,8 @@ impl World {
             reserved: None,
         };
         let tag = node.call(Call::Fence { volume: id, epoch });
-        node.shelf.fence(tag, &Fence { volume: id, history, epoch, node: NODE, encrypted: false });
+        node.disk_store
+            .fence(tag, &Fence { volume: id, history, epoch, node: NODE, encrypted: false });
     }
 
     /// Where clients like to write: most of it small and near the start.
@@ -204,15 +207,20 @@ impl World {
         BlockRange::new(BlockNo::new(start), count.min(blocks - start))
     }
 
-    /// Writes ranges, one record each, if the shelf has room for them.
-    fn write(&mut self, id: VolumeId, ranges: &[BlockRange], reserved: bool) -> Result<(), Stop> {
+    /// Writes ranges, one record each, if the disk store has room for them.
+    fn write(
+        &mut self,
+        id: VolumeId,
+        ranges: &[BlockRange],
+        reserved: bool,
+    ) -> Result<(), StopReason> {
         let slots: u64 = ranges.iter().map(|range| range.slots().count() as u64).sum();
         let bytes: u64 = ranges.iter().map(|range| range.bytes() + RECORD_WAL_BYTES).sum();
         let Some(volume) = self.model.volumes.get(&id) else { return Ok(()) };
         let window = volume.sent.get() - volume.acked.get();
-        let credits = self.node().shelf.credits_of(id);
+        let credits = self.node().disk_store.credits_of(id);
         if credits.wal_bytes < bytes || window >= RECORDS_MAX {
-            self.counts.log_full += u64::from(credits.wal_bytes < bytes);
+            self.counters.log_full += u64::from(credits.wal_bytes < bytes);
             self.tell_commit(id);
             return Ok(());
         }
@@ -223,7 +231,7 @@ impl World {
             if engine.reserved.is_none() {
                 engine.reserved = Some((range, false));
                 let tag = node.call(Call::Reserve { volume: id, range });
-                node.shelf.reserve(tag, id, range);
+                node.disk_store.reserve(tag, id, range);
             }
             return Ok(());
         }
@@ -231,18 +239,18 @@ impl World {
             engine.reserved = None;
         }
         let sent: Vec<_> =
-            ranges.iter().map(|range| Sent::Write(*range, self.model.next_write())).collect();
+            ranges.iter().map(|range| SentOp::Write(*range, self.model.next_write())).collect();
         self.append(id, &sent).map(|_| ())
     }
 
-    fn has_room_for_one(&mut self, id: VolumeId) -> bool {
+    fn has_space_for_one(&mut self, id: VolumeId) -> bool {
         let Some(volume) = self.model.volumes.get(&id) else { return false };
         let window = volume.sent.get() - volume.acked.get();
-        window < RECORDS_MAX && self.node().shelf.credits_of(id).wal_bytes >= RECORD_WAL_BYTES
+        window < RECORDS_MAX && self.node().disk_store.credits_of(id).wal_bytes >= RECORD_WAL_BYTES
     }
 
-    fn discard(&mut self, id: VolumeId) -> Result<(), Stop> {
-        if !self.has_room_for_one(id) {
+    fn discard(&mut self, id: VolumeId) -> Result<(), StopReason> {
+        if !self.has_space_for_one(id) {
             return Ok(());
         }
         let range = match self.rng.percent(30) {
@@ -253,22 +261,22 @@ impl World {
             }
             false => self.write_range(id),
         };
-        self.counts.discards += 1;
-        self.append(id, &[Sent::Discard(range)]).map(|_| ())
+        self.counters.discards += 1;
+        self.append(id, &[SentOp::Discard(range)]).map(|_| ())
     }
 
-    fn resize(&mut self, id: VolumeId) -> Result<(), Stop> {
+    fn resize(&mut self, id: VolumeId) -> Result<(), StopReason> {
         let blocks = self.model.volumes.get(&id).map_or(0, VolumeModel::blocks);
-        if !self.has_room_for_one(id) || blocks >= BLOCKS_MAX {
+        if !self.has_space_for_one(id) || blocks >= BLOCKS_MAX {
             return Ok(());
         }
-        self.counts.resizes += 1;
+        self.counters.resizes += 1;
         let blocks = blocks + self.rng.within(1..200);
-        self.append(id, &[Sent::Resize(blocks)]).map(|_| ())
+        self.append(id, &[SentOp::Resize(blocks)]).map(|_| ())
     }
 
     /// Sends records; the LSN of the last.
-    pub(super) fn append(&mut self, id: VolumeId, sent: &[Sent]) -> Result<Lsn, Stop> {
+    pub(super) fn append(&mut self, id: VolumeId, sent: &[SentOp]) -> Result<Lsn, StopReason> {
         let Some(engine) = self.node().engines.get(&id).copied() else {
             unreachable!("records are sent by an engine")
         };
@@ -286,10 +294,10 @@ impl World {
         for sent in sent {
             let lsn = volume.send(engine.epoch, *sent, oldest_read);
             let op = match *sent {
-                Sent::EpochStart => RecordOp::EpochStart,
-                Sent::Resize(blocks) => RecordOp::Resize { blocks },
-                Sent::Discard(range) => RecordOp::Discard { range },
-                Sent::Write(range, write) => {
+                SentOp::EpochStart => RecordOp::EpochStart,
+                SentOp::Resize(blocks) => RecordOp::Resize { blocks },
+                SentOp::Discard(range) => RecordOp::Discard { range },
+                SentOp::Write(range, write) => {
                     let mut data = self.pool.alloc(range.bytes() as usize);
                     let numbers = range.start.get()..range.end().get();
                     let mut crcs = holdfast_wire::BlockCrcs::new();
@@ -305,9 +313,9 @@ impl World {
             });
             records.push(Record { lsn, epoch: engine.epoch, op });
         }
-        self.counts.records += records.len() as u64;
+        self.counters.records += records.len() as u64;
         let (last, history, commit_lsn) = (volume.sent, volume.history, volume.told);
-        self.node().shelf.append(Append {
+        self.node().disk_store.append(Append {
             volume: id,
             history,
             epoch: engine.epoch,
@@ -343,7 +351,7 @@ impl World {
         }
         let epoch = engine.epoch;
         let tag = node.call(Call::Read { volume: id, epoch, at, range });
-        node.shelf.read(tag, id, epoch, at, range);
+        node.disk_store.read(tag, id, epoch, at, range);
         self.trace.note(&[44, tag.0, at.get(), range.start.get(), range.count], || {
             format!("engine: read {} of {id} {range:?} at LSN {at}", tag.0)
         });
@@ -360,6 +368,6 @@ impl World {
         let node = self.node();
         let Some(engine) = node.engines.get(&id).copied() else { return };
         let tag = node.call(Call::Status { volume: id, epoch: engine.epoch, at, range });
-        node.shelf.status(tag, id, engine.epoch, at, range);
+        node.disk_store.status(tag, id, engine.epoch, at, range);
     }
 }

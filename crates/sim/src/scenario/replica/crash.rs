@@ -1,7 +1,7 @@
 //! Crashes and what must be true of the node that comes up after one.
 
 use super::{
-    Stop, World,
+    StopReason, World,
     node::{Call, Node, Phase},
 };
 use crate::scenario::observe::is_torn;
@@ -12,7 +12,7 @@ use crate::{
     },
     model::Existence,
 };
-use holdfast_replica::{FsckOptions, Shelf, ShelfError, VolumeReport, fsck};
+use holdfast_replica::{DiskStore, DiskStoreError, FsckOptions, VolumeReport, fsck};
 use holdfast_types::{BlockNo, BlockRange, VolumeId};
 
 /// Blocks of one read when everything is read.
@@ -38,16 +38,16 @@ impl World {
             Crash::Kill => self.disk.killed(seed),
         };
         let fate = self.disk.counts();
-        self.counts.cuts += u64::from(crash == Crash::PowerCut);
-        self.counts.kills += u64::from(crash == Crash::Kill);
-        self.counts.cuts_in_checkpoint += u64::from(in_checkpoint && crash == Crash::PowerCut);
-        self.counts.changes_kept += fate.kept;
-        self.counts.changes_lost += fate.lost;
-        self.counts.changes_torn += fate.torn;
+        self.counters.cuts += u64::from(crash == Crash::PowerCut);
+        self.counters.kills += u64::from(crash == Crash::Kill);
+        self.counters.cuts_in_checkpoint += u64::from(in_checkpoint && crash == Crash::PowerCut);
+        self.counters.changes_kept += fate.kept;
+        self.counters.changes_lost += fate.lost;
+        self.counters.changes_torn += fate.torn;
     }
 
     /// Opens the disk and takes every volume to service.
-    pub(super) fn recover(&mut self) -> Result<(), Stop> {
+    pub(super) fn recover(&mut self) -> Result<(), StopReason> {
         self.open()?;
         let here: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
         for id in here {
@@ -56,43 +56,44 @@ impl World {
         self.turn_until("volumes come to service", |world| {
             world.node().engines.values().all(|engine| engine.phase == Phase::Serving)
         })?;
-        self.counts.recoveries += 1;
+        self.counters.recoveries += 1;
         Ok(())
     }
 
-    fn open(&mut self) -> Result<(), Stop> {
+    fn open(&mut self) -> Result<(), StopReason> {
         let errors = self.disk.counts().io_errors;
-        let opened = Shelf::open(&mut self.disk, self.pool.clone(), self.shape.shelf.clone());
-        let (mut shelf, report) = match opened {
+        let opened =
+            DiskStore::open(&mut self.disk, self.pool.clone(), self.shape.disk_store.clone());
+        let (mut disk_store, report) = match opened {
             Ok(opened) => opened,
-            Err(_) if self.disk.is_off() => return Err(Stop::PowerLost),
-            Err(ShelfError::Disk(_) | ShelfError::Io { .. })
+            Err(_) if self.disk.is_off() => return Err(StopReason::PowerLost),
+            Err(DiskStoreError::Disk(_) | DiskStoreError::Io { .. })
                 if self.disk.counts().io_errors > errors =>
             {
                 self.disk.set_faults(Faults::NONE);
-                return Err(Stop::DiskFailed);
+                return Err(StopReason::DiskFailed);
             }
-            Err(_) if self.damaged => return Err(Stop::Unreadable),
+            Err(_) if self.damaged => return Err(StopReason::Unreadable),
             Err(error) => {
                 return Err(i5_nothing_acknowledged_is_lost::check_opens(&error).into());
             }
         };
         self.trace.note(&[21, report.records, u64::from(report.suspect)], || {
-            format!("shelf: open, {} records in the log: {}", report.records, report.end)
+            format!("disk store: open, {} records in the log: {}", report.records, report.end)
         });
         i5_nothing_acknowledged_is_lost::check_trusted(self.damaged, report.suspect, &report.end)?;
-        self.counts.records_recovered += report.records;
-        self.counts.torn_tails += u64::from(!report.suspect && is_torn(&report.end));
-        let found = shelf.volumes();
+        self.counters.records_recovered += report.records;
+        self.counters.torn_tails += u64::from(!report.suspect && is_torn(&report.end));
+        let found = disk_store.volumes();
         i5_nothing_acknowledged_is_lost::check_volumes(&self.model, &found)?;
         self.settle(&found)?;
-        self.shape_log(&mut shelf)?;
-        self.node = Some(Node::new(shelf, errors));
+        self.shape_log(&mut disk_store)?;
+        self.node = Some(Node::new(disk_store, errors));
         Ok(())
     }
 
     /// What was unknown about volumes is known now.
-    fn settle(&mut self, found: &[VolumeReport]) -> Result<(), Stop> {
+    fn settle(&mut self, found: &[VolumeReport]) -> Result<(), StopReason> {
         let here = |id: VolumeId| found.iter().any(|report| report.volume == id);
         let deleted = &mut self.model.deleted;
         self.model.volumes.retain(|id, _| {
@@ -109,14 +110,14 @@ impl World {
             i8_persist_before_promise::check_answered(volume, report.promised, report.last_lsn)?;
             i7_applied_is_committed::check_applied(volume, report.applied_lsn)?;
             let last = report.last_lsn.get();
-            self.counts.unacked_recovered += last.saturating_sub(volume.acked.get());
-            self.counts.unacked_lost += volume.sent.get().saturating_sub(last);
+            self.counters.unacked_recovered += last.saturating_sub(volume.acked.get());
+            self.counters.unacked_lost += volume.sent.get().saturating_sub(last);
         }
         Ok(())
     }
 
     /// Reads and compares every block of every volume.
-    pub(super) fn verify_all(&mut self) -> Result<(), Stop> {
+    pub(super) fn verify_all(&mut self) -> Result<(), StopReason> {
         let ids: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
         for id in ids {
             let mut next = 0;
@@ -137,7 +138,7 @@ impl World {
     }
 
     /// Lets everything be applied and checkpointed, then checks the store offline.
-    pub(super) fn drain_and_check(&mut self) -> Result<(), Stop> {
+    pub(super) fn drain_and_check(&mut self) -> Result<(), StopReason> {
         self.turn_until("records in flight are acknowledged", |world| {
             world.model.volumes.values().all(|volume| volume.acked == volume.sent)
                 && world.node().calls.is_empty()
@@ -149,19 +150,19 @@ impl World {
             }
             self.tell_commit(id);
         }
-        self.node().shelf.drain();
-        self.turn_until("the shelf drains", |world| {
-            world.node().shelf.is_drained() && holdfast_io::Disk::in_flight(&world.disk) == 0
+        self.node().disk_store.drain();
+        self.turn_until("the disk store drains", |world| {
+            world.node().disk_store.is_drained() && holdfast_io::Disk::in_flight(&world.disk) == 0
         })?;
         self.check_store()
     }
 
     /// Checks the drained store offline, down to every block.
-    fn check_store(&mut self) -> Result<(), Stop> {
+    fn check_store(&mut self) -> Result<(), StopReason> {
         let options = FsckOptions { deep: true, ..FsckOptions::default() };
         let report = match fsck(&mut self.disk, &options) {
             Ok(report) => report,
-            Err(_) if self.disk.is_off() => return Err(Stop::PowerLost),
+            Err(_) if self.disk.is_off() => return Err(StopReason::PowerLost),
             Err(error) => return Ok(i7_applied_is_committed::check_store(&[error])?),
         };
         i7_applied_is_committed::check_store(&report.faults)?;
@@ -169,7 +170,7 @@ impl World {
             let stored = report.volumes.iter().find(|stored| stored.volume == volume.id);
             i7_applied_is_committed::check_drained(volume, stored)?;
         }
-        self.counts.checked += 1;
+        self.counters.checked += 1;
         Ok(())
     }
 }

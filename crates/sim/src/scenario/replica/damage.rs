@@ -2,10 +2,10 @@
 //! error, one superblock of two is enough, and a log that is damaged below its
 //! durable mark is suspect.
 
-use super::{Stop, World, crash::Crash};
+use super::{StopReason, World, crash::Crash};
 use crate::invariants::{i5_nothing_acknowledged_is_lost, i7_applied_is_committed};
 use holdfast_replica::{
-    Shelf,
+    DiskStore,
     inspect::{inspect, log_file, read_log},
 };
 
@@ -17,7 +17,7 @@ const PAGE_BITS: u64 = 8 * 4096;
 impl World {
     /// Flips a bit under data or metadata of a drained store, reads everything
     /// before and after a restart, and takes the damage back.
-    pub(super) fn damage_data(&mut self) -> Result<(), Stop> {
+    pub(super) fn damage_data(&mut self) -> Result<(), StopReason> {
         let pages = self.disk.file_bytes("data") / 4096;
         if self.shape.disk.device || pages == 0 {
             return Ok(());
@@ -33,8 +33,8 @@ impl World {
             self.crash(Crash::Kill);
             match self.recover() {
                 Ok(()) => self.verify_all(),
-                Err(Stop::Unreadable) => {
-                    self.counts.damage_answered += 1;
+                Err(StopReason::Unreadable) => {
+                    self.counters.damage_answered += 1;
                     Ok(())
                 }
                 Err(stop) => Err(stop),
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Flips a bit in one of the two superblocks, which nothing may notice.
-    pub(super) fn damage_superblock(&mut self) -> Result<(), Stop> {
+    pub(super) fn damage_superblock(&mut self) -> Result<(), StopReason> {
         if self.shape.disk.device {
             return Ok(());
         }
@@ -74,7 +74,7 @@ impl World {
     /// Flips a bit of a frame that was durable once, below the log's mark, while
     /// the node is down: the log must be suspect then, or have the frame in its segment's
     /// index, and be whole again when the bit is.
-    pub(super) fn damage_log(&mut self) -> Result<(), Stop> {
+    pub(super) fn damage_log(&mut self) -> Result<(), StopReason> {
         if self.shape.disk.device {
             return Ok(());
         }
@@ -92,38 +92,39 @@ impl World {
         let offset = durable[self.rng.within(0..durable.len() as u64) as usize];
         let bit = self.rng.within(0..HEADER_BITS) as usize;
         let Some(flip) = self.disk.flip_bit(&name, offset / 4096, bit) else { return Ok(()) };
-        let opened = Shelf::open(&mut self.disk, self.pool.clone(), self.shape.shelf.clone());
+        let opened =
+            DiskStore::open(&mut self.disk, self.pool.clone(), self.shape.disk_store.clone());
         let suspect = match &opened {
-            Ok((shelf, report)) => {
-                report.suspect && shelf.volumes().iter().all(|volume| volume.suspect)
+            Ok((disk_store, report)) => {
+                report.suspect && disk_store.volumes().iter().all(|volume| volume.suspect)
             }
             // Damage that no log can be read through is told as an error.
             Err(_) => true,
         };
-        if let (Ok((shelf, _)), false) = (&opened, suspect) {
-            for report in shelf.volumes() {
+        if let (Ok((disk_store, _)), false) = (&opened, suspect) {
+            for report in disk_store.volumes() {
                 let Some(volume) = self.model.volumes.get(&report.volume) else { continue };
                 i5_nothing_acknowledged_is_lost::check_acked(volume, report.last_lsn)?;
             }
-            self.counts.damage_answered += 1;
+            self.counters.damage_answered += 1;
         }
         drop(opened);
-        self.counts.suspect_logs += u64::from(suspect);
+        self.counters.suspect_logs += u64::from(suspect);
         self.disk.take_back(&flip);
         self.crash(Crash::Kill);
         Ok(())
     }
 
     /// Whatever a crash has left agrees with itself before anything repairs it.
-    pub(super) fn inspect_crashed(&mut self) -> Result<(), Stop> {
+    pub(super) fn inspect_crashed(&mut self) -> Result<(), StopReason> {
         let found = match inspect(&mut self.disk, true) {
             Ok(found) => found,
-            Err(_) if self.disk.is_off() => return Err(Stop::PowerLost),
+            Err(_) if self.disk.is_off() => return Err(StopReason::PowerLost),
             Err(error) => return Ok(i7_applied_is_committed::check_store(&[error])?),
         };
         i5_nothing_acknowledged_is_lost::check_trusted(false, found.suspect, &found.log_end)?;
         i7_applied_is_committed::check_store(&found.store.faults)?;
-        self.counts.checked += 1;
+        self.counters.checked += 1;
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
-//! What the shelf answers, held against what the model knows.
+//! What the disk store answers, held against what the model knows.
 
 use super::{
-    Stop, World,
+    StopReason, World,
     node::{Call, Phase},
 };
 use crate::{
@@ -11,18 +11,18 @@ use crate::{
         i6_reads_are_linearizable, i7_applied_is_committed, i8_persist_before_promise,
         i9_no_silent_corruption,
     },
-    model::{Existence, Sent},
+    model::{Existence, SentOp},
 };
 use holdfast_replica::{Event, ReadError, ReadSegments, Tag};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, Lsn, VolumeId};
 use holdfast_wire::{Ack, Promise, Refusal, StreamSession, Truncate};
 
 impl World {
-    /// Handles what the shelf has to say; whether that was anything.
-    pub(super) fn handle_events(&mut self) -> Result<bool, Stop> {
+    /// Handles what the disk store has to say; whether that was anything.
+    pub(super) fn handle_events(&mut self) -> Result<bool, StopReason> {
         let node = self.node();
         let mut events = std::mem::take(&mut node.events);
-        node.shelf.drain_events(&mut events);
+        node.disk_store.drain_events(&mut events);
         let any = !events.is_empty();
         let mut result = Ok(());
         for event in events.drain(..) {
@@ -56,13 +56,15 @@ impl World {
             | Event::Digest { tag, .. } => [29, tag.0],
         };
         self.trace.note(&words, || match event {
-            Event::Read { tag, result: Ok(_) } => format!("shelf: read {} answered", tag.0),
-            Event::Status { tag, result: Ok(_) } => format!("shelf: status {} answered", tag.0),
-            event => format!("shelf: {event:?}"),
+            Event::Read { tag, result: Ok(_) } => format!("disk store: read {} answered", tag.0),
+            Event::Status { tag, result: Ok(_) } => {
+                format!("disk store: status {} answered", tag.0)
+            }
+            event => format!("disk store: {event:?}"),
         });
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), Stop> {
+    fn handle(&mut self, event: Event) -> Result<(), StopReason> {
         match event {
             Event::Ack(ack) => self.acked(&ack),
             Event::Refused { volume, session, refusal } => self.refused(volume, session, refusal),
@@ -75,14 +77,14 @@ impl World {
             | Event::SettledAll { .. }
             | Event::Digest { .. } => unreachable!("no peer is asked for anything here"),
             Event::DiskFailed(_) => {
-                self.counts.disks_failed += 1;
-                Err(Stop::DiskFailed)
+                self.counters.disks_failed += 1;
+                Err(StopReason::DiskFailed)
             }
             Event::Promised { tag, result } => match (self.take(tag)?, result) {
                 (Call::Fence { volume, epoch }, Ok(promise)) => {
                     self.promised(volume, epoch, &promise)
                 }
-                (_, Err(Refusal::DiskFailed)) => Err(Stop::DiskFailed),
+                (_, Err(Refusal::DiskFailed)) => Err(StopReason::DiskFailed),
                 (call, result) => Err(unexpected(call, &result)),
             },
             Event::Truncated { tag, result } => match (self.take(tag)?, result) {
@@ -91,10 +93,10 @@ impl World {
                         unreachable!("a volume with a call is known")
                     };
                     known.truncate(last);
-                    self.counts.truncations += 1;
+                    self.counters.truncations += 1;
                     self.start_epoch(volume)
                 }
-                (_, Err(Refusal::DiskFailed)) => Err(Stop::DiskFailed),
+                (_, Err(Refusal::DiskFailed)) => Err(StopReason::DiskFailed),
                 (call, result) => Err(unexpected(call, &result)),
             },
             Event::Read { tag, result } => match self.take(tag)? {
@@ -112,7 +114,7 @@ impl World {
             },
             Event::Reserved { tag, granted } => match self.take(tag)? {
                 Call::Reserve { volume, range } => {
-                    self.counts.space_refused += u64::from(!granted);
+                    self.counters.space_refused += u64::from(!granted);
                     // One who took a new epoch since has not asked.
                     if let Some(engine) = self.node().engines.get_mut(&volume)
                         && engine.reserved == Some((range, false))
@@ -125,7 +127,7 @@ impl World {
             },
             Event::VolumeChanged { tag, result } => match (self.take(tag)?, result) {
                 (Call::Create(volume), Ok(())) => {
-                    self.counts.volumes_created += 1;
+                    self.counters.volumes_created += 1;
                     if let Some(known) = self.model.volumes.get_mut(&volume) {
                         known.existence = Existence::Here;
                     }
@@ -133,26 +135,28 @@ impl World {
                     Ok(())
                 }
                 (Call::Delete(volume), Ok(())) => {
-                    self.counts.volumes_deleted += 1;
+                    self.counters.volumes_deleted += 1;
                     self.model.volumes.remove(&volume);
                     self.model.deleted.push(volume);
                     self.node().engines.remove(&volume);
                     Ok(())
                 }
-                (_, Err(_)) if self.node().shelf.failure().is_some() => Err(Stop::DiskFailed),
+                (_, Err(_)) if self.node().disk_store.failure().is_some() => {
+                    Err(StopReason::DiskFailed)
+                }
                 (call, result) => Err(unexpected(call, &result)),
             },
         }
     }
 
-    fn take(&mut self, tag: Tag) -> Result<Call, Stop> {
+    fn take(&mut self, tag: Tag) -> Result<Call, StopReason> {
         match self.node().calls.remove(&tag) {
             Some(call) => Ok(call),
             None => Err(broken(format!("call {} is answered twice, or was never made", tag.0))),
         }
     }
 
-    fn acked(&mut self, ack: &Ack) -> Result<(), Stop> {
+    fn acked(&mut self, ack: &Ack) -> Result<(), StopReason> {
         let Some(engine) = self.node().engines.get_mut(&ack.volume) else { return Ok(()) };
         if (engine.epoch, engine.session) != (ack.epoch, ack.session) {
             return Ok(());
@@ -164,13 +168,13 @@ impl World {
         };
         if served {
             engine.phase = Phase::Serving;
-            self.counts.epochs += 1;
+            self.counters.epochs += 1;
         }
         let Some(volume) = self.model.volumes.get_mut(&ack.volume) else {
             unreachable!("a volume with an engine is known")
         };
         i8_persist_before_promise::check_ack(volume, ack)?;
-        self.counts.operations += ack.durable_lsn.get().saturating_sub(volume.acked.get());
+        self.counters.operations += ack.durable_lsn.get().saturating_sub(volume.acked.get());
         volume.acked = volume.acked.max(ack.durable_lsn);
         volume.answered = volume.answered.max(ack.durable_lsn);
         Ok(())
@@ -181,18 +185,23 @@ impl World {
         volume: VolumeId,
         session: StreamSession,
         refusal: Refusal,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         let current = self.node().engines.get(&volume).map(|engine| engine.session);
         if current != Some(session) {
             return Ok(());
         }
         match refusal {
-            Refusal::DiskFailed => Err(Stop::DiskFailed),
+            Refusal::DiskFailed => Err(StopReason::DiskFailed),
             refusal => Err(broken(format!("{volume}: a valid append is refused: {refusal}"))),
         }
     }
 
-    fn promised(&mut self, volume: VolumeId, epoch: Epoch, promise: &Promise) -> Result<(), Stop> {
+    fn promised(
+        &mut self,
+        volume: VolumeId,
+        epoch: Epoch,
+        promise: &Promise,
+    ) -> Result<(), StopReason> {
         let damaged = self.damaged;
         let Some(engine) = self.node().engines.get(&volume).copied() else { return Ok(()) };
         if engine.epoch != epoch {
@@ -218,7 +227,7 @@ impl World {
             known.answered = keep;
             let node = self.node();
             let tag = node.call(Call::Truncate { volume, last: keep });
-            node.shelf.truncate(tag, &Truncate { volume, epoch, last: keep });
+            node.disk_store.truncate(tag, &Truncate { volume, epoch, last: keep });
             if let Some(engine) = node.engines.get_mut(&volume) {
                 engine.phase = Phase::Truncating;
             }
@@ -228,8 +237,8 @@ impl World {
     }
 
     /// All that the replica holds is taken over by an epoch's first record.
-    fn start_epoch(&mut self, volume: VolumeId) -> Result<(), Stop> {
-        let lsn = self.append(volume, &[Sent::EpochStart])?;
+    fn start_epoch(&mut self, volume: VolumeId) -> Result<(), StopReason> {
+        let lsn = self.append(volume, &[SentOp::EpochStart])?;
         if let Some(engine) = self.node().engines.get_mut(&volume) {
             engine.phase = Phase::Starting(lsn);
         }
@@ -243,7 +252,7 @@ impl World {
         at: Lsn,
         range: BlockRange,
         result: Result<ReadSegments, ReadError>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         let segments = match result {
             Ok(segments) => segments,
             Err(error) => return self.read_failed(id, epoch, &error),
@@ -258,13 +267,18 @@ impl World {
         ensure(I8PersistBeforePromise, block == range.end().get(), || {
             format!("{id}: a read of {range:?} is answered up to block {block}")
         })?;
-        self.counts.reads += 1;
-        self.counts.operations += 1;
-        self.counts.blocks_verified += range.count;
+        self.counters.reads += 1;
+        self.counters.operations += 1;
+        self.counters.blocks_verified += range.count;
         Ok(())
     }
 
-    fn read_failed(&mut self, id: VolumeId, epoch: Epoch, error: &ReadError) -> Result<(), Stop> {
+    fn read_failed(
+        &mut self,
+        id: VolumeId,
+        epoch: Epoch,
+        error: &ReadError,
+    ) -> Result<(), StopReason> {
         let fenced_off = match (error, self.node().engines.get(&id)) {
             (ReadError::Refused(Refusal::Fenced { .. }), Some(engine)) => engine.epoch > epoch,
             (ReadError::Refused(Refusal::Unknown), None) => true,
@@ -276,7 +290,7 @@ impl World {
         let faulty = self.damaged || self.disk.counts().io_errors > self.node().old_errors;
         let Some(volume) = self.model.volumes.get(&id) else { return Ok(()) };
         i5_nothing_acknowledged_is_lost::check_read_error(volume, faulty, error)?;
-        self.counts.damage_answered += 1;
+        self.counters.damage_answered += 1;
         Ok(())
     }
 
@@ -286,7 +300,7 @@ impl World {
         at: Lsn,
         range: BlockRange,
         extents: &[(u64, bool)],
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         let Some(volume) = self.model.volumes.get(&id) else { return Ok(()) };
         let mut block = range.start.get();
         for (count, data) in extents {
@@ -301,15 +315,15 @@ impl World {
         ensure(I5NothingAcknowledgedIsLost, block == range.end().get(), || {
             format!("{id}: extents of {range:?} end at block {block}")
         })?;
-        self.counts.operations += 1;
+        self.counters.operations += 1;
         Ok(())
     }
 }
 
-fn broken(what: String) -> Stop {
+fn broken(what: String) -> StopReason {
     Violation { invariant: I5NothingAcknowledgedIsLost, what }.into()
 }
 
-fn unexpected(call: Call, answer: &dyn std::fmt::Debug) -> Stop {
+fn unexpected(call: Call, answer: &dyn std::fmt::Debug) -> StopReason {
     broken(format!("{call:?} is answered with {answer:?}"))
 }

@@ -3,9 +3,9 @@
 //! was half done, a node that comes up gets a sound disk out of it. Some disks are
 //! then made to be as the first release left them.
 
-use super::Shape;
+use super::ReplicaParams;
 use crate::{
-    counts::Counts,
+    counters::Counts,
     disk::SimDisk,
     invariants::{
         Violation,
@@ -16,7 +16,7 @@ use crate::{
     trace::Trace,
 };
 use holdfast_io::{BufPool, Disk, Op, OpenMode};
-use holdfast_replica::{FsckOptions, Shelf, ShelfError, fsck};
+use holdfast_replica::{DiskStore, DiskStoreError, FsckOptions, fsck};
 use holdfast_types::block_crc;
 use std::ops::Range;
 
@@ -40,7 +40,7 @@ const FLAG_INDEXED: u8 = 4;
 /// A disk that a node can open, of this release or of the first.
 pub(super) fn ready(
     seed: u64,
-    shape: &Shape,
+    shape: &ReplicaParams,
     pool: &BufPool,
     trace: &Trace,
 ) -> Result<(SimDisk, Counts), Violation> {
@@ -76,7 +76,7 @@ fn turn_back(disk: &mut SimDisk, pool: &BufPool) -> Option<()> {
 /// A disk that was formatted, now and then in several attempts.
 fn formatted(
     seed: u64,
-    shape: &Shape,
+    shape: &ReplicaParams,
     pool: &BufPool,
     trace: &Trace,
 ) -> Result<(SimDisk, Counts), Violation> {
@@ -91,7 +91,7 @@ fn formatted(
         let after = rng.within(from..whole + 1);
         trace.note(&[23, after], || format!("format, cut after {after} of {whole} operations"));
         disk.power_off_after(after);
-        let result = Shelf::format(&mut disk, &shape.format);
+        let result = DiskStore::format(&mut disk, &shape.format);
         let (done, off) = (result.is_ok(), disk.is_off());
         if let (Err(error), false) = (result, off) {
             return Err(check_opens(&error));
@@ -105,15 +105,15 @@ fn formatted(
         counts.changes_torn += fate.torn;
         if opens_empty(&mut disk, shape, pool)? {
             // So it may be said to be, and is not formatted over.
-            let again = Shelf::format(&mut disk, &shape.format);
-            check_formatted(matches!(again, Err(ShelfError::AlreadyFormatted)), || {
+            let again = DiskStore::format(&mut disk, &shape.format);
+            check_formatted(matches!(again, Err(DiskStoreError::AlreadyFormatted)), || {
                 format!("a formatted disk is formatted again: {again:?}")
             })?;
             return Ok((disk, counts));
         }
         check_formatted(!done, || "a disk is not what it was formatted as".to_owned())?;
     }
-    if let Err(error) = Shelf::format(&mut disk, &shape.format) {
+    if let Err(error) = DiskStore::format(&mut disk, &shape.format) {
         return Err(check_opens(&error));
     }
     if cuts > 0 {
@@ -124,9 +124,9 @@ fn formatted(
 }
 
 /// How many operations a format takes that nothing disturbs.
-fn format_completions(shape: &Shape) -> Result<u64, Violation> {
+fn format_completions(shape: &ReplicaParams) -> Result<u64, Violation> {
     let mut disk = SimDisk::new(0, shape.disk, Trace::default());
-    match Shelf::format(&mut disk, &shape.format) {
+    match DiskStore::format(&mut disk, &shape.format) {
         Ok(_) => Ok(disk.completions()),
         Err(error) => Err(check_opens(&error)),
     }
@@ -134,15 +134,19 @@ fn format_completions(shape: &Shape) -> Result<u64, Violation> {
 
 /// Whether the disk opens, and then it must hold nothing and be whole; else it must
 /// say that it is not formatted.
-fn opens_empty(disk: &mut SimDisk, shape: &Shape, pool: &BufPool) -> Result<bool, Violation> {
-    match Shelf::open(disk, pool.clone(), shape.shelf.clone()) {
-        Ok((shelf, report)) => {
-            let empty = shelf.volumes().is_empty() && report.records == 0 && !report.suspect;
+fn opens_empty(
+    disk: &mut SimDisk,
+    shape: &ReplicaParams,
+    pool: &BufPool,
+) -> Result<bool, Violation> {
+    match DiskStore::open(disk, pool.clone(), shape.disk_store.clone()) {
+        Ok((disk_store, report)) => {
+            let empty = disk_store.volumes().is_empty() && report.records == 0 && !report.suspect;
             check_formatted(empty, || {
                 format!("a disk that was only formatted opens as {report:?}")
             })?;
         }
-        Err(ShelfError::NotFormatted) => return Ok(false),
+        Err(DiskStoreError::NotFormatted) => return Ok(false),
         Err(error) => return Err(check_opens(&error)),
     }
     match fsck(disk, &FsckOptions { deep: true, ..FsckOptions::default() }) {

@@ -1,12 +1,12 @@
 //! Logs that take another size or place, or leave the first release's format, beside clients. The checkpoint that
 //! moves one is one among many, and the cuts that end lives would seldom meet it: it has cuts of its own.
 
-use super::{MIB, Stop, World, format::is_first_release};
+use super::{MIB, StopReason, World, format::is_first_release};
 use crate::{
     invariants::{Violation, i5_nothing_acknowledged_is_lost::check_opens},
     rng::SimRng,
 };
-use holdfast_replica::{Shelf, WantedLog};
+use holdfast_replica::{DiskStore, WantedLog};
 use holdfast_types::VolumeId;
 
 /// Starts after which the log is to have another shape, or the one that it has, among a hundred.
@@ -32,14 +32,14 @@ impl LogMove {
     }
 
     /// Whether a stretch that is `over` its time by so many turns goes on until the log has moved.
-    pub(super) fn is_awaited(&self, shelf: &Shelf, over: u64) -> bool {
-        self.helped && over < TURNS_OVER_MAX && shelf.new_log_progress().is_some()
+    pub(super) fn is_awaited(&self, disk_store: &DiskStore, over: u64) -> bool {
+        self.helped && over < TURNS_OVER_MAX && disk_store.new_log_progress().is_some()
     }
 }
 
 impl World {
     /// Says which log is wanted: sometimes, and at every start of a disk that is not converted yet.
-    pub(super) fn shape_log(&mut self, shelf: &mut Shelf) -> Result<(), Stop> {
+    pub(super) fn shape_log(&mut self, disk_store: &mut DiskStore) -> Result<(), StopReason> {
         if !self.rng.percent(SHAPED_PERCENT) && !is_first_release(&self.disk) {
             return Ok(());
         }
@@ -49,16 +49,16 @@ impl World {
             apart: self.rng.percent(30),
             once_used: self.rng.percent(30),
         };
-        match shelf.shape_log(&mut self.disk, &wanted) {
+        match disk_store.shape_log(&mut self.disk, &wanted) {
             Ok(()) => Ok(()),
-            Err(_) if self.disk.is_off() => Err(Stop::PowerLost),
+            Err(_) if self.disk.is_off() => Err(StopReason::PowerLost),
             Err(error) => Err(check_opens(&error).into()),
         }
     }
 
     /// A turn, in which the log may move.
-    pub(super) fn turn_beside(&mut self, log_move: &mut LogMove) -> Result<(), Stop> {
-        let progress = self.node().shelf.new_log_progress();
+    pub(super) fn turn_beside(&mut self, log_move: &mut LogMove) -> Result<(), StopReason> {
+        let progress = self.node().disk_store.new_log_progress();
         if progress.is_some() && log_move.helped {
             self.help_log_move();
         }
@@ -66,7 +66,7 @@ impl World {
         if progress.is_none_or(|(done, bytes)| done < bytes) {
             return Ok(());
         }
-        self.counts.logs_moved += u64::from(self.node().shelf.new_log_progress().is_none());
+        self.counters.logs_moved += u64::from(self.node().disk_store.new_log_progress().is_none());
         if self.node().observer.in_checkpoint() && log_move.cuts < CUTS_MAX {
             log_move.cuts += 1;
             self.cut_log_move()?;
@@ -80,17 +80,17 @@ impl World {
         ids.into_iter().for_each(|id| self.tell_commit(id));
         self.now_ms += HELPED_TURN_MS;
         let now_ms = self.now_ms;
-        self.node().shelf.tick(now_ms);
+        self.node().disk_store.tick(now_ms);
     }
 
     /// Checks what a cut of power would leave now.
     fn cut_log_move(&mut self) -> Result<(), Violation> {
         let seed = self.rng.bits();
         let mut fork = self.fork(seed);
-        fork.counts.cuts_in_log_move += 1;
-        fork.counts.cuts_in_conversion += u64::from(is_first_release(&self.disk));
+        fork.counters.cuts_in_log_move += 1;
+        fork.counters.cuts_in_conversion += u64::from(is_first_release(&self.disk));
         let result = fork.after_cut(false);
-        self.counts.add(&fork.counts);
+        self.counters.add(&fork.counters);
         result.map_err(|violation| Violation {
             what: format!("cut while the log moves: {}", violation.what),
             ..violation

@@ -1,11 +1,11 @@
-//! The process that runs the shelf, and what it keeps in memory: it all goes with
+//! The process that runs the disk store, and what it keeps in memory: it all goes with
 //! a crash.
 
-use super::{Stop, World, starved::Starved};
+use super::{StopReason, World, starved_reads::StarvedReads};
 use crate::invariants::{i7_applied_is_committed, i10_bounded};
 use crate::scenario::observe::Observer;
 use holdfast_io::{Completion, Disk, IoQueue};
-use holdfast_replica::{Event, Shelf, Tag};
+use holdfast_replica::{DiskStore, Event, Tag};
 use holdfast_types::{BlockRange, Epoch, Lsn, VolumeId};
 use holdfast_wire::StreamSession;
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub(super) struct Engine {
 
 /// A running node.
 pub(super) struct Node {
-    pub(super) shelf: Shelf,
+    pub(super) disk_store: DiskStore,
     pub(super) calls: BTreeMap<Tag, Call>,
     pub(super) engines: BTreeMap<VolumeId, Engine>,
     pub(super) observer: Observer,
@@ -65,7 +65,7 @@ pub(super) struct Node {
     /// Operations that the disk had failed before this process began.
     pub(super) old_errors: u64,
     /// While reads are made to wait.
-    starved: Option<Starved>,
+    starved: Option<StarvedReads>,
     queue: IoQueue,
     observed: IoQueue,
     done: Vec<Completion>,
@@ -73,9 +73,9 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(shelf: Shelf, old_errors: u64) -> Self {
+    pub(super) fn new(disk_store: DiskStore, old_errors: u64) -> Self {
         Self {
-            shelf,
+            disk_store,
             calls: BTreeMap::new(),
             engines: BTreeMap::new(),
             observer: Observer::default(),
@@ -98,7 +98,9 @@ impl Node {
 
     /// Begins or ends making some reads wait.
     pub(super) fn starve_reads(&mut self, starves: bool) {
-        if let Some(before) = std::mem::replace(&mut self.starved, starves.then(Starved::default)) {
+        if let Some(before) =
+            std::mem::replace(&mut self.starved, starves.then(StarvedReads::default))
+        {
             before.end(&mut self.observed);
         }
     }
@@ -143,11 +145,11 @@ impl World {
 
     /// One turn of the node: what it wants goes to the disk, which ends at most
     /// one operation; then its events. Says whether anything happened.
-    pub(super) fn turn(&mut self) -> Result<bool, Stop> {
-        let Self { node: Some(node), disk, counts, rng, .. } = self else {
+    pub(super) fn turn(&mut self) -> Result<bool, StopReason> {
+        let Self { node: Some(node), disk, counters: counts, rng, .. } = self else {
             panic!("the node is down")
         };
-        node.shelf.flush(&mut node.queue);
+        node.disk_store.flush(&mut node.queue);
         let submitted = !node.queue.is_empty();
         for (token, op) in node.queue.drain() {
             node.observer.submitted(disk, token, &op, counts);
@@ -161,7 +163,7 @@ impl World {
         i10_bounded::check_in_flight(disk.in_flight())?;
         disk.wait(&mut node.done);
         if disk.is_off() {
-            return Err(Stop::PowerLost);
+            return Err(StopReason::PowerLost);
         }
         let completed = !node.done.is_empty();
         for completion in node.done.drain(..) {
@@ -169,7 +171,7 @@ impl World {
             if let Some(starved) = &mut node.starved {
                 starved.completed(completion.token, &mut node.observed, counts);
             }
-            node.shelf.complete(completion);
+            node.disk_store.complete(completion);
         }
         self.now_ms += match completed {
             true => self.rng.within(0..2),
@@ -177,7 +179,7 @@ impl World {
         };
         if !completed || self.rng.percent(2) {
             let now_ms = self.now_ms;
-            self.node().shelf.tick(now_ms);
+            self.node().disk_store.tick(now_ms);
         }
         let happened = self.handle_events()?;
         Ok(submitted || completed || happened)
@@ -188,7 +190,7 @@ impl World {
         &mut self,
         what: &str,
         mut reached: impl FnMut(&mut Self) -> bool,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StopReason> {
         let (mut idle, mut turns) = (0, 0);
         while !reached(self) {
             idle = if self.turn()? { 0 } else { idle + 1 };

@@ -1,6 +1,6 @@
 //! Clients that identify their connections, and abandon them while writes are still in the network.
 
-use super::super::{World, shape::MS};
+use super::super::{World, params::MS};
 use crate::net::{ConnId as NetConn, EndId};
 use std::ops::Range;
 
@@ -32,6 +32,6 @@ impl World {
         let conn = relayed.filter(|_| client.rng.percent(50)).unwrap_or(conn);
         self.net.hold(EndId { conn, dialled: true }, now_ns + client.rng.within(DELAY_NS));
         client.abandons = true;
-        self.counts.writes_abandoned += 1;
+        self.counters.writes_abandoned += 1;
     }
 }

@@ -1,0 +1,196 @@
+//! Settings and commands about where replicas are to be.
+
+use super::{ApiArgs, OutputArg, values::percent};
+use clap::{Args, ValueEnum};
+use holdfast_api::types::ZoneRule;
+use holdfast_meta::{FillLimits, Tag, Tags, VolumeName};
+use holdfast_node::PlacementConfig;
+use std::{collections::BTreeMap, path::PathBuf, str::FromStr};
+
+/// Heading of what concerns the places of replicas.
+const PLACEMENT_HEADING: &str = "Placement";
+
+/// What a node and its disks are tagged with, and how full they may get.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = PLACEMENT_HEADING)]
+pub(crate) struct PlacementArgs {
+    /// Tags for this node and all its disks, such as ssd,room-2. Volumes can require tags for their
+    /// replicas. `holdfast node tag` adds more at run time [default: none]
+    #[arg(long, value_name = "TAG,…", value_delimiter = ',', env = "HOLDFAST_TAG")]
+    pub(crate) tag: Vec<Tag>,
+
+    /// Tags for one disk, such as /mnt/a=ssd. A disk can have several [default: none]
+    #[arg(long, value_name = "PATH=TAG,…", value_delimiter = ',', env = "HOLDFAST_DISK_TAG")]
+    pub(crate) disk_tag: Vec<DiskTag>,
+
+    /// Usage at which a disk gets no new replicas; 100 disables the limit. Use the same value on
+    /// all nodes. `holdfast disk limits` overrides it for one disk.
+    #[arg(long, value_name = "PERCENT", default_value_t = FillLimits::default().nearly_full, value_parser = percent(), env = "HOLDFAST_NEARLY_FULL")]
+    pub(crate) nearly_full: u8,
+
+    /// Usage at which replicas move off a disk online; 100 disables the limit. Use the same value
+    /// on all nodes.
+    #[arg(long, value_name = "PERCENT", default_value_t = FillLimits::default().full, value_parser = percent(), env = "HOLDFAST_FULL")]
+    pub(crate) full: u8,
+
+    /// When to rebalance replicas if some disks are much fuller than others, for example after a
+    /// node joins. `holdfast volume rebalance` works in either mode. Use the same value on all
+    /// nodes.
+    #[arg(long, value_enum, default_value_t = RebalanceModeArg::Auto, env = "HOLDFAST_REBALANCE")]
+    pub(crate) rebalance: RebalanceModeArg,
+}
+
+impl PlacementArgs {
+    /// For the node.
+    pub(crate) fn config(&self) -> PlacementConfig {
+        let mut disk_tags: BTreeMap<PathBuf, Tags> = BTreeMap::new();
+        for DiskTag { path, tag } in self.disk_tag.iter().cloned() {
+            disk_tags.entry(path).or_default().insert(tag);
+        }
+        PlacementConfig {
+            tags: self.tag.iter().cloned().collect(),
+            disk_tags,
+            fill_limits: FillLimits { nearly_full: self.nearly_full, full: self.full },
+            balance: self.rebalance == RebalanceModeArg::Auto,
+        }
+    }
+}
+
+/// When disks are evened out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RebalanceModeArg {
+    /// automatically
+    Auto,
+    /// only on request
+    Asked,
+}
+
+/// A tag of one disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DiskTag {
+    path: PathBuf,
+    tag: Tag,
+}
+
+impl FromStr for DiskTag {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.rsplit_once('=') {
+            Some((path, tag)) if !path.is_empty() => {
+                let tag = tag.parse().map_err(|bad: holdfast_meta::BadTag| bad.to_string())?;
+                Ok(Self { path: path.into(), tag })
+            }
+            _ => Err(format!("{text:?} is not a disk tag; write PATH=TAG, such as /mnt/a=ssd")),
+        }
+    }
+}
+
+/// How much zones count for a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ZonesArg {
+    /// spread replicas across zones where possible
+    Soft,
+    /// never place two replicas in one zone
+    Hard,
+}
+
+impl From<ZonesArg> for ZoneRule {
+    fn from(zones: ZonesArg) -> Self {
+        match zones {
+            ZonesArg::Soft => Self::Soft,
+            ZonesArg::Hard => Self::Hard,
+        }
+    }
+}
+
+/// Tags that a volume asks for: some, or `none`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RequiredTags(pub(crate) Vec<String>);
+
+impl FromStr for RequiredTags {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "none" {
+            return Ok(Self(Vec::new()));
+        }
+        let tags = text.split(',').map(|word| word.parse::<Tag>().map(|tag| tag.to_string()));
+        tags.collect::<Result<_, _>>().map(Self).map_err(|bad| bad.to_string())
+    }
+}
+
+/// `holdfast volume place`
+#[derive(Debug, Args)]
+#[group(id = "rule", required = true, multiple = true, args = ["tags", "zones", "local"])]
+pub(crate) struct PlaceVolumeArgs {
+    /// The volume.
+    pub(crate) name: VolumeName,
+    /// Tags that each replica's disk or node must have, or `none`.
+    #[arg(long, value_name = "TAG,…|none")]
+    pub(crate) tags: Option<RequiredTags>,
+    /// Whether replicas must be in different zones.
+    #[arg(long, value_enum)]
+    pub(crate) zones: Option<ZonesArg>,
+    /// Whether to keep a replica on the node that the volume is attached to, so that reads are
+    /// local.
+    #[arg(long, value_name = "true|false")]
+    pub(crate) local: Option<bool>,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// `holdfast volume rebalance`
+#[derive(Debug, Args)]
+pub(crate) struct RebalanceArgs {
+    /// Move only the replicas of this volume [default: all]
+    pub(crate) name: Option<VolumeName>,
+    /// Show what would move and why, without changing anything.
+    #[arg(long, visible_alias = "dry-run")]
+    pub(crate) preview: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// `holdfast disk limits`
+#[derive(Debug, Args)]
+#[group(id = "limit", required = true, multiple = true, args = ["nearly_full", "full", "default"])]
+pub(crate) struct DiskLimitsArgs {
+    /// The disk's id.
+    #[arg(value_name = "DISK")]
+    pub(crate) disk: String,
+    /// Usage at which the disk gets no new replicas; 100 disables the limit [default: unchanged]
+    #[arg(long, value_name = "PERCENT", value_parser = percent())]
+    pub(crate) nearly_full: Option<u8>,
+    /// Usage at which replicas move away; 100 disables the limit [default: unchanged]
+    #[arg(long, value_name = "PERCENT", value_parser = percent())]
+    pub(crate) full: Option<u8>,
+    /// Reset both limits to the nodes' settings.
+    #[arg(long, conflicts_with_all = ["nearly_full", "full"])]
+    pub(crate) default: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_of_disks_name_the_disk() {
+        let good: DiskTag = "/mnt/a=b=ssd".parse().unwrap();
+        assert_eq!((good.path.to_str(), good.tag.as_str()), (Some("/mnt/a=b"), "ssd"));
+        for bad in ["ssd", "=ssd", "/mnt/a=", "/mnt/a=a b"] {
+            assert!(bad.parse::<DiskTag>().is_err(), "{bad}");
+        }
+        assert_eq!("none".parse(), Ok(RequiredTags(Vec::new())));
+        assert_eq!("a,b".parse(), Ok(RequiredTags(vec!["a".to_owned(), "b".to_owned()])));
+        assert!("a,".parse::<RequiredTags>().is_err() && "".parse::<RequiredTags>().is_err());
+    }
+}

@@ -1,0 +1,152 @@
+//! What a newcomer reads when a volume is served, and the line that programs read.
+
+use crate::{layout::Layout, shell, size};
+use holdfast_io::net::Address;
+use holdfast_node::uri;
+use std::{io::Write, net::SocketAddr, path::Path};
+
+/// What is said at once, before there is anything to serve.
+pub(crate) fn begin(nodes: u8, data_dir: &Path) {
+    let mut out = std::io::stdout().lock();
+    // Whoever closed our standard output does not want to be told.
+    let _ = writeln!(out, "{}", beginning(nodes, data_dir)).and_then(|()| out.flush());
+}
+
+fn beginning(nodes: u8, data_dir: &Path) -> String {
+    let verb = match Layout::of(data_dir) {
+        Layout::Blank => "creating",
+        Layout::Node | Layout::Nodes(_) => "starting",
+    };
+    let what = if nodes == 1 { "a node".to_owned() } else { format!("{nodes} nodes") };
+    format!("{verb} {what} in {} …", data_dir.display())
+}
+
+/// A volume that is served.
+#[derive(Clone, Debug)]
+pub(crate) struct ServedVolume<'a> {
+    /// Its name.
+    pub(crate) volume: &'a str,
+    /// Its size.
+    pub(crate) size_bytes: u64,
+    /// Its logical block size.
+    pub(crate) logical_block_bytes: u32,
+    /// Whether it was made by this start.
+    pub(crate) created: bool,
+    /// Where its data is, in words.
+    pub(crate) data_location: String,
+    /// Over TCP, when it is.
+    pub(crate) tcp: Option<SocketAddr>,
+    /// Its iSCSI URL, when it has one.
+    pub(crate) iscsi: Option<String>,
+    /// Its unix socket.
+    pub(crate) unix: &'a Path,
+    /// Lines of advice, without line ends.
+    pub(crate) further: Vec<String>,
+}
+
+impl ServedVolume<'_> {
+    /// Says so on standard output; the line for programs is the last.
+    pub(crate) fn announce(&self) {
+        let mut out = std::io::stdout().lock();
+        // Whoever closed our standard output does not want to be told.
+        let _ = out
+            .write_all(holdfast_types::text::printable_lines(&self.text()).as_bytes())
+            .and_then(|()| out.flush());
+    }
+
+    fn text(&self) -> String {
+        let Self { volume, size_bytes, .. } = self;
+        let unix = Address::Unix(self.unix.to_owned());
+        let mut uris = vec![uri::of_export(&unix, volume)];
+        // nbd-client(8) takes 512 for the block size of any export unless it is told.
+        let blocks = match self.logical_block_bytes {
+            512 => String::new(),
+            bytes => format!(" -b {bytes}"),
+        };
+        let attach = match self.tcp {
+            Some(address) => {
+                uris.insert(0, uri::of_export(&Address::Tcp(address), volume));
+                let (ip, port) = (address.ip(), address.port());
+                format!("nbd-client {ip} {port} /dev/nbd0 -N {volume}{blocks}")
+            }
+            None => {
+                let socket = shell::word(&self.unix.to_string_lossy());
+                format!("nbd-client -unix {socket} /dev/nbd0 -N {volume}{blocks}")
+            }
+        };
+        let initiator = self.iscsi.as_deref().and_then(iscsiadm).unwrap_or_default();
+        let serving: Vec<&str> = uris.iter().chain(&self.iscsi).map(String::as_str).collect();
+        // No URI has a quote in it.
+        let uri = &uris[0];
+        let further: String = self.further.iter().map(|line| format!("{line}\n")).collect();
+        format!(
+            "\
+volume {volume} ({size}) {verb} {place}
+serving at  {serving}
+
+  nbdinfo '{uri}'
+  fio --name={volume} --ioengine=nbd --uri='{uri}' --rw=randwrite --bs=4k --iodepth=32 --size={size_bytes} --time_based --runtime=10
+  qemu-img convert -p -n -O raw disk.img '{uri}'
+  nbdcopy -p '{uri}' backup.img
+  {attach}
+{initiator}
+{further}Ctrl-C stops Holdfast. The data is kept for the next start.
+ready {ready_uris}
+",
+            size = size::show(*size_bytes),
+            verb = if self.created { "created" } else { "opened" },
+            place = self.data_location,
+            // The last line has none but those for NBD, which is what programs expect there.
+            serving = serving.join("\n            "),
+            ready_uris = uris.join(" "),
+        )
+    }
+}
+
+/// How Linux's initiator attaches what an iSCSI URL names.
+fn iscsiadm(url: &str) -> Option<String> {
+    let (portal, target) = url.strip_prefix("iscsi://")?.split_once('/')?;
+    let target = target.strip_suffix("/0")?;
+    Some(format!(
+        "  iscsiadm -m discovery -t sendtargets -p {portal} && iscsiadm -m node -T {target} -p {portal} --login\n"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_is_for_programs() {
+        let served = ServedVolume {
+            volume: "demo",
+            size_bytes: 1 << 30,
+            logical_block_bytes: 512,
+            created: true,
+            data_location: "in ./holdfast-data".to_owned(),
+            tcp: Some("127.0.0.1:10809".parse().unwrap()),
+            iscsi: None,
+            unix: Path::new("./holdfast-data/nbd.sock"),
+            further: vec!["More.".to_owned()],
+        };
+        let text = served.text();
+        assert_eq!(
+            text.lines().last().unwrap(),
+            "ready nbd://127.0.0.1:10809/demo nbd+unix:///demo?socket=./holdfast-data/nbd.sock"
+        );
+        assert!(text.contains("1GiB") && text.contains("\nMore.\nCtrl-C"), "{text}");
+        let iscsi = Some("iscsi://127.0.0.1:3260/iqn.x:demo/0".to_owned());
+        let both = ServedVolume { iscsi, ..served.clone() }.text();
+        assert!(
+            both.contains("nbd.sock\n            iscsi://127.0.0.1:3260/iqn.x:demo/0\n"),
+            "{both}"
+        );
+        assert_eq!(both.lines().last(), text.lines().last());
+        assert!(both.contains("-T iqn.x:demo -p 127.0.0.1:3260 --login\n\nMore."), "{both}");
+        let without_tcp = ServedVolume { tcp: None, ..served.clone() }.text();
+        assert!(without_tcp.contains("nbd-client -unix ./holdfast-data/nbd.sock"), "{without_tcp}");
+        assert!(!without_tcp.contains("nbd://") && !without_tcp.contains(" -b "), "{without_tcp}");
+        let large = ServedVolume { tcp: None, logical_block_bytes: 4096, ..served }.text();
+        assert!(large.contains("/dev/nbd0 -N demo -b 4096\n"), "{large}");
+    }
+}

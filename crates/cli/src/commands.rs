@@ -1,0 +1,105 @@
+//! Commands that ask a running node: one question, one answer printed.
+
+mod audit;
+mod bundle;
+mod cluster;
+mod device;
+mod disk;
+mod drain;
+mod events;
+mod grants;
+mod keys;
+mod node;
+mod placement;
+mod recover;
+mod status;
+mod verify;
+mod version;
+mod volume;
+
+pub(crate) use audit::run as audit;
+pub(crate) use bundle::run as bundle;
+pub(crate) use cluster::export;
+pub(crate) use device::run as device;
+pub(crate) use disk::run as disk;
+pub(crate) use events::run as events;
+pub(crate) use grants::{client, token};
+pub(crate) use keys::run as keys;
+pub(crate) use node::run as node;
+pub(crate) use status::run as status;
+pub(crate) use verify::run as verify;
+pub(crate) use version::run as version;
+pub(crate) use volume::run as volume;
+
+use crate::{
+    args::Output,
+    failure::Failure,
+    print::{print, remark},
+};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{ErrorCode, Reason},
+};
+use holdfast_types::text::printable_lines;
+use serde::Serialize;
+
+/// Prints an answer: for people as `table` shows it, for scripts as it came.
+fn show<T: Serialize>(
+    answer: &T,
+    output: Output,
+    table: impl FnOnce(&T) -> String,
+) -> Result<(), Failure> {
+    let text = text_of(answer, output, table)?;
+    Ok(print(|out| out.write_all(text.as_bytes()))?)
+}
+
+fn text_of<T: Serialize>(
+    answer: &T,
+    output: Output,
+    table: impl FnOnce(&T) -> String,
+) -> Result<String, Failure> {
+    Ok(match output {
+        Output::Table => printable_lines(&table(answer)).into_owned(),
+        Output::Json => {
+            serde_json::to_string_pretty(answer).map_err(|error| error.to_string())? + "\n"
+        }
+    })
+}
+
+/// Makes a clean-up command idempotent: a 404 with one of `reasons` is reported and counts as success.
+fn unless_gone<T>(
+    answer: Result<T, ClientError>,
+    reasons: &[Reason],
+) -> Result<Option<T>, Failure> {
+    match answer {
+        Err(ClientError::Refused(error))
+            if error.code == ErrorCode::NotFound && reasons.contains(&error.reason) =>
+        {
+            nothing_to_do(&error.message);
+            Ok(None)
+        }
+        answer => Ok(Some(answer?)),
+    }
+}
+
+/// Tells the user why a clean-up command changed nothing.
+fn nothing_to_do(cause: &str) {
+    remark(&format!("{cause}; nothing to do"));
+}
+
+/// Says of each node that does not answer what follows from that.
+async fn name_absent(client: &Client, so: &str) {
+    for node in client.nodes().await.iter().flatten().filter(|node| !node.online) {
+        remark(&format!("node {} is unreachable: {so}", node.name));
+    }
+}
+
+/// A time, in the unit that fits.
+fn duration(seconds: u64) -> String {
+    match seconds {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}

@@ -1,0 +1,32 @@
+//! `holdfast audit`
+
+use super::{name_absent, show};
+use crate::{
+    args::{ApiArgs, DurationArg, Output},
+    failure::Failure,
+    table::Table,
+};
+use std::process::ExitCode;
+
+/// Shows the latest entries, and says whose are missing.
+pub(crate) async fn run(
+    last: usize,
+    since: Option<DurationArg>,
+    api: &ApiArgs,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let client = api.client().await?;
+    let since_ms =
+        since.map(|DurationArg(ms)| (holdfast_trust::now_s() * 1000).saturating_sub(ms).max(1));
+    let entries = client.audit(since_ms.unwrap_or(0)).await?;
+    let last = since.map_or(last, |_| entries.len());
+    show(&&entries[entries.len().saturating_sub(last)..], output, |entries| {
+        let mut table = Table::new(&["WHEN", "NODE", "WHO", "FROM", "WHAT"], &[]);
+        for it in entries.iter().cloned() {
+            table.row([it.at, it.node, it.who, it.from, format!("{}: {}", it.what, it.outcome)]);
+        }
+        table.to_string()
+    })?;
+    name_absent(&client, "its audit entries are missing").await;
+    Ok(ExitCode::SUCCESS)
+}

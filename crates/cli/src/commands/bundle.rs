@@ -1,0 +1,27 @@
+//! `holdfast support-bundle`: made of the API's listings alone, which hold no secret.
+
+use super::cluster::keep;
+use crate::{args::ApiArgs, failure::Failure};
+use holdfast_api::{GrantKind, client::ClientError};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::{path::Path, process::ExitCode};
+
+/// A cluster that needs support may not answer everything.
+fn part(answer: Result<impl Serialize, ClientError>) -> Value {
+    answer.map_or_else(|error| json!({ "missing": error.to_string() }), |answer| json!(answer))
+}
+
+pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, Failure> {
+    let client = api.client().await?;
+    let bundle = json!({
+        "version": client.version().await?,
+        "status": part(client.status().await),
+        "strays": part(client.orphans().await),
+        "events": part(client.events(0).await),
+        "audit": part(client.audit(0).await),
+        "tokens": part(client.grants(GrantKind::Token).await),
+        "clients": part(client.grants(GrantKind::Client).await),
+    });
+    keep(file, &format!("{bundle:#}\n"))
+}

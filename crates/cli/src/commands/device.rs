@@ -1,0 +1,282 @@
+//! `holdfast device …`
+
+mod supervise;
+
+use super::{duration, show, unless_gone};
+use crate::{
+    args::{DeviceAttachArgs, DeviceCommand, TokenArg},
+    endpoint::Endpoint,
+    failure::Failure,
+    print::remark,
+    table::Table,
+};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{AttachVolume, ErrorCode, Expect, Reason, Status, VolumeStatus},
+};
+use holdfast_device::{
+    DeviceSpec, Error, LinkState, ListedDevice, Mount, attach, detach, find, list, now,
+};
+use std::{path::absolute, process::ExitCode, slice};
+
+/// Attaches, detaches or shows devices.
+pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
+    match command {
+        DeviceCommand::Attach(args) if args.supervise => return supervise::run(args).await,
+        DeviceCommand::Attach(args) => {
+            let device = have(args).await.map_err(
+                |(AttachFailure::NotYet(why)
+                 | AttachFailure::Used(why)
+                 | AttachFailure::Never(why))| why,
+            )?;
+            show(&device, crate::args::Output::Table, |device| devices(slice::from_ref(device)))?;
+        }
+        DeviceCommand::Detach { name, force, keep_attached, token } => {
+            let Some(gone) = detach(name.as_str(), *force)? else {
+                remark(&format!("volume {name} has no device on this machine"));
+                return Ok(ExitCode::SUCCESS);
+            };
+            if !keep_attached {
+                free(&gone.device, token).await?;
+            }
+        }
+        DeviceCommand::List { output } => {
+            show(&list(), output.output, |found| devices(found))?;
+        }
+        DeviceCommand::Keep => keep().await?,
+        DeviceCommand::Serve { .. } => unreachable!("it is done before there is a runtime"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        error.to_string().into()
+    }
+}
+
+/// Why there is no device.
+enum AttachFailure {
+    /// It may pass by itself, as while the nodes come up.
+    NotYet(Failure),
+    /// Somebody uses the volume through this node: another machine, or this one before it lost its power.
+    Used(Failure),
+    /// Somebody has to do something.
+    Never(Failure),
+}
+
+impl From<Error> for AttachFailure {
+    fn from(error: Error) -> Self {
+        Self::Never(error.into())
+    }
+}
+
+impl From<ClientError> for AttachFailure {
+    fn from(error: ClientError) -> Self {
+        match &error {
+            ClientError::Refused(body)
+                if matches!(
+                    body.code,
+                    ErrorCode::Invalid | ErrorCode::NotFound | ErrorCode::Forbidden
+                ) =>
+            {
+                Self::Never(error.into())
+            }
+            _ => Self::NotYet(error.into()),
+        }
+    }
+}
+
+/// Until SIGTERM or Ctrl-C, which the first process of a container has to ask for.
+async fn keep() -> Result<(), Failure> {
+    let mut stop = crate::stop::StopSignals::new()?;
+    let (failed, failure) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || failed.send(holdfast_device::supervisor::run()));
+    tokio::select! {
+        Ok(Err(error)) = failure => Err(error.into()),
+        () = stop.next() => Ok(()),
+    }
+}
+
+async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
+    // Before anything is changed for a device that there can never be.
+    holdfast_device::needs_root()?;
+    let name = args.name.as_str();
+    let client = args.api.client().await.map_err(|why| AttachFailure::NotYet(why.into()))?;
+    let status = client.status().await?;
+    let volume = own(&client, &status, args).await.map_err(|not| match not {
+        AttachFailure::Never(why) if status.cluster.stale.is_some() => AttachFailure::NotYet(why),
+        not => not,
+    })?;
+    let order = DeviceSpec::of(client.target(), &status, &volume, number(&volume))?;
+    let mut order = DeviceSpec { kind: args.kind.into(), wait_s: args.fail_after.0, ..order };
+    let certificates = args.certificates.as_ref().map(absolute).transpose();
+    order.source.certificates =
+        certificates.map_err(|error| AttachFailure::Never(error.to_string().into()))?;
+    let attached = attach(&order)?;
+    if !args.read_only
+        && !status.volumes.iter().any(|before| before.attachment == volume.attachment)
+    {
+        give_way(&client, name).await?;
+    }
+    if let Some(dir) = &args.mount {
+        let dir = absolute(dir).map_err(|error| AttachFailure::Never(error.to_string().into()))?;
+        let options = args.mount_options.clone();
+        let (fs, make_options, read_only) = (args.fs.into(), Vec::new(), args.read_only);
+        let mount = Mount { dir, fs, make_options, options, read_only };
+        holdfast_device::mount(&attached.device, &mount).await?;
+    }
+    Ok(find(name).unwrap_or(attached.device))
+}
+
+/// The attachment number that a device names. A reader of a shared volume borrows that of one of its users.
+fn number(volume: &VolumeStatus) -> u64 {
+    let shared = volume.attached.as_ref().filter(|attached| attached.shared);
+    shared.and_then(|it| it.users.values().next().copied()).unwrap_or(volume.attachment)
+}
+
+/// Two machines that ask one node for a free volume at once get the same attachment, as a repetition would. Each
+/// looks when it is connected, so the later sees the earlier, and leaves before it has written anything.
+async fn give_way(client: &Client, name: &str) -> Result<(), AttachFailure> {
+    let why = match client.volume(name).await {
+        Ok(volume) if volume.clients.len() <= 1 => return Ok(()),
+        Ok(_) => {
+            AttachFailure::Used(format!("another machine has just requested volume {name}").into())
+        }
+        Err(error) => error.into(),
+    };
+    detach(name, true)?;
+    Err(why)
+}
+
+/// The volume, under an attachment that no other device has: its number is all that keeps two machines apart.
+async fn own(
+    client: &Client,
+    status: &Status,
+    args: &DeviceAttachArgs,
+) -> Result<VolumeStatus, AttachFailure> {
+    let name = args.name.as_str();
+    let Some(volume) = status.volumes.iter().find(|volume| volume.name == name) else {
+        // Says that there is none, and what to do.
+        return Ok(client.volume(name).await?);
+    };
+    let attach = AttachVolume { node: None, read_only: args.read_only };
+    // Two machines may ask at the same time.
+    let same = || Expect { if_id: Some(volume.id.clone()), ..Expect::default() };
+    if let Some(attached) = &volume.attached {
+        let is_own = |device: &ListedDevice| {
+            let order = &device.record.order;
+            order.volume_id == volume.id && order.source.attachment == number(volume)
+        };
+        if let Some(device) = find(name).filter(is_own) {
+            let is_reader = device.record.order.reader.is_some();
+            if (args.read_only && !attached.read_only && !is_reader)
+                || (is_reader && !args.read_only)
+            {
+                let why = format!(
+                    "volume {name} has a device on this machine in the other mode; run `holdfast device detach {name}` first"
+                );
+                return Err(AttachFailure::Never(why.into()));
+            }
+            // A reader may have been ended, and is then attached again below.
+            if !is_reader {
+                return Ok(volume.clone());
+            }
+        }
+        // Where it was given to; its engine may have moved from there.
+        let home = if attached.home.is_empty() { &attached.node } else { &attached.home };
+        let is_here = *home == status.name;
+        let is_used = volume.sessions > 0 || attached.shared;
+        if args.read_only && !is_here {
+            return Ok(client.expecting(same()).attach_volume(name, &attach).await?.volume);
+        }
+        if args.read_only && is_used {
+            let why = format!(
+                "volume {name} is in use on {home}; ask another node for a read-only device (--api)"
+            );
+            return Err(AttachFailure::Used(why.into()));
+        }
+        if !args.take_over && (!is_here || is_used) {
+            let used = if is_used { ", and in use" } else { "" };
+            let why = format!(
+                "volume {name} is attached to {home}{used}; pass --take-over to attach it here, which cuts off its clients there"
+            );
+            return Err(if is_here {
+                AttachFailure::Used(why.into())
+            } else {
+                AttachFailure::Never(why.into())
+            });
+        }
+        let seen = client.expecting(Expect { if_attachment: Some(volume.attachment), ..same() });
+        if !is_here {
+            return Ok(seen.attach_volume(name, &attach).await?.volume);
+        }
+        // To attach it to the same node is to leave it as it is.
+        seen.detach_volume(name).await?;
+    }
+    let free = client.expecting(Expect { if_free: true, ..same() });
+    Ok(free.attach_volume(name, &attach).await?.volume)
+}
+
+/// Detaches the volume, unless somebody else has it by now.
+async fn free(device: &ListedDevice, token: &TokenArg) -> Result<(), Failure> {
+    let order = &device.record.order;
+    let name = &order.source.volume;
+    let freeing = async {
+        let client = order.api.parse::<Endpoint>()?.client(token)?;
+        let client = client.ok_or_else(|| "no node is known".to_owned())?;
+        let volume = unless_gone(client.volume(name).await, &[Reason::NoVolume])?;
+        if let Some(volume) = volume
+            && volume.attached.is_some()
+            && volume.id == order.volume_id
+            && number(&volume) == order.source.attachment
+        {
+            // It may be taken over in this very moment.
+            let (if_id, if_attachment) = (Some(volume.id), Some(volume.attachment));
+            let own = client.expecting(Expect { if_id, if_attachment, ..Expect::default() });
+            // A reader's device names the writer's attachment, and must leave that in place.
+            let freed = match &order.reader {
+                Some(node) => own.release_volume(name, node).await,
+                None => own.detach_volume(name).await,
+            };
+            unless_gone(freed, &[Reason::NoVolume])?;
+        }
+        Ok::<_, Failure>(())
+    };
+    freeing.await.map_err(|error| {
+        let why = "the device is gone, but its volume is still attached";
+        let node = order.reader.as_ref().map(|node| format!(" --node {node}")).unwrap_or_default();
+        format!("{why}: {error}; `holdfast volume detach {name}{node}` detaches it").into()
+    })
+}
+
+/// A row for each device.
+fn devices(devices: &[ListedDevice]) -> String {
+    let mut table = Table::new(&["DEVICE", "IS", "KIND", "MOUNTED ON", "STATE"], &[]);
+    for device in devices {
+        let mounted: Vec<String> =
+            device.mounted.iter().map(|dir| dir.display().to_string()).collect();
+        table.row([
+            device.name.display().to_string(),
+            device.record.device.display().to_string(),
+            device.record.kind.as_str().to_owned(),
+            mounted.join(", "),
+            state(device),
+        ]);
+    }
+    table.to_string()
+}
+
+fn state(device: &ListedDevice) -> String {
+    match &device.record.link {
+        _ if !device.helper_lives => {
+            let name = &device.record.order.source.volume;
+            format!("dead: its process was killed; `holdfast device attach {name}` recovers it")
+        }
+        LinkState::Connected => "connected".to_owned(),
+        LinkState::Waiting { since, why } => {
+            format!("waiting for {}: {why}", duration(now().saturating_sub(*since)))
+        }
+        LinkState::Over { why } => format!("failed: {why}"),
+    }
+}

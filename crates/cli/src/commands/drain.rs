@@ -1,0 +1,163 @@
+//! Waits until a node or disk is drained, and gives up when the drain cannot finish.
+
+use crate::{failure::Failure, print::remark, size};
+use holdfast_api::{
+    client::Client,
+    types::{NodeDuty, ReplicaStatus, VolumeStatus},
+};
+use std::time::{Duration, Instant};
+
+/// Between two looks.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// An obstacle has to last this long, so that an election or an engine handover does not end the wait.
+const STUCK_MAX: Duration = Duration::from_secs(8);
+/// The limit for a drain that makes no progress for an unknown reason; above the default `--replace-after`.
+const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
+/// Volumes that a line names.
+const NAMED_MAX: usize = 5;
+
+/// What is drained: a node by its name, or a disk by its id.
+#[derive(Clone, Copy)]
+pub(super) enum DrainTarget<'a> {
+    Node(&'a str),
+    Disk(&'a str),
+}
+
+/// Reports what is left whenever that changes, and returns when nothing is.
+pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(), Failure> {
+    let (name, remove, cancel) = match target {
+        DrainTarget::Node(node) => {
+            (node.to_owned(), format!("node remove {node}"), format!("node uncordon {node}"))
+        }
+        DrainTarget::Disk(id) => {
+            (format!("disk {id}"), format!("disk remove {id}"), format!("disk drain {id} --cancel"))
+        }
+    };
+    let give_up = |cause: &str| {
+        format!(
+            "the drain of {name} cannot finish: {cause}. It stays draining until `holdfast {cancel}`"
+        )
+    };
+    let (mut said, mut progressed, mut unblocked) = (String::new(), Instant::now(), Instant::now());
+    loop {
+        let volumes = client.volumes().await?;
+        let mut left = data_left(client, &volumes, target).await?;
+        let has_data = !left.is_empty();
+        if let (DrainTarget::Node(node), false) = (target, has_data) {
+            left.extend(clients_left(client, &volumes, node).await?);
+        }
+        if left.is_empty() {
+            remark(&format!("nothing is left on {name}: it can be removed (holdfast {remove})"));
+            return Ok(());
+        }
+        if !is_draining(client, target).await? {
+            return Err(format!("the drain of {name} was cancelled").into());
+        }
+        let left = format!("left on {name}: {}", left.join("; "));
+        if left != said {
+            remark(&left);
+            (said, progressed, unblocked) = (left, Instant::now(), Instant::now());
+        }
+        match obstacle(client, target).await? {
+            Some(cause) if unblocked.elapsed() >= STUCK_MAX => return Err(give_up(&cause).into()),
+            Some(_) => {}
+            None => unblocked = Instant::now(),
+        }
+        // Clients leave when their owners decide to, so that wait has no limit.
+        if has_data && progressed.elapsed() >= STALLED_MAX {
+            let minutes = STALLED_MAX.as_secs() / 60;
+            let cause = format!("nothing moved for {minutes} minutes; see `holdfast events`");
+            return Err(give_up(&cause).into());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn is_draining(client: &Client, target: DrainTarget<'_>) -> Result<bool, Failure> {
+    Ok(match target {
+        DrainTarget::Node(name) => {
+            let nodes = client.nodes().await?;
+            nodes.iter().any(|node| node.name == name && node.duty == NodeDuty::Draining)
+        }
+        DrainTarget::Disk(id) => {
+            client.disks().await?.iter().any(|disk| disk.id == id && disk.draining)
+        }
+    })
+}
+
+/// Why the drain is blocked, once everything that can move has moved.
+async fn obstacle(client: &Client, target: DrainTarget<'_>) -> Result<Option<String>, Failure> {
+    let plan = match target {
+        DrainTarget::Node(node) => client.preview_drain(node).await?,
+        DrainTarget::Disk(disk) => client.preview_disk_drain(disk).await?,
+    };
+    let stuck = plan.stuck.first().filter(|_| plan.moves.is_empty());
+    Ok(stuck.map(|stuck| format!("{} cannot move: {}", stuck.volume, stuck.reason)))
+}
+
+/// The replicas and engines that are still on the target, and the progress of their replacements.
+async fn data_left(
+    client: &Client,
+    volumes: &[VolumeStatus],
+    target: DrainTarget<'_>,
+) -> Result<Vec<String>, Failure> {
+    let is_here = |replica: &ReplicaStatus| match target {
+        DrainTarget::Node(node) => replica.node == node,
+        DrainTarget::Disk(disk) => replica.disk == disk,
+    };
+    let held = volumes.iter().filter(|volume| volume.replicas.iter().any(is_here));
+    let held: Vec<&VolumeStatus> = held.collect();
+    let mut left = Vec::from_iter(listed("replicas", &held));
+    let rebuilds = held.iter().filter(|volume| volume.replicas.iter().any(|copy| !copy.voter));
+    for volume in rebuilds.take(NAMED_MAX) {
+        // Only the status of a single volume has progress. The volume may be deleted by now.
+        let Ok(now) = client.volume(&volume.name).await else { continue };
+        left.extend(now.replicas.iter().find_map(|copy| copy.fill.as_ref()).map(|fill| {
+            let copied = size::show(fill.copied_bytes);
+            format!("{} is at {} % ({copied} copied)", now.name, fill.percent)
+        }));
+    }
+    match target {
+        DrainTarget::Node(node) => {
+            let serves =
+                |volume: &&VolumeStatus| volume.attached.as_ref().is_some_and(|at| at.node == node);
+            left.extend(listed("engines", &volumes.iter().filter(serves).collect::<Vec<_>>()));
+        }
+        DrainTarget::Disk(id) if left.is_empty() => {
+            let disks = client.disks().await?;
+            let deletes = disks.iter().any(|disk| disk.id == id && disk.replicas > 0);
+            left.extend(deletes.then(|| "old replicas that are being deleted".to_owned()));
+        }
+        DrainTarget::Disk(_) => {}
+    }
+    Ok(left)
+}
+
+fn listed(what: &str, volumes: &[&VolumeStatus]) -> Option<String> {
+    let names: Vec<&str> = volumes.iter().take(NAMED_MAX).map(|held| held.name.as_str()).collect();
+    let more = match volumes.len() - names.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    (!names.is_empty()).then(|| format!("{what} of {}{more}", names.join(", ")))
+}
+
+/// Clients that would be cut off if a node went.
+async fn clients_left(
+    client: &Client,
+    volumes: &[VolumeStatus],
+    node: &str,
+) -> Result<Option<String>, Failure> {
+    let relayed = |volume: &&VolumeStatus| volume.relays.iter().any(|relay| relay == node);
+    for volume in volumes.iter().filter(relayed) {
+        let now = client.volume(&volume.name).await?;
+        if now.clients.iter().any(|client| client.through.as_deref() == Some(node)) {
+            let at = now.attached.map_or_else(String::new, |at| at.node);
+            let name = &volume.name;
+            return Ok(Some(format!(
+                "clients of {name}; reconnect them to {at}, or disconnect them"
+            )));
+        }
+    }
+    Ok(None)
+}

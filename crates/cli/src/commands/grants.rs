@@ -1,0 +1,106 @@
+//! `holdfast token …` and `holdfast client …`
+
+use super::{name_absent, show, unless_gone};
+use crate::{
+    args::{ClientCommand, DurationArg, GrantCommand, TokenCommand},
+    failure::Failure,
+    print::remark,
+    table::Table,
+};
+use holdfast_api::{
+    GrantKind,
+    types::{CreateClient, CreateToken, GrantStatus, Reason, Role},
+};
+use holdfast_io::crashsafe;
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, process::ExitCode, slice};
+
+fn lasts_s(expires: Option<DurationArg>) -> Option<u64> {
+    expires.map(|DurationArg(ms)| if ms == u64::MAX { 0 } else { ms.div_ceil(1000) })
+}
+
+pub(crate) async fn token(command: TokenCommand) -> Result<ExitCode, Failure> {
+    match command {
+        TokenCommand::Create { name, role, volume, expires, output, api } => {
+            let (role, volume, lasts_s) = (role.into(), volume.map(Into::into), lasts_s(expires));
+            let new = api
+                .client()
+                .await?
+                .create_token(&CreateToken { name, role, volume, lasts_s })
+                .await?;
+            show(&new, output.output, |new| format!("{}\n", new.token.0))?;
+            let (name, expires) =
+                (new.grant.name, new.grant.expires.unwrap_or_else(|| "never".to_owned()));
+            let how = if role == Role::Join {
+                "--join-token-file or HOLDFAST_JOIN_TOKEN"
+            } else {
+                "--token-file or HOLDFAST_TOKEN"
+            };
+            remark(&format!(
+                "token {name} is shown only once, and expires {expires}; pass it with {how}"
+            ));
+        }
+        TokenCommand::Other(command) => other(GrantKind::Token, command).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) async fn client(command: ClientCommand) -> Result<ExitCode, Failure> {
+    match command {
+        ClientCommand::Create { name, volume, read_only, expires, out, output, api } => {
+            let (volumes, lasts_s) =
+                (volume.into_iter().map(Into::into).collect(), lasts_s(expires));
+            let client = api.client().await?;
+            let new =
+                client.create_client(&CreateClient { name, volumes, read_only, lasts_s }).await?;
+            let files = [
+                ("ca-cert.pem", &new.authority),
+                ("client-cert.pem", &new.certificate),
+                ("client-key.pem", &new.key.0),
+            ];
+            let write = |(name, text): (&str, &String)| {
+                crashsafe::atomic_write(&out.join(name), text.as_bytes())
+            };
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(&out);
+            if let Err(error) = made.and_then(|()| files.into_iter().try_for_each(write)) {
+                // Nobody has its key; so the name is free for the next try.
+                let _ = client.revoke(GrantKind::Client, &new.grant.name).await;
+                return Err(format!("cannot write to {}: {error}", out.display()).into());
+            }
+            show(&new.grant, output.output, |grant| table(slice::from_ref(grant)))?;
+        }
+        ClientCommand::Other(command) => other(GrantKind::Client, command).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
+    match command {
+        GrantCommand::List { output, api } => {
+            show(&api.client().await?.grants(kind).await?, output.output, |all| table(all))
+        }
+        GrantCommand::Revoke { name, api } => {
+            let client = api.client().await?;
+            unless_gone(client.revoke(kind, &name).await, &[Reason::Other])?;
+            name_absent(&client, "the revocation takes effect there when it reconnects").await;
+            Ok(())
+        }
+    }
+}
+
+fn table(grants: &[GrantStatus]) -> String {
+    let mut table =
+        Table::new(&["NAME", "ROLE", "VOLUMES", "GENERATION", "CREATED", "EXPIRES"], &[3]);
+    for grant in grants {
+        let access = if grant.read_only { "read-only" } else { "read-write" };
+        let expires = grant.expires.as_deref().unwrap_or("never");
+        table.row([
+            grant.name.clone(),
+            grant.role.map_or(access, Role::as_str).to_owned(),
+            grant.volumes.join(","),
+            grant.generation.to_string(),
+            grant.created.clone(),
+            format!("{expires}{}", if grant.expired { " (expired)" } else { "" }),
+        ]);
+    }
+    table.to_string()
+}

@@ -1,0 +1,191 @@
+//! `holdfast node …`
+
+use super::{
+    drain::{self, DrainTarget},
+    nothing_to_do,
+    placement::moves,
+    show, unless_gone,
+};
+use crate::{
+    args::{NodeCommand, Output},
+    failure::Failure,
+    table::Table,
+};
+use holdfast_api::client::Client;
+use holdfast_api::types::{ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason};
+use holdfast_meta::Tag;
+use std::process::ExitCode;
+
+/// Asks, and shows the nodes.
+pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
+    match command {
+        NodeCommand::List { api, output } => {
+            show(&api.client().await?.nodes().await?, output.output, |found| nodes(found))?;
+        }
+        NodeCommand::Join { seed, api, output } => {
+            let join = JoinCluster { seed: seed.clone() };
+            show(&api.client().await?.join(&join).await?, output.output, |found| nodes(found))?;
+        }
+        NodeCommand::Cordon { node, api } => {
+            api.client().await?.set_scheduling_state(node, NodeDuty::Cordoned).await?;
+        }
+        NodeCommand::Uncordon { node, api } => {
+            let client = api.client().await?;
+            let before = find(&client, node).await?;
+            unless_gone(
+                client.set_scheduling_state(node, NodeDuty::Full).await,
+                &[Reason::NoNode],
+            )?;
+            if before.is_some_and(|before| before.duty == NodeDuty::Full) {
+                nothing_to_do(&format!("node {node} was not cordoned"));
+            }
+        }
+        NodeCommand::Drain { node, preview: true, api, .. } => {
+            let plan = api.client().await?.preview_drain(node).await?;
+            show(&plan, Output::Table, moves)?;
+        }
+        NodeCommand::Drain { node, no_wait, api, .. } => {
+            let client = api.client().await?;
+            let drains = client.set_scheduling_state(node, NodeDuty::Draining).await?;
+            if !no_wait {
+                drain::wait(&client, DrainTarget::Node(&drains.name)).await?;
+            }
+        }
+        NodeCommand::Tag { node, tags, api } => {
+            let change = ChangeTags { add: words(tags), remove: Vec::new() };
+            api.client().await?.tag_node(node, &change).await?;
+        }
+        NodeCommand::Untag { node, tags, api } => {
+            let change = ChangeTags { add: Vec::new(), remove: words(tags) };
+            let client = api.client().await?;
+            let before = find(&client, node).await?;
+            unless_gone(client.tag_node(node, &change).await, &[Reason::NoNode])?;
+            if let Some(before) = before {
+                name_missing_tags(&format!("node {node}"), &before.tags, &change);
+            }
+        }
+        NodeCommand::Remove { node, force, api } => {
+            unless_gone(api.client().await?.remove_node(node, *force).await, &[Reason::NoNode])?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The node with this name or id.
+async fn find(client: &Client, node: &str) -> Result<Option<NodeStatus>, Failure> {
+    Ok(client.nodes().await?.into_iter().find(|it| it.name == node || it.id == node))
+}
+
+/// Reports the tags that were to be removed from a node or disk that did not have them.
+pub(super) fn name_missing_tags(owner: &str, had: &[String], change: &ChangeTags) {
+    for tag in change.remove.iter().filter(|tag| !had.contains(tag)) {
+        nothing_to_do(&format!("{owner} did not have the tag {tag}"));
+    }
+}
+
+/// Tags as the API takes them.
+pub(super) fn words(tags: &[Tag]) -> Vec<String> {
+    tags.iter().map(ToString::to_string).collect()
+}
+
+/// A row for each node.
+pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
+    let mut table = Table::new(
+        &["NODE", "ZONE", "TAGS", "ROLE", "STATE", "PEER", "API", "NBD", "ISCSI", "ID"],
+        &[],
+    );
+    for node in nodes {
+        let role = match node.role {
+            NodeRole::Leader => "leader",
+            NodeRole::Voter => "voter",
+            NodeRole::Learner => "learner",
+            NodeRole::None => "none",
+        };
+        table.row([
+            node.name.clone(),
+            node.zone.clone(),
+            node.tags.join(","),
+            role.to_owned(),
+            state(node),
+            node.peer.clone(),
+            node.api.clone(),
+            node.nbd.clone(),
+            node.iscsi.clone(),
+            node.id.clone(),
+        ]);
+    }
+    let mut text = table.to_string();
+    for node in nodes {
+        for error in node.error.iter().chain(&node.metadata_fault) {
+            text += &format!("{}: {error}\n", node.name);
+        }
+    }
+    text += &voters_missed(nodes).unwrap_or_default();
+    text
+}
+
+/// How many voters of the metadata group do not work, if any.
+fn voters_missed(nodes: &[NodeStatus]) -> Option<String> {
+    let voters = nodes.iter().filter(|n| matches!(n.role, NodeRole::Leader | NodeRole::Voter));
+    let (all, work) = (voters.clone().count(), voters.filter(|node| works(node)).count());
+    let need = all / 2 + 1;
+    (work < all).then(|| {
+        format!("{work} of {all} voters of the metadata group are working; changes need {need} of them\n")
+    })
+}
+
+fn works(node: &NodeStatus) -> bool {
+    node.online && node.metadata_fault.is_none()
+}
+
+fn state(node: &NodeStatus) -> String {
+    let online = match node.online {
+        true if works(node) => "online",
+        true => "online, metadata fault",
+        false => "offline",
+    };
+    match node.duty {
+        NodeDuty::Full => online.to_owned(),
+        NodeDuty::Cordoned => format!("{online}, cordoned"),
+        NodeDuty::Draining => format!("{online}, draining"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(role: NodeRole, online: bool, metadata_fault: Option<&str>) -> NodeStatus {
+        let text = String::new;
+        NodeStatus {
+            id: text(),
+            name: "n".to_owned(),
+            zone: text(),
+            peer: text(),
+            api: text(),
+            nbd: text(),
+            iscsi: text(),
+            role,
+            duty: NodeDuty::Full,
+            online,
+            error: None,
+            silent_ms: None,
+            metadata_fault: metadata_fault.map(str::to_owned),
+            version: None,
+            tags: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn voters_that_do_not_work_are_missed() {
+        let works = node(NodeRole::Voter, true, None);
+        let all = [node(NodeRole::Leader, true, None), works.clone(), works];
+        assert_eq!(voters_missed(&all), None);
+        let [leader, works, _] = all;
+        let ails = node(NodeRole::Voter, true, Some("no room"));
+        let gone = node(NodeRole::Learner, false, None);
+        let text = nodes(&[leader, works, ails, gone]);
+        assert!(text.contains("online, metadata fault") && text.contains("n: no room"), "{text}");
+        assert!(text.contains("2 of 3 voters of the metadata group are working"), "{text}");
+    }
+}

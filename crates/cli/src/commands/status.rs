@@ -1,0 +1,148 @@
+//! `holdfast status`
+
+use super::{disk::disks, node::nodes, show, volume::volumes};
+use crate::{
+    args::{ApiArgs, Output},
+    failure::Failure,
+};
+use holdfast_api::types::{DiskFullness, HealthState, Status, VolumePhase};
+use holdfast_types::text::printable;
+use std::{fmt::Write, process::ExitCode};
+
+/// The most names that the verdict lists for one kind of problem.
+const NAMED_MAX: usize = 5;
+
+/// Asks for everything and shows it.
+pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
+    let status = api.client().await?.status().await?;
+    show(&status, output, table)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn table(status: &Status) -> String {
+    let cluster = &status.cluster;
+    let mut out = match &cluster.id {
+        Some(id) => format!("{}\n\ncluster {id}", verdict(status)),
+        None => format!("{}\n\nno cluster yet", verdict(status)),
+    };
+    // Writing to a String cannot fail.
+    let _ = match &cluster.leader {
+        Some(leader) => writeln!(out, ", led by {leader}"),
+        None => writeln!(out, ", without a leader"),
+    };
+    let _ =
+        writeln!(out, "reported by {} ({}), holdfast {}", status.name, status.node, status.version);
+    for listener in &status.listeners {
+        let _ = writeln!(out, "listening at {listener}");
+    }
+    let security = &status.security;
+    if security.secure {
+        let _ = writeln!(out, "secure, with keys of generation {}", security.generation);
+    }
+    if !security.waits_for.is_empty() {
+        let _ = writeln!(out, "a key change is waiting for {}", security.waits_for.join(", "));
+    }
+    for warning in &security.warnings {
+        let _ = writeln!(out, "NOT SECURE: {warning}");
+    }
+    if let Some(stale) = &cluster.stale {
+        let _ = writeln!(out, "MAY BE OUT OF DATE: {stale}");
+    }
+    let _ = write!(out, "\n{}", nodes(&status.nodes));
+    let _ = write!(out, "\n{}", disks(&status.disks));
+    for disk in &status.disks {
+        if disk.recovery.as_ref().is_some_and(|recovery| recovery.suspect) {
+            let _ = writeln!(
+                out,
+                "{} on {}: SUSPECT: at the last start, its write-ahead log may have lost acknowledged writes",
+                printable(&disk.path),
+                disk.node
+            );
+        }
+    }
+    let _ = write!(out, "\n{}", volumes(&status.volumes, false));
+    out
+}
+
+/// One line that says that the cluster is healthy, or what is wrong with it.
+fn verdict(status: &Status) -> String {
+    let mut problems = Vec::new();
+    if status.cluster.stale.is_some() {
+        problems.push("this node has no working metadata group".to_owned());
+    }
+    for (kind, names) in affected(status) {
+        problems.push(format!("{kind}: {}", listed(&names)));
+    }
+    if !problems.is_empty() {
+        return format!("NOT HEALTHY: {}", problems.join("; "));
+    }
+    let count = |count: usize, noun: &str| match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
+    };
+    format!(
+        "healthy: {}, {}, {}",
+        count(status.nodes.len(), "node"),
+        count(status.disks.len(), "disk"),
+        count(status.volumes.len(), "volume")
+    )
+}
+
+/// The names of the nodes, disks and volumes that have a problem, grouped by problem.
+fn affected(status: &Status) -> Vec<(&'static str, Vec<String>)> {
+    let mut groups: Vec<(&'static str, Vec<String>)> = Vec::new();
+    let mut add =
+        |kind: &'static str, name: String| match groups.iter().position(|group| group.0 == kind) {
+            Some(at) => groups[at].1.push(name),
+            None => groups.push((kind, vec![name])),
+        };
+    for node in &status.nodes {
+        if !node.online {
+            add("offline nodes", node.name.clone());
+        } else if node.metadata_fault.is_some() {
+            add("nodes with a metadata fault", node.name.clone());
+        }
+    }
+    for disk in &status.disks {
+        let kind = match disk.fullness {
+            _ if disk.failure.is_some() => "failed disks",
+            DiskFullness::Full => "full disks",
+            DiskFullness::NearlyFull => "nearly full disks",
+            DiskFullness::Room => continue,
+        };
+        add(kind, format!("{} on {}", printable(&disk.path), disk.node));
+    }
+    for volume in &status.volumes {
+        let is_served = volume.attached.is_none() || volume.state == "serving";
+        let kind = match (&volume.phase, volume.health.state) {
+            (VolumePhase::Deleting, _) => continue,
+            _ if !is_served => "attached volumes that are not serving",
+            (_, HealthState::InDanger) => "volumes in danger",
+            (_, HealthState::Degraded) => "degraded volumes",
+            (_, HealthState::Rebuilding) => "rebuilding volumes",
+            (_, HealthState::Unknown) => "volumes of unknown health",
+            (_, HealthState::Healthy) => continue,
+        };
+        add(kind, volume.name.clone());
+    }
+    groups
+}
+
+fn listed(names: &[String]) -> String {
+    if names.len() <= NAMED_MAX {
+        return names.join(", ");
+    }
+    format!("{} and {} more", names[..NAMED_MAX].join(", "), names.len() - NAMED_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_lists_of_names_are_cut() {
+        let names = ["a", "b", "c", "d", "e", "f", "g"].map(str::to_owned);
+        assert_eq!(listed(&names[..5]), "a, b, c, d, e");
+        assert_eq!(listed(&names), "a, b, c, d, e and 2 more");
+    }
+}

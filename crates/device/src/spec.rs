@@ -1,0 +1,59 @@
+//! What a device is asked for, from what a node says.
+
+use crate::{DeviceSpec, Error, Source};
+use holdfast_api::{
+    client::ApiEndpoint,
+    types::{Status, VolumeStatus},
+};
+use std::path::{Path, absolute};
+
+impl DeviceSpec {
+    /// For the best kind of device, which waits for ever. `status` is what the node at `target` said.
+    ///
+    /// # Errors
+    /// That node cannot serve this machine.
+    pub fn of(
+        target: &ApiEndpoint,
+        status: &Status,
+        volume: &VolumeStatus,
+        attachment: u64,
+    ) -> Result<Self, Error> {
+        let source = source(target, status, &volume.name, attachment);
+        let is_reader =
+            volume.attached.as_ref().is_some_and(|it| it.readers.contains_key(&status.name));
+        Ok(Self {
+            source: source.ok_or_else(|| Error::NoListener(status.name.clone()))?,
+            volume_id: volume.id.clone(),
+            size_bytes: volume.size_bytes,
+            api: match target {
+                ApiEndpoint::Unix(path) => {
+                    absolute(path).as_ref().unwrap_or(path).display().to_string()
+                }
+                ApiEndpoint::Tcp(address) => format!("http://{address}"),
+            },
+            kind: None,
+            wait_s: None,
+            reader: is_reader.then(|| status.name.clone()),
+        })
+    }
+}
+
+/// Where the node serves NBD: nearest by its socket, if it is on this machine.
+fn source(target: &ApiEndpoint, status: &Status, name: &str, attachment: u64) -> Option<Source> {
+    match target {
+        ApiEndpoint::Unix(_) => {
+            let source = |uri: &String| Source::of_listener(uri, name, attachment);
+            let sources: Vec<Source> = status.listeners.iter().filter_map(source).collect();
+            let socket = |source: &&Source| {
+                source.address.strip_prefix("unix:").is_some_and(|path| Path::new(path).exists())
+            };
+            let tcp = |source: &&Source| !source.address.starts_with("unix:");
+            sources.iter().find(socket).or_else(|| sources.iter().find(tcp)).cloned()
+        }
+        ApiEndpoint::Tcp(api) => {
+            let node = status.nodes.iter().find(|node| node.name == status.name);
+            let host = api.rsplit_once(':').map_or(api.as_str(), |(host, _)| host);
+            node.and_then(|node| Source::of_address(&node.nbd, host, name, attachment))
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Both ends of a connection: their keys, their sockets, and a runtime for them.
+
+use crate::target::uncounted;
+use holdfast_io::net::Stream;
+use holdfast_trust::{KeyStore, TrustStore, now_s};
+use holdfast_types::NodeId;
+use rustls::sign::CertifiedKey;
+use std::fmt::Debug;
+use std::sync::{Arc, LazyLock};
+use tokio::net::UnixStream;
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The id of both parties.
+pub(crate) const NODE: NodeId = NodeId::from_u128(1);
+
+/// The only node of a secure cluster.
+pub(crate) static MEMBER: LazyLock<TlsPeer> = LazyLock::new(TlsPeer::new);
+/// That of another.
+pub(crate) static STRANGER: LazyLock<TlsPeer> = LazyLock::new(TlsPeer::new);
+
+pub(crate) struct TlsPeer {
+    pub(crate) key_store: KeyStore,
+    pub(crate) shown: Arc<CertifiedKey>,
+    pub(crate) made_s: u64,
+}
+
+impl TlsPeer {
+    fn new() -> Self {
+        uncounted(|| {
+            let (key_store, made_s) =
+                (sure(KeyStore::recreate(&TrustStore::default(), NODE)), now_s());
+            Self { shown: Arc::new(sure(key_store.certify(&[], made_s))), key_store, made_s }
+        })
+    }
+}
+
+/// For what no input may make fail.
+#[track_caller]
+pub(crate) fn sure<T>(result: Result<T, impl Debug>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error:?}"),
+    }
+}
+
+pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
+    thread_local! {
+        static RUNTIME: Runtime = uncounted(|| sure(Builder::new_current_thread().enable_all().build()));
+    }
+    RUNTIME.with(|runtime| runtime.block_on(work))
+}
+
+/// Within [`block_on`].
+pub(crate) fn connection() -> (Stream, Stream) {
+    // Under libFuzzer's `main` nobody ignores it. The handler outlasts what is returned.
+    drop(sure(signal(SignalKind::pipe())));
+    let (near, far) = sure(UnixStream::pair());
+    (sure(Stream::unix(near)), sure(Stream::unix(far)))
+}

@@ -1,0 +1,164 @@
+//! What the initiator says: units that the input describes, mostly as they should be.
+
+use super::{NAME, response_checker::ResponseChecker};
+use crate::Input;
+use holdfast_frontend::iscsi::{
+    NegotiatedSession,
+    pdu::{NO_TAG, PduHeader, SerialNumber, at, digest, flag, padding, request},
+    text::TextPairs,
+};
+
+/// The number of the first command.
+const FIRST: u32 = 5;
+/// Commands that are often asked for.
+const COMMANDS: [u8; 24] = [
+    0x00, 0x03, 0x08, 0x0a, 0x12, 0x1a, 0x25, 0x28, 0x2a, 0x2e, 0x2f, 0x35, 0x41, 0x42, 0x5e, 0x5f,
+    0x88, 0x89, 0x8a, 0x93, 0x9e, 0xa0, 0xa3, 0xa8,
+];
+/// Bytes of data that a unit of the input may have.
+const DATA_BYTES: [usize; 8] = [0, 512, 1024, 4096, 24, 8192, 3, 65_536];
+
+/// A login with some of the keys.
+pub(super) fn login(input: &mut Input<'_>, said: &mut Vec<u8>) {
+    let (flags, keys) = (input.u8(), input.u8());
+    let mut text = TextPairs::default();
+    if flags & 1 == 0 {
+        text.push("InitiatorName", "iqn.x:me");
+    }
+    text.push("TargetName", if flags & 2 == 0 { NAME } else { "iqn.x:other" });
+    if flags & 4 != 0 {
+        text.push("SessionType", "Discovery");
+    }
+    if flags & 8 != 0 {
+        text.push("AuthMethod", "CHAP,None");
+    }
+    let values = [
+        ("HeaderDigest", "CRC32C"),
+        ("DataDigest", "CRC32C,None"),
+        ("InitialR2T", "No"),
+        ("ImmediateData", "No"),
+        ("MaxBurstLength", "4096"),
+        ("FirstBurstLength", "1024"),
+        ("MaxOutstandingR2T", "4"),
+        ("MaxRecvDataSegmentLength", "1000"),
+    ];
+    for (bit, (key, value)) in values.into_iter().enumerate() {
+        if keys & (1 << bit) != 0 {
+            text.push(key, value);
+        }
+    }
+    let stages = if flags & 8 != 0 { 0x81 } else { 0x87 };
+    let header = PduHeader::new(request::LOGIN | 0x40, stages)
+        .with_u32(at::CMD_SN, FIRST)
+        .with_data_bytes(text.bytes().len());
+    unit(header, text.bytes(), (false, false), said);
+}
+
+fn unit(header: PduHeader, data: &[u8], digests: (bool, bool), said: &mut Vec<u8>) {
+    said.extend_from_slice(header.bytes());
+    if digests.0 {
+        said.extend(digest(crc32c::crc32c(header.bytes())));
+    }
+    let from = said.len();
+    said.extend_from_slice(data);
+    said.resize(said.len() + padding(data.len()), 0);
+    if digests.1 && !data.is_empty() {
+        let sum = crc32c::crc32c(&said[from..]);
+        said.extend(digest(sum));
+    }
+}
+
+pub(super) enum PduGenerator<'a> {
+    /// Says this, and then nothing.
+    Raw(&'a [u8]),
+    /// Says what the input describes.
+    Fluent { input: Input<'a>, next: SerialNumber, task: u32, digests: (bool, bool) },
+}
+
+impl<'a> PduGenerator<'a> {
+    pub(super) fn raw(bytes: &'a [u8]) -> Self {
+        Self::Raw(bytes)
+    }
+
+    pub(super) fn new(input: Input<'a>, negotiated: &NegotiatedSession) -> Self {
+        let digests = (negotiated.parameters.header_digest, negotiated.parameters.data_digest);
+        Self::Fluent { input, next: negotiated.cmd_sn, task: 0, digests }
+    }
+
+    /// The next unit; false when there is none.
+    pub(super) fn speak(&mut self, ear: &mut ResponseChecker, said: &mut Vec<u8>) -> bool {
+        let (input, next, task, digests) = match self {
+            Self::Raw(bytes) => {
+                // Whatever tag stands there may be answered.
+                for at in 0..bytes.len().saturating_sub(3) {
+                    let tag = [bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]];
+                    ear.open.insert(u32::from_be_bytes(tag));
+                }
+                ear.open.insert(0);
+                said.extend_from_slice(std::mem::take(bytes));
+                return !said.is_empty();
+            }
+            Self::Fluent { input, next, task, digests } => (input, next, task, *digests),
+        };
+        if input.is_empty() {
+            return false;
+        }
+        let (kind, flags) = (input.u8(), input.u8());
+        if let (0..=99, Some(wanted)) = (kind, ear.wanted.first().copied()) {
+            // It is asked for data, and mostly sends all of it in one unit.
+            ear.wanted.remove(0);
+            let len = if flags & 0x0f == 1 { wanted.len / 2 } else { wanted.len }.min(65_536);
+            let header = PduHeader::new(request::DATA_OUT, flag::FINAL)
+                .with_u32(at::TASK_TAG, wanted.task)
+                .with_u32(at::SECOND_TAG, wanted.tag)
+                .with_u32(at::DATA_SN, u32::from(flags & 0x0f == 2))
+                .with_u32(at::BUFFER_OFFSET, wanted.offset)
+                .with_data_bytes(len as usize);
+            unit(header, &vec![flags; len as usize], digests, said);
+            return true;
+        }
+        let at_once = if flags & 0x40 != 0 { 0x40 } else { 0 };
+        *task += 1;
+        let header = match kind {
+            0..=199 => {
+                let mut cdb = [0; 16];
+                cdb[0] = COMMANDS[usize::from(kind) % COMMANDS.len()];
+                for (place, value) in input.bytes(4).iter().enumerate() {
+                    cdb[[1, 5, 8, 13][place]] = *value;
+                }
+                PduHeader::new(request::COMMAND | at_once, flags | flag::FINAL).with(at::CDB, cdb)
+            }
+            200..=214 => PduHeader::new(request::NOP_OUT | at_once, flag::FINAL),
+            215..=229 => {
+                PduHeader::new(request::TASK_MANAGEMENT | at_once, flag::FINAL | flags & 0x0f)
+            }
+            230..=239 => PduHeader::new(request::TEXT | at_once, flag::FINAL),
+            240..=244 => PduHeader::new(request::LOGOUT | at_once, flag::FINAL),
+            _ => PduHeader::new(flags & 0x3f | at_once, flags),
+        };
+        let len = DATA_BYTES[usize::from(input.u8() % 8)];
+        let second = match header.opcode() {
+            request::COMMAND => len as u32 * u32::from(1 + flags % 3),
+            // The task before.
+            request::TASK_MANAGEMENT => *task - 1,
+            _ => NO_TAG,
+        };
+        let data = match header.opcode() {
+            request::COMMAND if flags & 0x10 == 0 => vec![flags; len],
+            request::TEXT => b"SendTargets=\0".to_vec(),
+            request::NOP_OUT => vec![1; len.min(1024)],
+            _ => Vec::new(),
+        };
+        let header = header
+            .with_u32(at::TASK_TAG, *task)
+            .with_u32(at::SECOND_TAG, second)
+            .with_u32(at::CMD_SN, next.0)
+            .with_data_bytes(data.len());
+        if at_once == 0 && ear.last.since(*next).is_some() {
+            *next = next.plus(1);
+        }
+        ear.open.insert(*task);
+        unit(header, &data, digests, said);
+        true
+    }
+}

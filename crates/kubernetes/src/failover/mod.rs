@@ -1,0 +1,171 @@
+//! Has pods leave nodes that are lost, within seconds.
+//!
+//! Kubernetes does not know whether a silent node still writes, and leaves its pods and volumes there. Holdfast need not
+//! know: what a node sends for a volume that was taken from it is refused. A node is *lost* when two witnesses agree:
+//! no node of Holdfast hears it, and its kubelet is late with its lease. Either alone is an upgrade.
+//!
+//! How far it has come is in the node's taints ([`plan`]), so another process can go on at any point.
+
+mod objects;
+mod plan;
+
+pub use plan::EvictionMethod;
+
+use crate::{Error, persist, watch_cache::WatchCache};
+use holdfast_api::{client::Client, types::Expect};
+use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::MicroTime};
+use kube::Api;
+use objects::{KubeNode, mark_of};
+use plan::{FailoverStep, FailoverTaint, NodeLiveness, plan};
+use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use tokio::{task::JoinSet, time::sleep};
+
+/// Between two looks at what is known already; nobody is asked while all kubelets are on time.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A node that stays away, with nothing to be done, is looked at once in so many.
+const LOOK_AGAIN: u32 = 20;
+/// Both witnesses would have spoken by then if the node had lost its power.
+const AWAY: Duration = Duration::from_secs(60);
+
+/// How lost nodes are dealt with.
+#[derive(Clone, Debug)]
+pub struct FailoverConfig {
+    /// A node of Holdfast to ask.
+    pub client: Client,
+    /// For how long no other has heard of one that is lost.
+    pub gone_after: Duration,
+    /// How its pods are made to leave.
+    pub means: EvictionMethod,
+}
+
+/// A kubelet's last sign of life. Its clock is not ours: only that it changes counts.
+#[derive(Clone, PartialEq)]
+struct Renewal {
+    at: MicroTime,
+    /// It renews after a quarter of the lease, and is late after half as much again: 15 s by default.
+    late_after: Duration,
+}
+
+fn renewal(lease: &Lease) -> Option<Renewal> {
+    let spec = lease.spec.as_ref()?;
+    let lasts = Duration::from_secs(spec.lease_duration_seconds?.try_into().ok()?);
+    Some(Renewal { at: spec.renew_time.clone()?, late_after: lasts * 3 / 8 })
+}
+
+struct Watch<'a> {
+    lost: FailoverConfig,
+    kube: &'a kube::Client,
+    leases: Api<Lease>,
+    renewals: WatchCache<Renewal>,
+    marks: WatchCache<FailoverTaint>,
+}
+
+impl FailoverConfig {
+    pub(crate) async fn run(self, kube: &kube::Client) -> Infallible {
+        let leases = Api::namespaced(kube.clone(), "kube-node-lease");
+        let watch = Watch {
+            lost: self,
+            kube,
+            leases,
+            renewals: WatchCache::new(),
+            marks: WatchCache::new(),
+        };
+        tokio::select! {
+            never = watch.renewals.run(watch.leases.clone(), renewal) => never,
+            never = watch.marks.run(Api::all(kube.clone()), mark_of) => never,
+            never = watch.run() => never,
+        }
+    }
+
+    /// Ends all attachments of a node.
+    async fn shut_out(&self, node: &str) -> Result<(), Error> {
+        let mut released = JoinSet::new();
+        for volume in self.client.volumes().await? {
+            if volume.attached.is_some_and(|attached| attached.users.contains_key(node)) {
+                let client =
+                    self.client.expecting(Expect { if_id: Some(volume.id), ..Expect::default() });
+                let node = node.to_owned();
+                released.spawn(async move {
+                    client.release_volume(&volume.name, &node).await.map(drop)
+                });
+            }
+        }
+        Ok(released.join_all().await.into_iter().collect::<Result<(), _>>()?)
+    }
+}
+
+impl Watch<'_> {
+    async fn run(&self) -> Infallible {
+        loop {
+            let mut settled = BTreeSet::new();
+            for _ in 0..LOOK_AGAIN {
+                persist(LOOK_EVERY, async || self.look(&mut settled).await).await;
+                sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    /// One node's trouble keeps no other waiting.
+    async fn look(&self, settled: &mut BTreeSet<String>) -> Result<(), Error> {
+        settled.retain(|node| self.is_late(node) == Some(true));
+        let late =
+            self.renewals.names().into_iter().filter(|node| self.is_late(node) == Some(true));
+        let nodes: BTreeSet<String> = late.chain(self.marks.names()).collect();
+        let mut outcome = Ok(());
+        for node in &nodes - settled {
+            match self.reconcile_node(&node).await {
+                Ok(true) => drop(settled.insert(node)),
+                Ok(false) => {}
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome
+    }
+
+    fn is_late(&self, node: &str) -> Option<bool> {
+        self.renewals.get(node).map(|(renewal, seen)| seen.elapsed() > renewal.late_after)
+    }
+
+    async fn life(&self, node: &str) -> Result<NodeLiveness, Error> {
+        let client = &self.lost.client;
+        let silence = client.silence_of(node).await?;
+        // A watch may be dead without anybody knowing.
+        let lease = self.leases.get_opt(node).await?;
+        self.renewals.note(node.to_owned(), lease.as_ref().and_then(renewal));
+        Ok(match (self.is_late(node), silence) {
+            (Some(true), Some(silence)) if silence >= self.lost.gone_after => NodeLiveness::Lost,
+            (Some(false), None)
+                if client.nodes().await?.iter().any(|it| it.name == node && it.online) =>
+            {
+                NodeLiveness::Alive
+            }
+            _ => NodeLiveness::Unsure,
+        })
+    }
+
+    /// Does what is to be done; whether that was all for a while.
+    async fn reconcile_node(&self, node: &str) -> Result<bool, Error> {
+        let life = self.life(node).await?;
+        if life != NodeLiveness::Lost && self.marks.get(node).is_none() {
+            return Ok(self.renewals.get(node).is_some_and(|(_, seen)| seen.elapsed() > AWAY));
+        }
+        while let Some(mut machine) = KubeNode::read(self.kube, node).await? {
+            let steps = plan(&machine.observed_state(), life, self.lost.means);
+            if steps.is_empty() {
+                break;
+            }
+            for step in steps {
+                match step {
+                    FailoverStep::Mark(mark) => machine.mark(mark).await?,
+                    FailoverStep::ShutOut => self.lost.shut_out(node).await?,
+                    FailoverStep::OutOfService => machine.put_out_of_service().await?,
+                    FailoverStep::DeletePods => machine.delete_pods().await?,
+                    FailoverStep::DeleteAttachments => machine.delete_attachments().await?,
+                    FailoverStep::Unmark => machine.unmark().await?,
+                }
+                tracing::warn!(node, "{}", step.done());
+            }
+        }
+        Ok(life == NodeLiveness::Lost)
+    }
+}

@@ -1,0 +1,99 @@
+//! A little of every object of a kind, kept up to date by a list and watches.
+
+use crate::Error;
+use kube::{
+    Api, Resource, ResourceExt as _,
+    api::{ListParams, WatchEvent, WatchParams},
+};
+use serde::de::DeserializeOwned;
+use std::{
+    cell::RefCell, collections::BTreeMap, convert::Infallible, fmt::Debug, pin::pin, time::Duration,
+};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::StreamExt as _;
+
+/// The server ends a watch after so long.
+const WATCH_S: u32 = 60;
+/// One that it has not ended by then is dead.
+const WATCH_MAX: Duration = Duration::from_secs(WATCH_S as u64 + 10);
+/// Between a watch and the next.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// By name: what matters of an object, and since when it is known to be so. Nothing is known while the server is away.
+pub(crate) struct WatchCache<T>(RefCell<BTreeMap<String, (T, Instant)>>);
+
+impl<T: Clone + PartialEq> WatchCache<T> {
+    pub(crate) fn new() -> Self {
+        Self(RefCell::default())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<(T, Instant)> {
+        self.0.borrow().get(name).cloned()
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.0.borrow().keys().cloned().collect()
+    }
+
+    /// That an object is so by now; `None`: it is gone, or of no interest.
+    pub(crate) fn note(&self, name: String, now: Option<T>) {
+        let mut all = self.0.borrow_mut();
+        match now {
+            Some(now) if all.get(&name).is_some_and(|(before, _)| *before == now) => {}
+            Some(now) => drop(all.insert(name, (now, Instant::now()))),
+            None => drop(all.remove(&name)),
+        }
+    }
+
+    pub(crate) async fn run<K>(&self, api: Api<K>, of: fn(&K) -> Option<T>) -> Infallible
+    where
+        K: Resource + Clone + DeserializeOwned + Debug,
+    {
+        loop {
+            let list = async || {
+                let listed = api.list(&ListParams::default()).await;
+                listed.inspect_err(|_| self.0.borrow_mut().clear()).map_err(Error::from)
+            };
+            let all = crate::persist(PAUSE, list).await;
+            self.0
+                .borrow_mut()
+                .retain(|name, _| all.iter().any(|it| it.meta().name.as_ref() == Some(name)));
+            all.iter().for_each(|it| self.note(it.name_any(), of(it)));
+            let mut version = all.metadata.resource_version;
+            while let Some(from) = version {
+                version = timeout(WATCH_MAX, self.watch(&api, of, from)).await.ok().flatten();
+                sleep(PAUSE).await;
+            }
+        }
+    }
+
+    /// Where the next watch goes on; `None` if this one broke, and a list has to say what there is.
+    async fn watch<K>(
+        &self,
+        api: &Api<K>,
+        of: fn(&K) -> Option<T>,
+        mut version: String,
+    ) -> Option<String>
+    where
+        K: Resource + Clone + DeserializeOwned + Debug,
+    {
+        let broke = |error: &kube::Error| tracing::debug!(%error, "a Kubernetes watch failed");
+        let events = api.watch(&WatchParams::default().timeout(WATCH_S), &version).await;
+        let mut events = pin!(events.inspect_err(broke).ok()?);
+        while let Some(event) = events.next().await {
+            version = match event.inspect_err(broke).ok()? {
+                WatchEvent::Added(it) | WatchEvent::Modified(it) => {
+                    self.note(it.name_any(), of(&it));
+                    it.resource_version()?
+                }
+                WatchEvent::Deleted(it) => {
+                    self.note(it.name_any(), None);
+                    it.resource_version()?
+                }
+                WatchEvent::Bookmark(mark) => mark.metadata.resource_version,
+                WatchEvent::Error(_) => return None,
+            };
+        }
+        Some(version)
+    }
+}

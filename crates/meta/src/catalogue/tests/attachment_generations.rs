@@ -1,0 +1,98 @@
+//! Attachments have numbers.
+
+use super::*;
+
+const OTHER: VolumeId = VolumeId::from_u128(2);
+
+fn take(n: u128) -> Command {
+    Command::AttachNumbered { volume: VOLUME, node: node_id(n), read_only: false }
+}
+
+fn number(catalogue: &Catalogue) -> u64 {
+    catalogue.attachment_no(VOLUME).get()
+}
+
+#[test]
+fn a_volume_that_is_taken_gets_a_number_that_none_had() {
+    let mut catalogue = sample();
+    for (command, expected) in [
+        (take(1), 1),
+        (take(1), 1),
+        (attach(1), 1),
+        (grant(1, 0), 1),
+        (take(2), 2),
+        // Earlier releases would not be here any more.
+        (attach(3), 3),
+        (Command::Detach { volume: VOLUME }, 3),
+        (Command::Detach { volume: VOLUME }, 3),
+        (take(3), 4),
+    ] {
+        catalogue.apply(&command).unwrap();
+        assert_eq!(number(&catalogue), expected, "{command:?}");
+    }
+    assert_eq!(catalogue.attachment_generation(VOLUME).unwrap().since, Epoch::new(1));
+    // Neither has a volume that takes its name.
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+    assert_eq!((number(&catalogue), catalogue.last_attachment_no().get()), (0, 4));
+    let mut copy = member(4);
+    copy.replica = replica(9);
+    catalogue.apply(&create("demo", 2, vec![copy])).unwrap();
+    let again = Command::AttachNumbered { volume: OTHER, node: node_id(4), read_only: false };
+    catalogue.apply(&again).unwrap();
+    assert_eq!(catalogue.attachment_no(OTHER).get(), 5);
+}
+
+#[test]
+fn it_stays_while_the_engine_moves_and_for_the_node_that_it_was_given_to() {
+    let mut catalogue = sample();
+    catalogue.apply(&take(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    catalogue.apply(&Command::MoveEngine { volume: VOLUME, to: node_id(2) }).unwrap();
+    let hand_over = Command::HandOver { volume: VOLUME, epoch: Epoch::new(1), to: node_id(2) };
+    catalogue.apply(&hand_over).unwrap();
+    let relay = Command::Relay { volume: VOLUME, node: node_id(3), relays: true };
+    catalogue.apply(&relay).unwrap();
+    assert_eq!(number(&catalogue), 1);
+    let mut back = catalogue.clone();
+    back.apply(&take(1)).unwrap();
+    assert_eq!(number(&back), 1, "the engine comes back to whom the volume was given to");
+    catalogue.apply(&take(2)).unwrap();
+    assert_eq!(number(&catalogue), 2, "the node with the engine takes the volume for itself");
+}
+
+#[test]
+fn nothing_is_counted_before_all_nodes_can_and_numbers_never_come_again() {
+    let mut catalogue = sample();
+    catalogue.apply(&attach(1)).unwrap();
+    catalogue.apply(&attach(2)).unwrap();
+    assert!(catalogue.attachment_generations.is_empty());
+    let (before, incarnation) = (crate::Incarnation::FIRST, crate::Incarnation(1000));
+    assert!(catalogue.restored(before, incarnation).attachment_generations.is_empty());
+    assert_eq!(reject(&mut catalogue, &take(9)), Rejected::NoNode(node_id(9)));
+    catalogue.apply(&take(2)).unwrap();
+    let mut back = catalogue.restored(before, incarnation);
+    assert_eq!(number(&back), 1, "who has it goes on");
+    back.apply(&take(1)).unwrap();
+    assert_eq!(number(&back), 1001);
+}
+
+#[test]
+fn whoever_had_a_volume_open_whose_data_is_declared_lost_is_shut_out() {
+    let mut catalogue = sample();
+    catalogue.apply(&take(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    let before = number(&catalogue);
+    let recover = Command::RecoverVolume {
+        volume: VOLUME,
+        epoch: Epoch::new(1),
+        generation: Generation::new(1),
+        replica: replica(2),
+        history: HistoryId::from_u128(10),
+    };
+    catalogue.apply(&recover).unwrap();
+    assert!(number(&catalogue) > before);
+    let now = number(&catalogue);
+    catalogue.apply(&recover).unwrap();
+    assert_eq!(number(&catalogue), now, "a repetition changes nothing");
+}

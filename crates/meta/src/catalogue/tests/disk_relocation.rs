@@ -1,0 +1,77 @@
+//! Disks that are brought to other nodes.
+
+use super::*;
+
+fn bring(n: u128, from: u128, to: u128) -> Command {
+    Command::MoveDisk { disk: Disk { node: node_id(to), ..disk(n) }, from: node_id(from) }
+}
+
+fn demo(catalogue: &Catalogue) -> Volume {
+    catalogue.volume(VOLUME).unwrap().clone()
+}
+
+#[test]
+fn the_replicas_of_a_disk_go_with_it_and_older_engines_are_over() {
+    let mut catalogue = sample();
+    catalogue.apply(&attach(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    catalogue.apply(&bring(3, 3, 4)).unwrap();
+    let held = demo(&catalogue);
+    assert_eq!(
+        held.set.members,
+        [member(1), member(2), ReplicaMember { node: node_id(4), ..member(3) }]
+    );
+    assert_eq!((held.set.generation.get(), held.epoch.get()), (2, 2));
+    assert_eq!(catalogue.disk(disk_id(3)).unwrap().node, node_id(4));
+    assert!(matches!(reject(&mut catalogue, &change(1, 1, &[1, 2])), Rejected::EpochMoved { .. }));
+    // Asked twice, and by whom it is taken for its own still.
+    catalogue.apply(&bring(3, 3, 4)).unwrap();
+    assert_eq!(demo(&catalogue), held);
+    let elsewhere = Rejected::DiskElsewhere { disk: disk_id(3), node: node_id(4) };
+    assert_eq!(reject(&mut catalogue, &Command::PutDisk(disk(3))), elsewhere);
+    // Another node was quicker.
+    assert_eq!(reject(&mut catalogue, &bring(3, 3, 2)), elsewhere);
+    assert_eq!(reject(&mut catalogue, &bring(9, 3, 2)), Rejected::NoDisk(disk_id(9)));
+    assert_eq!(reject(&mut catalogue, &bring(3, 4, 9)), Rejected::NoNode(node_id(9)));
+}
+
+#[test]
+fn a_node_has_one_replica_of_a_volume_and_that_which_counts_stays() {
+    let mut catalogue = sample();
+    assert!(matches!(reject(&mut catalogue, &bring(3, 3, 2)), Rejected::Members(_)));
+    catalogue.apply(&attach(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    // Node 4 builds a new one when the disk of node 3, which counts, is brought there.
+    let new = ReplicaMember { ready: false, ..member(4) };
+    let generation = Generation::new(1);
+    catalogue.apply(&Command::AddReplica { volume: VOLUME, generation, member: new }).unwrap();
+    let mut other = catalogue.clone();
+    catalogue.apply(&bring(3, 3, 4)).unwrap();
+    assert_eq!((demo(&catalogue).set.members.len(), demo(&catalogue).set.learners.len()), (3, 0));
+    assert_eq!(catalogue.dropped().map(|gone| gone.copy).collect::<Vec<_>>(), [new]);
+    // It does not count any more: it goes, and is deleted where it is now.
+    other.apply(&change(1, 2, &[1, 2])).unwrap();
+    other.apply(&bring(3, 3, 2)).unwrap();
+    let held = demo(&other);
+    assert_eq!((held.set.members, held.set.learners), (vec![member(1), member(2)], vec![new]));
+    assert_eq!(held.epoch.get(), 1, "nobody counted on it");
+    let gone: Vec<_> = other.dropped().map(|gone| gone.copy).collect();
+    assert_eq!(gone, [ReplicaMember { node: node_id(2), ..member(3) }]);
+}
+
+#[test]
+fn what_is_to_be_deleted_is_deleted_where_the_disk_is() {
+    let mut catalogue = sample();
+    let (epoch, generation) = (Epoch::ZERO, Generation::new(1));
+    let (replica, history) = (replica(1), HistoryId::from_u128(10));
+    let recover = Command::RecoverVolume { volume: VOLUME, epoch, generation, replica, history };
+    catalogue.apply(&recover).unwrap();
+    catalogue.apply(&bring(3, 3, 4)).unwrap();
+    let at = |catalogue: &Catalogue, n: u128| {
+        catalogue.dropped().find(|gone| gone.copy.disk == disk_id(n)).unwrap().copy.node
+    };
+    assert_eq!((at(&catalogue, 2), at(&catalogue, 3)), (node_id(2), node_id(4)));
+    catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+    catalogue.apply(&bring(1, 1, 4)).unwrap();
+    assert_eq!(demo(&catalogue).set.members[0].node, node_id(4));
+}

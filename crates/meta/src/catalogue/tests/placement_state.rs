@@ -1,0 +1,187 @@
+//! Tags, rules for where replicas are, limits of disks, and replicas that are to move.
+
+use super::*;
+use crate::Tags;
+
+fn tags(words: &[&str]) -> Tags {
+    words.iter().map(|word| word.parse().unwrap()).collect()
+}
+
+fn give(carrier: TagOwner, add: &[&str], remove: &[&str]) -> Command {
+    Command::ChangeTags { owner: carrier, add: tags(add), remove: tags(remove) }
+}
+
+fn move_replica(generation: u64, n: u128, to: u128) -> Command {
+    let generation = Generation::new(generation);
+    Command::MoveReplica { volume: VOLUME, generation, replica: replica(n), to: disk_id(to) }
+}
+
+#[test]
+fn a_disk_has_its_tags_and_those_of_its_node() {
+    let mut catalogue = sample();
+    let (node, disk) = (TagOwner::Node(node_id(1)), TagOwner::Disk(disk_id(1)));
+    catalogue.apply(&Command::DeclareTags { owner: node, tags: tags(&["rack-1", "old"]) }).unwrap();
+    catalogue.apply(&give(disk, &["ssd", "fast"], &[])).unwrap();
+    catalogue.apply(&give(disk, &[], &["fast", "never-there"])).unwrap();
+    assert_eq!(catalogue.disk_tags(disk_id(1)), tags(&["rack-1", "old", "ssd"]));
+    assert_eq!(catalogue.disk_tags(disk_id(2)), Tags::new());
+    // Taken away online, it would come back with the next start.
+    let refused = reject(&mut catalogue, &give(node, &[], &["old"]));
+    assert!(refused.to_string().contains("configuration"), "{refused}");
+    catalogue.apply(&Command::DeclareTags { owner: node, tags: tags(&["rack-1"]) }).unwrap();
+    assert_eq!(catalogue.disk_tags(disk_id(1)), tags(&["rack-1", "ssd"]));
+    let many: Vec<String> = (0..33).map(|n| format!("t{n}")).collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    assert!(matches!(reject(&mut catalogue, &give(disk, &many, &[])), Rejected::Text(_)));
+    let nobody = give(TagOwner::Node(node_id(9)), &["a"], &[]);
+    assert_eq!(reject(&mut catalogue, &nobody), Rejected::NoNode(node_id(9)));
+}
+
+#[test]
+fn rules_come_with_a_volume_or_later_and_go_with_it() {
+    let mut catalogue = sample();
+    let rules = PlacementRules { tags: tags(&["ssd"]), zones: ZonePolicy::Hard };
+    let id = VolumeId::from_u128(5);
+    let members = vec![ReplicaMember { replica: replica(9), ready: false, ..member(4) }];
+    let mut volume = catalogue.volume(VOLUME).unwrap().clone();
+    (volume.id, volume.name) = (id, "placed".parse().unwrap());
+    (volume.replicas, volume.epoch, volume.attached) =
+        (1, Epoch::new(7), Some(Attachment { node: node_id(1), read_only: false }));
+    volume.set = ReplicaSet { generation: Generation::new(9), members, learners: vec![member(1)] };
+    let create = Command::CreateWithPlacement { volume: Box::new(volume), rules: rules.clone() };
+    let Ok(CommandOutcome::Volume(created)) = catalogue.apply(&create) else { panic!("created") };
+    assert_eq!((created.epoch, created.attached), (Epoch::ZERO, None), "it is a new one");
+    assert_eq!((created.set.generation.get(), created.set.learners.len()), (1, 0));
+    assert_eq!(*catalogue.placement_rules(id), rules);
+    let set = |volume, rules| Command::SetPlacementRules { volume, rules };
+    catalogue.apply(&set(VOLUME, rules.clone())).unwrap();
+    catalogue.apply(&set(VOLUME, PlacementRules::default())).unwrap();
+    assert_eq!(*catalogue.placement_rules(VOLUME), PlacementRules::default());
+    catalogue.apply(&Command::DeleteVolume { volume: id }).unwrap();
+    assert!(catalogue.placement.is_empty(), "{:?}", catalogue.placement);
+    assert_eq!(reject(&mut catalogue, &set(id, rules)), Rejected::Deleting(id));
+}
+
+#[test]
+fn a_replica_that_is_to_move_is_known_until_it_is_gone_or_stays() {
+    let mut catalogue = sample();
+    let leaves = |catalogue: &Catalogue, n| catalogue.is_leaving(&member(n));
+    assert!(matches!(reject(&mut catalogue, &move_replica(1, 1, 2)), Rejected::Members(_)));
+    assert_eq!(reject(&mut catalogue, &move_replica(1, 1, 9)), Rejected::NoDisk(disk_id(9)));
+    assert_eq!(volume(catalogue.apply(&move_replica(1, 1, 4))).set.generation.get(), 2);
+    assert!(leaves(&catalogue, 1) && !leaves(&catalogue, 2));
+    // Two managers decide on the same set: one of them.
+    let late = reject(&mut catalogue, &move_replica(1, 2, 4));
+    assert!(matches!(late, Rejected::GenerationMoved { .. }), "{late}");
+    catalogue.apply(&move_replica(2, 1, 1)).unwrap();
+    assert!(!leaves(&catalogue, 1), "it stays");
+    catalogue.apply(&move_replica(3, 1, 4)).unwrap();
+    catalogue.apply(&attach(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    catalogue.apply(&change(1, 4, &[2, 3])).unwrap();
+    let (generation, replica) = (Generation::new(5), replica(1));
+    catalogue.apply(&Command::DropReplica { volume: VOLUME, generation, replica }).unwrap();
+    assert!(catalogue.placement.is_empty(), "{:?}", catalogue.placement);
+}
+
+#[test]
+fn of_too_many_replicas_those_in_the_worst_places_go() {
+    let mut catalogue = sample();
+    for (n, zone) in [(1, "a"), (2, "b"), (3, "b")] {
+        let zoned = Node { zone: zone.to_owned(), ..node(n) };
+        catalogue.apply(&Command::PutNode(zoned)).unwrap();
+    }
+    let fewer = Command::SetReplicas { volume: VOLUME, replicas: 2, min_replicas: 1 };
+    let leaving = |catalogue: &Catalogue| {
+        placement::leaving(catalogue, catalogue.volume(VOLUME).unwrap())
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
+    assert!(leaving(&catalogue).is_empty());
+    catalogue.apply(&fewer).unwrap();
+    assert_eq!(leaving(&catalogue), [replica(3)], "two are in zone b");
+    catalogue.apply(&Command::NoteFullness { disk: disk_id(2), fullness: Fullness::Full }).unwrap();
+    assert_eq!(leaving(&catalogue), [replica(2)]);
+    catalogue.apply(&give(TagOwner::Disk(disk_id(2)), &["ssd"], &[])).unwrap();
+    catalogue.apply(&give(TagOwner::Disk(disk_id(3)), &["ssd"], &[])).unwrap();
+    let rules = PlacementRules { tags: tags(&["ssd"]), zones: ZonePolicy::Soft };
+    catalogue.apply(&Command::SetPlacementRules { volume: VOLUME, rules }).unwrap();
+    assert_eq!(leaving(&catalogue), [replica(1)], "the others have what is asked for");
+}
+
+#[test]
+fn what_was_said_of_a_disk_goes_with_it() {
+    let mut catalogue = sample();
+    let disk = disk_id(4);
+    catalogue.apply(&give(TagOwner::Disk(disk), &["ssd"], &[])).unwrap();
+    catalogue.apply(&give(TagOwner::Node(node_id(4)), &["x"], &[])).unwrap();
+    let limits = |nearly_full, full| {
+        let limits = Some(FillLimits { nearly_full, full });
+        Command::SetFillLimits { disk, limits }
+    };
+    for bad in [limits(0, 50), limits(60, 50), limits(50, 101)] {
+        assert!(matches!(reject(&mut catalogue, &bad), Rejected::Text(_)), "{bad:?}");
+    }
+    catalogue.apply(&limits(50, 60)).unwrap();
+    catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Full }).unwrap();
+    catalogue.apply(&move_replica(1, 1, 4)).unwrap();
+    assert_eq!(
+        (catalogue.fullness(disk), catalogue.fill_limits(disk).unwrap().full),
+        (Fullness::Full, 60)
+    );
+    catalogue.apply(&Command::RemoveNode { node: node_id(4), force: false }).unwrap();
+    assert!(catalogue.placement.is_empty(), "{:?}", catalogue.placement);
+}
+
+#[test]
+fn a_rebalance_is_wanted_until_it_is_done() {
+    let mut catalogue = sample();
+    let ask = |volume, wanted| Command::Rebalance { volume, wanted };
+    catalogue.apply(&ask(Some(VOLUME), true)).unwrap();
+    catalogue.apply(&ask(None, true)).unwrap();
+    assert!(catalogue.rebalance().all && catalogue.rebalance().volumes.contains(&VOLUME));
+    catalogue.apply(&ask(None, false)).unwrap();
+    assert!(catalogue.placement.is_empty());
+    let none = VolumeId::from_u128(9);
+    assert_eq!(reject(&mut catalogue, &ask(Some(none), true)), Rejected::NoVolume(none));
+}
+
+#[test]
+fn placement_keeps_to_tags_and_hard_zones_or_says_what_would_help() {
+    let mut catalogue = sample();
+    for (n, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "")] {
+        let zoned = Node { zone: zone.to_owned(), ..node(n) };
+        catalogue.apply(&Command::PutNode(zoned)).unwrap();
+    }
+    for n in [1, 2, 3] {
+        catalogue.apply(&give(TagOwner::Disk(disk_id(n)), &["ssd"], &[])).unwrap();
+    }
+    let place = |catalogue: &Catalogue, replicas, rules: &PlacementRules| {
+        let request = placement::PlacementRequest { replicas, size_bytes: 1 << 30, rules };
+        let places = placement::select_disks(catalogue, request, &|_| true);
+        places.map(|places| places.into_iter().map(|(node, _)| node).collect::<BTreeSet<_>>())
+    };
+    let nodes = |all: &[u128]| all.iter().copied().map(node_id).collect::<BTreeSet<_>>();
+    let ssd = PlacementRules { tags: tags(&["ssd"]), zones: ZonePolicy::Soft };
+    assert_eq!(place(&catalogue, 3, &ssd), Ok(nodes(&[1, 2, 3])));
+    let refused = place(&catalogue, 4, &ssd).unwrap_err().to_string();
+    assert!(refused.contains("the cluster has 3") && refused.contains("disk tag"), "{refused}");
+    let hard = PlacementRules { zones: ZonePolicy::Hard, ..PlacementRules::default() };
+    assert_eq!(place(&catalogue, 3, &hard).unwrap().intersection(&nodes(&[1, 2])).count(), 1);
+    let both = PlacementRules { zones: ZonePolicy::Hard, ..ssd.clone() };
+    let refused = place(&catalogue, 3, &both).unwrap_err().to_string();
+    assert!(
+        refused.contains("the cluster has 2 (a, b)") && refused.contains("tagged ssd"),
+        "{refused}"
+    );
+    // The volume that is there already breaks the rule, and there is no way out until there is one.
+    catalogue.apply(&Command::SetPlacementRules { volume: VOLUME, rules: both }).unwrap();
+    let obstacle =
+        |catalogue: &Catalogue| placement::obstacle(catalogue, catalogue.volume(VOLUME).unwrap());
+    assert!(obstacle(&catalogue).unwrap().contains("--zone"));
+    catalogue.apply(&give(TagOwner::Node(node_id(4)), &["ssd"], &[])).unwrap();
+    assert_eq!(obstacle(&catalogue), None);
+    let full = Command::NoteFullness { disk: disk_id(4), fullness: Fullness::Nearly };
+    catalogue.apply(&full).unwrap();
+    assert!(obstacle(&catalogue).unwrap().ends_with("1 disks are too full for a new replica"));
+}

@@ -1,0 +1,105 @@
+//! Changes that are asked for late, twice, and beside others.
+
+use super::*;
+use holdfast_types::AttachmentNo;
+
+const ANY: Precondition = Precondition { free: false, node: None, attachment: None, epoch: None };
+const FREE: Precondition = Precondition { free: true, ..ANY };
+
+fn by(number: u64) -> Precondition {
+    Precondition { attachment: Some(AttachmentNo::new(number)), ..ANY }
+}
+
+fn at(node: u128) -> Precondition {
+    Precondition { node: Some(node_id(node)), ..ANY }
+}
+
+fn change(expected: Precondition, change: VolumeChange) -> Command {
+    Command::Change { volume: VOLUME, expected, change }
+}
+
+fn attach_if(expected: Precondition, node: u128) -> Command {
+    change(expected, VolumeChange::Attach { node: node_id(node), read_only: false })
+}
+
+fn moved(held: u64, expected: u64) -> Rejected {
+    let no = AttachmentNo::new;
+    Rejected::AttachmentMoved { held: no(held), expected: no(expected) }
+}
+
+/// Carries out what changes nothing.
+fn accept_idly(catalogue: &mut Catalogue, command: &Command) {
+    let before = catalogue.clone();
+    catalogue.apply(command).unwrap();
+    assert_eq!(*catalogue, before, "{command:?}");
+}
+
+#[test]
+fn a_free_volume_is_attached_once() {
+    let mut catalogue = sample();
+    catalogue.apply(&attach_if(FREE, 1)).unwrap();
+    assert_eq!(reject(&mut catalogue, &attach_if(FREE, 2)), Rejected::Attached(node_id(1)));
+    accept_idly(&mut catalogue, &attach_if(FREE, 1));
+    let read_only = VolumeChange::Attach { node: node_id(1), read_only: true };
+    let other = reject(&mut catalogue, &change(FREE, read_only));
+    assert_eq!(other, Rejected::Attached(node_id(1)), "it is not as it was asked for");
+
+    // Also while its engine is elsewhere, and others relay.
+    catalogue.apply(&grant(1, 0)).unwrap();
+    catalogue.apply(&Command::MoveEngine { volume: VOLUME, to: node_id(2) }).unwrap();
+    let hand_over = Command::HandOver { volume: VOLUME, epoch: Epoch::new(1), to: node_id(2) };
+    catalogue.apply(&hand_over).unwrap();
+    accept_idly(&mut catalogue, &attach_if(FREE, 1));
+    assert_eq!(reject(&mut catalogue, &attach_if(FREE, 2)), Rejected::Attached(node_id(1)));
+}
+
+#[test]
+fn a_late_repetition_leaves_other_attachments_alone() {
+    let mut catalogue = sample();
+    catalogue.apply(&attach_if(FREE, 1)).unwrap();
+    catalogue.apply(&attach_if(by(1), 2)).unwrap();
+    accept_idly(&mut catalogue, &attach_if(by(1), 2));
+    assert_eq!(reject(&mut catalogue, &attach_if(by(1), 3)), moved(2, 1));
+    assert_eq!(
+        reject(&mut catalogue, &attach_if(at(1), 3)),
+        Rejected::NotAttached(Some(node_id(2)))
+    );
+
+    let detach = |expected| change(expected, VolumeChange::Detach);
+    accept_idly(&mut catalogue, &detach(by(1)));
+    assert_eq!(reject(&mut catalogue, &detach(by(3))), moved(2, 3));
+    assert_eq!(reject(&mut catalogue, &detach(at(1))), Rejected::NotAttached(Some(node_id(2))));
+    catalogue.apply(&detach(at(2))).unwrap();
+    accept_idly(&mut catalogue, &detach(at(2)));
+    accept_idly(&mut catalogue, &detach(by(2)));
+    assert_eq!(reject(&mut catalogue, &attach_if(by(2), 1)), Rejected::NotAttached(None));
+}
+
+#[test]
+fn an_epoch_says_that_nobody_has_served_it_since() {
+    let mut catalogue = sample();
+    let epoch = |epoch| Precondition { epoch: Some(Epoch::new(epoch)), ..ANY };
+    catalogue.apply(&attach_if(epoch(0), 1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    let (held, expected) = (Epoch::new(1), Epoch::ZERO);
+    let delete = |expected| change(expected, VolumeChange::Delete);
+    assert_eq!(reject(&mut catalogue, &delete(epoch(0))), Rejected::EpochMoved { held, expected });
+    catalogue.apply(&delete(epoch(1))).unwrap();
+    accept_idly(&mut catalogue, &delete(epoch(1)));
+    for n in 1..=3 {
+        catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(n) }).unwrap();
+    }
+    accept_idly(&mut catalogue, &delete(ANY));
+    assert_eq!(reject(&mut catalogue, &attach_if(ANY, 1)), Rejected::NoVolume(VOLUME));
+}
+
+#[test]
+fn a_volume_grows_once() {
+    let mut catalogue = sample();
+    let resize = |size_bytes| change(FREE, VolumeChange::Resize { size_bytes });
+    catalogue.apply(&resize(2 << 30)).unwrap();
+    accept_idly(&mut catalogue, &resize(2 << 30));
+    let held_bytes = 2 << 30;
+    assert_eq!(reject(&mut catalogue, &resize(1 << 30)), Rejected::Shrinks { held_bytes });
+}

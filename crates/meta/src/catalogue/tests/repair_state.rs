@@ -1,0 +1,144 @@
+//! Replicas that are added and dropped, and volumes that are tended.
+
+use super::*;
+
+fn add(generation: u64, n: u128) -> Command {
+    let member = ReplicaMember { ready: false, ..member(n) };
+    Command::AddReplica { volume: VOLUME, generation: Generation::new(generation), member }
+}
+
+fn drop_replica(generation: u64, n: u128) -> Command {
+    let generation = Generation::new(generation);
+    Command::DropReplica { volume: VOLUME, generation, replica: replica(n) }
+}
+
+fn tend(epoch: u64, node: Option<u128>) -> Command {
+    Command::MaintenanceAttach { volume: VOLUME, epoch: Epoch::new(epoch), node: node.map(node_id) }
+}
+
+#[test]
+fn a_replica_comes_as_a_learner_and_only_a_learner_is_dropped() {
+    let mut catalogue = sample();
+    let held = volume(catalogue.apply(&add(1, 4)));
+    assert_eq!(held.set.learners, [ReplicaMember { ready: false, ..member(4) }]);
+    assert_eq!(held.set.members.len(), 3, "it counts for nothing yet");
+    // What another manager, or an engine, believed before is void.
+    let moved = |held, expected| Rejected::GenerationMoved {
+        held: Generation::new(held),
+        expected: Generation::new(expected),
+    };
+    catalogue.apply(&attach(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    assert_eq!(reject(&mut catalogue, &change(1, 1, &[1, 2])), moved(2, 1));
+    assert_eq!(reject(&mut catalogue, &drop_replica(1, 4)), moved(2, 1));
+    assert!(matches!(reject(&mut catalogue, &drop_replica(2, 1)), Rejected::Members(_)));
+    assert_eq!(volume(catalogue.apply(&add(1, 4))).set.generation.get(), 2, "asked twice");
+    let held = volume(catalogue.apply(&drop_replica(2, 4)));
+    assert_eq!((held.set.learners.len(), held.set.generation.get()), (0, 3));
+    assert_eq!(volume(catalogue.apply(&drop_replica(2, 4))), held, "asked twice");
+    assert_eq!(
+        catalogue.dropped().map(|dropped| dropped.copy.replica).collect::<Vec<_>>(),
+        [replica(4)]
+    );
+    // Its id never comes back, and it is remembered until its node says that it is gone.
+    assert!(matches!(reject(&mut catalogue, &add(3, 4)), Rejected::Members(_)));
+    let gone = Command::ReplicaGone { volume: VOLUME, replica: replica(4) };
+    assert_eq!(catalogue.apply(&gone), Ok(CommandOutcome::Gone));
+    assert_eq!(catalogue.dropped().count(), 0);
+    assert_eq!(reject(&mut catalogue, &gone), Rejected::InUse(VOLUME), "it is nobody's now");
+}
+
+#[test]
+fn no_node_gets_a_second_replica_and_no_disk_a_foreign_one() {
+    let mut catalogue = sample();
+    let on = |node: u128, disk: u128| Command::AddReplica {
+        volume: VOLUME,
+        generation: Generation::new(1),
+        member: ReplicaMember {
+            replica: replica(9),
+            node: node_id(node),
+            disk: disk_id(disk),
+            ready: false,
+        },
+    };
+    assert!(matches!(reject(&mut catalogue, &on(1, 1)), Rejected::Members(_)));
+    assert!(matches!(reject(&mut catalogue, &on(4, 3)), Rejected::DiskElsewhere { .. }));
+    assert!(matches!(reject(&mut catalogue, &on(4, 7)), Rejected::NoDisk(_)));
+    let taken = Command::AddReplica {
+        volume: VOLUME,
+        generation: Generation::new(1),
+        member: ReplicaMember { replica: replica(1), ..member(4) },
+    };
+    assert!(matches!(reject(&mut catalogue, &taken), Rejected::Members(_)));
+}
+
+#[test]
+fn a_detached_volume_has_an_engine_where_it_is_tended() {
+    let mut catalogue = sample();
+    assert_eq!(reject(&mut catalogue, &tend(0, Some(9))), Rejected::NoNode(node_id(9)));
+    catalogue.apply(&tend(0, Some(2))).unwrap();
+    assert_eq!(reject(&mut catalogue, &grant(1, 0)), Rejected::NotAttached(Some(node_id(2))));
+    assert_eq!(volume(catalogue.apply(&grant(2, 0))).attached, None);
+    let (held, expected) = (Epoch::new(1), Epoch::ZERO);
+    let late = reject(&mut catalogue, &tend(0, Some(3)));
+    assert_eq!(late, Rejected::EpochMoved { held, expected }, "another manager was quicker");
+    // Whoever wants to use it comes first.
+    catalogue.apply(&attach(1)).unwrap();
+    assert_eq!(catalogue.maintenance_attachment(VOLUME), None);
+    assert_eq!(reject(&mut catalogue, &tend(1, Some(2))), Rejected::Attached(node_id(1)));
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    catalogue.apply(&tend(1, Some(2))).unwrap();
+    catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+    assert_eq!(catalogue.maintenance_attachment(VOLUME), None);
+}
+
+#[test]
+fn what_a_node_was_to_confirm_or_to_do_goes_with_it() {
+    let mut catalogue = sample();
+    catalogue.apply(&add(1, 4)).unwrap();
+    catalogue.apply(&drop_replica(2, 4)).unwrap();
+    catalogue.apply(&tend(0, Some(4))).unwrap();
+    let drain = Command::SetSchedulingState { node: node_id(4), state: SchedulingState::Draining };
+    catalogue.apply(&drain).unwrap();
+    assert_eq!(
+        (catalogue.scheduling_state(node_id(4)), catalogue.scheduling_state(node_id(1))),
+        (SchedulingState::Draining, SchedulingState::Full)
+    );
+    catalogue.apply(&Command::RemoveNode { node: node_id(4), force: false }).unwrap();
+    assert!(catalogue.repair_state.is_empty(), "{:?}", catalogue.repair_state);
+}
+
+#[test]
+fn how_many_replicas_are_wanted_changes_within_bounds() {
+    let mut catalogue = sample();
+    let want =
+        |replicas, min_replicas| Command::SetReplicas { volume: VOLUME, replicas, min_replicas };
+    for bad in [want(0, 0), want(8, 1), want(3, 4), want(3, 0)] {
+        assert!(matches!(reject(&mut catalogue, &bad), Rejected::Members(_)), "{bad:?}");
+    }
+    let held = volume(catalogue.apply(&want(2, 2)));
+    assert_eq!((held.replicas, held.min_replicas, held.set.members.len()), (2, 2, 3));
+}
+
+#[test]
+fn a_replica_that_was_gone_is_deleted_again_when_it_is_suspect_or_in_the_way() {
+    let mut catalogue = sample();
+    let again = |catalogue: &Catalogue, n, suspect| {
+        let found = catalogue.reappeared_replica(member(n).disk, (VOLUME, replica(n)), suspect);
+        found.map(|dropped| dropped.copy.replica)
+    };
+    assert_eq!(again(&catalogue, 1, true), None, "a member");
+    catalogue.apply(&add(1, 4)).unwrap();
+    assert_eq!(again(&catalogue, 4, true), None, "a learner");
+    catalogue.apply(&drop_replica(2, 4)).unwrap();
+    assert_eq!(again(&catalogue, 4, true), None, "not gone yet");
+    catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(4) }).unwrap();
+    assert_eq!(again(&catalogue, 4, true), Some(replica(4)));
+    assert_eq!(again(&catalogue, 4, false), None);
+    let member = ReplicaMember { replica: replica(9), ready: false, ..member(4) };
+    let generation = Generation::new(3);
+    catalogue.apply(&Command::AddReplica { volume: VOLUME, generation, member }).unwrap();
+    assert_eq!(again(&catalogue, 4, false), Some(replica(4)));
+    let unknown = (VolumeId::from_u128(77), replica(4));
+    assert_eq!(catalogue.reappeared_replica(member.disk, unknown, true), None);
+}

@@ -1,0 +1,84 @@
+//! Persistent reservations, and when they are in force.
+
+use super::*;
+use holdfast_types::reservations::{
+    InitiatorNexus, ReservationChange, ReservationError, ReservationType,
+};
+
+fn ask(name: u8, change: ReservationChange) -> Command {
+    let by = InitiatorNexus { initiator: format!("iqn.test:{name}"), isid: [0; 6], port: 1 };
+    Command::Reserve { volume: VOLUME, by, change }
+}
+
+fn register(name: u8) -> Command {
+    let new = u64::from(name);
+    ask(name, ReservationChange::Register { key: None, new, ports: vec![], persists: false })
+}
+
+fn enforce(epoch: u64, fence: u64) -> Command {
+    Command::Enforce { volume: VOLUME, epoch: Epoch::new(epoch), fence }
+}
+
+/// Attached to the first node, whose engine has epoch 1; reserved by the first initiator.
+fn reserved() -> Catalogue {
+    let mut catalogue = sample();
+    catalogue.apply(&attach(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    catalogue.apply(&register(1)).unwrap();
+    catalogue.apply(&register(2)).unwrap();
+    assert!(catalogue.enforces(VOLUME, catalogue.reservations(VOLUME).fence));
+    let reserve = ReservationChange::Reserve { key: 1, kind: ReservationType::WriteExclusive };
+    assert_eq!(catalogue.apply(&ask(1, reserve)), Ok(CommandOutcome::Reserved { fence: 1 }));
+    catalogue
+}
+
+#[test]
+fn a_right_is_taken_away_when_the_engine_in_force_says_so() {
+    let mut catalogue = reserved();
+    assert!(!catalogue.enforces(VOLUME, 1));
+    catalogue.apply(&enforce(1, 1)).unwrap();
+    assert!(catalogue.enforces(VOLUME, 1));
+    // What was not decided cannot be enforced in advance.
+    catalogue.apply(&enforce(1, 9)).unwrap();
+    let preempt =
+        ReservationChange::Preempt { key: 2, victim: 1, kind: ReservationType::WriteExclusive };
+    catalogue.apply(&ask(2, preempt)).unwrap();
+    assert!(!catalogue.enforces(VOLUME, 2));
+    catalogue.apply(&enforce(1, 2)).unwrap();
+    // A repetition that comes late takes nothing back.
+    catalogue.apply(&enforce(1, 1)).unwrap();
+    assert!(catalogue.enforces(VOLUME, 2));
+
+    // The next engine has to say it again, and the last one says nothing any more.
+    catalogue.apply(&grant(1, 1)).unwrap();
+    assert!(!catalogue.enforces(VOLUME, 2));
+    assert!(matches!(reject(&mut catalogue, &enforce(1, 2)), Rejected::EpochMoved { .. }));
+    catalogue.apply(&enforce(2, 2)).unwrap();
+    assert!(catalogue.enforces(VOLUME, 2));
+    catalogue.apply(&grant(1, 2)).unwrap();
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    assert!(catalogue.enforces(VOLUME, 2), "nobody writes");
+}
+
+#[test]
+fn what_is_refused_changes_nothing_and_what_is_deleted_is_forgotten() {
+    let mut catalogue = reserved();
+    let before = catalogue.clone();
+    let reserve = ReservationChange::Reserve { key: 2, kind: ReservationType::WriteExclusive };
+    let refused = reject(&mut catalogue, &ask(2, reserve));
+    assert_eq!(refused, Rejected::Reservation(ReservationError::Conflict));
+    let long = InitiatorNexus { initiator: "i".repeat(224), isid: [0; 6], port: 1 };
+    let clear =
+        Command::Reserve { volume: VOLUME, by: long, change: ReservationChange::Clear { key: 1 } };
+    assert!(matches!(reject(&mut catalogue, &clear), Rejected::Text(_)));
+    assert_eq!(catalogue, before);
+
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    let held: Vec<_> = catalogue.volume(VOLUME).unwrap().set.all().copied().collect();
+    catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+    for copy in held {
+        let gone = Command::ReplicaGone { volume: VOLUME, replica: copy.replica };
+        catalogue.apply(&gone).unwrap();
+    }
+    assert!(catalogue.reservation_tables.is_empty());
+}

@@ -1,0 +1,202 @@
+//! A catalogue that was brought back hears from the replicas what has changed since.
+
+use super::*;
+use crate::{Incarnation, LabelReport, ReplicaLabel};
+
+/// What the replica on that node says when this was the catalogue.
+fn said(catalogue: &Catalogue, n: u128) -> LabelReport {
+    let volume = catalogue.volume(VOLUME).unwrap();
+    LabelReport {
+        volume: VOLUME,
+        replica: replica(n),
+        history: volume.history,
+        promised: volume.epoch,
+        blocks: volume.size_bytes / 4096,
+        replica_label: ReplicaLabel::of(catalogue, volume, Incarnation::FIRST),
+    }
+}
+
+fn remind(n: u128, said: LabelReport) -> Command {
+    Command::ReportReplicas { disk: disk(n), replicas: vec![said] }
+}
+
+/// `demo` on nodes 1, 2 and 3, in a cluster that has an id.
+fn in_cluster() -> Catalogue {
+    let mut catalogue = sample();
+    catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(8) }).unwrap();
+    catalogue.apply(&attach(1)).unwrap();
+    catalogue.apply(&grant(1, 0)).unwrap();
+    catalogue
+}
+
+fn brought_back(old: &Catalogue) -> Catalogue {
+    let mut catalogue = old.clone();
+    catalogue.mark_all_unconfirmed(Incarnation::FIRST);
+    catalogue.raise_epochs(Epoch::new(100));
+    catalogue
+}
+
+#[test]
+fn no_engine_begins_before_a_majority_has_said_what_it_remembers() {
+    let old = in_cluster();
+    let mut catalogue = brought_back(&old);
+    assert_eq!(
+        reject(&mut catalogue, &grant(1, 100)),
+        Rejected::VolumeUnconfirmed { heard: 0, of: 3 }
+    );
+    catalogue.apply(&remind(2, said(&old, 2))).unwrap();
+    catalogue.apply(&remind(2, said(&old, 2))).unwrap();
+    assert_eq!(
+        reject(&mut catalogue, &grant(1, 100)),
+        Rejected::VolumeUnconfirmed { heard: 1, of: 3 }
+    );
+    let add = Command::AddReplica {
+        volume: VOLUME,
+        generation: Generation::new(1),
+        member: ReplicaMember { ready: false, ..member(4) },
+    };
+    assert!(matches!(reject(&mut catalogue, &add), Rejected::VolumeUnconfirmed { .. }));
+    catalogue.apply(&remind(3, said(&old, 3))).unwrap();
+    assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
+    catalogue.apply(&grant(1, 100)).unwrap();
+}
+
+#[test]
+fn a_set_that_changed_since_is_taken_over_from_whoever_remembers_it() {
+    let old = in_cluster();
+    // Replica 1 left, and 4 came: what was acknowledged since may be on 3 and 4 alone.
+    let mut later = old.clone();
+    later.apply(&change(1, 1, &[2, 3])).unwrap();
+    let new = ReplicaMember { ready: false, ..member(4) };
+    let (volume, generation) = (VOLUME, Generation::new(2));
+    later.apply(&Command::AddReplica { volume, generation, member: new }).unwrap();
+    later.apply(&Command::ReplicaReady { volume, replica: replica(4) }).unwrap();
+    later.apply(&change(1, 3, &[2, 3, 4])).unwrap();
+    later
+        .apply(&Command::DropReplica {
+            volume,
+            generation: Generation::new(4),
+            replica: replica(1),
+        })
+        .unwrap();
+
+    let mut catalogue = brought_back(&old);
+    catalogue.apply(&remind(1, said(&old, 1))).unwrap();
+    catalogue.apply(&remind(2, said(&later, 2))).unwrap();
+    let held = catalogue.volume(VOLUME).unwrap();
+    assert_eq!(held.set.members, later.volume(VOLUME).unwrap().set.members);
+    assert_eq!(held.set.learners, [member(1)], "it stays until the volume is whole");
+    assert_eq!(
+        reject(&mut catalogue, &grant(1, 100)),
+        Rejected::VolumeUnconfirmed { heard: 1, of: 3 }
+    );
+    catalogue.apply(&remind(4, said(&later, 4))).unwrap();
+    catalogue.apply(&grant(1, 100)).unwrap();
+}
+
+#[test]
+fn a_replica_that_remembers_no_set_vouches_only_if_it_was_not_used_since() {
+    let old = in_cluster();
+    let mut catalogue = brought_back(&old);
+    let silent = |n, promised| LabelReport {
+        replica_label: None,
+        promised: Epoch::new(promised),
+        ..said(&old, n)
+    };
+    catalogue.apply(&remind(1, silent(1, 2))).unwrap();
+    catalogue.apply(&remind(2, silent(2, 1))).unwrap();
+    assert_eq!(
+        reject(&mut catalogue, &grant(1, 100)),
+        Rejected::VolumeUnconfirmed { heard: 1, of: 3 }
+    );
+    catalogue.apply(&remind(3, silent(3, 1))).unwrap();
+    catalogue.apply(&grant(1, 100)).unwrap();
+}
+
+#[test]
+fn the_only_replica_that_a_volume_goes_on_from_may_not_have_heard_of_that() {
+    let old = in_cluster();
+    let mut later = old.clone();
+    let (epoch, generation) = (Epoch::new(1), Generation::new(1));
+    let (volume, history) = (VOLUME, HistoryId::from_u128(10));
+    later
+        .apply(&Command::RecoverVolume { volume, epoch, generation, replica: replica(2), history })
+        .unwrap();
+    let mut catalogue = brought_back(&later);
+    catalogue.apply(&remind(1, said(&old, 1))).unwrap();
+    assert!(catalogue.unconfirmed_volume(VOLUME).is_some(), "it was given up");
+    catalogue.apply(&remind(2, said(&old, 2))).unwrap();
+    assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
+    assert_eq!(catalogue.volume(VOLUME).unwrap().history, history);
+}
+
+#[test]
+fn a_machine_that_lost_its_metadata_has_its_disk_all_the_same() {
+    let old = in_cluster();
+    let mut catalogue = brought_back(&old);
+    let stranger = Disk { node: node_id(5), ..disk(2) };
+    catalogue.apply(&Command::PutNode(node(5))).unwrap();
+    let by =
+        |disk: &Disk| Command::ReportReplicas { disk: disk.clone(), replicas: vec![said(&old, 2)] };
+    let held = Rejected::DiskElsewhere { disk: disk_id(2), node: node_id(2) };
+    assert_eq!(reject(&mut catalogue, &by(&stranger)), held);
+    // The same address and name, under another id.
+    let again = Node { id: node_id(6), ..node(2) };
+    catalogue.apply(&Command::PutNode(again)).unwrap();
+    catalogue.apply(&by(&Disk { node: node_id(6), ..disk(2) })).unwrap();
+    let held = catalogue.volume(VOLUME).unwrap();
+    assert_eq!(held.set.members[1], ReplicaMember { node: node_id(6), ..member(2) });
+    assert_eq!(catalogue.unconfirmed_volume(VOLUME).unwrap().reported.len(), 1);
+}
+
+#[test]
+fn a_volume_that_only_its_replicas_know_comes_back_when_it_is_asked_for() {
+    let old = in_cluster();
+    let mut catalogue = sample();
+    catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(8) }).unwrap();
+    catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+    for n in 1..=3 {
+        catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(n) }).unwrap();
+    }
+    catalogue.apply(&remind(1, said(&old, 1))).unwrap();
+    assert!(catalogue.volume(VOLUME).is_none(), "nobody asked");
+    let adopt =
+        |said| Command::Adopt { report: Box::new(said), member: member(1), floor: Epoch::new(100) };
+    let held = volume(catalogue.apply(&adopt(said(&old, 1))));
+    assert_eq!((held.name.as_str(), held.epoch.get(), held.attached), ("demo", 100, None));
+    assert_eq!(held.set.members.len(), 3);
+    assert!(catalogue.unconfirmed_volume(VOLUME).is_some());
+    // A disk that the catalogue did not know is on a node that has another id by now.
+    let back = Disk { id: disk_id(9), ..disk(4) };
+    let elsewhere = ReplicaMember { disk: back.id, node: node_id(9), ..member(3) };
+    catalogue.volumes.get_mut(&VOLUME).unwrap().set.members[2] = elsewhere;
+    catalogue.apply(&Command::PutDisk(back)).unwrap();
+    assert_eq!(catalogue.volume(VOLUME).unwrap().set.members[2].node, node_id(4));
+    // One without a memory, whose name is unknown: only people can say from which replica it goes on.
+    let id = VolumeId::from_u128(2);
+    let bare = |n| LabelReport {
+        volume: id,
+        replica: replica(10 + n),
+        replica_label: None,
+        ..said(&old, n)
+    };
+    let alone = ReplicaMember { replica: replica(11), ..member(1) };
+    let adopt = Command::Adopt { report: Box::new(bare(1)), member: alone, floor: Epoch::new(100) };
+    let held = volume(catalogue.apply(&adopt));
+    assert_eq!(held.name.as_str(), "found-00000000");
+    for n in 1..=3 {
+        catalogue.apply(&remind(n, bare(n))).unwrap();
+    }
+    assert!(catalogue.unconfirmed_volume(id).unwrap().is_open);
+    let held = catalogue.volume(id).unwrap().clone();
+    assert_eq!((held.set.members.len(), held.replicas), (3, 3));
+    let recover = Command::RecoverVolume {
+        volume: id,
+        epoch: held.epoch,
+        generation: held.set.generation,
+        replica: replica(12),
+        history: HistoryId::from_u128(10),
+    };
+    catalogue.apply(&recover).unwrap();
+    assert!(catalogue.unconfirmed_volume(id).is_none());
+}

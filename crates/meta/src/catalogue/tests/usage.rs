@@ -1,0 +1,57 @@
+//! Volumes that several nodes share, and nodes that give theirs back.
+
+use super::*;
+
+fn change(change: VolumeChange) -> Command {
+    Command::Change { volume: VOLUME, expected: Precondition::default(), change }
+}
+
+fn share(node: u128) -> Command {
+    change(VolumeChange::Share { node: node_id(node), read_only: false })
+}
+
+fn release(node: u128) -> Command {
+    change(VolumeChange::Release { node: node_id(node) })
+}
+
+/// Applies a command, which changes nothing the second time; the numbers of the users then.
+fn twice(catalogue: &mut Catalogue, command: &Command) -> Vec<u64> {
+    let held = volume(catalogue.apply(command));
+    let once = catalogue.clone();
+    catalogue.apply(command).unwrap();
+    assert_eq!(*catalogue, once);
+    catalogue.users(&held).values().map(|number| number.get()).collect()
+}
+
+#[test]
+fn nodes_come_and_go_under_numbers_of_their_own_and_the_last_detaches() {
+    let mut catalogue = sample();
+    assert_eq!(twice(&mut catalogue, &share(1)), [2]);
+    assert_eq!(twice(&mut catalogue, &share(2)), [2, 3]);
+    assert_eq!(twice(&mut catalogue, &release(2)), [2]);
+    assert_eq!(catalogue.relays(VOLUME).count(), 0);
+    assert_eq!(twice(&mut catalogue, &share(2)), [2, 4], "3 stays shut out");
+    assert_eq!(twice(&mut catalogue, &release(1)), [4]);
+    let hand_over = Command::HandOver { volume: VOLUME, epoch: Epoch::ZERO, to: node_id(2) };
+    assert_eq!(twice(&mut catalogue, &hand_over), [4]);
+    assert_eq!(catalogue.relays(VOLUME).count(), 0, "who has left does not relay");
+    assert!(twice(&mut catalogue, &release(2)).is_empty());
+    assert!(catalogue.usage.is_empty() && catalogue.routes.is_empty());
+}
+
+#[test]
+fn who_has_a_volume_alone_and_who_shares_never_meet() {
+    let mut catalogue = sample();
+    twice(&mut catalogue, &share(1));
+    twice(&mut catalogue, &share(2));
+    let taken = Rejected::Attached(node_id(1));
+    let read = change(VolumeChange::Share { node: node_id(2), read_only: true });
+    assert_eq!(reject(&mut catalogue, &read), taken);
+    let remove = Command::RemoveNode { node: node_id(2), force: true };
+    assert!(matches!(reject(&mut catalogue, &remove), Rejected::HoldsAttachment(_)));
+    let alone = change(VolumeChange::Attach { node: node_id(1), read_only: false });
+    assert_eq!(twice(&mut catalogue, &alone), [4]);
+    assert_eq!(reject(&mut catalogue, &share(1)), taken);
+    assert_eq!(twice(&mut catalogue, &release(2)), [4], "it comes late");
+    assert!(twice(&mut catalogue, &release(1)).is_empty());
+}

@@ -1,0 +1,288 @@
+//! Volumes of a catalogue that was brought back, from an old copy or from a few disks: they may have gone on
+//! since, on other replicas than it names.
+//!
+//! What was decided last is remembered by the replicas that were there ([`ReplicaLabel`]). A set changes by one member at a time, and
+//! its engine needs a majority for that: so of any majority of an old set at least one replica knows the next
+//! one. Until a majority has said what it remembers, a volume is *in doubt*: no engine is granted an epoch, and its set stays
+//! as it is. Whoever remembers more than the catalogue corrects it.
+
+use super::limits::{
+    COPIES_MAX, MEMBERS_MAX, VOLUMES_MAX, check_block, check_capacity, check_disk, check_size,
+};
+use super::{Catalogue, DroppedReplica, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
+use crate::{CommandOutcome, Disk, Incarnation, LabelReport, Rejected, ReplicaLabel, VolumeName};
+use holdfast_types::{BLOCK_BYTES, Epoch, Generation, NodeId, ReplicaId, VolumeId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What is uncertain of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnconfirmedVolume {
+    /// The metadata group that decided on the set that the catalogue has.
+    pub incarnation: Incarnation,
+    /// The epoch that was known to be granted last.
+    pub epoch: Epoch,
+    /// Replicas that have said what they remember.
+    pub reported: BTreeSet<ReplicaId>,
+    /// No replica that was found remembers its set: who else had replicas is unknown, and only people can say from
+    /// which one the volume goes on.
+    pub is_open: bool,
+}
+
+/// The volumes of a restored catalogue whose replica sets must be confirmed by their replicas. This
+/// is an optional trailing section of the stored catalogue, omitted when empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UnconfirmedVolumes(BTreeMap<VolumeId, UnconfirmedVolume>);
+
+impl UnconfirmedVolumes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, volume: VolumeId) -> bool {
+        self.0.contains_key(&volume)
+    }
+
+    pub(super) fn forget(&mut self, volume: VolumeId) {
+        self.0.remove(&volume);
+    }
+}
+
+impl Catalogue {
+    /// What is uncertain of a volume, if anything.
+    #[must_use]
+    pub fn unconfirmed_volume(&self, volume: VolumeId) -> Option<&UnconfirmedVolume> {
+        self.unconfirmed.0.get(&volume)
+    }
+
+    /// This catalogue as another metadata group begins with it, that of `incarnation`, after that of `before` had
+    /// it: all volumes are in doubt, and epochs go on above all that can have been granted.
+    #[must_use]
+    pub fn restored(&self, before: Incarnation, incarnation: Incarnation) -> Self {
+        let mut catalogue = self.clone();
+        // With the epochs that were known.
+        catalogue.mark_all_unconfirmed(before);
+        catalogue.raise_epochs(Epoch::new(incarnation.0));
+        catalogue.security.trust_store.skip_lost_versions(incarnation.0);
+        catalogue
+    }
+
+    pub(crate) fn mark_all_unconfirmed(&mut self, incarnation: Incarnation) {
+        for volume in self.volumes.values().filter(|volume| volume.phase == LifecyclePhase::Active)
+        {
+            let new = || UnconfirmedVolume {
+                incarnation,
+                epoch: volume.epoch,
+                ..UnconfirmedVolume::default()
+            };
+            self.unconfirmed.0.entry(volume.id).or_insert_with(new).reported.clear();
+        }
+    }
+
+    pub(super) fn require_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
+        let (Some(doubt), Some(held)) = (self.unconfirmed_volume(volume), self.volume(volume))
+        else {
+            return Ok(());
+        };
+        Err(Rejected::VolumeUnconfirmed {
+            heard: reported(doubt, &held.set),
+            of: held.set.members.len(),
+        })
+    }
+
+    pub(super) fn report_replicas(
+        &mut self,
+        disk: &Disk,
+        replicas: &[LabelReport],
+    ) -> Result<CommandOutcome, Rejected> {
+        check_disk(disk)?;
+        if !self.nodes.contains_key(&disk.node) {
+            return Err(Rejected::NoNode(disk.node));
+        }
+        match self.disks.get(&disk.id) {
+            Some(held) if held.node != disk.node => {
+                let from = held.node;
+                if !self.was_name_reassigned(from) {
+                    return Err(Rejected::DiskElsewhere { disk: disk.id, node: from });
+                }
+                self.move_disk(disk, from)?;
+            }
+            Some(_) => {}
+            None => {
+                self.put_disk(disk)?;
+            }
+        }
+        for reminder in replicas {
+            self.learn(disk, reminder);
+        }
+        self.resolve_replica_locations();
+        Ok(CommandOutcome::Disk(disk.clone()))
+    }
+
+    /// Whether a node has given its name to another one at its address: the same machine, which has lost its
+    /// metadata, and with that its id.
+    fn was_name_reassigned(&self, node: NodeId) -> bool {
+        self.node(node).is_some_and(|known| known.name == super::nodes::lost_name(node))
+    }
+
+    fn learn(&mut self, disk: &Disk, said: &LabelReport) {
+        let Some(doubt) = self.unconfirmed.0.get_mut(&said.volume) else { return };
+        let Some(held) = self.volumes.get_mut(&said.volume) else { return };
+        let known = (doubt.incarnation, held.set.generation);
+        if let Some(replica_label) = said
+            .replica_label
+            .as_ref()
+            .filter(|replica_label| doubt.is_open || replica_label.rank() > known)
+        {
+            let before = std::mem::replace(&mut held.set, replica_label.set.clone());
+            let dropped = keep_former_members(&mut held.set, &before);
+            let volume = held.id;
+            self.repair_state
+                .drop_all(dropped.into_iter().map(|copy| DroppedReplica { volume, copy }));
+            held.history = replica_label.history;
+            held.size_bytes = held.size_bytes.max(replica_label.size_bytes);
+            (held.replicas, held.min_replicas) =
+                (replica_label.replicas, replica_label.min_replicas);
+            (doubt.incarnation, doubt.is_open) = (replica_label.incarnation, false);
+        }
+        // The log has it, and a volume never shrinks.
+        held.size_bytes = held.size_bytes.max(said.blocks * BLOCK_BYTES as u64);
+        // The only one that a volume goes on from may not have heard of that yet. Nothing came of the new
+        // history without it.
+        let begins =
+            || matches!(held.set.members.as_slice(), [only] if only.replica == said.replica);
+        if said.history != held.history && !begins() {
+            return;
+        }
+        if doubt.is_open {
+            let is_new =
+                held.set.all().all(|copy| copy.replica != said.replica && copy.node != disk.node);
+            if is_new && held.set.members.len() < MEMBERS_MAX {
+                held.set.members.push(member(disk, said.replica));
+                held.replicas = held.set.members.len() as u8;
+            }
+            return;
+        }
+        // One that remembers no set, and was used since, cannot say that this set is the last.
+        if said.replica_label.is_some() || said.promised <= doubt.epoch {
+            doubt.reported.insert(said.replica);
+        }
+        if 2 * reported(doubt, &held.set) > held.set.members.len() {
+            self.unconfirmed.forget(said.volume);
+        }
+    }
+
+    /// Sets that were remembered name disks where these were then, on nodes that may have got another id since.
+    pub(super) fn resolve_replica_locations(&mut self) {
+        for copy in self
+            .volumes
+            .values_mut()
+            .flat_map(|volume| volume.set.members.iter_mut().chain(&mut volume.set.learners))
+        {
+            if let Some(disk) = self.disks.get(&copy.disk) {
+                copy.node = disk.node;
+            }
+        }
+    }
+
+    pub(super) fn adopt(
+        &mut self,
+        said: &LabelReport,
+        member: ReplicaMember,
+        floor: Epoch,
+    ) -> Result<CommandOutcome, Rejected> {
+        if let Some(held) = self.volumes.get(&said.volume) {
+            return match held.phase {
+                LifecyclePhase::Active => Ok(CommandOutcome::Volume(held.clone())),
+                LifecyclePhase::Deleting => Err(Rejected::Deleting(held.id)),
+            };
+        }
+        check_capacity(self.volumes.len(), VOLUMES_MAX, "volumes")?;
+        let mut volume = self.volume_from_report(said, member);
+        volume.epoch = volume.epoch.max(floor);
+        check_size(volume.size_bytes)?;
+        check_block(volume.logical_block_bytes)?;
+        let doubt = UnconfirmedVolume {
+            incarnation: said
+                .replica_label
+                .as_ref()
+                .map_or(Incarnation::FIRST, |replica_label| replica_label.incarnation),
+            epoch: said.promised,
+            reported: BTreeSet::new(),
+            is_open: said.replica_label.is_none(),
+        };
+        self.unconfirmed.0.insert(volume.id, doubt);
+        self.volumes.insert(volume.id, volume.clone());
+        self.resolve_replica_locations();
+        Ok(CommandOutcome::Volume(volume))
+    }
+
+    fn volume_from_report(&self, said: &LabelReport, member: ReplicaMember) -> Volume {
+        let only = ReplicaSet {
+            generation: Generation::new(1),
+            members: vec![member],
+            learners: Vec::new(),
+        };
+        let logged_bytes = (said.blocks * BLOCK_BYTES as u64).max(BLOCK_BYTES as u64);
+        let replica_label = said.replica_label.as_ref();
+        Volume {
+            id: said.volume,
+            name: self.free_name(replica_label, said.volume),
+            size_bytes: replica_label
+                .map_or(0, |replica_label| replica_label.size_bytes)
+                .max(logged_bytes),
+            logical_block_bytes: replica_label
+                .map_or(512, |replica_label| replica_label.logical_block_bytes),
+            history: said.history,
+            epoch: said.promised,
+            attached: None,
+            set: replica_label.map_or(only, |replica_label| replica_label.set.clone()),
+            replicas: replica_label.map_or(1, |replica_label| replica_label.replicas),
+            min_replicas: replica_label.map_or(1, |replica_label| replica_label.min_replicas),
+            phase: LifecyclePhase::Active,
+        }
+    }
+
+    /// Its old name; with a part of its id where that is unknown, or another volume has it now.
+    fn free_name(&self, replica_label: Option<&ReplicaLabel>, volume: VolumeId) -> VolumeName {
+        let old = replica_label.map(|replica_label| replica_label.name.clone());
+        if let Some(name) = old.as_ref().filter(|name| self.by_name(name).is_none()) {
+            return name.clone();
+        }
+        let id = volume.to_string();
+        let id = &id[..8];
+        let old = old.as_ref().map_or("found", VolumeName::as_str);
+        // 63 characters at most, all of them plain.
+        let old = &old[..old.len().min(54)];
+        let Ok(name) = format!("{old}-{id}").parse() else {
+            unreachable!("a name, '-' and digits")
+        };
+        name
+    }
+}
+
+fn reported(doubt: &UnconfirmedVolume, set: &ReplicaSet) -> usize {
+    set.members.iter().filter(|copy| doubt.reported.contains(&copy.replica)).count()
+}
+
+/// Replicas that had left the set by then stay beside it as ones that do not count: nothing is deleted
+/// before the volume is whole, since people may have to go on from one of them. Those for which there is no place are
+/// given back.
+fn keep_former_members(set: &mut ReplicaSet, before: &ReplicaSet) -> Vec<ReplicaMember> {
+    let mut dropped = Vec::new();
+    for copy in before.all() {
+        if set.all().any(|now| now.replica == copy.replica) {
+            continue;
+        }
+        let is_crowded = set.all().any(|now| now.node == copy.node || now.disk == copy.disk);
+        match is_crowded || set.all().count() >= COPIES_MAX {
+            true => dropped.push(*copy),
+            false => set.learners.push(*copy),
+        }
+    }
+    dropped
+}
+
+fn member(disk: &Disk, replica: ReplicaId) -> ReplicaMember {
+    ReplicaMember { replica, node: disk.node, disk: disk.id, ready: true }
+}

@@ -1,0 +1,354 @@
+//! Becoming part of a cluster: form it with the other seeds, or find it and join.
+
+use super::bootstrap::{InitialMembership, InitialVoter, Promises};
+use super::inner::GroupInner;
+use super::manager::voters_wanted;
+use super::message::{Discovery, GroupRequest, GroupResponse};
+use super::{BootstrapMode, Incarnation, MetaError, RETRY};
+use crate::raft::RaftId;
+use crate::store::key;
+use holdfast_types::ClusterId;
+use openraft::BasicNode;
+use openraft::error::{InitializeError, RaftError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// How long one seed may take to answer.
+const SEED_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first proposer waits for seeds beyond a majority, so that nodes that are started
+/// together found the cluster together.
+const GATHER: Duration = Duration::from_secs(2);
+/// How long another node's proposal is left alone; between once and twice that, so that two
+/// proposers do not stay in step.
+const PROPOSAL_BACKOFF: Duration = Duration::from_millis(700);
+/// How long the other founders may take to hear of the cluster, and between two looks.
+const KNOWN: Duration = Duration::from_secs(1);
+const LOOK_MS: u64 = 20;
+/// Between two attempts, and between two looks for a cluster.
+const PAUSE_MS: u64 = 150;
+/// A cause is logged again after so many attempts.
+const LOG_EVERY: u32 = 50;
+
+impl GroupInner {
+    pub(crate) async fn form_or_join(&self, seeds: Vec<String>) -> Result<(), MetaError> {
+        let seeds: BTreeSet<String> = match seeds.is_empty() {
+            true => BTreeSet::from([self.shared.config.advertise.clone()]),
+            false => seeds.into_iter().collect(),
+        };
+        let seeds: Vec<String> = seeds.into_iter().collect();
+        self.add_contacts(seeds.iter().cloned());
+        self.bootstrap.lock().await.seeds = Some(seeds.clone());
+        let founding = self.bootstrap.lock().await.founding.clone();
+        let incarnation = *self.shared.incarnation.borrow();
+        match founding {
+            // Chosen, but perhaps not carried out before the process ended.
+            Some(founding) => self.adopt(founding, incarnation).await?,
+            None => self.find(&seeds).await?,
+        }
+        // The rest is Raft's, and `attend`'s.
+        let mut status = self.status.subscribe();
+        loop {
+            let cluster = *self.shared.cluster.borrow();
+            let known = self.catalogue.borrow().cluster();
+            if cluster.is_some() && known == cluster && self.is_listed() {
+                return Ok(());
+            }
+            if let Some(address) = self.shared.first.borrow().clone() {
+                return Err(self.shared.duplicate_instance_error(address));
+            }
+            if self.shared.later.borrow().is_some() {
+                return Err(self.is_superseded().await);
+            }
+            if let Some(cause) = self.failed() {
+                return Err(MetaError::Stopped(cause));
+            }
+            let _ = tokio::time::timeout(RETRY, status.changed()).await;
+            if *self.stop.borrow() {
+                return Err(MetaError::Stopped("it was shut down".to_owned()));
+            }
+        }
+    }
+
+    /// Returns when this node has a cluster.
+    async fn find(&self, seeds: &[String]) -> Result<(), MetaError> {
+        let started = Instant::now();
+        let mut attempts = 0_u32;
+        let (me, here) = (self.me(), self.shared.config.advertise.clone());
+        let mut seeds = seeds.to_vec();
+        while self.shared.cluster.borrow().is_none() {
+            let others = seeds.iter().filter(|seed| **seed != here).cloned().collect();
+            let (found, silent) = self.shared.discover(others, SEED_TIMEOUT).await;
+            let mut is_seed = seeds.contains(&here);
+            for (at, found) in found {
+                if found.node == me {
+                    // By another name, or its copy.
+                    is_seed = true;
+                    if self.yields_to(&at).await {
+                        return Err(self.shared.duplicate_instance_error(at));
+                    }
+                }
+                self.join_discovered(found).await?;
+            }
+            if self.shared.cluster.borrow().is_some() {
+                break;
+            }
+            if self.shared.config.only_joins {
+                if seeds.iter().all(|seed| *seed == here) {
+                    return Err(MetaError::Forgotten);
+                }
+                if attempts.is_multiple_of(LOG_EVERY) {
+                    tracing::warn!(
+                        ?seeds,
+                        "this node holds volumes of a cluster but has lost its metadata, and is \
+                         waiting for that cluster; if no node still has the metadata, recover it \
+                         on one node (holdfast cluster recover)"
+                    );
+                }
+                attempts += 1;
+                if self.pause(PAUSE_MS).await {
+                    return Err(MetaError::Stopped("it was shut down".to_owned()));
+                }
+                continue;
+            }
+            let forms = self.shared.config.bootstrap_mode;
+            if forms == BootstrapMode::Alone && seeds != [here.as_str()] {
+                seeds = vec![here.clone()];
+                self.bootstrap.lock().await.seeds = Some(seeds.clone());
+                continue;
+            }
+            if forms == BootstrapMode::Together && !is_seed && silent.is_empty() {
+                // All are there, and none of them is this node: it was told of the others only. If they
+                // were, too, all have the same list now. If not, they refuse its list, and let it join
+                // once they have a cluster.
+                seeds.push(here.clone());
+                seeds.sort();
+                self.bootstrap.lock().await.seeds = Some(seeds.clone());
+                continue;
+            }
+            let all = started.elapsed() < GATHER;
+            let cause = if forms == BootstrapMode::Never {
+                Some("this node does not form a cluster itself, and is waiting for a seed that belongs to one".to_owned())
+            } else if !is_seed {
+                Some(format!(
+                    "this node is not one of its own seeds, and some seeds do not answer: {}",
+                    silent.join("; ")
+                ))
+            } else if self.is_free_to_propose().await {
+                self.try_bootstrap(&seeds, all).await?.err()
+            } else {
+                None
+            };
+            // Nodes that are started together find each other before that is news.
+            if let Some(cause) = cause.filter(|_| !all) {
+                if attempts.is_multiple_of(LOG_EVERY) {
+                    tracing::info!(cause, ?seeds, "no cluster yet; retrying");
+                }
+                attempts += 1;
+            }
+            if self.pause(PAUSE_MS).await {
+                return Err(MetaError::Stopped("it was shut down".to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether no other node's proposal was heard lately.
+    async fn is_free_to_propose(&self) -> bool {
+        let heard = self.bootstrap.lock().await.heard;
+        let spread = uuid::Uuid::new_v4().as_u128() % PROPOSAL_BACKOFF.as_millis();
+        let courtesy = PROPOSAL_BACKOFF + Duration::from_millis(spread as u64);
+        heard.is_none_or(|heard| heard.elapsed() > courtesy)
+    }
+
+    /// Asks every seed but this node itself; says why those that do not answer do not.
+    async fn ask_all(
+        &self,
+        seeds: &[String],
+        request: impl Fn(usize) -> GroupRequest,
+    ) -> (Vec<GroupResponse>, Vec<String>) {
+        let mut asked = JoinSet::new();
+        let others = seeds.iter().filter(|seed| **seed != self.shared.config.advertise);
+        for (i, seed) in others.enumerate() {
+            let (shared, seed, request) = (self.shared.clone(), seed.clone(), request(i));
+            asked.spawn(async move { shared.ask(None, &seed, request, SEED_TIMEOUT).await });
+        }
+        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        while let Some(answer) = asked.join_next().await {
+            match answer {
+                Ok(Ok(answer)) => answers.push(answer),
+                Ok(Err(error)) => silent.push(error.to_string()),
+                Err(error) => tracing::debug!(%error, "the task that probes a seed failed"),
+            }
+        }
+        (answers, silent)
+    }
+
+    /// Takes part in the cluster that another node knows, if it knows one.
+    async fn join_discovered(&self, found: Discovery) -> Result<(), MetaError> {
+        let Some(cluster) = found.cluster else { return Ok(()) };
+        if self.shared.cluster.borrow().is_some() {
+            return Ok(());
+        }
+        self.add_contacts(found.members.values().cloned());
+        let me = self.me();
+        let lost = Err(MetaError::LostState { node: me, cluster });
+        let is_member = found.members.contains_key(&me);
+        match found.founding {
+            Some(founding) if founding.cluster == cluster => {
+                match founding.voters.get(&me) {
+                    // It promised, and only was not told that this was chosen.
+                    Some(founder) if founder.store_id == self.store.store_id() => {
+                        self.adopt(founding, found.incarnation).await
+                    }
+                    // It may have voted before; under its old id it could vote twice. A member
+                    // that joined was bound to the cluster before it asked to.
+                    Some(_) => lost,
+                    None if is_member => lost,
+                    None => self.adopt(founding, found.incarnation).await,
+                }
+            }
+            // Who can tell whether it is a founder is asked next.
+            _ if is_member => Ok(()),
+            _ => self.bind_to_cluster(cluster, found.incarnation).await,
+        }
+    }
+
+    /// One proposal to the seeds. `all`: only if every one of them answers. The inner error says
+    /// why nothing was chosen.
+    async fn try_bootstrap(
+        &self,
+        seeds: &[String],
+        all: bool,
+    ) -> Result<Result<(), String>, MetaError> {
+        let me = self.me();
+        let majority = seeds.len() / 2 + 1;
+        let ballot = self.bootstrap.lock().await.acceptor.next(me);
+        // Its own promise first: it is durable before any other node sees the ballot, so that no
+        // ballot is ever used for two proposals.
+        let own = self.vote_on_founding(me, seeds, |acceptor| self.promise(acceptor, ballot)).await;
+        let prepare = |_| GroupRequest::Prepare { seeds: seeds.to_vec(), ballot };
+        let (mut answers, silent) = self.ask_all(seeds, prepare).await;
+        answers.push(own);
+        let mut promises = Promises::default();
+        for answer in answers {
+            match answer {
+                GroupResponse::Promised { node, founder, accepted } => {
+                    promises.add(node, founder, accepted);
+                }
+                GroupResponse::Discovered(found) => self.join_discovered(found).await?,
+                _ => {}
+            }
+        }
+        if self.shared.cluster.borrow().is_some() {
+            return Ok(Ok(()));
+        }
+        let count = promises.count();
+        let wanted = if all { seeds.len() } else { majority };
+        if count < wanted {
+            let silent = silent.join("; ");
+            return Ok(Err(format!(
+                "{count} of {} seeds agree, {majority} are needed: {silent}",
+                seeds.len()
+            )));
+        }
+        let voters = voters_wanted(self.shared.config.voters, count);
+        let founding = promises.proposal(ClusterId::random(), voters);
+        let own = self
+            .vote_on_founding(me, seeds, |acceptor| {
+                acceptor.accept(ballot, founding.clone())?;
+                Ok(GroupResponse::Accepted { node: me })
+            })
+            .await;
+        let accept = |_| {
+            let founding = founding.clone();
+            GroupRequest::Accept { seeds: seeds.to_vec(), ballot, founding }
+        };
+        let (mut answers, _) = self.ask_all(seeds, accept).await;
+        answers.push(own);
+        let accepted: BTreeSet<_> = answers
+            .into_iter()
+            .filter_map(|answer| match answer {
+                GroupResponse::Accepted { node } => Some(node),
+                _ => None,
+            })
+            .collect();
+        if accepted.len() < majority {
+            return Ok(Err(format!("{} of {} seeds accept", accepted.len(), seeds.len())));
+        }
+        self.adopt(founding.clone(), Incarnation::FIRST).await?;
+        self.retry_election(&founding).await;
+        Ok(Ok(()))
+    }
+
+    /// Carries out what was chosen, or just notes it where this node was not.
+    async fn adopt(
+        &self,
+        founding: InitialMembership,
+        incarnation: Incarnation,
+    ) -> Result<(), MetaError> {
+        let stored = founding.clone();
+        self.store.run(move |store| store.put(key::FOUNDING, &stored)).await?;
+        self.bootstrap.lock().await.founding = Some(founding.clone());
+        self.add_contacts(founding.voters.values().map(|founder| founder.address.clone()));
+        self.bind_to_cluster(founding.cluster, incarnation).await?;
+        if !founding.voters.contains_key(&self.me()) {
+            return Ok(());
+        }
+        let place =
+            |(id, founder): (_, InitialVoter)| (RaftId(id), BasicNode { addr: founder.address });
+        let voters: BTreeMap<_, _> = founding.voters.into_iter().map(place).collect();
+        match self.raft.initialize(voters).await {
+            Ok(()) => {
+                tracing::info!(cluster = %founding.cluster, node = %self.me(), "forming a new cluster");
+                Ok(())
+            }
+            // It was, before; or the leader came first.
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            // Somebody spoke for a group that was recovered, and this one has ended meanwhile.
+            Err(_) if self.shared.later.borrow().is_some() => Err(self.is_superseded().await),
+            Err(error) => Err(MetaError::Stopped(error.to_string())),
+        }
+    }
+
+    /// Each founder stands for election when it hears of the cluster. Those that hear of it together
+    /// vote for themselves, and nobody is elected before an election timeout is over; so the one
+    /// whose proposal was chosen stands again as soon as all would vote.
+    async fn retry_election(&self, founding: &InitialMembership) {
+        let me = self.me();
+        let others = founding.voters.iter().filter(|(id, _)| **id != me);
+        let others: Vec<String> = others.map(|(_, founder)| founder.address.clone()).collect();
+        let all_know = async {
+            loop {
+                let (found, _) = self.shared.discover(others.clone(), SEED_TIMEOUT).await;
+                let knows =
+                    |(_, found): &&(String, Discovery)| found.cluster == Some(founding.cluster);
+                let known = found.iter().filter(knows).count() == others.len();
+                if known || self.pause(LOOK_MS).await {
+                    return;
+                }
+            }
+        };
+        let known = tokio::time::timeout(KNOWN, all_know).await.is_ok();
+        if known && self.leader().is_none() {
+            // It has no effect on a leader, and otherwise the next timeout does the same.
+            let _ = self.raft.trigger().elect().await;
+        }
+    }
+
+    /// Binds this node to a cluster, for ever.
+    async fn bind_to_cluster(
+        &self,
+        cluster: ClusterId,
+        incarnation: Incarnation,
+    ) -> Result<(), MetaError> {
+        // Held: no ballot is answered between the two.
+        let bootstrap = self.bootstrap.lock().await;
+        self.store.run(move |store| store.bind(cluster, incarnation)).await?;
+        self.shared.incarnation.send_replace(incarnation);
+        self.shared.cluster.send_replace(Some(cluster));
+        drop(bootstrap);
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! What a member has said, as others remember it: up to where it has the log, and whom it voted for.
+//!
+//! Raft counts on a member to keep that for ever. One whose disk was put back to an earlier image, with its machine
+//! or from a backup, does not know that it said so: it could help elect a leader who lacks what was agreed on.
+//! So each start asks the others. Who led while a member acknowledged remembers it, as long as its process lives; what no
+//! process remembers any more is not noticed.
+
+use super::inner::GroupInner;
+use super::message::{GroupRequest, GroupResponse};
+use super::network::NetworkContext;
+use crate::raft::repr::{LogIdRepr, VoteRepr};
+use crate::raft::{LogId, StorageError, Vote};
+use crate::store::LogStore;
+use holdfast_types::NodeId;
+use openraft::storage::RaftLogStorage as _;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// How long a start waits for each member.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// What one member has said.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReportedRaftState {
+    /// It has the log up to there.
+    pub(crate) last: Option<LogId>,
+    /// Its vote.
+    pub(crate) vote: Option<Vote>,
+}
+
+impl ReportedRaftState {
+    /// Both together: the later of each.
+    fn merge(self, other: Self) -> Self {
+        let vote = match (self.vote, other.vote) {
+            (Some(mine), Some(theirs)) if theirs >= mine => Some(theirs),
+            (mine, theirs) => mine.or(theirs),
+        };
+        Self { last: self.last.max(other.last), vote }
+    }
+}
+
+/// What members have said to this process.
+#[derive(Debug, Default)]
+pub(crate) struct PeerHistory(Mutex<BTreeMap<NodeId, ReportedRaftState>>);
+
+impl PeerHistory {
+    pub(crate) fn note(&self, node: NodeId, said: ReportedRaftState) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = all.entry(node).or_default();
+        *held = held.merge(said);
+    }
+
+    pub(crate) fn of(&self, node: NodeId) -> ReportedRaftState {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(&node).copied().unwrap_or_default()
+    }
+}
+
+/// The answer to [`GroupRequest::PeerHistory`].
+pub(crate) fn answer(said: ReportedRaftState) -> GroupResponse {
+    GroupResponse::Recalled { last: said.last.map(Into::into), vote: said.vote.map(Into::into) }
+}
+
+impl NetworkContext {
+    /// What this node has said, by those of `members` that answer.
+    pub(crate) async fn fetch_own_history(
+        self: &Arc<Self>,
+        members: &BTreeMap<NodeId, String>,
+    ) -> ReportedRaftState {
+        let mut asked = JoinSet::new();
+        for (id, at) in members.iter().filter(|(id, _)| **id != self.config.node) {
+            let (shared, id, at) = (self.clone(), *id, at.clone());
+            asked.spawn(async move {
+                shared.ask(Some(id), &at, GroupRequest::Recall, QUERY_TIMEOUT).await
+            });
+        }
+        let mut said = ReportedRaftState::default();
+        while let Some(answered) = asked.join_next().await {
+            // One of an earlier release remembers nothing.
+            if let Ok(Ok(GroupResponse::Recalled { last, vote })) = answered {
+                let (last, vote) = (last.map(LogIdRepr::into), vote.map(VoteRepr::into));
+                said = said.merge(ReportedRaftState { last, vote });
+            }
+        }
+        said
+    }
+}
+
+/// Before Raft runs: takes over the vote that this node gave, and says which part of the log it had, if
+/// it has forgotten that.
+pub(super) async fn take_over(
+    said: ReportedRaftState,
+    log: &mut LogStore,
+    node: NodeId,
+) -> Result<Option<LogId>, StorageError> {
+    if let Some(vote) = said.vote
+        && log.read_vote().await?.is_none_or(|held| held < vote)
+    {
+        log.save_vote(&vote).await?;
+    }
+    let held = log.get_log_state().await?.last_log_id;
+    let owed = said.last.filter(|last| Some(*last) > held);
+    if let Some(last) = owed {
+        tracing::error!(
+            %node,
+            had = last.index,
+            has = held.map_or(0, |held| held.index),
+            "this node's metadata is older than what it had acknowledged, as if an old image had \
+             been restored; it will fetch the metadata from the other members, and will not stand \
+             for election until then"
+        );
+    }
+    Ok(owed)
+}
+
+impl GroupInner {
+    /// Whether a candidate whose log ends at `last` may have this node's vote: it must have what this node
+    /// had, whether that is here or not.
+    pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
+        self.lost_log_id.is_none_or(|owed| last >= Some(owed))
+    }
+
+    /// Stands for election once it has what it had.
+    pub(crate) async fn campaign_when_caught_up(self: Arc<Self>) {
+        let Some(owed) = self.lost_log_id else { return };
+        self.raft.runtime_config().elect(false);
+        let mut data = self.raft.data_metrics();
+        if data.wait_for(|data| data.last_log >= Some(owed)).await.is_ok() {
+            self.raft.runtime_config().elect(true);
+            tracing::info!("this node's metadata has caught up");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::RaftId;
+    use openraft::LeaderId;
+
+    #[test]
+    fn the_latest_of_what_was_said_is_remembered() {
+        let node = NodeId::from_u128(1);
+        let leader_id = |term| LeaderId { term, node_id: RaftId(node) };
+        let last = |term, index| Some(LogId { leader_id: leader_id(term), index });
+        let vote = |term| Some(Vote::new(term, RaftId(node)));
+        let recall = PeerHistory::default();
+        assert_eq!(recall.of(node), ReportedRaftState::default());
+        recall.note(node, ReportedRaftState { last: last(2, 7), vote: None });
+        recall.note(node, ReportedRaftState { last: last(1, 9), vote: vote(3) });
+        recall.note(node, ReportedRaftState { last: None, vote: vote(2) });
+        assert_eq!(recall.of(node), ReportedRaftState { last: last(2, 7), vote: vote(3) });
+    }
+}

@@ -1,0 +1,101 @@
+//! A node must not run twice. A data directory can be copied with its machine, and both started: two
+//! processes with one id vote twice, and write to the same volumes.
+
+use super::MetaError;
+use super::inner::GroupInner;
+use super::message::{GroupRequest, GroupResponse};
+use super::network::NetworkContext;
+use holdfast_types::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a start waits for each address; who is there answers in some round trips.
+const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long it waits later.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Addresses that a start asks: those of all voters are among so many.
+const ASKED_MAX: usize = 64;
+
+impl NetworkContext {
+    /// Makes sure, before this process takes part or answers anybody, that no other one is this node.
+    /// `members` are those that its store knows, `contacts` where others may be found. Hears, too, of a
+    /// group that has taken the place of this node's, and gives back where that is.
+    ///
+    /// # Errors
+    /// Another one is.
+    pub(crate) async fn ensure_single_instance(
+        self: &Arc<Self>,
+        members: &BTreeMap<NodeId, String>,
+        contacts: &BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, MetaError> {
+        let (me, here) = (self.config.node, &self.config.advertise);
+        let known =
+            self.config.seeds.iter().chain(members.values()).chain(contacts).take(ASKED_MAX);
+        let mut next: BTreeSet<String> =
+            known.filter(|at| *at != here && !at.is_empty()).cloned().collect();
+        if next.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let mut later = BTreeSet::new();
+        // A copy may advertise the name of the machine that it was copied from.
+        next.insert(here.clone());
+        let mut asked = next.clone();
+        while !next.is_empty() {
+            let (found, _) = self
+                .discover(std::mem::take(&mut next).into_iter().collect(), STARTUP_PROBE_TIMEOUT)
+                .await;
+            for (at, found) in found {
+                if found.node == me {
+                    return Err(self.duplicate_instance_error(at));
+                }
+                // Where others have this node may be where its copy is.
+                let said = found.members.get(&me).filter(|at| !at.is_empty());
+                next.extend(said.filter(|at| asked.insert((*at).clone())).cloned());
+                if found.cluster == *self.cluster.borrow()
+                    && found.incarnation > *self.incarnation.borrow()
+                {
+                    later.extend(found.members.into_values().chain([at]));
+                }
+            }
+        }
+        Ok(later)
+    }
+
+    pub(crate) fn duplicate_instance_error(&self, address: String) -> MetaError {
+        let dir = self.config.dir.parent().unwrap_or(&self.config.dir).to_owned();
+        MetaError::RunsTwice { node: self.config.node, address, dir }
+    }
+}
+
+impl GroupInner {
+    /// Whether another process is this node `at` that address, and this one must end: two that were
+    /// started together did not see each other then. The one that the group counts on stays.
+    pub(crate) async fn yields_to(&self, at: &str) -> bool {
+        let answer =
+            self.shared.ask(Some(self.me()), at, GroupRequest::Process, PROBE_TIMEOUT).await;
+        let (process, counts) = match answer {
+            Ok(GroupResponse::Process { process, counts }) => (process, counts),
+            // It is of an earlier release, and will not end.
+            Err(error) if error.is_not_understood() => (0, true),
+            _ => return false,
+        };
+        let (mine, i_count) = (self.shared.process, self.is_active_member());
+        let stays = process == mine || (i_count, process) > (counts, mine);
+        if !stays && self.shared.first.send_replace(Some(at.to_owned())).is_none() {
+            let raft = self.raft.clone();
+            tokio::spawn(async move { raft.shutdown().await });
+        }
+        !stays
+    }
+
+    /// See [`MetaGroup::wait_until_duplicate`](super::MetaGroup::wait_until_duplicate).
+    pub(crate) async fn wait_until_duplicate(&self) -> MetaError {
+        let mut first = self.shared.first.subscribe();
+        match first.wait_for(Option::is_some).await.map(|at| at.clone()) {
+            Ok(Some(address)) => self.shared.duplicate_instance_error(address),
+            // The sender is this node's own.
+            _ => std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A store whose log begins behind the end of its snapshot: what is between them is on this node no
+//! more. An earlier release could leave one at a cut of power. The entries are agreed on, so any member
+//! that has applied them has their effect: its snapshot is fetched before this node takes part.
+
+use super::inner::GroupInner;
+use super::message::{GroupRequest, GroupResponse, RefusalReason};
+use super::network::NetworkContext;
+use super::receive::{ChunkOutcome, SnapshotReceiver};
+use crate::raft::{LogId, StorageError, Vote, snapshot::SNAPSHOT_BYTES_MAX};
+use crate::store::{LogStore, StateMachine};
+use holdfast_types::NodeId;
+use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Bytes of a snapshot in one answer.
+const PART_BYTES: usize = 1 << 20;
+/// How long one member may take for a part.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Between two rounds through all members.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long members are asked: one that must make the snapshot first takes a moment.
+const HEAL_MAX: Duration = Duration::from_secs(30);
+
+/// Up to where this store lacks what was agreed on, if it does.
+pub(super) async fn lacks_up_to(
+    log: &mut LogStore,
+    machine: &mut StateMachine,
+) -> Result<Option<u64>, StorageError> {
+    let purged = log.get_log_state().await?.last_purged_log_id;
+    let applied = machine.applied_state().await?.0;
+    Ok(purged.filter(|_| purged > applied).map(|purged| purged.index))
+}
+
+/// Notes the leader that wrote the last entry of what is taken over, as when it had sent that: this node's
+/// vote is never behind its log, and one that led before leads no more.
+pub(super) async fn follow_leader_of(
+    at: Option<LogId>,
+    log: &mut LogStore,
+) -> Result<(), StorageError> {
+    let Some(LogId { leader_id, .. }) = at else { return Ok(()) };
+    let vote = Vote::new_committed(leader_id.term, leader_id.node_id);
+    match log.read_vote().await? {
+        Some(held) if held >= vote => Ok(()),
+        _ => log.save_vote(&vote).await,
+    }
+}
+
+impl GroupInner {
+    /// A part of this node's snapshot, if that reaches up to `index`; else one is made.
+    pub(crate) async fn part(&self, index: u64, id: &str, offset: u64) -> GroupResponse {
+        let stopped = |error: String| GroupResponse::Refused(RefusalReason::Stopped(error));
+        let held = match self.raft.get_snapshot().await {
+            Ok(held) => held,
+            Err(error) => return stopped(error.to_string()),
+        };
+        let reaches = |at: &Option<LogId>| at.is_some_and(|at| at.index >= index);
+        let Some(held) = held.filter(|held| reaches(&held.meta.last_log_id)) else {
+            return match self.raft.trigger().snapshot().await {
+                Ok(()) => GroupResponse::Unsure("the snapshot is still being built".to_owned()),
+                Err(error) => stopped(error.to_string()),
+            };
+        };
+        let bytes = held.snapshot.into_inner();
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        if offset >= bytes.len() || (offset > 0 && held.meta.snapshot_id != id) {
+            return GroupResponse::Misplaced;
+        }
+        let end = bytes.len().min(offset + PART_BYTES);
+        let (data, done) = (bytes[offset..end].to_vec(), end == bytes.len());
+        GroupResponse::Part { id: held.meta.snapshot_id, data, done }
+    }
+}
+
+impl NetworkContext {
+    /// The snapshot of a member that reaches up to `index`: name, bytes and end.
+    ///
+    /// # Errors
+    /// Why none was had in time.
+    pub(crate) async fn fetch_snapshot(
+        &self,
+        members: &BTreeMap<NodeId, String>,
+        index: u64,
+    ) -> Result<(String, Vec<u8>, Option<LogId>), String> {
+        let known = members.iter().filter(|(id, _)| **id != self.config.node);
+        let known = known.map(|(id, at)| (Some(*id), at.clone()));
+        let named = self.config.seeds.iter().map(|at| (None, at.clone()));
+        let mut whom: Vec<(Option<NodeId>, String)> = known.chain(named).collect();
+        whom.retain(|(_, at)| *at != self.config.advertise);
+        let until = Instant::now() + HEAL_MAX;
+        loop {
+            let mut causes = Vec::new();
+            for (to, at) in &whom {
+                match self.fetch_from(*to, at, index).await {
+                    Ok(fetched) => return Ok(fetched),
+                    Err(cause) => causes.push(cause),
+                }
+            }
+            if Instant::now() > until || whom.is_empty() {
+                return Err(causes.join("; "));
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn fetch_from(
+        &self,
+        to: Option<NodeId>,
+        at: &str,
+        index: u64,
+    ) -> Result<(String, Vec<u8>, Option<LogId>), String> {
+        let (mut receiving, mut id, mut offset) = (SnapshotReceiver::default(), String::new(), 0);
+        while offset <= SNAPSHOT_BYTES_MAX as u64 {
+            let request = GroupRequest::Fetch { index, id: id.clone(), offset };
+            let answer = self
+                .ask(to, at, request, FETCH_TIMEOUT)
+                .await
+                .map_err(|error| error.to_string())?;
+            let GroupResponse::Part { id: named, data, done } = answer else {
+                return Err(format!("{at}: {answer:?}"));
+            };
+            match receiving.receive_chunk(&named, offset, &data, done) {
+                ChunkOutcome::Kept if !data.is_empty() => {}
+                ChunkOutcome::Complete(bytes, last, _)
+                    if last.is_some_and(|last| last.index >= index) =>
+                {
+                    return Ok((named, bytes, last));
+                }
+                ChunkOutcome::Bad(cause) => return Err(format!("{at}: {cause}")),
+                _ => return Err(format!("{at}: its snapshot is unusable")),
+            }
+            (id, offset) = (named, offset + data.len() as u64);
+        }
+        Err(format!("{at}: its snapshot transfer did not complete"))
+    }
+}

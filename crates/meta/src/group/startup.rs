@@ -1,0 +1,93 @@
+//! What a start finds in its store, and puts right before Raft runs on it.
+
+use super::inner::Bootstrap;
+use super::network::NetworkContext;
+use super::{Incarnation, MetaError, snapshot_fetch};
+use crate::raft::StorageError;
+use crate::store::{LogStore, MetaStore, StateMachine, key};
+use holdfast_types::NodeId;
+use openraft::StorageHelper;
+use openraft::storage::RaftStateMachine as _;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The Raft log and state machine as loaded at startup, made consistent before Raft runs on them.
+pub(super) struct StartupState {
+    store: MetaStore,
+    pub(super) log: LogStore,
+    pub(super) machine: StateMachine,
+    pub(super) bootstrap: Bootstrap,
+    /// The members that the log lists, else those that formed the cluster.
+    pub(super) members: BTreeMap<NodeId, String>,
+    /// Where others may be found.
+    pub(super) contacts: BTreeSet<String>,
+}
+
+impl StartupState {
+    pub(super) async fn read(store: MetaStore) -> Result<Self, MetaError> {
+        let mut machine = StateMachine::load(store.clone())?;
+        let mut log = LogStore::new(store.clone(), machine.snapshot_coverage());
+        let bootstrap = Bootstrap {
+            acceptor: store.get(key::BALLOT)?.unwrap_or_default(),
+            founding: store.get(key::FOUNDING)?,
+            ..Bootstrap::default()
+        };
+        let mut members = known_members(&mut log, &mut machine).await?;
+        if let Some(founding) = bootstrap.founding.as_ref().filter(|_| members.is_empty()) {
+            let voters = founding.voters.iter();
+            members = voters.map(|(id, founder)| (*id, founder.address.clone())).collect();
+        }
+        let contacts = store.get(key::CONTACTS)?.unwrap_or_default();
+        Ok(Self { store, log, machine, bootstrap, members, contacts })
+    }
+
+    /// Leaves the old group behind, whose place that of `later` has taken; it was `found` there. The
+    /// catalogue is the old one until there is a newer one.
+    pub(super) async fn reset_for_new_group(
+        self,
+        later: Incarnation,
+        found: BTreeSet<String>,
+    ) -> Result<Self, MetaError> {
+        let known = self.machine.catalogue().borrow().clone();
+        let contacts = self.contacts.into_iter().chain(self.members.into_values()).chain(found);
+        self.store.reset_for_new_group(later, &contacts.collect())?;
+        let new = Self::read(self.store).await?;
+        new.machine.show(known);
+        Ok(new)
+    }
+
+    /// Gets what the store lacks of what was agreed on, if anything, from another member.
+    pub(super) async fn heal(&mut self, shared: &NetworkContext) -> Result<(), MetaError> {
+        let Some(index) =
+            snapshot_fetch::lacks_up_to(&mut self.log, &mut self.machine).await.map_err(stopped)?
+        else {
+            return Ok(());
+        };
+        tracing::warn!(
+            index,
+            "the metadata store is missing committed entries; fetching a snapshot from another member"
+        );
+        let fetched = shared.fetch_snapshot(&self.members, index).await;
+        let (name, bytes, at) = fetched.map_err(|cause| self.store.log_gap_error(&cause))?;
+        snapshot_fetch::follow_leader_of(at, &mut self.log).await.map_err(stopped)?;
+        self.machine.replace(&name, &bytes, at)?;
+        self.log = LogStore::new(self.store.clone(), self.machine.snapshot_coverage());
+        Ok(())
+    }
+}
+
+pub(super) fn stopped(error: StorageError) -> MetaError {
+    MetaError::Stopped(error.to_string())
+}
+
+/// The members by the log, else by what was applied.
+async fn known_members(
+    log: &mut LogStore,
+    machine: &mut StateMachine,
+) -> Result<BTreeMap<NodeId, String>, MetaError> {
+    let in_log = StorageHelper::new(log, machine).last_membership_in_log(0).await;
+    let last = match in_log.map_err(stopped)?.pop() {
+        Some(last) => last,
+        None => machine.applied_state().await.map_err(stopped)?.1,
+    };
+    Ok(last.nodes().map(|(id, node)| (id.0, node.addr.clone())).collect())
+}

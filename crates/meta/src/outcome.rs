@@ -1,0 +1,186 @@
+//! What the catalogue answers to commands. Answers are stored and sent: variants and fields are appended.
+
+use crate::{Disk, Node, Volume, VolumeName};
+use holdfast_types::{
+    AttachmentNo, ClusterId, DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
+    reservations::ReservationError,
+};
+use serde::{Deserialize, Serialize};
+
+/// What an accepted command did.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommandOutcome {
+    /// The cluster has this id.
+    Cluster(ClusterId),
+    /// The node as it is now.
+    Node(Node),
+    /// The disk as it is now.
+    Disk(Disk),
+    /// The volume as it is now.
+    Volume(Volume),
+    /// What the command removed is no longer there.
+    Gone,
+    /// The reservations are changed. This is their fence now.
+    Reserved {
+        /// It is in force when the engine enforces that.
+        fence: u64,
+    },
+    /// It is so.
+    Done,
+}
+
+/// Why a command changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Rejected {
+    /// The name is taken by another volume.
+    #[error("a volume named {0} exists; choose another name")]
+    NameTaken(VolumeName),
+    /// The id is taken.
+    #[error("volume {0} exists")]
+    Exists(VolumeId),
+    /// No such volume.
+    #[error("there is no volume {0}")]
+    NoVolume(VolumeId),
+    /// Size or block size is out of range.
+    #[error("{0}")]
+    Geometry(String),
+    /// Another engine was granted an epoch meanwhile.
+    #[error("precondition failed: epoch is {held}, expected {expected}; read the catalogue again")]
+    EpochMoved {
+        /// In force.
+        held: Epoch,
+        /// Expected by the proposer.
+        expected: Epoch,
+    },
+    /// The volume is to be served by that node.
+    #[error("the volume is attached on node {0}; detach it first")]
+    Attached(NodeId),
+    /// The members make no replica set.
+    #[error("invalid replica set: {0}")]
+    Members(String),
+    /// The cluster has an id already.
+    #[error("this is cluster {0}; a cluster's id never changes")]
+    Cluster(ClusterId),
+    /// No such node.
+    #[error("there is no node {0}; see `holdfast node list`")]
+    NoNode(NodeId),
+    /// Another node, at another address, has the name.
+    #[error(
+        "node {holder} already has the name {name}; give this node another name, or remove the other one"
+    )]
+    NodeNameTaken {
+        /// The name.
+        name: String,
+        /// Who has it.
+        holder: NodeId,
+    },
+    /// A name, label, address or path that cannot be.
+    #[error("{0}")]
+    Text(String),
+    /// No such disk.
+    #[error("there is no disk {0}; see `holdfast disk list`")]
+    NoDisk(DiskId),
+    /// The disk is another node's.
+    #[error("disk {disk} belongs to node {node}; remove it there first")]
+    DiskElsewhere {
+        /// The disk named in the command.
+        disk: DiskId,
+        /// The node that owns the disk.
+        node: NodeId,
+    },
+    /// What is to be removed holds replicas.
+    #[error(
+        "it holds replicas of {0}; delete these volumes first or, if it is permanently lost, wait \
+         until they are served without it (holdfast volume show)"
+    )]
+    HoldsReplicas(String),
+    /// The node serves a volume.
+    #[error("volume {0} is attached there; attach it elsewhere or detach it first")]
+    HoldsAttachment(VolumeName),
+    /// No such replica of that volume.
+    #[error("volume {volume} has no replica {replica}")]
+    NoReplica {
+        /// The volume.
+        volume: VolumeId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// The volume was given up.
+    #[error("volume {0} is being deleted")]
+    Deleting(VolumeId),
+    /// The volume was not given up.
+    #[error("volume {0} is in use; its replicas cannot be released")]
+    InUse(VolumeId),
+    /// The asking node is not the one that shall serve the volume.
+    #[error("the volume is attached {}", match .0 { Some(node) => format!("on node {node}"), None => "nowhere".to_owned() })]
+    NotAttached(Option<NodeId>),
+    /// The replica set changed meanwhile.
+    #[error(
+        "precondition failed: replica set generation is {held}, expected {expected}; read the catalogue again"
+    )]
+    GenerationMoved {
+        /// In force.
+        held: Generation,
+        /// Expected by the proposer.
+        expected: Generation,
+    },
+    /// Volumes only grow.
+    #[error("the volume already has {held_bytes} bytes; a volume cannot shrink")]
+    Shrinks {
+        /// Its size.
+        held_bytes: u64,
+    },
+    /// Not enough nodes with a disk.
+    #[error(
+        "{wanted} replicas need {wanted} nodes with a disk, but the cluster has {have}; add nodes \
+         or ask for fewer replicas"
+    )]
+    TooFewNodes {
+        /// How many could be used.
+        have: usize,
+        /// How many are needed.
+        wanted: usize,
+    },
+    /// The node was taken out of the cluster.
+    #[error(
+        "node {0} was removed from the cluster; to rejoin, it needs an empty data directory, \
+         which gives it a new id"
+    )]
+    Removed(NodeId),
+    /// A list of the catalogue is full.
+    #[error("the catalogue is limited to {0}")]
+    Full(String),
+    /// The volume's reservations do not allow it.
+    #[error("{0}")]
+    Reservation(ReservationError),
+    /// The volume is in doubt ([`Doubt`](crate::Doubt)).
+    #[error(
+        "the catalogue was recovered and may be older than the volume: {heard} of its {of} \
+         replicas have been checked so far, and a majority is needed"
+    )]
+    VolumeUnconfirmed {
+        /// So many members have said what they remember.
+        heard: usize,
+        /// Of so many.
+        of: usize,
+    },
+    /// The rules of a volume leave too few places for its replicas.
+    #[error("{0}")]
+    NoPlacement(String),
+    /// The volume was taken over meanwhile, or never had that attachment.
+    #[error("precondition failed: attachment number is {held}, expected {expected}")]
+    AttachmentMoved {
+        /// That which it has.
+        held: AttachmentNo,
+        /// Expected by the proposer.
+        expected: AttachmentNo,
+    },
+    /// Keys, tokens or clients cannot be changed so.
+    #[error("{0}")]
+    Security(String),
+    /// The node's key is not listed.
+    #[error(
+        "the cluster is secure or is being secured; a node needs a token to join it (--join-token-file)"
+    )]
+    NoKey,
+}

@@ -1,0 +1,48 @@
+//! Engines that are to be on another node, while clients stay connected.
+//!
+//! One on a node that is drained lets go by itself when it is told where to go. One whose node is silent
+//! cannot: if other nodes relay the volume, and so have clients that wait, another engine takes its
+//! place. It fences the old one like any other, should that be alive.
+
+use super::VolumePlanner;
+use crate::{Command, SchedulingState};
+use holdfast_types::NodeId;
+
+impl VolumePlanner<'_> {
+    /// What comes next for the volume's engine, if it is to go.
+    pub(super) fn plan_engine_move(&self) -> Option<Command> {
+        let at = self.volume.attached?.node;
+        let silent_ms = self.observed.silent_ms.get(&at).copied();
+        let is_lost = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms)
+            && self.catalogue.relays(self.volume.id).next().is_some();
+        let is_drained = self.catalogue.scheduling_state(at) == SchedulingState::Draining
+            && self.observed.served.contains_key(&self.volume.id);
+        let goes = self.catalogue.moves_to(self.volume.id).filter(|to| self.works(*to));
+        let (volume, epoch) = (self.volume.id, self.volume.epoch);
+        match goes {
+            Some(to) if is_lost => Some(Command::HandOver { volume, epoch, to }),
+            // It is on its way.
+            Some(_) => None,
+            None if is_lost || is_drained => {
+                let to =
+                    self.catalogue.next_engine_node(self.volume, |node| self.can_take(node))?;
+                Some(Command::MoveEngine { volume, to })
+            }
+            None => None,
+        }
+    }
+
+    /// Whether an engine there could serve.
+    fn works(&self, node: NodeId) -> bool {
+        let mut disks = self.catalogue.disks().filter(|disk| disk.node == node);
+        self.catalogue.scheduling_state(node) != SchedulingState::Draining
+            && !self.observed.keyless.contains(&(self.volume.id, node))
+            && disks.any(|disk| self.observed.disks.contains_key(&disk.id))
+    }
+
+    /// Whether the engine can go there: not to a replica that is missing.
+    fn can_take(&self, node: NodeId) -> bool {
+        let relays = self.catalogue.relays(self.volume.id).any(|relay| relay == node);
+        self.works(node) && (relays || self.present().any(|copy| copy.node == node))
+    }
+}

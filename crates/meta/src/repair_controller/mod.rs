@@ -1,0 +1,400 @@
+//! Decides what keeps volumes whole: which replica is built anew, and where; which one is let go.
+//!
+//! [`plan`] goes from what is known of the cluster to commands, and remembers nothing. Any node may run
+//! it, two at once as well: each command names the generation or epoch that it was decided on, and is
+//! void after any other change of that volume. What counts is never taken away here. A new replica only
+//! receives until the volume's engine, which knows who holds what, has it take part; and only one that
+//! does not take part is dropped, when as many others hold everything as are wanted.
+//!
+//! A volume that nobody uses has no engine, and so nobody who could bring a new replica level. It is
+//! *tended* meanwhile: it gets an engine without clients, on a node that has a replica.
+//!
+//! Engines that are to be elsewhere are sent there, see `engines`. Replicas that had better be elsewhere are
+//! marked, a few at a time, see `moves`; they then count as on a node that is drained. A replica may also be
+//! replaced on another disk of its own node (ADR 0040).
+
+mod engines;
+mod moves;
+pub mod preview;
+mod space;
+#[cfg(test)]
+mod tests;
+
+pub use moves::{MoveReason, ProposedMove};
+pub use space::DiskUtilization;
+
+use crate::{
+    Catalogue, Command, Disk, DroppedReplica, FillLimits, Fullness, LifecyclePhase,
+    RebalanceRequest, ReplicaMember, Volume,
+    placement::{self, PlacementContext},
+};
+use holdfast_types::{
+    DiskId, NodeId, ReplicaId, VolumeId,
+    mutant::{self, Mutant},
+};
+use moves::MovePlanner;
+use space::has_free_space;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A disk with less than this at hand is full, or about to be: one with room takes more in time.
+const SPARE_BYTES: u64 = 16 << 20;
+
+/// What is known of the cluster beside its catalogue, at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct ObservedState {
+    /// Disks that work, on nodes that answer, and the bytes that they have at hand.
+    pub disks: BTreeMap<DiskId, u64>,
+    /// Replicas that were not seen for so many milliseconds: their node does not answer, or does not
+    /// have their disk, or the disk does not have them although they were made.
+    pub missing_ms: BTreeMap<ReplicaId, u64>,
+    /// Replicas whose disk has failed.
+    pub lost: BTreeSet<ReplicaId>,
+    /// Nodes that have not answered for so many milliseconds.
+    pub silent_ms: BTreeMap<NodeId, u64>,
+    /// Volumes that are served, and which of their replicas hold everything.
+    pub served: BTreeMap<VolumeId, BTreeSet<ReplicaId>>,
+    /// How full disks are, as far as that is known.
+    pub spaces: BTreeMap<DiskId, DiskUtilization>,
+    /// What replicas take on their disks, about, as far as that is known.
+    pub held_bytes: BTreeMap<ReplicaId, u64>,
+    /// Nodes that were asked for the key of an encrypted volume, and cannot unwrap it.
+    pub keyless: BTreeSet<(VolumeId, NodeId)>,
+    /// Every node is known to support [`Command::MoveWithinNode`].
+    pub disk_moves: bool,
+}
+
+/// By which rules.
+#[derive(Clone, Copy, Debug)]
+pub struct RepairPolicy {
+    /// A replica that was missing for so long is built anew elsewhere.
+    pub replace_after_ms: u64,
+    /// So many replicas at most are built on a node at a time.
+    pub rebuilds_max: usize,
+    /// An engine whose node was silent for so long is replaced, if clients elsewhere wait for it.
+    pub take_over_after_ms: u64,
+    /// How full disks may get that have no limits of their own.
+    pub fill_limits: FillLimits,
+    /// Whether disks are evened out by themselves.
+    pub balance: bool,
+}
+
+/// The commands that come next, at most one for each volume and each disk; those for volumes with the
+/// fewest replicas left come first. `new_id` names new replicas.
+pub fn plan(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    rules: RepairPolicy,
+    mut new_id: impl FnMut() -> ReplicaId,
+) -> Vec<Command> {
+    let active = || catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active);
+    let mut building: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for copy in active().flat_map(|volume| &volume.set.learners) {
+        *building.entry(copy.node).or_default() += usize::from(!sight.is_missing(copy));
+    }
+    let mut cases: Vec<VolumePlanner<'_>> = active()
+        .map(|volume| VolumePlanner { catalogue, observed: sight, rules, volume })
+        .collect();
+    cases.sort_by_key(|case| (case.present().count(), case.volume.id));
+    let mut commands = Vec::new();
+    for case in cases {
+        let next = case.next(&building, &mut new_id);
+        if let Some(Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. }) =
+            &next
+        {
+            *building.entry(member.node).or_default() += 1;
+        }
+        commands.extend(next);
+    }
+    commands.extend(space::fullness_updates(catalogue, sight, rules));
+    commands.extend(improvements(catalogue, sight, rules, building, &mut new_id));
+    commands
+}
+
+/// Replicas that had better be elsewhere, of volumes that lack nothing: so few that each node has to do
+/// with no more at a time than it builds anew.
+fn improvements(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    rules: RepairPolicy,
+    mut building: BTreeMap<NodeId, usize>,
+    new_id: &mut dyn FnMut() -> ReplicaId,
+) -> Vec<Command> {
+    let settled =
+        |volume: &Volume| VolumePlanner { catalogue, observed: sight, rules, volume }.is_settled();
+    let mut board = MovePlanner::new(catalogue, sight, rules, settled);
+    let is_asked = *catalogue.rebalance() != RebalanceRequest::default();
+    let is_quiet = board.busy.is_empty();
+    let mut commands = Vec::new();
+    loop {
+        let idle = |node| building.get(&node).copied().unwrap_or(0) < rules.rebuilds_max;
+        let Some(step) = board.next(&idle) else { break };
+        let ProposedMove { volume, replica, from, to, .. } = step;
+        let ends = [from, to].map(|disk| catalogue.disk(disk).map(|disk| disk.node));
+        ends.into_iter().flatten().for_each(|node| *building.entry(node).or_default() += 1);
+        board.busy.extend([from, to]);
+        board.take(&step);
+        board.set_aside(volume);
+        if let Some(held) = catalogue.volume(volume) {
+            let generation = held.set.generation;
+            commands.push(match ends {
+                [Some(node), other] if other == Some(node) => {
+                    let member = ReplicaMember { replica: new_id(), node, disk: to, ready: false };
+                    Command::MoveWithinNode { volume, generation, member }
+                }
+                _ => Command::MoveReplica { volume, generation, replica, to },
+            });
+        }
+    }
+    if is_asked && is_quiet && commands.is_empty() {
+        commands.push(Command::Rebalance { volume: None, wanted: false });
+    }
+    commands
+}
+
+impl ObservedState {
+    /// Whether a disk can get a new replica, or one that moves `within_node`.
+    fn is_open(&self, catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
+        let free = self.disks.get(&disk.id).copied().unwrap_or(0);
+        placement::accepts(catalogue, disk, within_node)
+            && (self.disk_moves || !within_node)
+            && free >= SPARE_BYTES
+    }
+
+    fn is_missing(&self, copy: &ReplicaMember) -> bool {
+        self.lost.contains(&copy.replica) || self.missing_ms.contains_key(&copy.replica)
+    }
+}
+
+/// One volume.
+struct VolumePlanner<'a> {
+    catalogue: &'a Catalogue,
+    observed: &'a ObservedState,
+    rules: RepairPolicy,
+    volume: &'a Volume,
+}
+
+impl VolumePlanner<'_> {
+    /// Members that can be reached.
+    fn present(&self) -> impl Iterator<Item = &ReplicaMember> {
+        self.volume.set.members.iter().filter(|copy| !self.observed.is_missing(copy))
+    }
+
+    fn is_leaving(&self, copy: &ReplicaMember) -> bool {
+        self.catalogue.is_leaving(copy)
+    }
+
+    /// Whether it has all that it should have, and nothing happens to it.
+    fn is_settled(&self) -> bool {
+        let (volume, set) = (self.volume, &self.volume.set);
+        let level = self.observed.served.get(&volume.id);
+        let is_good = |copy: &ReplicaMember| {
+            // A replica on a full disk may lag until it has moved.
+            let is_level = level.is_none_or(|level| level.contains(&copy.replica))
+                || self.catalogue.fullness(copy.disk) == Fullness::Full;
+            !self.observed.is_missing(copy) && !self.is_leaving(copy) && copy.ready && is_level
+        };
+        set.learners.is_empty()
+            && set.members.len() == self.wanted()
+            && set.members.iter().all(is_good)
+            && (volume.attached.is_none() || level.is_some())
+            && self.catalogue.unconfirmed_volume(volume.id).is_none()
+            && self.catalogue.maintenance_attachment(volume.id).is_none()
+            && self.catalogue.moves_to(volume.id).is_none()
+            && !self.catalogue.dropped().any(|dropped| dropped.volume == volume.id)
+    }
+
+    /// A replica that was to move and had better stay: there is no place for another any more.
+    fn cancel_move(&self) -> Option<Command> {
+        let (volume, set) = (self.volume, &self.volume.set);
+        let is_vain = |copy: &&ReplicaMember| {
+            let Some(wanted) = self.catalogue.replica_move(copy.replica) else { return false };
+            match set.all().find(|other| other.disk == wanted.to) {
+                Some(new) => self.needs_replacement(new),
+                None => {
+                    let to = self.catalogue.disk(wanted.to);
+                    to.is_none_or(|to| {
+                        !self.placement_context().allows(to) || !self.accepts_replica(to)
+                    })
+                }
+            }
+        };
+        let copy = set.all().find(is_vain)?;
+        let (volume, generation) = (volume.id, set.generation);
+        Some(Command::MoveReplica { volume, generation, replica: copy.replica, to: copy.disk })
+    }
+
+    /// Whether there is to be another one in its place.
+    fn needs_replacement(&self, copy: &ReplicaMember) -> bool {
+        let missing_ms = self.observed.missing_ms.get(&copy.replica);
+        self.is_leaving(copy)
+            || self.observed.lost.contains(&copy.replica)
+            || missing_ms.is_some_and(|ms| *ms >= self.rules.replace_after_ms)
+    }
+
+    fn wanted(&self) -> usize {
+        usize::from(self.volume.replicas)
+    }
+
+    fn next(
+        &self,
+        building: &BTreeMap<NodeId, usize>,
+        new_id: &mut dyn FnMut() -> ReplicaId,
+    ) -> Option<Command> {
+        if let Some(departure) = self.plan_engine_move() {
+            return Some(departure);
+        }
+        if let Some(stays) = self.cancel_move() {
+            return Some(stays);
+        }
+        let Some(level) = self.observed.served.get(&self.volume.id) else {
+            return self.attach_for_maintenance();
+        };
+        let set = &self.volume.set;
+        let stays = |copy: &&ReplicaMember| !self.is_leaving(copy) && level.contains(&copy.replica);
+        if set.members.iter().filter(stays).count() >= self.wanted() {
+            let wrong = set.members.first().filter(|_| mutant::active(Mutant::DropsWhatCounts));
+            let spare = set.learners.first().or(wrong).map(|copy| self.drop(copy));
+            return spare.or_else(|| self.end_maintenance());
+        }
+        if let Some(spare) = set.learners.iter().find(|copy| self.is_superseded(copy, level)) {
+            return Some(self.drop(spare));
+        }
+        let kept = set.all().filter(|copy| !self.needs_replacement(copy)).count();
+        if kept >= self.wanted() {
+            return None;
+        }
+        let idle =
+            |node: NodeId| building.get(&node).copied().unwrap_or(0) < self.rules.rebuilds_max;
+        if let Some((node, disk)) = self.choose_disk(|disk| idle(disk.node)) {
+            return Some(self.add(ReplicaMember { replica: new_id(), node, disk, ready: false }));
+        }
+        match self.choose_disk(|_| true) {
+            Some(_) => None,
+            None => self.evict_failed_replica(),
+        }
+    }
+
+    fn add(&self, member: ReplicaMember) -> Command {
+        let (volume, generation) = (self.volume.id, self.volume.set.generation);
+        match self.on_node(member.node).next() {
+            Some(_) => Command::MoveWithinNode { volume, generation, member },
+            None => Command::AddReplica { volume, generation, member },
+        }
+    }
+
+    fn on_node(&self, node: NodeId) -> impl Iterator<Item = &ReplicaMember> {
+        self.volume.set.all().filter(move |copy| copy.node == node)
+    }
+
+    /// Whether a learner is what a finished or cancelled move left beside an in-sync voter on its node. It
+    /// is dropped even while other nodes lag, since their moves wait for this one to end.
+    fn is_superseded(&self, learner: &ReplicaMember, level: &BTreeSet<ReplicaId>) -> bool {
+        self.volume.set.members.iter().any(|voter| {
+            voter.node == learner.node
+                && level.contains(&voter.replica)
+                && (!self.is_leaving(voter) || self.needs_replacement(learner))
+        })
+    }
+
+    /// The best disk for one more replica: the one where a replica is to move, else any.
+    fn choose_disk(&self, usable: impl Fn(&Disk) -> bool) -> Option<(NodeId, DiskId)> {
+        let around = self.placement_context();
+        let able = |disk: &Disk| usable(disk) && self.accepts_replica(disk);
+        let moves =
+            self.volume.set.all().filter_map(|copy| self.catalogue.replica_move(copy.replica));
+        let mut wanted = moves.filter_map(|wanted| self.catalogue.disk(wanted.to));
+        if let Some(disk) = wanted.find(|disk| able(disk) && around.allows(disk)) {
+            return Some((disk.node, disk.id));
+        }
+        let room = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
+        around.best(self.volume.size_bytes, room, able)
+    }
+
+    /// The replicas that stay.
+    fn placement_context(&self) -> PlacementContext<'_> {
+        let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);
+        let beside = self.volume.set.all().filter(stays).map(|copy| copy.node).collect();
+        let rules = self.catalogue.placement_rules(self.volume.id);
+        PlacementContext { catalogue: self.catalogue, rules, beside }
+    }
+
+    /// Whether a disk can have one more replica of the volume.
+    fn accepts_replica(&self, disk: &Disk) -> bool {
+        let leaves = |dropped: &DroppedReplica| {
+            dropped.volume == self.volume.id && self.observed.disks.contains_key(&dropped.copy.disk)
+        };
+        // One that is being deleted is in the way of another on the same disk.
+        let mut old = self.catalogue.dropped().filter(|dropped| leaves(dropped));
+        let space = self.observed.spaces.get(&disk.id);
+        let bytes =
+            self.volume.set.all().filter_map(|copy| self.observed.held_bytes.get(&copy.replica));
+        // A lost learner is dropped first instead, which earlier releases understand too.
+        let is_replaced = |copy: &ReplicaMember| {
+            let is_voter = self.volume.set.members.contains(copy);
+            copy.disk != disk.id
+                && self.needs_replacement(copy)
+                && (is_voter || !self.observed.lost.contains(&copy.replica))
+        };
+        let on_node = self.on_node(disk.node).count();
+        on_node <= 1
+            && self.on_node(disk.node).all(is_replaced)
+            && self.observed.is_open(self.catalogue, disk, on_node == 1)
+            && !old.any(|dropped| dropped.copy.node == disk.node)
+            && has_free_space(
+                self.catalogue,
+                self.rules,
+                disk.id,
+                space,
+                bytes.max().copied().unwrap_or(0),
+            )
+    }
+
+    /// No node is left without a replica. One that counts for nothing, on a disk that has failed, is in
+    /// the way of another on the same node.
+    fn evict_failed_replica(&self) -> Option<Command> {
+        let lost = |copy: &&ReplicaMember| self.observed.lost.contains(&copy.replica);
+        let mut lost = self.volume.set.learners.iter().filter(lost);
+        let in_the_way = lost.find(|copy| {
+            let mut disks = self.catalogue.disks().filter(|disk| disk.node == copy.node);
+            disks.any(|disk| self.observed.is_open(self.catalogue, disk, false))
+        });
+        in_the_way.map(|copy| self.drop(copy))
+    }
+
+    fn drop(&self, copy: &ReplicaMember) -> Command {
+        let (volume, generation) = (self.volume.id, self.volume.set.generation);
+        Command::DropReplica { volume, generation, replica: copy.replica }
+    }
+
+    /// The volume has no engine, or none that gets on.
+    fn attach_for_maintenance(&self) -> Option<Command> {
+        let set = &self.volume.set;
+        let whole = set.members.len() == self.wanted()
+            && set.learners.is_empty()
+            && !set.members.iter().any(|copy| self.needs_replacement(copy));
+        let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
+        if self.volume.attached.is_some()
+            || whole
+            || 2 * self.present().count() <= set.members.len()
+        {
+            return None;
+        }
+        let tends = self.catalogue.maintenance_attachment(self.volume.id);
+        if tends
+            .is_some_and(|node| set.members.iter().any(|copy| copy.node == node && present(copy)))
+        {
+            return None;
+        }
+        let best = self.present().min_by_key(|copy| (self.is_leaving(copy), copy.replica))?;
+        let (volume, epoch) = (self.volume.id, self.volume.epoch);
+        Some(Command::MaintenanceAttach { volume, epoch, node: Some(best.node) })
+    }
+
+    /// It is whole: nobody needs to tend it.
+    fn end_maintenance(&self) -> Option<Command> {
+        let (volume, epoch) = (self.volume.id, self.volume.epoch);
+        let settled = self.volume.set.members.len() == self.wanted();
+        let tended = self.catalogue.maintenance_attachment(volume).is_some() && settled;
+        tended.then_some(Command::MaintenanceAttach { volume, epoch, node: None })
+    }
+}

@@ -1,0 +1,386 @@
+//! Which replicas had better be elsewhere: because their volume's rules say so, because their disk is full,
+//! because the node that uses the volume is to have one, or because other disks are much emptier.
+//!
+//! Only a volume that has all its replicas is looked at, and a move only names the replica and the disk where
+//! another is to take its place. The rest is done as for one that is drained: the old one stays until the new
+//! one is whole.
+//!
+//! Nothing goes to and fro. For the sake of use a replica only moves from a disk that is fuller than all are
+//! together to one that still is not with it, and is clearly emptier then than the old one was. So the way back
+//! is never open, and it ends. As a disk's use is only known when what happens to it is over, each takes part in
+//! one move at a time.
+
+use super::{
+    ObservedState, RepairPolicy,
+    space::{DiskUtilization, fullness, has_free_space, limits},
+};
+use crate::{
+    Catalogue, Disk, Fullness, LifecyclePhase, PlacementRules, ReplicaMember, Tags, Volume,
+    placement::{PlacementContext, is_tagged},
+};
+use holdfast_types::{
+    DiskId, NodeId, ReplicaId, VolumeId,
+    mutant::{self, Mutant},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// By so many millionths the new disk has to be emptier than the old one was, unless somebody asked for
+/// more: ten percent are worth copying a replica for.
+const MARGIN: u32 = 100_000;
+/// And when somebody did.
+const MARGIN_REQUESTED: u32 = 20_000;
+/// A replica that takes less than one part of its disk in so many makes no difference to it.
+const NEGLIGIBLE_DIVISOR: u64 = 1000;
+
+/// Why a replica is to move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MoveReason {
+    /// Its node is to be empty.
+    Drained,
+    /// Its disk is to be empty.
+    DiskDrained,
+    /// Its disk lacks a tag that the volume asks for, or another replica is in its zone.
+    Rules,
+    /// Its disk is full.
+    Full,
+    /// The other disk is in a zone that has fewer of the volume's replicas, or none.
+    Zone,
+    /// The other disk is on the node that uses the volume.
+    Near,
+    /// The other disk is clearly emptier.
+    Even,
+}
+
+/// A replica, and where another is to take its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProposedMove {
+    /// Of which volume.
+    pub volume: VolumeId,
+    /// The replica to move.
+    pub replica: ReplicaId,
+    /// The disk that it is on.
+    pub from: DiskId,
+    /// The disk that gets the new one.
+    pub to: DiskId,
+    /// What is copied, as far as that is known.
+    pub bytes: u64,
+    /// What for.
+    pub why: MoveReason,
+}
+
+/// Where replicas are, and how full disks are; as it is, or as it will be after some moves.
+pub(super) struct MovePlanner<'a> {
+    catalogue: &'a Catalogue,
+    observed: &'a ObservedState,
+    rules: RepairPolicy,
+    /// Volumes that can spare a move.
+    volumes: BTreeMap<VolumeId, PlacedVolume<'a>>,
+    spaces: BTreeMap<DiskId, DiskUtilization>,
+    /// A node of each zone.
+    zones: Vec<NodeId>,
+    /// Disks that something happens to.
+    pub(super) busy: BTreeSet<DiskId>,
+}
+
+struct PlacedVolume<'a> {
+    volume: &'a Volume,
+    copies: Vec<ReplicaMember>,
+}
+
+impl<'a> MovePlanner<'a> {
+    /// `settled`: whether a volume has all that it should have, and nothing happens to it.
+    pub(super) fn new(
+        catalogue: &'a Catalogue,
+        sight: &'a ObservedState,
+        rules: RepairPolicy,
+        settled: impl Fn(&Volume) -> bool,
+    ) -> Self {
+        let active = catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active);
+        let volumes = active.filter(|volume| settled(volume));
+        let volumes = volumes
+            .map(|volume| (volume.id, PlacedVolume { volume, copies: volume.set.members.clone() }));
+        let changing = catalogue.volumes().flat_map(|volume| {
+            let deleted =
+                volume.set.members.iter().filter(|_| volume.phase == LifecyclePhase::Deleting);
+            volume.set.learners.iter().chain(deleted)
+        });
+        let changing = changing.chain(catalogue.dropped().map(|dropped| &dropped.copy));
+        let marked = catalogue.replica_moves().flat_map(|(replica, wanted)| {
+            let volume = catalogue.volume(wanted.volume);
+            let copies = volume.into_iter().flat_map(|volume| volume.set.all());
+            copies
+                .filter(move |copy| copy.replica == replica)
+                .map(|copy| copy.disk)
+                .chain([wanted.to])
+        });
+        let busy = changing.map(|copy| copy.disk).chain(marked);
+        // What is away tells nothing, and may never come back.
+        let busy = busy.filter(|disk| sight.disks.contains_key(disk)).collect();
+        let zones: BTreeMap<&str, NodeId> =
+            catalogue.nodes().map(|node| (node.zone.as_str(), node.id)).collect();
+        let (volumes, spaces) = (volumes.collect(), sight.spaces.clone());
+        Self {
+            catalogue,
+            observed: sight,
+            rules,
+            volumes,
+            spaces,
+            zones: zones.into_values().collect(),
+            busy,
+        }
+    }
+
+    /// The move that comes first, if there is one.
+    pub(super) fn next(&self, may: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
+        let by_rules = self.by_rules(may, &self.busy);
+        // What is still to move by the rules changes how full disks are.
+        let are_kept = || self.by_rules(&|_| true, &BTreeSet::new()).is_none();
+        by_rules.or_else(|| self.by_locality(may)).or_else(|| self.by_utilization(may, are_kept()))
+    }
+
+    /// What is under way of a move counts as done.
+    pub(super) fn take(&mut self, step: &ProposedMove) {
+        for (disk, change) in [(step.from, false), (step.to, true)] {
+            if let Some(space) = self.spaces.get_mut(&disk) {
+                *space = if change { space.with(step.bytes) } else { space.without(step.bytes) };
+            }
+        }
+        let node = self.catalogue.disk(step.to).map(|disk| disk.node);
+        let placed = self.volumes.get_mut(&step.volume);
+        let copies = placed.into_iter().flat_map(|placed| placed.copies.iter_mut());
+        for copy in copies.filter(|copy| copy.replica == step.replica) {
+            (copy.disk, copy.node) = (step.to, node.unwrap_or(copy.node));
+        }
+    }
+
+    /// One move of a volume at a time.
+    pub(super) fn set_aside(&mut self, volume: VolumeId) {
+        self.volumes.remove(&volume);
+    }
+
+    /// A replica that is where its volume's rules do not want it, and had better be where they do.
+    fn by_rules(
+        &self,
+        may: &dyn Fn(NodeId) -> bool,
+        busy: &BTreeSet<DiskId>,
+    ) -> Option<ProposedMove> {
+        self.volumes.values().find_map(|placed| {
+            // Reads are quickest from the one beside the engine.
+            let engine = self.catalogue.engine_node(placed.volume);
+            let mut copies: Vec<&ReplicaMember> = placed.copies.iter().rev().collect();
+            copies.sort_by_key(|copy| engine == Some(copy.node));
+            copies.into_iter().find_map(|copy| {
+                let around = self.placement_context(placed, copy);
+                let is_wrong = !around.allows(self.catalogue.disk(copy.disk)?);
+                let crowd = around.replicas_in_zone(copy.node);
+                let is_crowded = || {
+                    let emptier = |node: &NodeId| around.replicas_in_zone(*node) < crowd;
+                    self.is_balancing_enabled(placed.volume.id)
+                        && !self.is_near(placed, copy)
+                        && self.zones.iter().any(emptier)
+                };
+                if !may(copy.node) || !is_wrong && !is_crowded() {
+                    return None;
+                }
+                let bytes = self.bytes(placed);
+                let better = |to: &Disk| {
+                    (is_wrong || around.replicas_in_zone(to.node) < crowd)
+                        && may(to.node)
+                        && !busy.contains(&to.id)
+                        && self.accepts_replica(placed, Some(copy), to, bytes)
+                };
+                // Cheaper than to look for the best of none.
+                self.catalogue.disks().find(|to| around.allows(to) && better(to))?;
+                let room = |disk| self.spaces.get(&disk).map(|space| space.free_bytes);
+                let (_, to) = around.best(placed.volume.size_bytes, room, better)?;
+                let why = if is_wrong { MoveReason::Rules } else { MoveReason::Zone };
+                Some(self.step(placed, copy, to, bytes, why))
+            })
+        })
+    }
+
+    /// A replica that can go to the node that uses its volume, and leaves zones spread as well as they are.
+    fn by_locality(&self, may: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
+        self.volumes.values().find_map(|placed| {
+            let user = self.catalogue.wanted_near(placed.volume).filter(|user| may(*user))?;
+            let bytes = self.bytes(placed);
+            let takes = |to: &Disk| {
+                to.node == user
+                    && !self.busy.contains(&to.id)
+                    && self.accepts_replica(placed, None, to, bytes)
+            };
+            self.catalogue.disks().find(|to| takes(to))?;
+            let steps = placed.copies.iter().filter(|copy| may(copy.node)).filter_map(|copy| {
+                let around = self.placement_context(placed, copy);
+                let room = |disk| self.spaces.get(&disk).map(|space| space.free_bytes);
+                let (_, to) = around.best(placed.volume.size_bytes, room, takes)?;
+                let step = self.step(placed, copy, to, bytes, MoveReason::Near);
+                (around.replicas_in_zone(user) <= around.replicas_in_zone(copy.node))
+                    .then_some(step)
+            });
+            steps.max_by_key(|step| self.with(step.from, 0))
+        })
+    }
+
+    /// Whether a replica is where [`Self::by_locality`] would bring another: it leaves only if it must.
+    fn is_near(&self, placed: &PlacedVolume<'_>, copy: &ReplicaMember) -> bool {
+        self.catalogue.wanted_near(placed.volume) == Some(copy.node)
+    }
+
+    /// A replica on a disk that is full, or, if `all`, much fuller than another one.
+    fn by_utilization(&self, may: &dyn Fn(NodeId) -> bool, all: bool) -> Option<ProposedMove> {
+        let known =
+            |disk: &&Disk| self.spaces.contains_key(&disk.id) && !self.busy.contains(&disk.id);
+        let taken =
+            |disk: &Disk| self.spaces.get(&disk.id).copied().unwrap_or_default().millionths();
+        let mut disks: Vec<&Disk> = self.catalogue.disks().filter(known).collect();
+        // Among equals the choice is the same everywhere, whatever ids were drawn for disks.
+        disks.sort_by_key(|disk| (taken(disk), disk.node, disk.path.as_str()));
+        let emptiest = disks.first().map(|disk| taken(disk))?;
+        let mut on: BTreeMap<DiskId, Vec<(&PlacedVolume<'_>, &ReplicaMember)>> = BTreeMap::new();
+        for placed in self.volumes.values() {
+            for copy in &placed.copies {
+                on.entry(copy.disk).or_default().push((placed, copy));
+            }
+        }
+        let full = |disk: &Disk| self.is_full(disk.id);
+        let sources = disks.iter().rev().filter(|disk| may(disk.node));
+        let mut sources: Vec<&&Disk> = sources
+            .filter(|disk| {
+                full(disk) || all && taken(disk) >= emptiest.saturating_add(MARGIN_REQUESTED)
+            })
+            .collect();
+        sources.sort_by_key(|disk| !full(disk));
+        let mut shares: BTreeMap<&Tags, u32> = BTreeMap::new();
+        sources.into_iter().find_map(|from| {
+            let (before, is_full) = (taken(from), full(from));
+            let must = is_full || mutant::active(Mutant::MovesForNothing);
+            let steps = on.get(&from.id)?.iter().filter_map(|(placed, copy)| {
+                let most = match must {
+                    true => u32::MAX,
+                    false => before.saturating_sub(self.margin(placed.volume.id)?),
+                };
+                let bytes = self.bytes(placed);
+                let least = self.spaces.get(&from.id)?.used_bytes / NEGLIGIBLE_DIVISOR;
+                let around = self.placement_context(placed, copy);
+                let (rules, crowd) = (around.rules, around.replicas_in_zone(copy.node));
+                let share = *shares.entry(&rules.tags).or_insert_with(|| self.share(rules));
+                if bytes <= least || !must && (before <= share || self.is_near(placed, copy)) {
+                    return None;
+                }
+                // The emptiest that can take it.
+                let to = |most: u32| {
+                    disks.iter().take_while(|to| taken(to) <= most).find(|to| {
+                        may(to.node)
+                            && around.allows(to)
+                            && (is_full || around.replicas_in_zone(to.node) <= crowd)
+                            && self.accepts_replica(placed, Some(copy), to, bytes)
+                            && self.with(to.id, bytes) <= most
+                    })
+                };
+                // A full disk does not wait for a better one than there is, but for those that are busy.
+                let any = || to(most).filter(|_| must && self.busy.is_empty());
+                let to = to(share.min(most)).or_else(any)?;
+                let left = self.spaces.get(&from.id)?.without(bytes).millionths();
+                let why = if is_full { MoveReason::Full } else { MoveReason::Even };
+                let fuller = left.max(self.with(to.id, bytes));
+                let beside = self.catalogue.engine_node(placed.volume) == Some(from.node);
+                let key = (beside, fuller, bytes, copy.replica);
+                Some((key, self.step(placed, copy, to.id, bytes, why)))
+            });
+            steps.min_by_key(|(key, _)| *key).map(|(_, step)| step)
+        })
+    }
+
+    /// Whether a disk counted as full and still does.
+    fn is_full(&self, disk: DiskId) -> bool {
+        let before = self.catalogue.fullness(disk);
+        let space = self.spaces.get(&disk).copied().unwrap_or_default();
+        let limits = limits(self.catalogue, self.rules, disk);
+        before == Fullness::Full && fullness(space, limits, before) == Fullness::Full
+    }
+
+    fn step(
+        &self,
+        placed: &PlacedVolume<'_>,
+        copy: &ReplicaMember,
+        to: DiskId,
+        bytes: u64,
+        why: MoveReason,
+    ) -> ProposedMove {
+        let (volume, replica, from) = (placed.volume.id, copy.replica, copy.disk);
+        ProposedMove { volume, replica, from, to, bytes, why }
+    }
+
+    /// How full the disks are together that have the tags of `rules`.
+    fn share(&self, rules: &PlacementRules) -> u32 {
+        let tagged = |disk: &DiskId| is_tagged(self.catalogue, rules, *disk);
+        let spaces = self.spaces.iter().filter(|(disk, _)| tagged(disk));
+        let add = |sum: DiskUtilization, (_, space): (&DiskId, &DiskUtilization)| DiskUtilization {
+            used_bytes: sum.used_bytes.saturating_add(space.used_bytes),
+            free_bytes: sum.free_bytes.saturating_add(space.free_bytes),
+        };
+        spaces.fold(DiskUtilization::default(), add).millionths()
+    }
+
+    /// How full a disk is with so many bytes more.
+    fn with(&self, disk: DiskId, bytes: u64) -> u32 {
+        self.spaces.get(&disk).copied().unwrap_or_default().with(bytes).millionths()
+    }
+
+    /// Whether disks are evened out with a volume's replicas, by themselves or because somebody asked.
+    fn is_balancing_enabled(&self, volume: VolumeId) -> bool {
+        self.rules.balance || self.is_asked(volume)
+    }
+
+    fn is_asked(&self, volume: VolumeId) -> bool {
+        let asked = self.catalogue.rebalance();
+        asked.all || asked.volumes.contains(&volume)
+    }
+
+    /// How much emptier another disk has to be, if that counts at all.
+    fn margin(&self, volume: VolumeId) -> Option<u32> {
+        match self.is_asked(volume) {
+            true => Some(MARGIN_REQUESTED),
+            false => self.rules.balance.then_some(MARGIN),
+        }
+    }
+
+    /// What a replica of a volume takes: as much as the largest is known to.
+    fn bytes(&self, placed: &PlacedVolume<'_>) -> u64 {
+        let sizes =
+            placed.copies.iter().filter_map(|copy| self.observed.held_bytes.get(&copy.replica));
+        sizes.max().copied().unwrap_or(0)
+    }
+
+    fn placement_context(
+        &self,
+        placed: &PlacedVolume<'_>,
+        copy: &ReplicaMember,
+    ) -> PlacementContext<'a> {
+        let rules = self.catalogue.placement_rules(placed.volume.id);
+        let others = placed.copies.iter().filter(|other| other.replica != copy.replica);
+        let beside = others.map(|other| other.node).collect();
+        PlacementContext { catalogue: self.catalogue, rules, beside }
+    }
+
+    /// Whether a disk can have one more replica of the volume. Only the one that `moves` may be on its node.
+    fn accepts_replica(
+        &self,
+        placed: &PlacedVolume<'_>,
+        moves: Option<&ReplicaMember>,
+        to: &Disk,
+        bytes: u64,
+    ) -> bool {
+        let on_node = placed.copies.iter().find(|other| other.node == to.node);
+        // While a replica lags for lack of space, only a move off a full disk can finish.
+        let level = self.observed.served.get(&placed.volume.id);
+        let is_level =
+            |copy: &ReplicaMember| level.is_none_or(|level| level.contains(&copy.replica));
+        let relieves = |copy: &ReplicaMember| self.catalogue.fullness(copy.disk) == Fullness::Full;
+        (placed.copies.iter().all(is_level) || moves.is_some_and(relieves))
+            && on_node.is_none_or(|other| Some(other) == moves && other.disk != to.id)
+            && self.observed.is_open(self.catalogue, to, on_node.is_some())
+            && has_free_space(self.catalogue, self.rules, to.id, self.spaces.get(&to.id), bytes)
+    }
+}

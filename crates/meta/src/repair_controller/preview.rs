@@ -1,0 +1,149 @@
+//! What would move, without moving anything.
+
+use super::{MovePlanner, MoveReason, ObservedState, ProposedMove, RepairPolicy, VolumePlanner};
+use crate::{
+    Catalogue, Command, LifecyclePhase, ReplicaMember, SchedulingState, TagOwner, Volume, placement,
+};
+use holdfast_types::{DiskId, ReplicaId, VolumeId};
+
+/// Moves that a preview lists at most: it is for people, and bounds what it costs.
+const MOVES_MAX: usize = 1000;
+
+/// All moves that would come one after the other when disks were evened out now with the replicas of these
+/// volumes, or of all.
+#[must_use]
+pub fn rebalance(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    rules: RepairPolicy,
+    volume: Option<VolumeId>,
+) -> Vec<ProposedMove> {
+    let mut asked = catalogue.clone();
+    // One that is gone meanwhile is evened out with nothing.
+    let _ = asked.apply(&Command::Rebalance { volume: None, wanted: false });
+    let _ = asked.apply(&Command::Rebalance { volume, wanted: true });
+    let rules = RepairPolicy { balance: false, ..rules };
+    let settled = |held: &Volume| {
+        let is_meant = volume.is_none_or(|volume| volume == held.id);
+        is_meant
+            && VolumePlanner { catalogue: &asked, observed: sight, rules, volume: held }
+                .is_settled()
+    };
+    let mut board = MovePlanner::new(&asked, sight, rules, settled);
+    board.busy.clear();
+    let mut moves = Vec::new();
+    while let Some(step) = board.next(&|_| true).filter(|_| moves.len() < MOVES_MAX) {
+        board.take(&step);
+        moves.push(step);
+    }
+    moves
+}
+
+/// What becomes of the replicas on a node or disk when it is drained.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DrainPreview {
+    /// Those that move, including moves that are under way.
+    pub moves: Vec<ProposedMove>,
+    /// Volumes whose replica or engine stays, and why.
+    pub stuck: Vec<(VolumeId, String)>,
+}
+
+/// What draining a node or disk would do, or still has to do.
+#[must_use]
+pub fn drain(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    rules: RepairPolicy,
+    target: TagOwner,
+) -> DrainPreview {
+    let (command, why) = match target {
+        TagOwner::Node(node) => (
+            Command::SetSchedulingState { node, state: SchedulingState::Draining },
+            MoveReason::Drained,
+        ),
+        TagOwner::Disk(disk) => {
+            (Command::DrainDisk { disk, draining: true }, MoveReason::DiskDrained)
+        }
+    };
+    let mut drained = catalogue.clone();
+    // A node or disk that is gone has nothing to move.
+    let _ = drained.apply(&command);
+    let (mut found, mut sight) = (DrainPreview::default(), sight.clone());
+    let is_here = |copy: &&ReplicaMember| {
+        [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk)].contains(&target)
+    };
+    for volume in catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active) {
+        let case = VolumePlanner { catalogue: &drained, observed: &sight, rules, volume };
+        let Some(copy) = volume.set.all().find(is_here) else {
+            let has_engine = volume.attached.is_some_and(|at| TagOwner::Node(at.node) == target);
+            if has_engine
+                && drained.moves_to(volume.id).is_none()
+                && case.plan_engine_move().is_none()
+            {
+                let cause = "no other node can take its engine; attach it elsewhere, or detach it";
+                found.stuck.push((volume.id, cause.to_owned()));
+            }
+            continue;
+        };
+        let to = match case.destination(copy) {
+            Ok(Some(to)) => to,
+            Ok(None) => continue,
+            Err(cause) => {
+                found.stuck.push((volume.id, cause));
+                continue;
+            }
+        };
+        let bytes = sight.held_bytes.get(&copy.replica).copied().unwrap_or(0);
+        let (replica, from) = (copy.replica, copy.disk);
+        found.moves.push(ProposedMove { volume: volume.id, replica, from, to, bytes, why });
+        // The next volume finds that space taken.
+        let is_new = volume.set.all().all(|other| other.disk != to);
+        if let Some(node) = drained.disk(to).map(|disk| disk.node).filter(|_| is_new) {
+            let add = case.add(ReplicaMember {
+                replica: ReplicaId::random(),
+                node,
+                disk: to,
+                ready: false,
+            });
+            let _ = drained.apply(&add);
+            sight.spaces.entry(to).and_modify(|space| *space = space.with(bytes));
+        }
+    }
+    found
+}
+
+impl VolumePlanner<'_> {
+    /// The disk that replaces a leaving replica; `None` if it needs no replacement.
+    ///
+    /// # Errors
+    /// Why the replica cannot leave, and the remedy.
+    fn destination(&self, leaving: &ReplicaMember) -> Result<Option<DiskId>, String> {
+        let (volume, set) = (self.volume, &self.volume.set);
+        let can_serve = match volume.attached {
+            Some(_) => self.observed.served.contains_key(&volume.id),
+            None => 2 * self.present().count() > set.members.len(),
+        };
+        if !can_serve {
+            return Err(format!("it is unavailable; see `holdfast volume show {}`", volume.name));
+        }
+        let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);
+        let is_up = |copy: &&ReplicaMember| !self.observed.is_missing(copy);
+        let mut learners = set.learners.iter().filter(stays).filter(is_up);
+        let successor = self.on_node(leaving.node).find(stays).or_else(|| learners.next());
+        if self.present().filter(stays).count() >= self.wanted() {
+            return Ok(None);
+        }
+        if let Some(successor) = successor {
+            return Ok(Some(successor.disk));
+        }
+        if set.all().filter(stays).count() >= self.wanted() {
+            return Err("another of its replicas is unavailable; start that node".to_owned());
+        }
+        match self.choose_disk(|_| true) {
+            Some((_, disk)) => Ok(Some(disk)),
+            None => Err(placement::obstacle(self.catalogue, volume).unwrap_or_else(|| {
+                "no other disk is online and has enough free space; add a disk or a node".to_owned()
+            })),
+        }
+    }
+}

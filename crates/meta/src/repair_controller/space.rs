@@ -1,0 +1,133 @@
+//! How full disks are, and what follows from that for each of them.
+
+use super::{ObservedState, RepairPolicy};
+use crate::{Catalogue, Command, FillLimits, Fullness};
+use holdfast_types::DiskId;
+
+/// A disk has to be so many percent below a limit before it counts as below: at the limit itself it would
+/// be one thing and the other in turn.
+const SLACK_PERCENT: u8 = 3;
+
+/// What data takes on a disk, and what more it could take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskUtilization {
+    /// Bytes that are taken.
+    pub used_bytes: u64,
+    /// Bytes that are not.
+    pub free_bytes: u64,
+}
+
+impl DiskUtilization {
+    /// A millionth of what there is, for comparisons.
+    const MILLION: u128 = 1_000_000;
+
+    /// How much of it is taken, in millionths; of nothing, all.
+    pub(super) fn millionths(self) -> u32 {
+        let used = u128::from(self.used_bytes);
+        let all = used + u128::from(self.free_bytes);
+        (used * Self::MILLION).checked_div(all).unwrap_or(Self::MILLION) as u32
+    }
+
+    /// How much of it is taken, in whole percent.
+    #[must_use]
+    pub fn percent(self) -> u8 {
+        (self.millionths() / 10_000) as u8
+    }
+
+    /// With so many bytes more.
+    #[must_use]
+    pub(super) fn with(self, bytes: u64) -> Self {
+        let used_bytes = self.used_bytes.saturating_add(bytes);
+        Self { used_bytes, free_bytes: self.free_bytes.saturating_sub(bytes) }
+    }
+
+    /// With so many bytes less.
+    #[must_use]
+    pub(super) fn without(self, bytes: u64) -> Self {
+        let bytes = bytes.min(self.used_bytes);
+        Self { used_bytes: self.used_bytes - bytes, free_bytes: self.free_bytes + bytes }
+    }
+
+    /// Whether that much is `limit` percent or more.
+    fn reaches(self, limit: u8) -> bool {
+        self.millionths() >= u32::from(limit) * 10_000
+    }
+}
+
+/// The limits of a disk: its own, or those of the settings.
+pub(super) fn limits(catalogue: &Catalogue, rules: RepairPolicy, disk: DiskId) -> FillLimits {
+    catalogue.fill_limits(disk).unwrap_or(rules.fill_limits)
+}
+
+/// Whether a disk still counts as one with room when it has so many bytes more.
+pub(super) fn has_free_space(
+    catalogue: &Catalogue,
+    rules: RepairPolicy,
+    disk: DiskId,
+    space: Option<&DiskUtilization>,
+    bytes: u64,
+) -> bool {
+    let limit = limits(catalogue, rules, disk).nearly_full;
+    let below = limit.saturating_sub(SLACK_PERCENT);
+    space.is_none_or(|space| limit == 100 || !space.with(bytes).reaches(below))
+}
+
+/// How full a disk counts that counted as `before`.
+pub(super) fn fullness(space: DiskUtilization, limits: FillLimits, before: Fullness) -> Fullness {
+    let above = |slack: u8| {
+        let reaches = |limit: u8| limit < 100 && space.reaches(limit.saturating_sub(slack));
+        match () {
+            () if reaches(limits.full) => Fullness::Full,
+            () if reaches(limits.nearly_full) => Fullness::Nearly,
+            () => Fullness::Normal,
+        }
+    };
+    before.clamp(above(0), above(SLACK_PERCENT))
+}
+
+/// Says of disks that they are fuller than they were, or emptier.
+pub(super) fn fullness_updates<'a>(
+    catalogue: &'a Catalogue,
+    sight: &'a ObservedState,
+    rules: RepairPolicy,
+) -> impl Iterator<Item = Command> + 'a {
+    sight.spaces.iter().filter_map(move |(disk, space)| {
+        catalogue.disk(*disk)?;
+        let before = catalogue.fullness(*disk);
+        let now = fullness(*space, limits(catalogue, rules, *disk), before);
+        (now != before).then_some(Command::NoteFullness { disk: *disk, fullness: now })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_at_its_limit_is_one_thing_and_not_two_in_turn() {
+        let limits = FillLimits { nearly_full: 80, full: 90 };
+        let space = |used_bytes| DiskUtilization { used_bytes, free_bytes: 100 - used_bytes };
+        let mut held = Fullness::Normal;
+        let mut seen = Vec::new();
+        for used in [79, 80, 79, 78, 80, 77, 76, 89, 90, 88, 87, 86, 90, 70, 95, 10] {
+            held = fullness(space(used), limits, held);
+            seen.push(held);
+        }
+        use Fullness::{Full, Nearly, Normal};
+        let expected = [
+            Normal, Nearly, Nearly, Nearly, Nearly, Nearly, Normal, Nearly, Full, Full, Full,
+            Nearly, Full, Normal, Full, Normal,
+        ];
+        assert_eq!(seen, expected);
+        let never = FillLimits { nearly_full: 100, full: 100 };
+        assert_eq!(fullness(space(100), never, Full), Normal);
+    }
+
+    #[test]
+    fn a_disk_of_no_size_is_full() {
+        assert_eq!(DiskUtilization::default().percent(), 100);
+        let space = DiskUtilization { used_bytes: 1 << 60, free_bytes: 3 << 60 };
+        assert_eq!((space.percent(), space.with(u64::MAX).percent()), (25, 100));
+        assert_eq!(space.without(u64::MAX), DiskUtilization { used_bytes: 0, free_bytes: 4 << 60 });
+    }
+}

@@ -1,0 +1,507 @@
+//! A cluster in small under the shipping plan and catalogue: nodes and disks come and go, two
+//! managers with old news decide at once, and engines do with sets what engines do.
+
+mod disks;
+mod rebalancing;
+
+use super::*;
+use crate::{
+    CommandOutcome, Node, PlacementRules, Rejected, SchedulingState, VolumeName, placement,
+    placement::PlacementRequest,
+};
+use holdfast_types::{Epoch, HistoryId, VolumeId};
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+/// A moment in which everybody does one thing; managers count it as a second.
+const TICK_MS: u64 = 1000;
+const RULES: RepairPolicy = RepairPolicy {
+    replace_after_ms: 20 * TICK_MS,
+    rebuilds_max: 2,
+    take_over_after_ms: 4 * TICK_MS,
+    fill_limits: FillLimits { nearly_full: 85, full: 92 },
+    balance: true,
+};
+/// A member that was away for so long is taken out of its set.
+const SHRINK_TICKS: u64 = 3;
+/// A new replica has everything after so long.
+const REBUILD_TICKS: u64 = 5;
+const VOLUMES: u128 = 6;
+/// How old managers' news may be.
+const LATE_TICKS: usize = 3;
+
+#[derive(Clone)]
+struct Drive {
+    id: DiskId,
+    node: NodeId,
+    works: bool,
+    bytes: u64,
+}
+
+#[derive(Default)]
+struct RepairFixture {
+    catalogue: Catalogue,
+    up: BTreeMap<NodeId, bool>,
+    drives: Vec<Drive>,
+    /// Replicas on disks, and how much is left for them to fetch.
+    stored: BTreeMap<ReplicaId, u64>,
+    away_since: BTreeMap<ReplicaId, u64>,
+    silent_since: BTreeMap<NodeId, u64>,
+    /// Who took an epoch last.
+    engines: BTreeMap<VolumeId, NodeId>,
+    now: u64,
+    ids: u128,
+    news: Vec<(Catalogue, ObservedState)>,
+    /// What a replica of each volume takes.
+    bytes: BTreeMap<VolumeId, u64>,
+    /// Replicas that were to move, in order.
+    moved: Vec<(VolumeId, DiskId, DiskId)>,
+    /// How old managers' news may be.
+    late: usize,
+    commands: usize,
+    replaced: usize,
+}
+
+impl RepairFixture {
+    fn new(nodes: u128) -> Self {
+        let mut world = Self { late: LATE_TICKS, ..Self::default() };
+        (0..nodes).for_each(|_| world.add_node());
+        (0..VOLUMES).for_each(|_| world.add_volume(3, 0));
+        world
+    }
+
+    /// A volume of which each replica takes so many bytes.
+    fn add_volume(&mut self, replicas: u8, bytes: u64) {
+        let number = self.bytes.len() as u128 + 1;
+        let volume = VolumeId::from_u128(number);
+        let request =
+            PlacementRequest { replicas, size_bytes: 1 << 30, rules: &PlacementRules::default() };
+        let members = placement::choose(&self.catalogue, request, None, &|_| true).unwrap();
+        let created = self.apply(&Command::CreateVolume {
+            volume,
+            name: VolumeName::try_from(format!("v{number}")).unwrap(),
+            size_bytes: 1 << 30,
+            logical_block_bytes: 512,
+            history: HistoryId::from_u128(number),
+            replicas,
+            min_replicas: 1,
+            members,
+        });
+        created.unwrap();
+        self.bytes.insert(volume, bytes);
+    }
+
+    fn id(&mut self) -> u128 {
+        self.ids += 1;
+        self.ids
+    }
+
+    fn apply(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
+        self.catalogue.apply(command)
+    }
+
+    fn add_node(&mut self) {
+        let id = NodeId::from_u128(self.id());
+        let (name, peer) = (format!("n{}", self.ids), format!("h{}:1", self.ids));
+        let (zone, api, nbd) = (String::new(), String::new(), String::new());
+        self.apply(&Command::PutNode(Node { id, name, zone, peer, api, nbd })).unwrap();
+        self.up.insert(id, true);
+        self.add_drive(id, 1 << 40);
+    }
+
+    fn add_drive(&mut self, node: NodeId, bytes: u64) -> DiskId {
+        let id = DiskId::from_u128(self.id());
+        let disk = Disk { id, node, path: "/d".to_owned(), capacity_bytes: bytes };
+        self.apply(&Command::PutDisk(disk)).unwrap();
+        self.drives.push(Drive { id, node, works: true, bytes });
+        id
+    }
+
+    fn works(&self, disk: DiskId) -> bool {
+        self.drives.iter().any(|drive| drive.id == disk && drive.works && self.up[&drive.node])
+    }
+
+    fn is_there(&self, copy: &ReplicaMember) -> bool {
+        self.works(copy.disk) && self.stored.contains_key(&copy.replica)
+    }
+
+    fn is_level(&self, copy: &ReplicaMember) -> bool {
+        self.is_there(copy) && self.stored[&copy.replica] == 0
+    }
+
+    fn volumes(&self) -> Vec<Volume> {
+        self.catalogue.volumes().cloned().collect()
+    }
+
+    /// A commit quorum of a volume is there and has everything.
+    fn commits(&self, volume: &Volume) -> bool {
+        let level = volume.set.members.iter().filter(|copy| self.is_level(copy)).count();
+        2 * level > volume.set.members.len()
+    }
+
+    /// Nodes make what the catalogue wants of them.
+    fn reconcile(&mut self) {
+        for volume in self.volumes() {
+            let new = volume.set.all().filter(|copy| !copy.ready && self.works(copy.disk));
+            for copy in new.copied().collect::<Vec<_>>() {
+                let first = volume.epoch == Epoch::ZERO;
+                self.stored.insert(copy.replica, if first { 0 } else { REBUILD_TICKS });
+                let (volume, replica) = (volume.id, copy.replica);
+                self.catalogue.apply(&Command::ReplicaReady { volume, replica }).unwrap();
+            }
+        }
+        let dropped = self.catalogue.dropped().filter(|gone| self.works(gone.copy.disk));
+        for gone in dropped.copied().collect::<Vec<_>>() {
+            self.stored.remove(&gone.copy.replica);
+            let (volume, replica) = (gone.volume, gone.copy.replica);
+            assert_eq!(
+                self.apply(&Command::ReplicaGone { volume, replica }),
+                Ok(CommandOutcome::Gone)
+            );
+        }
+    }
+
+    /// What the engine of a volume does, if there is one.
+    fn engine(&mut self, volume: &Volume) {
+        let Some(node) = self.catalogue.engine_node(volume).filter(|node| self.up[node]) else {
+            return;
+        };
+        if !self.commits(volume) {
+            return;
+        }
+        // Each engine has an epoch of its own.
+        if volume.epoch == Epoch::ZERO || self.engines.get(&volume.id) != Some(&node) {
+            let grant = Command::GrantEpoch { volume: volume.id, node, expected: volume.epoch };
+            self.apply(&grant).unwrap();
+            self.engines.insert(volume.id, node);
+            return;
+        }
+        if let Some(to) = self.catalogue.moves_to(volume.id).filter(|to| self.up[to]) {
+            let hand_over = Command::HandOver { volume: volume.id, epoch: volume.epoch, to };
+            self.apply(&hand_over).unwrap();
+            return;
+        }
+        for copy in volume.set.all() {
+            if self.is_there(copy) {
+                let left = self.stored.get_mut(&copy.replica).unwrap();
+                *left = left.saturating_sub(1);
+                self.away_since.remove(&copy.replica);
+            } else {
+                self.away_since.entry(copy.replica).or_insert(self.now);
+            }
+        }
+        let leaves = |copy: &ReplicaMember| self.catalogue.is_leaving(copy);
+        let members = &volume.set.members;
+        let stay = members.iter().filter(|copy| !leaves(copy)).count();
+        let wanted = usize::from(volume.replicas);
+        let good = members.iter().filter(|copy| !leaves(copy) && self.is_level(copy)).count();
+        let away = |copy: &&ReplicaMember| {
+            self.away_since.get(&copy.replica).is_some_and(|at| self.now >= at + SHRINK_TICKS)
+        };
+        let leaving = members.iter().find(|copy| leaves(copy) && good >= wanted);
+        let surplus = members.last().filter(|_| good > wanted);
+        let out = members.iter().find(away).or(leaving).or(surplus);
+        let ids = |keep: &dyn Fn(&ReplicaMember) -> bool| -> Vec<ReplicaId> {
+            members.iter().filter(|copy| keep(copy)).map(|copy| copy.replica).collect()
+        };
+        let next = match out {
+            Some(out) if members.len() > 1 => ids(&|copy| copy.replica != out.replica),
+            _ => {
+                let fits = |copy: &&ReplicaMember| {
+                    let is_free = members.iter().all(|old| old.node != copy.node || leaves(old));
+                    copy.ready && self.is_level(copy) && !leaves(copy) && is_free
+                };
+                let Some(new) = volume.set.learners.iter().find(fits).filter(|_| stay < wanted)
+                else {
+                    return;
+                };
+                let mut next = ids(&|old| old.node != new.node);
+                next.push(new.replica);
+                next
+            }
+        };
+        let (epoch, generation) = (volume.epoch, volume.set.generation);
+        let change = Command::ChangeSet { volume: volume.id, epoch, generation, members: next };
+        self.apply(&change).unwrap();
+    }
+
+    fn look(&self) -> ObservedState {
+        let mut sight = ObservedState { disk_moves: true, ..ObservedState::default() };
+        for drive in self.drives.iter().filter(|drive| drive.works && self.up[&drive.node]) {
+            let space = self.space(drive);
+            sight.disks.insert(drive.id, space.free_bytes);
+            sight.spaces.insert(drive.id, space);
+        }
+        for copy in self.volumes().iter().flat_map(|volume| volume.set.all()) {
+            if self.is_there(copy) {
+                sight.held_bytes.insert(copy.replica, self.bytes_of(copy.replica));
+            }
+        }
+        for (node, since) in &self.silent_since {
+            sight.silent_ms.insert(*node, (self.now - since) * TICK_MS);
+        }
+        for volume in self.catalogue.volumes() {
+            // One that is yet to be made is missed where it cannot be.
+            let there = |copy: &ReplicaMember| {
+                self.works(copy.disk) && (!copy.ready || self.is_there(copy))
+            };
+            for copy in volume.set.all().filter(|copy| !there(copy)) {
+                let drive = self.drives.iter().find(|drive| drive.id == copy.disk).unwrap();
+                if self.up[&copy.node] && !drive.works {
+                    sight.lost.insert(copy.replica);
+                }
+                let since = self.away_since.get(&copy.replica).copied().unwrap_or(self.now);
+                sight.missing_ms.insert(copy.replica, (self.now - since) * TICK_MS);
+            }
+            let engine = self.catalogue.engine_node(volume).is_some_and(|node| self.up[&node]);
+            if engine && volume.epoch > Epoch::ZERO && self.commits(volume) {
+                let level = volume.set.all().filter(|copy| self.is_level(copy));
+                sight.served.insert(volume.id, level.map(|copy| copy.replica).collect());
+            }
+        }
+        sight
+    }
+
+    /// What a replica takes: as much as it has fetched.
+    fn bytes_of(&self, replica: ReplicaId) -> u64 {
+        let volumes = self.catalogue.volumes();
+        let has = |volume: &&Volume| volume.set.all().any(|copy| copy.replica == replica);
+        let dropped = self.catalogue.dropped().find(|gone| gone.copy.replica == replica);
+        let volume = volumes.filter(has).map(|volume| volume.id).next();
+        let volume = volume.or(dropped.map(|gone| gone.volume));
+        let all = volume.and_then(|volume| self.bytes.get(&volume)).copied().unwrap_or(0);
+        let left = self.stored.get(&replica).copied().unwrap_or(REBUILD_TICKS);
+        all * (REBUILD_TICKS - left) / REBUILD_TICKS
+    }
+
+    fn space(&self, drive: &Drive) -> DiskUtilization {
+        let copies = self.catalogue.volumes().flat_map(|volume| volume.set.all());
+        let copies = copies.chain(self.catalogue.dropped().map(|gone| &gone.copy));
+        let here =
+            copies.filter(|copy| copy.disk == drive.id && self.stored.contains_key(&copy.replica));
+        let used_bytes = here.map(|copy| self.bytes_of(copy.replica)).sum::<u64>();
+        DiskUtilization { used_bytes, free_bytes: drive.bytes.saturating_sub(used_bytes) }
+    }
+
+    /// Detached volumes have nobody who counts who is away.
+    fn count_absences(&mut self) {
+        self.silent_since.retain(|node, _| !self.up[node]);
+        for (node, _) in self.up.iter().filter(|(_, is_up)| !**is_up) {
+            self.silent_since.entry(*node).or_insert(self.now);
+        }
+        for volume in self.volumes() {
+            for copy in volume.set.all() {
+                match self.is_there(copy) {
+                    true => drop(self.away_since.remove(&copy.replica)),
+                    false => drop(self.away_since.entry(copy.replica).or_insert(self.now)),
+                }
+            }
+        }
+    }
+
+    /// A manager acts on news that may be old. Whatever it does, what counts stays.
+    fn manage(&mut self, late: usize) {
+        let Some(at) = self.news.len().checked_sub(1 + late) else { return };
+        let (catalogue, sight) = self.news[at].clone();
+        let mut ids = self.ids;
+        let commands = plan(&catalogue, &sight, RULES, || {
+            ids += 1;
+            ReplicaId::from_u128(ids)
+        });
+        self.ids = ids;
+        for command in commands {
+            let before = self.volumes();
+            if self.apply(&command).is_ok() {
+                self.commands += 1;
+                if let Command::MoveReplica { volume, replica, to, .. } = &command {
+                    let mut copies = before.iter().flat_map(|volume| volume.set.all());
+                    let from = copies.find(|copy| copy.replica == *replica).unwrap().disk;
+                    // To where it is: it stays after all.
+                    self.moved.extend((from != *to).then_some((*volume, from, *to)));
+                }
+                if let Command::MoveWithinNode { volume, member, .. } = &command {
+                    let mut copies = before
+                        .iter()
+                        .filter(|held| held.id == *volume)
+                        .flat_map(|held| held.set.all());
+                    let from = copies.find(|copy| copy.node == member.node).unwrap().disk;
+                    self.moved.push((*volume, from, member.disk));
+                }
+                self.replaced += usize::from(matches!(command, Command::AddReplica { .. }));
+                for (old, new) in before.iter().zip(self.volumes()) {
+                    assert_eq!(old.set.members, new.set.members, "{command:?}");
+                }
+            }
+        }
+    }
+
+    fn tick(&mut self, rng: &mut ChaCha8Rng) {
+        self.now += 1;
+        self.reconcile();
+        self.count_absences();
+        for volume in self.volumes() {
+            self.engine(&volume);
+        }
+        self.news.push((self.catalogue.clone(), self.look()));
+        if self.news.len() > LATE_TICKS + 1 {
+            self.news.remove(0);
+        }
+        self.manage(rng.random_range(0..=self.late));
+        self.manage(rng.random_range(0..=self.late));
+    }
+
+    /// Something breaks, unless that would take a majority of what holds everything.
+    fn harm(&mut self, rng: &mut ChaCha8Rng) {
+        let nodes: Vec<NodeId> = self.up.keys().copied().collect();
+        let node = nodes[rng.random_range(0..nodes.len())];
+        let before = (self.up.clone(), self.drives.clone());
+        match rng.random_range(0..4) {
+            0 | 1 => drop(self.up.insert(node, false)),
+            _ => self.drives.iter_mut().filter(|drive| drive.node == node).for_each(|drive| {
+                drive.works = false;
+            }),
+        }
+        if !self.volumes().iter().all(|volume| self.commits(volume)) {
+            (self.up, self.drives) = before;
+        }
+    }
+
+    /// Nodes return, or others come in their place; disks that failed are replaced by empty ones.
+    fn mend(&mut self, rng: &mut ChaCha8Rng) {
+        let down: Vec<NodeId> = self.up.iter().filter(|(_, up)| !**up).map(|(id, _)| *id).collect();
+        match down.first() {
+            Some(node) if rng.random_bool(0.6) => drop(self.up.insert(*node, true)),
+            Some(_) if self.up.len() < 9 => self.add_node(),
+            _ => {
+                let without = self.up.keys().copied().find(|node| {
+                    !self.drives.iter().any(|drive| drive.node == *node && drive.works)
+                });
+                if let Some(node) = without {
+                    self.add_drive(node, 1 << 40);
+                }
+            }
+        }
+    }
+
+    fn is_whole(&self) -> bool {
+        self.what_is_missing().is_empty()
+    }
+
+    fn what_is_missing(&self) -> String {
+        let lacks = |volume: &&Volume| {
+            volume.set.members.len() != usize::from(volume.replicas)
+                || !volume.set.learners.is_empty()
+                || !volume.set.members.iter().all(|copy| self.is_level(copy))
+        };
+        let copy = |copy: &ReplicaMember| (copy.node, self.up[&copy.node], self.is_level(copy));
+        let show = |volume: &Volume| {
+            let (members, learners) = (&volume.set.members, &volume.set.learners);
+            let members: Vec<_> = members.iter().map(copy).collect();
+            let learners: Vec<_> = learners.iter().map(copy).collect();
+            let engine = self.catalogue.engine_node(volume);
+            format!("{}: engine {engine:?}, {members:?} and {learners:?}; ", volume.name)
+        };
+        self.catalogue.volumes().filter(lacks).map(show).collect()
+    }
+}
+
+#[test]
+fn engines_leave_nodes_that_are_drained_and_those_that_are_gone() {
+    for seed in 0..50 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut world = RepairFixture::new(4);
+        let nodes: Vec<NodeId> = world.up.keys().copied().collect();
+        for volume in world.volumes() {
+            let attach = Command::Attach { volume: volume.id, node: nodes[0], read_only: false };
+            world.apply(&attach).unwrap();
+        }
+        (0..10).for_each(|_| world.tick(rng));
+        let at = |world: &RepairFixture| -> Vec<NodeId> {
+            world.volumes().iter().map(|volume| volume.attached.unwrap().node).collect()
+        };
+        assert!(at(&world).iter().all(|node| *node == nodes[0]), "nothing moves without need");
+        world
+            .apply(&Command::SetSchedulingState {
+                node: nodes[0],
+                state: SchedulingState::Draining,
+            })
+            .unwrap();
+        (0..20).for_each(|_| world.tick(rng));
+        let homes = at(&world);
+        assert!(!homes.contains(&nodes[0]), "seed {seed}: {homes:?}");
+        assert!(homes.iter().collect::<BTreeSet<_>>().len() > 1, "they spread");
+        // Clients that stayed wait for an engine, wherever it is.
+        let lost = homes[0];
+        world.up.insert(lost, false);
+        (0..20).for_each(|_| world.tick(rng));
+        let homes = at(&world);
+        assert!(!homes.contains(&lost) && !homes.contains(&nodes[0]), "seed {seed}: {homes:?}");
+        for volume in world.volumes() {
+            assert!(world.catalogue.relays(volume.id).any(|node| node == nodes[0]));
+        }
+    }
+}
+
+#[test]
+fn volumes_become_whole_by_themselves_and_then_nothing_moves() {
+    let mut replaced = 0;
+    for seed in 0..200 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut world = RepairFixture::new(rng.random_range(4..7));
+        let nodes: Vec<NodeId> = world.up.keys().copied().collect();
+        for number in 0..VOLUMES / 2 {
+            let node = nodes[rng.random_range(0..nodes.len())];
+            let volume = VolumeId::from_u128(number + 1);
+            world.apply(&Command::Attach { volume, node, read_only: false }).unwrap();
+        }
+        for _ in 0..300 {
+            world.tick(rng);
+            match rng.random_range(0..100) {
+                0..4 => world.harm(rng),
+                4..12 => world.mend(rng),
+                12 => {
+                    let node = nodes[rng.random_range(0..nodes.len())];
+                    let duty =
+                        [SchedulingState::Full, SchedulingState::Draining][rng.random_range(0..2)];
+                    world.apply(&Command::SetSchedulingState { node, state: duty }).unwrap();
+                }
+                _ => {}
+            }
+        }
+        // All that is down stays down, if there are enough others.
+        nodes.iter().for_each(|node| {
+            world
+                .apply(&Command::SetSchedulingState { node: *node, state: SchedulingState::Full })
+                .unwrap();
+        });
+        let able = |world: &RepairFixture| -> BTreeSet<NodeId> {
+            world
+                .drives
+                .iter()
+                .filter(|drive| world.works(drive.id))
+                .map(|drive| drive.node)
+                .collect()
+        };
+        while able(&world).len() < 4 {
+            world.add_node();
+        }
+        let homes: Vec<_> = world.volumes().iter().filter_map(|volume| volume.attached).collect();
+        world.up.extend(homes.iter().map(|home| (home.node, true)));
+        let began = world.now;
+        while !world.is_whole() {
+            world.tick(rng);
+            assert!(world.now < began + 400, "seed {seed}: {}", world.what_is_missing());
+        }
+        (0..10).for_each(|_| world.tick(rng));
+        let before = world.commands;
+        (0..100).for_each(|_| world.tick(rng));
+        assert_eq!(world.commands, before, "seed {seed}: it never rests");
+        assert!(world.is_whole(), "seed {seed}");
+        assert!(
+            world.volumes().iter().all(|v| world.catalogue.maintenance_attachment(v.id).is_none()),
+            "{seed}"
+        );
+        replaced += world.replaced;
+    }
+    assert!(replaced > 1000, "{replaced} replicas were built anew");
+}

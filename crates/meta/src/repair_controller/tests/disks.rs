@@ -1,0 +1,111 @@
+//! Three nodes with three replicas, where a replica can only move to another disk of its own node.
+
+use super::rebalancing::{GIB, rest};
+use super::*;
+use crate::{TagOwner, Tags, repair_controller::preview};
+
+/// Each node has a disk of 100 GiB with 60 GiB of replicas; half of the volumes are attached.
+fn three_nodes(rng: &mut ChaCha8Rng) -> RepairFixture {
+    let mut world = RepairFixture { late: LATE_TICKS, ..RepairFixture::default() };
+    (0..3).for_each(|_| world.add_node());
+    world.drives.iter_mut().for_each(|drive| drive.bytes = 100 * GIB);
+    (0..4).for_each(|_| world.add_volume(3, 15 * GIB));
+    for volume in &world.volumes()[..2] {
+        let node = world.drives[0].node;
+        world.apply(&Command::Attach { volume: volume.id, node, read_only: false }).unwrap();
+    }
+    rest(&mut world, rng, 0);
+    world
+}
+
+fn replicas_on(world: &RepairFixture, disk: DiskId) -> usize {
+    let copies = world.catalogue.volumes().flat_map(|volume| volume.set.all());
+    copies.filter(|copy| copy.disk == disk).count()
+}
+
+#[test]
+fn a_second_disk_takes_replicas_for_every_reason_to_move() {
+    for reason in ["drain", "cordoned drain", "failure", "tags", "full", "balance"] {
+        let rng = &mut ChaCha8Rng::seed_from_u64(1);
+        let mut world = three_nodes(rng);
+        let Drive { id: old, node, .. } = world.drives[1];
+        let new = world.add_drive(node, 100 * GIB);
+        let drain = Command::DrainDisk { disk: old, draining: true };
+        let mut commands = Vec::new();
+        match reason {
+            "drain" => commands.push(drain),
+            "cordoned drain" => {
+                commands.extend([
+                    Command::SetSchedulingState { node, state: SchedulingState::Cordoned },
+                    drain,
+                ]);
+            }
+            "failure" => world.drives[1].works = false,
+            "tags" => {
+                let tags: Tags = ["ssd".parse().unwrap()].into();
+                commands.extend([world.drives[0].id, world.drives[2].id, new].map(|disk| {
+                    Command::DeclareTags { owner: TagOwner::Disk(disk), tags: tags.clone() }
+                }));
+                commands.extend(world.volumes().iter().map(|volume| {
+                    let rules = PlacementRules { tags: tags.clone(), ..PlacementRules::default() };
+                    Command::SetPlacementRules { volume: volume.id, rules }
+                }));
+            }
+            "full" => world.drives[1].bytes = 61 * GIB,
+            _ => {}
+        }
+        for command in commands {
+            world.apply(&command).unwrap();
+        }
+        rest(&mut world, rng, 0);
+        let least = if matches!(reason, "full" | "balance") { 1 } else { 4 };
+        assert!(replicas_on(&world, new) >= least, "{reason}: {:?}", world.moved);
+        assert_eq!(replicas_on(&world, old) + replicas_on(&world, new), 4, "{reason}");
+    }
+}
+
+#[test]
+fn a_lagging_replica_leaves_its_full_disk_once_all_nodes_support_that() {
+    let mut world = three_nodes(&mut ChaCha8Rng::seed_from_u64(1));
+    let Drive { id: disk, node, .. } = world.drives[1];
+    world.drives[1].bytes = 60 * GIB;
+    world.apply(&Command::NoteFullness { disk, fullness: Fullness::Full }).unwrap();
+    world.add_drive(node, 100 * GIB);
+    let mut sight = world.look();
+    for volume in world.volumes() {
+        let others = volume.set.all().filter(|copy| copy.disk != disk);
+        sight.served.insert(volume.id, others.map(|copy| copy.replica).collect());
+    }
+    let planned = |sight: &ObservedState| plan(&world.catalogue, sight, RULES, ReplicaId::random);
+    assert!(matches!(planned(&sight)[..], [Command::MoveWithinNode { .. }]));
+    assert_eq!(planned(&ObservedState { disk_moves: false, ..sight }), []);
+}
+
+#[test]
+fn a_drain_is_stuck_without_a_disk_and_a_cancelled_one_keeps_the_replicas() {
+    let rng = &mut ChaCha8Rng::seed_from_u64(1);
+    let mut world = three_nodes(rng);
+    let Drive { id: disk, node, .. } = world.drives[1];
+    let preview = |world: &RepairFixture| {
+        let plan = preview::drain(&world.catalogue, &world.look(), RULES, TagOwner::Disk(disk));
+        (plan.moves.len(), plan.stuck.len())
+    };
+    assert_eq!(preview(&world), (0, 4));
+    let new = world.add_drive(node, 100 * GIB);
+    world.apply(&Command::DrainDisk { disk, draining: true }).unwrap();
+    while replicas_on(&world, new) == 0 {
+        world.tick(rng);
+    }
+    assert_eq!(preview(&world), (4, 0), "moves under way are not stuck");
+    let volume = world.volumes().into_iter().find(|held| !held.set.learners.is_empty()).unwrap();
+    world.reconcile();
+    let (epoch, generation) = (volume.epoch, volume.set.generation);
+    let members = volume.set.all().map(|copy| copy.replica).collect();
+    let both = world.apply(&Command::ChangeSet { volume: volume.id, epoch, generation, members });
+    assert!(matches!(both, Err(Rejected::Members(_))), "two votes on a node: {both:?}");
+    world.apply(&Command::DrainDisk { disk, draining: false }).unwrap();
+    // Keeps balancing from starting new moves.
+    world.apply(&Command::DrainDisk { disk: new, draining: true }).unwrap();
+    rest(&mut world, rng, 0);
+    assert_eq!((replicas_on(&world, disk), replicas_on(&world, new)), (4, 0));
+}

@@ -1,0 +1,218 @@
+//! Replicas that had better be elsewhere: random clusters come to rest, within their volumes' rules, with
+//! disks about as full as each other, and nothing goes to and fro on the way.
+
+use super::*;
+use crate::{PlacementRules, TagOwner, Tags, ZonePolicy, repair_controller::preview};
+
+pub(super) const GIB: u64 = 1 << 30;
+/// Each replica moves a few times at most, and each move takes as long as building one anew, deleting
+/// the other, and news that are late.
+const REST_TICKS: u64 = 4000;
+
+fn tags(words: &[&str]) -> Tags {
+    words.iter().map(|word| word.parse().unwrap()).collect()
+}
+
+/// Nodes with disks of several sizes, some of them in zones, some tagged; volumes that take up to three
+/// quarters of all together, and ask for some of that.
+fn drawn(rng: &mut ChaCha8Rng) -> RepairFixture {
+    let mut world = RepairFixture::default();
+    let zones = rng.random_range(1..5);
+    for _ in 0..rng.random_range(4..9) {
+        let id = NodeId::from_u128(world.id());
+        let (name, peer) = (format!("n{}", world.ids), format!("h{}:1", world.ids));
+        let zone = format!("z{}", rng.random_range(0..zones));
+        let node = Node { id, name, zone, peer, api: String::new(), nbd: String::new() };
+        world.apply(&Command::PutNode(node)).unwrap();
+        world.up.insert(id, true);
+        for _ in 0..rng.random_range(1..3) {
+            let disk = world.add_drive(id, rng.random_range(50..200) * GIB);
+            if rng.random_bool(0.6) {
+                let (carrier, remove) = (TagOwner::Disk(disk), Tags::new());
+                world
+                    .apply(&Command::ChangeTags { owner: carrier, add: tags(&["ssd"]), remove })
+                    .unwrap();
+            }
+        }
+    }
+    let all: u64 = world.drives.iter().map(|drive| drive.bytes).sum();
+    let mut left = all / 100 * rng.random_range(20..75);
+    while left > GIB {
+        let (replicas, bytes) = (rng.random_range(1..4), rng.random_range(1..20) * GIB);
+        world.add_volume(replicas, bytes);
+        let volume = *world.bytes.keys().next_back().unwrap();
+        left = left.saturating_sub(u64::from(replicas) * bytes);
+        let ask = if rng.random_bool(0.3) { tags(&["ssd"]) } else { Tags::new() };
+        let zones = if rng.random_bool(0.2) { ZonePolicy::Hard } else { ZonePolicy::Soft };
+        let rules = PlacementRules { tags: ask, zones };
+        world.apply(&Command::SetPlacementRules { volume, rules }).unwrap();
+        if rng.random_bool(0.5) {
+            let nodes: Vec<NodeId> = world.up.keys().copied().collect();
+            let node = nodes[rng.random_range(0..nodes.len())];
+            world.apply(&Command::Attach { volume, node, read_only: false }).unwrap();
+        }
+    }
+    world
+}
+
+/// Lets everybody go on until nobody does anything.
+pub(super) fn rest(world: &mut RepairFixture, rng: &mut ChaCha8Rng, seed: u64) {
+    let began = world.now;
+    let mut quiet = 0;
+    while quiet < 50 {
+        let before = world.commands;
+        world.tick(rng);
+        quiet = if world.commands == before { quiet + 1 } else { 0 };
+        assert!(world.now < began + REST_TICKS, "seed {seed}: {:?}", world.moved);
+    }
+    assert!(world.is_whole(), "seed {seed}: {}", world.what_is_missing());
+}
+
+/// No replica came back to a disk that it had left, also not by way of others.
+fn check_no_return(world: &mut RepairFixture, seed: u64) {
+    let moved = std::mem::take(&mut world.moved);
+    for (at, (volume, from, to)) in moved.iter().enumerate() {
+        let mut here = *from;
+        for (_, before, after) in moved[..at].iter().rev().filter(|earlier| earlier.0 == *volume) {
+            if *after == here {
+                here = *before;
+                assert_ne!(here, *to, "seed {seed}: {volume} came back: {moved:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn replicas_go_where_they_had_better_be_and_stay_there() {
+    let mut moved = 0;
+    for seed in 0..24 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut world = drawn(rng);
+        world.late = if seed % 2 == 0 { 0 } else { LATE_TICKS };
+        rest(&mut world, rng, seed);
+        let moves = world.moved.len();
+        // Two managers with old news may have to take something back, and still come to rest.
+        if world.late == 0 {
+            check_no_return(&mut world, seed);
+        }
+        let copies: usize = world.volumes().iter().map(|volume| volume.set.members.len()).sum();
+        assert!(moves <= 2 * copies, "seed {seed}: {moves} moves");
+        moved += moves;
+        let sight = world.look();
+        let fits = |volume: &Volume| {
+            let rules = world.catalogue.placement_rules(volume.id);
+            volume.set.members.iter().all(|copy| {
+                let others =
+                    volume.set.members.iter().filter(|other| other.replica != copy.replica);
+                let beside = others.map(|other| other.node).collect();
+                let around = PlacementContext { catalogue: &world.catalogue, rules, beside };
+                around.allows(world.catalogue.disk(copy.disk).unwrap())
+            })
+        };
+        // Where a rule is broken nobody could help at once: no single move leads out.
+        for volume in world.volumes().iter().filter(|volume| !fits(volume)) {
+            let moves = preview::rebalance(&world.catalogue, &sight, RULES, Some(volume.id));
+            let by_rules = moves.iter().find(|step| step.why == MoveReason::Rules);
+            assert_eq!(by_rules, None, "seed {seed}: {}", volume.name);
+        }
+    }
+    assert!(moved > 100, "{moved} replicas moved");
+}
+
+#[test]
+fn a_new_node_gets_its_part_and_a_full_disk_gets_room() {
+    for seed in 0..6 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut world = RepairFixture::default();
+        for _ in 0..4 {
+            world.add_node();
+        }
+        world.drives.iter_mut().for_each(|drive| drive.bytes = 100 * GIB);
+        (0..30).for_each(|_| world.add_volume(3, 3 * GIB));
+        rest(&mut world, rng, seed);
+        let percents = |world: &RepairFixture| -> Vec<u8> {
+            world.drives.iter().map(|drive| world.space(drive).percent()).collect()
+        };
+        assert!(
+            percents(&world).iter().all(|percent| (60..76).contains(percent)),
+            "{:?}",
+            percents(&world)
+        );
+        check_no_return(&mut world, seed);
+        world.add_node();
+        world.drives[4].bytes = 100 * GIB;
+        rest(&mut world, rng, seed);
+        let now = percents(&world);
+        assert!(now[4] >= 45, "seed {seed}: {now:?}");
+        // Closer when somebody asks, and then nothing is left to ask for.
+        world.apply(&Command::Rebalance { volume: None, wanted: true }).unwrap();
+        rest(&mut world, rng, seed);
+        let now = percents(&world);
+        assert!(now.iter().all(|percent| (50..59).contains(percent)), "seed {seed}: {now:?}");
+        assert!(!world.catalogue.rebalance().all, "seed {seed}");
+        assert!((15..30).contains(&world.moved.len()), "seed {seed}: {}", world.moved.len());
+        check_no_return(&mut world, seed);
+        // One disk shrinks, as when others space its file system.
+        world.drives[0].bytes = world.space(&world.drives[0].clone()).used_bytes + GIB;
+        rest(&mut world, rng, seed);
+        let now = world.space(&world.drives[0]).percent();
+        assert!(now < 89, "seed {seed}: {now}");
+        check_no_return(&mut world, seed);
+    }
+}
+
+#[test]
+fn nothing_is_evened_out_that_nobody_wants_evened_out() {
+    let rng = &mut ChaCha8Rng::seed_from_u64(1);
+    let mut world = RepairFixture::default();
+    (0..4).for_each(|_| world.add_node());
+    world.drives.iter_mut().for_each(|drive| drive.bytes = 100 * GIB);
+    (0..30).for_each(|_| world.add_volume(3, 3 * GIB));
+    rest(&mut world, rng, 1);
+    world.add_node();
+    world.drives[4].bytes = 100 * GIB;
+    world.reconcile();
+    let (sight, rules) = (world.look(), RepairPolicy { balance: false, ..RULES });
+    assert_eq!(plan(&world.catalogue, &sight, rules, || ReplicaId::from_u128(1)), []);
+    let all = preview::rebalance(&world.catalogue, &sight, rules, None);
+    assert!(all.len() > 10 && all.iter().all(|step| step.bytes == 3 * GIB), "{all:?}");
+    let one = VolumeId::from_u128(1);
+    let few = preview::rebalance(&world.catalogue, &sight, rules, Some(one));
+    assert!(few.len() <= 1 && few.iter().all(|step| step.volume == one), "{few:?}");
+    let node = *world.up.keys().next().unwrap();
+    let drained = preview::drain(&world.catalogue, &sight, rules, TagOwner::Node(node));
+    let here = |volume: &&Volume| volume.set.members.iter().any(|copy| copy.node == node);
+    assert_eq!(drained.moves.len(), world.volumes().iter().filter(here).count());
+    assert!(drained.stuck.is_empty());
+    let everywhere = Command::SetReplicas { volume: one, replicas: 5, min_replicas: 1 };
+    world.apply(&everywhere).unwrap();
+    rest(&mut world, rng, 1);
+    let stuck = preview::drain(&world.catalogue, &world.look(), rules, TagOwner::Node(node)).stuck;
+    assert!(stuck.len() == 1 && stuck[0].1.contains("need 5 nodes"), "{stuck:?}");
+}
+
+#[test]
+fn replicas_follow_those_who_use_them_and_come_to_rest() {
+    let mut followed = 0;
+    for seed in 0..6 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut world = drawn(rng);
+        rest(&mut world, rng, seed);
+        let near = |world: &RepairFixture| {
+            let is_near = |volume: &&Volume| {
+                volume
+                    .set
+                    .all()
+                    .any(|copy| Some(copy.node) == world.catalogue.attached_node(volume))
+            };
+            world.volumes().iter().filter(is_near).count()
+        };
+        let before = near(&world);
+        for volume in world.volumes() {
+            world.apply(&Command::KeepLocal { volume: volume.id, local: true }).unwrap();
+        }
+        rest(&mut world, rng, seed);
+        followed += near(&world) - before;
+    }
+    assert!(followed >= 20, "{followed}");
+}

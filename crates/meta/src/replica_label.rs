@@ -1,0 +1,151 @@
+//! What a replica remembers of its volume, for the day on which the catalogue is lost or was brought back
+//! from an old copy.
+//!
+//! Whoever runs a disk keeps it with each replica, and writes it anew when the catalogue says something else.
+//! It is bytes to the disk: one that says the version, then serde's through [`holdfast_types::codec`].
+
+use crate::{Catalogue, Incarnation, ReplicaSet, Volume, VolumeName};
+use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId, codec};
+use serde::{Deserialize, Serialize};
+
+/// Version of the form.
+const VERSION: u8 = 1;
+/// What a decoded replica label may take: above what one has on disk.
+const BYTES_MAX: usize = 8 << 10;
+/// Of a node's name so much is kept: it is for people.
+const NODE_NAME_CHARS: usize = 24;
+
+/// A replica label: the volume's catalogue entry, stored with each replica so that a lost or
+/// outdated catalogue can be rebuilt from the disks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaLabel {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The metadata group that decided on the set.
+    pub incarnation: Incarnation,
+    /// The volume's history.
+    pub history: HistoryId,
+    /// Its name.
+    pub name: VolumeName,
+    /// Size in bytes.
+    pub size_bytes: u64,
+    /// 512 or 4096.
+    pub logical_block_bytes: u32,
+    /// How many replicas are wanted.
+    pub replicas: u8,
+    /// How many at least.
+    pub min_replicas: u8,
+    /// Its replicas.
+    pub set: ReplicaSet,
+    /// What their nodes are called, in the same order.
+    pub nodes: Vec<String>,
+}
+
+impl ReplicaLabel {
+    /// What there is to remember of a volume now; `None` before there is a cluster.
+    #[must_use]
+    pub fn of(catalogue: &Catalogue, volume: &Volume, incarnation: Incarnation) -> Option<Self> {
+        let name = |node: NodeId| {
+            let name = catalogue.node(node).map(|node| node.name.as_str()).unwrap_or_default();
+            name.chars().take(NODE_NAME_CHARS).collect()
+        };
+        Some(Self {
+            cluster: catalogue.cluster()?,
+            incarnation,
+            history: volume.history,
+            name: volume.name.clone(),
+            size_bytes: volume.size_bytes,
+            logical_block_bytes: volume.logical_block_bytes,
+            replicas: volume.replicas,
+            min_replicas: volume.min_replicas,
+            set: volume.set.clone(),
+            nodes: volume.set.all().map(|copy| name(copy.node)).collect(),
+        })
+    }
+
+    /// Of two replica labels of a volume the greater was decided later.
+    #[must_use]
+    pub fn rank(&self) -> (Incarnation, Generation) {
+        (self.incarnation, self.set.generation)
+    }
+
+    /// As it is kept.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = vec![VERSION];
+        codec::encode_into(self, &mut bytes);
+        bytes
+    }
+
+    /// Reads one; `None` if there is none, or one of a later release.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let body = bytes.strip_prefix(&[VERSION])?;
+        codec::decode::<_, BYTES_MAX>(body).ok()
+    }
+}
+
+/// What a replica says that is there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelReport {
+    /// Of which volume.
+    pub volume: VolumeId,
+    /// The replica that reports its label.
+    pub replica: ReplicaId,
+    /// The history that it is of.
+    pub history: HistoryId,
+    /// The highest epoch that it has promised.
+    pub promised: Epoch,
+    /// The size that its log has come to, in blocks of 4096 bytes.
+    pub blocks: u64,
+    /// What it remembers; one of an earlier release remembers nothing.
+    pub replica_label: Option<ReplicaLabel>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ReplicaMember;
+    use holdfast_types::DiskId;
+
+    /// What the largest volume page has room for (`holdfast_replica::REPLICA_LABEL_BYTES_MAX`).
+    const ROOM: usize = 1382;
+
+    fn largest() -> ReplicaLabel {
+        let copy = |n: u128| ReplicaMember {
+            replica: ReplicaId::from_u128(u128::MAX - n),
+            node: NodeId::from_u128(u128::MAX - n),
+            disk: DiskId::from_u128(u128::MAX - n),
+            ready: true,
+        };
+        let generation = Generation::new(u64::MAX);
+        let set = ReplicaSet {
+            generation,
+            members: (0..7).map(copy).collect(),
+            learners: (7..14).map(copy).collect(),
+        };
+        ReplicaLabel {
+            cluster: ClusterId::from_u128(u128::MAX),
+            incarnation: Incarnation(u64::MAX),
+            history: HistoryId::from_u128(u128::MAX),
+            name: "n".repeat(63).parse().unwrap(),
+            size_bytes: u64::MAX,
+            logical_block_bytes: 4096,
+            replicas: 7,
+            min_replicas: 7,
+            nodes: set.all().map(|_| "m".repeat(NODE_NAME_CHARS)).collect(),
+            set,
+        }
+    }
+
+    #[test]
+    fn the_largest_has_room_on_disk_and_is_read_again() {
+        let replica_label = largest();
+        let bytes = replica_label.to_bytes();
+        assert!(bytes.len() <= ROOM, "{} bytes", bytes.len());
+        assert_eq!(ReplicaLabel::from_bytes(&bytes), Some(replica_label));
+        for other in [&[][..], &[2, 1, 1], &bytes[..200]] {
+            assert_eq!(ReplicaLabel::from_bytes(other), None);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Stores that begin anew, because the group did.
+
+use super::snapshots::SnapshotStore;
+use super::{FILE, LOG, LogStore, MetaStore, SINGLETONS, StoreError, create, fill, key, value};
+use crate::MetaError;
+use crate::group::Incarnation;
+use crate::raft::repr::{LogIdRepr, VoteRepr};
+use crate::raft::{ReplicatedState, Vote, snapshot};
+use holdfast_io::crashsafe;
+use holdfast_types::{ClusterId, NodeId};
+use redb::Durability;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// What a store knows of the group: everything in its log, also what nobody said was agreed on.
+pub(crate) struct ReplayedState {
+    pub(crate) state: ReplicatedState,
+    /// So many entries at the end may never have been agreed on.
+    pub(crate) unconfirmed: u64,
+}
+
+impl MetaStore {
+    /// Whether there is one in `dir`.
+    pub(crate) fn is_in(dir: &Path) -> bool {
+        dir.join(FILE).exists()
+    }
+
+    /// Applies the whole log, without a group that would say how far.
+    pub(crate) fn replay_log(&self) -> Result<ReplayedState, StoreError> {
+        let (snapshots, mut state) = SnapshotStore::load(self.clone())?;
+        let next = state.last.map_or(0, |last| last.index + 1);
+        let log = LogStore::new(self.clone(), snapshots.coverage());
+        let entries = log.entries(next.., usize::MAX)?;
+        if entries.first().is_some_and(|first| first.log_id.index != next) {
+            return Err(self.error("there is a gap between its snapshot and its log".to_owned()));
+        }
+        let confirmed = self.get::<LogIdRepr>(key::COMMITTED)?.map(|at| at.index());
+        let confirmed = confirmed.max(state.last.map(|last| last.index));
+        for entry in entries {
+            state.apply(entry);
+        }
+        let last = state.last.map_or(0, |last| last.index);
+        Ok(ReplayedState { state, unconfirmed: last.saturating_sub(confirmed.unwrap_or(0)) })
+    }
+
+    /// Binds this node to a cluster and its group, for ever or until [`reset_for_new_group`](Self::reset_for_new_group).
+    pub(crate) fn bind(
+        &self,
+        cluster: ClusterId,
+        incarnation: Incarnation,
+    ) -> Result<(), StoreError> {
+        let (cluster, incarnation) = (value::encode(&cluster), value::encode(&incarnation));
+        self.write(Durability::Immediate, |txn| {
+            let mut one = txn.open_table(SINGLETONS)?;
+            one.insert(key::CLUSTER, cluster.as_slice())?;
+            one.insert(key::INCARNATION, incarnation.as_slice())?;
+            Ok(())
+        })
+    }
+
+    /// Forgets what this node had of its group, whose place another one has taken: it is new to that.
+    /// What it voted and acknowledged before cannot count there, for nobody there listens to the old one.
+    /// `contacts` are where members may be found. One transaction.
+    pub(crate) fn reset_for_new_group(
+        &self,
+        incarnation: Incarnation,
+        contacts: &BTreeSet<String>,
+    ) -> Result<(), StoreError> {
+        let (incarnation, contacts) = (value::encode(&incarnation), value::encode(contacts));
+        self.write(Durability::Immediate, |txn| {
+            txn.open_table(LOG)?.retain(|_, _| false)?;
+            let mut one = txn.open_table(SINGLETONS)?;
+            let raft = [key::VOTE, key::COMMITTED, key::PURGED, key::SNAPSHOT_ID, key::SNAPSHOT];
+            for key in raft.into_iter().chain([key::FOUNDING, key::BALLOT, key::LATER]) {
+                one.remove(key)?;
+            }
+            one.insert(key::INCARNATION, incarnation.as_slice())?;
+            one.insert(key::CONTACTS, contacts.as_slice())?;
+            Ok(())
+        })
+    }
+
+    /// Puts a store that holds `state` and nothing before it in the place of the one in `dir`, which
+    /// stays beside it under another name.
+    pub(crate) fn replace(
+        dir: &Path,
+        node: NodeId,
+        cluster: ClusterId,
+        incarnation: Incarnation,
+        state: &ReplicatedState,
+    ) -> Result<(), MetaError> {
+        let path = dir.join(FILE);
+        let fail = |cause: String| MetaError::Store { path: path.clone(), cause };
+        crashsafe::create_dir(dir).map_err(|error| fail(error.to_string()))?;
+        if path.exists() {
+            let old = dir.join(format!("{FILE}.before-{incarnation}"));
+            let kept = std::fs::hard_link(&path, &old).or_else(|_| {
+                std::fs::copy(&path, &old)?;
+                std::fs::File::open(&old)?.sync_all()
+            });
+            kept.map_err(|error| fail(error.to_string()))?;
+        }
+        let Some(last) = state.last else {
+            return Err(fail(
+                "the catalogue has no applied log entry to initialise the store from".to_owned(),
+            ));
+        };
+        let vote = Vote::new(last.leader_id.term, last.leader_id.node_id);
+        let values = [
+            (key::VOTE, value::encode(&VoteRepr::from(vote))),
+            (key::PURGED, value::encode(&LogIdRepr::from(last))),
+            (key::COMMITTED, value::encode(&LogIdRepr::from(last))),
+            (key::SNAPSHOT_ID, value::encode(&uuid::Uuid::new_v4().to_string())),
+            (key::SNAPSHOT, value::encode(&snapshot::encode(state))),
+            (key::CLUSTER, value::encode(&cluster)),
+            (key::INCARNATION, value::encode(&incarnation)),
+        ];
+        // Whole and durable before it has the name: a crash leaves the old store or the new one.
+        let made = create(dir, &path, |db| {
+            fill(db, node)?;
+            let txn = db.begin_write()?;
+            let mut one = txn.open_table(SINGLETONS)?;
+            for (key, value) in &values {
+                one.insert(key, value.as_slice())?;
+            }
+            drop(one);
+            txn.commit()?;
+            Ok(())
+        });
+        made.map_err(fail)
+    }
+}

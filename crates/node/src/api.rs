@@ -1,0 +1,432 @@
+//! The management API's answers. What is said about other nodes is asked of them; what
+//! is changed is proposed to the metadata group, and then waited for.
+
+pub(crate) mod attach;
+mod auth;
+mod data_loss;
+mod default_replicas;
+mod disk_takeover;
+mod errors;
+mod events;
+mod grants;
+mod health;
+mod moves;
+pub(crate) mod nodes;
+mod orphans;
+mod placement_rules;
+mod preconditions;
+mod read_only;
+mod rebuild_progress;
+mod recover;
+pub(crate) mod verify;
+mod view;
+pub(crate) mod volumes;
+
+pub(crate) use events::format_time;
+
+use crate::{
+    StoreConfig,
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    controllers::scrub::{ScrubRecord, now_s, scrubbing_node},
+    metrics,
+    peer::ClientReport,
+    startup::lifecycle::name_of,
+    storage::catalogue_backups,
+};
+use holdfast_api::{
+    Service, ServiceFuture,
+    types::{
+        AddDisk, AttachVolume, ChangeTags, Changed, ClientStatus, ClusterExport, CreateVolume,
+        DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
+        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume,
+        ResizeVolume, ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status,
+        StrayVolume, VerifyReport, Version, VolumeStatus,
+    },
+};
+use holdfast_types::{DiskId, NodeId};
+use tokio::sync::watch;
+use view::ClusterView;
+
+/// Answers the API's questions on this node.
+pub(crate) struct ApiService {
+    member: NodeContext,
+    /// Where NBD clients connect, as URIs without a volume's name.
+    listeners: Vec<String>,
+    registered: watch::Receiver<bool>,
+    seeds: watch::Sender<Vec<String>>,
+    /// For disks that are added.
+    store: StoreConfig,
+}
+
+impl ApiService {
+    pub(crate) fn new(
+        member: NodeContext,
+        listeners: Vec<String>,
+        registered: watch::Receiver<bool>,
+        seeds: watch::Sender<Vec<String>>,
+        store: StoreConfig,
+    ) -> Self {
+        Self { member, listeners, registered, seeds, store }
+    }
+
+    async fn node(&self, id: NodeId) -> Result<NodeStatus, ErrorBody> {
+        let id = id.to_string();
+        let mut nodes = ClusterView::collect(&self.member).await.nodes().into_iter();
+        nodes.find(|node| node.id == id).ok_or_else(|| errors::no_node(&id))
+    }
+
+    async fn disk(&self, id: DiskId) -> Result<DiskStatus, ErrorBody> {
+        let id = id.to_string();
+        let mut disks = ClusterView::collect(&self.member).await.disks().into_iter();
+        disks.find(|disk| disk.id == id).ok_or_else(|| errors::no_disk(&id))
+    }
+
+    async fn changed(&self, name: &str, notice: Option<String>) -> Result<Changed, ErrorBody> {
+        let volume = ClusterView::collect(&self.member).await.volume(name)?;
+        Ok(Changed { volume, notice })
+    }
+}
+
+impl Service for ApiService {
+    fn ready(&self) -> ServiceFuture<'_, ()> {
+        Box::pin(async {
+            if self.member.meta.cluster().is_none() {
+                let remedy = "start a majority of its seed nodes, or configure other seeds";
+                let message = "the node is not part of a cluster yet";
+                return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
+            }
+            if !*self.registered.borrow() {
+                let message = "the node has not registered with the cluster since it started";
+                let remedy = "start a majority of the metadata group's voters";
+                return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
+            }
+            let gate = &self.member.security.gate;
+            if gate.is_secure() && !gate.key_store().is_enrolled(self.member.me.id) {
+                let message = "the node has no key that the cluster trusts";
+                return Err(ErrorBody::new(ErrorCode::Unavailable, message, "see its log"));
+            }
+            Ok(())
+        })
+    }
+
+    fn version(&self) -> Version {
+        Version {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            protocol: holdfast_wire::peer::PROTOCOL_VERSION,
+        }
+    }
+
+    fn metrics(&self) -> ServiceFuture<'_, String> {
+        Box::pin(async {
+            let page = metrics::page(&self.member).await;
+            page.map_err(|gone| {
+                ErrorBody::new(ErrorCode::Unavailable, gone, "start the node again")
+            })
+        })
+    }
+
+    fn status(&self) -> ServiceFuture<'_, Status> {
+        Box::pin(async {
+            let (view, security) =
+                tokio::join!(ClusterView::collect(&self.member), auth::status(&self.member));
+            Ok(Status {
+                security,
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                node: self.member.me.id.to_string(),
+                name: self.member.me.name.clone(),
+                listeners: self.listeners.clone(),
+                cluster: view.cluster(),
+                nodes: view.nodes(),
+                disks: view.disks(),
+                volumes: view.volumes(),
+            })
+        })
+    }
+
+    fn events(&self, since_ms: u64) -> ServiceFuture<'_, Vec<Event>> {
+        Box::pin(async move { Ok(events::since(&self.member, since_ms).await) })
+    }
+
+    fn export(&self) -> ServiceFuture<'_, ClusterExport> {
+        Box::pin(async {
+            let stale = self.member.meta.read_barrier(PROPOSE_MAX / 2).await.err();
+            let stale = stale.map(|error| error.to_string());
+            match self.member.meta.export(catalogue_backups::now_text()) {
+                Some(export) => Ok(ClusterExport { text: export.to_text(), stale }),
+                None => {
+                    let message = "this node is not part of a cluster yet";
+                    Err(ErrorBody::new(
+                        ErrorCode::Unavailable,
+                        message,
+                        "send the request to a cluster member",
+                    ))
+                }
+            }
+        })
+    }
+
+    fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
+        Box::pin(async { Ok(ClusterView::collect(&self.member).await.volumes()) })
+    }
+
+    fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
+        Box::pin(async move {
+            let volume = ClusterView::collect(&self.member).await.volume(&name)?;
+            Ok(with_usage(&self.member, volume).await)
+        })
+    }
+
+    fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            // A node that has just started answers before the catalogue has its disks.
+            let mut registered = self.registered.clone();
+            let _ = tokio::time::timeout(PROPOSE_MAX / 2, registered.wait_for(|is| *is)).await;
+            let name = create.name.clone();
+            let notice = volumes::create(&self.member, create).await?;
+            self.changed(&name, notice).await
+        })
+    }
+
+    fn delete_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { volumes::delete(&self.member, &name, &expect).await })
+    }
+
+    fn resize_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        resize: ResizeVolume,
+    ) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let notice = volumes::resize(&self.member, &name, &expect, resize).await?;
+            self.changed(&name, notice).await
+        })
+    }
+
+    fn attach_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        attach: AttachVolume,
+    ) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let notice = attach::attach(&self.member, &name, &expect, attach).await?;
+            self.changed(&name, notice).await
+        })
+    }
+
+    fn detach_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let notice = attach::detach(&self.member, &name, &expect).await?;
+            self.changed(&name, notice).await
+        })
+    }
+
+    fn share_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        with: AttachVolume,
+    ) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            attach::share(&self.member, &name, &expect, with).await?;
+            self.changed(&name, None).await
+        })
+    }
+
+    fn release_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        from: ReleaseVolume,
+    ) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let notice = attach::release(&self.member, &name, &expect, &from.node).await?;
+            self.changed(&name, notice).await
+        })
+    }
+
+    fn move_volume(&self, name: String, wanted: MoveVolume) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            moves::move_engine(&self.member, &name, wanted).await?;
+            self.changed(&name, None).await
+        })
+    }
+
+    fn relay_volume(&self, name: String, wanted: RelayVolume) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let notice = moves::relay(&self.member, &name, wanted).await?;
+            self.changed(&name, notice).await
+        })
+    }
+
+    fn set_replicas(&self, name: String, set: SetReplicas) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            volumes::set_replicas(&self.member, &name, set).await?;
+            self.changed(&name, None).await
+        })
+    }
+
+    fn recovery(&self, name: String) -> ServiceFuture<'_, Recovery> {
+        Box::pin(async move { recover::show(&self.member, &name).await })
+    }
+
+    fn recover_volume(&self, name: String, recover: RecoverVolume) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let notice = recover::recover(&self.member, &name, recover).await?;
+            self.changed(&name, Some(notice)).await
+        })
+    }
+
+    fn orphans(&self) -> ServiceFuture<'_, Vec<StrayVolume>> {
+        Box::pin(async move { Ok(orphans::list(&self.member).await) })
+    }
+
+    fn adopt_volume(&self, volume: String) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let name = orphans::adopt(&self.member, &volume).await?;
+            self.changed(&name, None).await
+        })
+    }
+
+    fn scrub_volume(&self, name: String) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let volume = errors::volume(&self.member, &name)?;
+            let Some(reader) = scrubbing_node(&self.member.catalogue(), &volume) else {
+                let message = format!("no replica of volume {name} has been created yet");
+                return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
+            };
+            let begun = self.member.scrub_progress(reader, volume.id, true).await;
+            begun.map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause, "try again"))?;
+            Ok(Changed { volume: self.volume(name).await?, notice: None })
+        })
+    }
+
+    fn verify_volume(&self, name: String) -> ServiceFuture<'_, VerifyReport> {
+        Box::pin(async move { verify::verify(&self.member, &name).await })
+    }
+
+    fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
+        Box::pin(async { Ok(ClusterView::collect(&self.member).await.nodes()) })
+    }
+
+    fn join(&self, join: JoinCluster) -> ServiceFuture<'_, Vec<NodeStatus>> {
+        Box::pin(async move {
+            nodes::join(&self.member, &self.seeds, self.registered.clone(), join).await?;
+            Ok(ClusterView::collect(&self.member).await.nodes())
+        })
+    }
+
+    fn set_scheduling_state(&self, node: String, set: SetDuty) -> ServiceFuture<'_, NodeStatus> {
+        Box::pin(async move {
+            let id = nodes::set_scheduling_state(&self.member, &node, set.duty).await?;
+            self.node(id).await
+        })
+    }
+
+    fn tag_node(&self, node: String, change: ChangeTags) -> ServiceFuture<'_, NodeStatus> {
+        Box::pin(async move {
+            let id = placement_rules::tag_node(&self.member, &node, &change).await?;
+            self.node(id).await
+        })
+    }
+
+    fn preview_drain(&self, node: String) -> ServiceFuture<'_, MovePlan> {
+        Box::pin(async move { placement_rules::preview_drain(&self.member, &node).await })
+    }
+
+    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
+        Box::pin(async move { placement_rules::rebalance(&self.member, rebalance).await })
+    }
+
+    fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            placement_rules::set_placement(&self.member, &name, set).await?;
+            self.changed(&name, None).await
+        })
+    }
+
+    fn tag_disk(&self, disk: String, change: ChangeTags) -> ServiceFuture<'_, DiskStatus> {
+        Box::pin(async move {
+            let id = placement_rules::tag_disk(&self.member, &disk, &change).await?;
+            self.disk(id).await
+        })
+    }
+
+    fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> ServiceFuture<'_, DiskStatus> {
+        Box::pin(async move {
+            let id = placement_rules::set_limits(&self.member, &disk, set).await?;
+            self.disk(id).await
+        })
+    }
+
+    fn preview_disk_drain(&self, disk: String) -> ServiceFuture<'_, MovePlan> {
+        Box::pin(async move { placement_rules::preview_disk_drain(&self.member, &disk).await })
+    }
+
+    fn drain_disk(&self, disk: String, draining: bool) -> ServiceFuture<'_, DiskStatus> {
+        Box::pin(async move {
+            let id = placement_rules::drain_disk(&self.member, &disk, draining).await?;
+            self.disk(id).await
+        })
+    }
+
+    fn remove_node(&self, node: String, force: bool) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { nodes::remove(&self.member, &node, force).await })
+    }
+
+    fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
+        Box::pin(async { Ok(ClusterView::collect(&self.member).await.disks()) })
+    }
+
+    fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
+        Box::pin(async move {
+            let id = nodes::add_disk(&self.member, self.store.clone(), add).await?.to_string();
+            let disks = ClusterView::collect(&self.member).await.disks();
+            disks.into_iter().find(|disk| disk.id == id).ok_or_else(|| {
+                let message = "the disk is open, but is not registered with the cluster yet";
+                ErrorBody::new(ErrorCode::Timeout, message, "check `holdfast disk list` later")
+            })
+        })
+    }
+
+    fn remove_disk(&self, disk: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { nodes::remove_disk(&self.member, &disk).await })
+    }
+}
+
+fn scrub_status(scrubbed: ScrubRecord) -> ScrubStatus {
+    let ScrubRecord { at_s, blocks, repaired: mended, different, percent } = scrubbed;
+    let age_s = (blocks > 0).then(|| now_s().saturating_sub(at_s));
+    ScrubStatus { percent, age_s, blocks, mended, different }
+}
+
+/// Adds what the node that serves a volume says of its clients and replicas.
+async fn with_usage(member: &NodeContext, mut volume: VolumeStatus) -> VolumeStatus {
+    let catalogue = member.catalogue();
+    let known = volume.name.parse().ok().and_then(|name| catalogue.by_name(&name));
+    let Some(known) = known else { return volume };
+    rebuild_progress::add(member, known, &mut volume.replicas).await;
+    if let Some(attached) = known.attached {
+        let id = known.id;
+        let usage = member.usage(attached.node, id).await;
+        let shown = |client: ClientReport| ClientStatus {
+            machine: client.machine,
+            present_s: client.connected_s,
+            connections: client.connections,
+            through: None,
+        };
+        volume.clients = usage.clients.into_iter().map(shown).collect();
+        for node in catalogue.relays(id) {
+            let usage = member.usage(node, id).await;
+            let at = name_of(member, node);
+            let through = |client| ClientStatus { through: Some(at.clone()), ..shown(client) };
+            volume.clients.extend(usage.clients.into_iter().map(through));
+        }
+        volume.notes = usage.notes;
+    }
+    if let Some(reader) = scrubbing_node(&catalogue, known) {
+        volume.scrub = member.scrub_progress(reader, known.id, false).await.ok().map(scrub_status);
+    }
+    volume
+}

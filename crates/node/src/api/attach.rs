@@ -1,0 +1,218 @@
+//! Who serves a volume: proposed, then waited for.
+
+use super::{
+    errors, preconditions,
+    read_only::{self, ReadOnlyOutcome},
+    volumes::PollDeadline,
+};
+use crate::{
+    cluster::context::NodeContext, cluster::readers, peer::NodeReport, startup::lifecycle::name_of,
+};
+use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason};
+use holdfast_meta::{CommandOutcome, Volume, VolumeChange};
+use holdfast_types::NodeId;
+use std::time::Duration;
+
+/// Longest wait for a volume to be served: an owed lease, a recovery, a second attempt.
+const ATTACH_MAX: Duration = Duration::from_secs(60);
+/// Longest wait for an engine to stop: what is in flight is waited for.
+const DETACH_MAX: Duration = Duration::from_secs(20);
+
+/// Has a volume attached, and does not wait for it to be served. Returns it with the
+/// epoch that an engine of it has at least, and the node that it was given to.
+pub(crate) async fn propose(
+    member: &NodeContext,
+    volume: &Volume,
+    expect: &Expect,
+    attach: &AttachVolume,
+) -> Result<(NodeId, Volume), ErrorBody> {
+    let node = errors::node(member, attach.node.as_deref())?;
+    errors::check_key(member, node, volume).await?;
+    let change = VolumeChange::Attach { node, read_only: attach.read_only };
+    Ok((node, changed(member, volume, expect, change).await?))
+}
+
+/// The volume after a change that leaves it there.
+async fn changed(
+    member: &NodeContext,
+    volume: &Volume,
+    expect: &Expect,
+    change: VolumeChange,
+) -> Result<Volume, ErrorBody> {
+    match preconditions::propose(member, volume.id, expect, change).await? {
+        CommandOutcome::Volume(changed) => Ok(changed),
+        other => {
+            let message = format!("the metadata group answered {change:?} with {other:?}");
+            Err(ErrorBody::new(
+                ErrorCode::Internal,
+                message,
+                "check that all nodes run the same release",
+            ))
+        }
+    }
+}
+
+/// Attaches a volume; returns when it is served.
+pub(super) async fn attach(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    attach: AttachVolume,
+) -> Result<Option<String>, ErrorBody> {
+    let volume = preconditions::volume(member, name, expect).await?;
+    if attach.read_only {
+        let node = errors::node(member, attach.node.as_deref())?;
+        if let ReadOnlyOutcome::Served(notice) =
+            read_only::attach(member, &volume, expect, node).await?
+        {
+            return Ok(notice);
+        }
+    }
+    let (node, attached) = propose(member, &volume, expect, &attach).await?;
+    served(member, &attached, node, attach.read_only).await.map(|()| None)
+}
+
+/// Gives a volume to one more node; returns when it is served.
+pub(super) async fn share(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    with: AttachVolume,
+) -> Result<(), ErrorBody> {
+    let volume = preconditions::volume(member, name, expect).await?;
+    let (node, read_only) = (errors::node(member, with.node.as_deref())?, with.read_only);
+    errors::check_key(member, node, &volume).await?;
+    let shared = changed(member, &volume, expect, VolumeChange::Share { node, read_only }).await?;
+    served(member, &shared, node, read_only).await
+}
+
+/// Takes a volume from a node. That is not asked: the next engine shuts it out, whether it has heard or not. Where others
+/// go on with the volume, this returns when the engine has left it.
+pub(super) async fn release(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    node: &str,
+) -> Result<Option<String>, ErrorBody> {
+    let volume = preconditions::volume(member, name, expect).await?;
+    let node = errors::node(member, Some(node))?;
+    let before = member.catalogue();
+    if readers::is_reader(&before, &volume, node) {
+        preconditions::compare(member, &volume, expect)?;
+        return read_only::end(member, &volume, node).await.map(|()| None);
+    }
+    changed(member, &volume, expect, VolumeChange::Release { node }).await?;
+    let is_leaving = || {
+        let catalogue = member.catalogue();
+        let at = catalogue.volume(volume.id).and_then(|now| now.attached);
+        catalogue.moves_to(volume.id).is_some() && at.is_some_and(|at| at.node == node)
+    };
+    let io_timeout = PollDeadline::of(DETACH_MAX);
+    while is_leaving() {
+        if !io_timeout.wait_for_next_poll().await {
+            let message = format!("the engine of {name} is still on {}", name_of(member, node));
+            return Err(ErrorBody::new(ErrorCode::Timeout, message, "see `holdfast events`"));
+        }
+    }
+    let had_none = !before.users(&volume).contains_key(&node);
+    Ok(had_none.then(|| format!("volume {name} was not attached to {}", name_of(member, node))))
+}
+
+/// Returns when a volume that was just given to a node is served.
+pub(super) async fn served(
+    member: &NodeContext,
+    volume: &Volume,
+    node: NodeId,
+    read_only: bool,
+) -> Result<(), ErrorBody> {
+    let name = &volume.name;
+    let mut last = "its node has not started attaching it yet".to_owned();
+    let io_timeout = PollDeadline::of(ATTACH_MAX);
+    loop {
+        // Its engine may move meanwhile, and somebody else may want something else.
+        let catalogue = member.catalogue();
+        let now = catalogue.volume(volume.id);
+        let at =
+            now.filter(|now| catalogue.users(now).contains_key(&node)).and_then(|now| now.attached);
+        let Some(at) = at else {
+            let message = "the volume was attached elsewhere or detached meanwhile";
+            let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "");
+            return Err(overtaken.because(Reason::Overtaken));
+        };
+        match member.report(at.node).await {
+            Err(error) => {
+                last = format!("node {} does not answer: {error}", name_of(member, at.node));
+            }
+            Ok(report) => {
+                if let Some(engine) = report.engine(volume.id) {
+                    // One of an earlier attachment may still be there.
+                    let since = catalogue
+                        .attachment_generation(volume.id)
+                        .map(|attachment_generation| attachment_generation.since);
+                    let new = engine.epoch >= volume.epoch
+                        && since.is_none_or(|since| engine.epoch > since);
+                    if engine.serving && new && engine.read_only == read_only {
+                        return Ok(());
+                    }
+                    last = format!("its engine is {}", engine.state);
+                }
+                let mut waiting = report.waiting.into_iter();
+                if let Some((_, reason)) = waiting.find(|(waits, _)| *waits == volume.id) {
+                    last = reason;
+                }
+            }
+        }
+        if !io_timeout.wait_for_next_poll().await {
+            let node = name_of(member, at.node);
+            return Err(ErrorBody::new(
+                ErrorCode::Timeout,
+                format!("volume {name} is attached to node {node} but not served yet: {last}"),
+                "the node keeps retrying; see `holdfast status`",
+            ));
+        }
+    }
+}
+
+/// Detaches a volume; returns when its engine has stopped, as far as that can be known.
+pub(super) async fn detach(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+) -> Result<Option<String>, ErrorBody> {
+    let volume = preconditions::volume(member, name, expect).await?;
+    let (now, epoch) =
+        match preconditions::propose(member, volume.id, expect, VolumeChange::Detach).await? {
+            CommandOutcome::Volume(now) => (now.attached, now.epoch),
+            _ => (None, volume.epoch),
+        };
+    if let Some(now) = now {
+        let node = name_of(member, now.node);
+        let number = expect.if_attachment.unwrap_or_default();
+        return Ok(Some(format!(
+            "attachment {number} is over already; a later attachment holds the volume on node {node}"
+        )));
+    }
+    let Some(attached) = volume.attached else {
+        return Ok(Some(format!("volume {name} was not attached")));
+    };
+    let node = attached.node;
+    let io_timeout = PollDeadline::of(DETACH_MAX);
+    loop {
+        let report = member.report(node).await;
+        // One of a later attachment is nobody's that was detached here.
+        let runs = |report: &NodeReport| {
+            report.engine(volume.id).is_some_and(|engine| engine.epoch <= epoch)
+        };
+        if report.as_ref().is_ok_and(|report| !runs(report)) {
+            return Ok(None);
+        }
+        if !io_timeout.wait_for_next_poll().await {
+            return Ok(Some(format!(
+                "node {} has not confirmed that it stopped serving {name}; if it is \
+                 partitioned, it may keep serving until it learns of the detach or the volume \
+                 is attached elsewhere",
+                name_of(member, node)
+            )));
+        }
+    }
+}

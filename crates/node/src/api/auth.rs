@@ -1,0 +1,233 @@
+//! Who asks the API, and what it answers about keys and the audit.
+
+use super::{ApiService, errors, grants};
+use crate::{
+    cluster::context::{NodeContext, PROPOSE_MAX, REPORT_MAX},
+    peer::{self, PeerQuery},
+    security::{self, TokenRejection, key_rotation, volume_keys},
+    startup::lifecycle::name_of,
+};
+use holdfast_api::{
+    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, ServerConfig,
+    ServiceFuture,
+    types::{
+        AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
+        NewToken, Rewrapped, Role, Secured, SecurityStatus,
+    },
+};
+use holdfast_trust::{Authority, Right, now_s};
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// Longest wait for all nodes to have new keys; it goes on after that.
+const RENEW_MAX: Duration = Duration::from_secs(60);
+/// Longest wait for a node's audit, which it reads from its disk.
+const AUDIT_MAX: Duration = Duration::from_secs(5);
+
+impl AccessControl for ApiService {
+    fn tls(&self) -> Option<Arc<ServerConfig>> {
+        self.member.security.gate.server_config().ok()
+    }
+
+    fn advertised(&self) -> &str {
+        &self.member.me.api
+    }
+
+    fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody> {
+        let (security, catalogue) = (&self.member.security, self.member.catalogue());
+        let taken = match (origin, token) {
+            (RequestOrigin::Socket(Some(uid)), _) => {
+                return Ok(Caller::admin(format!("uid {uid}")));
+            }
+            (RequestOrigin::Socket(None), _) => return Ok(Caller::admin("anybody")),
+            _ if !security.gate.is_secure() => return Ok(Caller::admin("anybody")),
+            (RequestOrigin::Tls(from), Some(token)) => {
+                security.authenticate_token(&catalogue, token.parse(), from.ip())
+            }
+            _ => {
+                let message = "this cluster is secure: a request needs TLS and a token";
+                let remedy = "set HOLDFAST_TOKEN or --token-file; to create a token, run `holdfast token \
+                     create --role ROLE` on a node";
+                return Err(ErrorBody::new(ErrorCode::Unauthorized, message, remedy));
+            }
+        };
+        let (name, grant) = taken.map_err(|not| match not {
+            TokenRejection::Bad(_) => ErrorBody::new(ErrorCode::Unauthorized, not.to_string(), ""),
+            TokenRejection::RateLimited => {
+                ErrorBody::new(ErrorCode::TooManyTries, not.to_string(), "")
+            }
+        })?;
+        let volume = match grant.right {
+            Right::User(volume) => grants::volume_name(&catalogue, volume),
+            _ => None,
+        };
+        let role = grants::role(&grant.right).unwrap_or(Role::Join);
+        Ok(Caller { name: format!("token {name}"), role, volume })
+    }
+
+    fn audit_refusal(&self, deed: AuditEvent, why: &str) {
+        self.member.security.audit.refused(deed, why);
+    }
+
+    fn audit_start(&self, deed: AuditEvent) -> GuardFuture<'_, AuditEntry> {
+        Box::pin(self.member.security.audit.begun(deed))
+    }
+
+    fn audit_outcome(&self, entry: AuditEntry) -> GuardFuture<'_, ()> {
+        Box::pin(self.member.security.audit.ended(entry))
+    }
+
+    fn audit(&self, since_ms: u64) -> ServiceFuture<'_, Vec<AuditEntry>> {
+        Box::pin(async move {
+            let mut all = Vec::new();
+            for answer in
+                self.member.query_all(PeerQuery::Audit { since_ms }, AUDIT_MAX).await.into_values()
+            {
+                if let Ok(peer::PeerResponse::Audit(entries)) = answer {
+                    all.extend(entries);
+                }
+            }
+            all.sort_by(|a, b| (a.at_ms, &a.node, a.number).cmp(&(b.at_ms, &b.node, b.number)));
+            Ok(all)
+        })
+    }
+
+    fn secure(&self, with_token: bool) -> ServiceFuture<'_, Secured> {
+        Box::pin(async move {
+            let member = &self.member;
+            if generation(member).await? == 0 {
+                renew(member, 0).await?;
+            }
+            let catalogue = member.catalogue();
+            let has_admin = catalogue
+                .grants()
+                .iter()
+                .any(|(_, it)| it.right == Right::Admin && it.until_s > now_s());
+            let mut token = None;
+            if with_token && !has_admin {
+                let admin = CreateToken { role: Role::Admin, ..CreateToken::default() };
+                token = Some(grants::create_token(member, admin).await?.token);
+            }
+            Ok(Secured { security: status(member).await, token })
+        })
+    }
+
+    fn rotate_keys(&self) -> ServiceFuture<'_, Secured> {
+        Box::pin(async {
+            match generation(&self.member).await? {
+                0 => return Err(not_secure()),
+                from => renew(&self.member, from).await?,
+            }
+            Ok(Secured { security: status(&self.member).await, token: None })
+        })
+    }
+
+    fn rewrap(&self) -> ServiceFuture<'_, Vec<Rewrapped>> {
+        Box::pin(async {
+            let member = &self.member;
+            generation(member).await?;
+            let nodes: Vec<_> = member.reports().await.into_keys().collect();
+            let (catalogue, mut all) = (member.catalogue(), Vec::new());
+            for volume in catalogue.volumes() {
+                let Some(old) = catalogue.wrapped_key(volume.id) else { continue };
+                let new = volume_keys::rewrap(member, volume.id, old, &nodes).await;
+                let wrapped_by = holdfast_keys::wrapped_by(new.as_deref().unwrap_or(old));
+                all.push(Rewrapped {
+                    volume: volume.name.to_string(),
+                    wrapped_by,
+                    failure: new.err(),
+                });
+            }
+            all.sort_by(|a, b| a.volume.cmp(&b.volume));
+            Ok(all)
+        })
+    }
+
+    fn grants(&self, kind: GrantKind) -> ServiceFuture<'_, Vec<GrantStatus>> {
+        Box::pin(async move { Ok(grants::list(&self.member.catalogue(), kind)) })
+    }
+
+    fn create_token(&self, create: CreateToken) -> ServiceFuture<'_, NewToken> {
+        Box::pin(grants::create_token(&self.member, create))
+    }
+
+    fn create_client(&self, create: CreateClient) -> ServiceFuture<'_, NewClient> {
+        Box::pin(grants::create_client(&self.member, create))
+    }
+
+    fn revoke(&self, kind: GrantKind, name: String) -> ServiceFuture<'_, ()> {
+        Box::pin(grants::revoke(&self.member, kind, name))
+    }
+}
+
+pub(super) fn not_secure() -> ErrorBody {
+    ErrorBody::new(
+        ErrorCode::Conflict,
+        "the cluster is not secure, and has no keys",
+        "run `holdfast cluster secure` first",
+    )
+}
+
+/// That of the cluster's keys, once catalogue and key store here are as of now.
+pub(super) async fn generation(member: &NodeContext) -> Result<u64, ErrorBody> {
+    member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| errors::refused(member, error))?;
+    security::follow(member)
+        .await
+        .map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause, ""))?;
+    Ok(member.catalogue().trust_store().generation())
+}
+
+async fn renew(member: &NodeContext, from: u64) -> Result<(), ErrorBody> {
+    const REMEDY: &str = "start that node with this release, or remove it (holdfast node remove)";
+    if let Some((node, cause)) = security::propagate(member).await.pop_first() {
+        let message = format!(
+            "every node must take part in a key change, but {} cannot: {cause}",
+            name_of(member, node)
+        );
+        return Err(ErrorBody::new(ErrorCode::Unavailable, message, REMEDY));
+    }
+    let Ok(renewed) = timeout(RENEW_MAX, key_rotation::renew(member, from)).await else {
+        let message = format!(
+            "the key change is still in progress, waiting for {}",
+            waits_for(member).join(", ")
+        );
+        return Err(ErrorBody::new(
+            ErrorCode::Timeout,
+            message,
+            "see `holdfast status`, and the log of that node",
+        ));
+    };
+    renewed.map_err(|cause| ErrorBody::new(ErrorCode::Timeout, cause, "see `holdfast status`"))?;
+    member.events.record(format!("cluster: switched to new keys, generation {}", from + 1));
+    security::propagate(member).await;
+    Ok(())
+}
+
+fn waits_for(member: &NodeContext) -> Vec<String> {
+    let catalogue = member.catalogue();
+    let due = catalogue
+        .trust_store()
+        .nodes()
+        .into_iter()
+        .filter(|node| catalogue.trust_store().due(*node).is_some());
+    due.map(|node| name_of(member, node)).collect()
+}
+
+pub(super) async fn status(member: &NodeContext) -> SecurityStatus {
+    let mut warnings = Vec::new();
+    for (node, answer) in member.query_all(PeerQuery::Exposure, REPORT_MAX).await {
+        if let Ok(peer::PeerResponse::Exposure(said)) = answer {
+            warnings.extend(said.iter().map(|said| format!("{}: {said}", name_of(member, node))));
+        }
+    }
+    warnings.sort();
+    let key_store = member.security.gate.key_store();
+    let roll = key_store.trust_store();
+    SecurityStatus {
+        secure: roll.is_secure(),
+        generation: roll.generation(),
+        authority: roll.authority().map(Authority::pem),
+        waits_for: waits_for(member),
+        warnings,
+    }
+}

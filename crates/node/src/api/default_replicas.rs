@@ -1,0 +1,67 @@
+//! The replica count of a volume that was created without one.
+//!
+//! The count depends on the size of the cluster only, never on which nodes accept replicas at the moment. If
+//! too few do, the volume starts degraded and the repair controller completes it.
+
+use super::errors;
+use crate::cluster::context::{NodeContext, PROPOSE_MAX};
+use holdfast_api::types::ErrorBody;
+use holdfast_meta::{Catalogue, Command, ProposeError, SchedulingState};
+use holdfast_types::VolumeId;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// The smallest count that tolerates the loss of a node without a pause.
+const REPLICAS_DEFAULT: usize = 3;
+/// Pause before a proposal is repeated that the metadata group did not answer.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// The count that the volume should have.
+pub(super) fn wanted(member: &NodeContext, catalogue: &Catalogue) -> u8 {
+    // A node that was wiped is registered twice, at the same address.
+    let registered: BTreeSet<&str> = catalogue.nodes().map(|node| node.peer.as_str()).collect();
+    // Nodes join the metadata group before they register, and seeds may not have started yet.
+    let group = member.meta.status();
+    let joined = group.voters.iter().chain(&group.learners);
+    let joined = joined.filter(|node| !catalogue.was_removed(**node)).count();
+    let seeds = member.seed_count.saturating_sub(catalogue.removed_nodes());
+    registered.len().max(joined).max(seeds).clamp(1, REPLICAS_DEFAULT) as u8
+}
+
+/// The count that the volume can start with.
+pub(super) fn available(catalogue: &Catalogue) -> u8 {
+    let disks = catalogue.disks().filter(|disk| !catalogue.is_draining(disk.id));
+    let nodes = disks
+        .map(|disk| disk.node)
+        .filter(|node| catalogue.scheduling_state(*node) == SchedulingState::Full);
+    nodes.collect::<BTreeSet<_>>().len().clamp(1, REPLICAS_DEFAULT) as u8
+}
+
+/// Raises the count of a volume that was just created with fewer replicas.
+///
+/// Released nodes refuse to create a volume with missing members, so this takes a second command. A task of its
+/// own repeats it until the group answers, even if the client disconnects.
+pub(super) async fn raise(
+    member: &NodeContext,
+    volume: VolumeId,
+    replicas: u8,
+    min_replicas: u8,
+) -> Result<(), ErrorBody> {
+    let proposer = member.clone();
+    let task = tokio::spawn(async move {
+        loop {
+            match proposer.propose(Command::SetReplicas { volume, replicas, min_replicas }).await {
+                Err(ProposeError::Unavailable(_) | ProposeError::Unknown) => sleep(RETRY).await,
+                decided => return decided,
+            }
+        }
+    });
+    let decided = timeout(PROPOSE_MAX, task).await.ok().and_then(Result::ok);
+    decided.unwrap_or(Err(ProposeError::Unknown)).map(drop).map_err(|error| ErrorBody {
+        remedy: format!(
+            "the volume exists, but may have fewer than {replicas} replicas; set the count with \
+             `holdfast volume replicas`"
+        ),
+        ..errors::refused(member, error)
+    })
+}

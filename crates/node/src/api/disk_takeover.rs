@@ -1,0 +1,65 @@
+//! Takes over a disk that was brought here, because the node that it belongs to is gone.
+
+use super::errors;
+use crate::{
+    DiskConfig,
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    startup::lifecycle::name_of,
+};
+use holdfast_api::types::{ErrorBody, ErrorCode};
+use holdfast_meta::{Command, Disk, ProposeError, Rejected};
+use holdfast_types::DiskId;
+use std::path::Path;
+
+/// The disk that is open here at that path, if there is one.
+pub(super) async fn open_at(member: &NodeContext, path: &Path) -> Option<DiskId> {
+    let status = member.shard.status().await.ok()?;
+    let held = status.disks.iter().find(|disk| Path::new(&disk.label) == path);
+    held.map(|disk| disk.disk)
+}
+
+/// Makes an open disk this node's, with its replicas, if the cluster knows it as another's. Only with
+/// `leave`, and not while that node has it.
+pub(super) async fn take_over(
+    member: &NodeContext,
+    disk: DiskId,
+    config: &DiskConfig,
+    leave: bool,
+) -> Result<(), ErrorBody> {
+    if leave {
+        let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
+        barrier.map_err(|error| errors::refused(member, error))?;
+    }
+    let catalogue = member.catalogue();
+    let known = catalogue.disk(disk).filter(|known| known.node != member.me.id);
+    let Some(from) = known.map(|known| known.node) else { return Ok(()) };
+    let (path, owner) = (config.path.display(), name_of(member, from));
+    let conflict =
+        |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    if !leave {
+        return conflict(
+            format!("the disk at {path} belongs to node {owner}"),
+            "return it to that node; if that node is permanently lost, take over the disk with \
+             all its data (--take-over)",
+        );
+    }
+    let has_it = |disks: &[crate::peer::DiskReport]| disks.iter().any(|held| held.disk == disk);
+    if member.report(from).await.is_ok_and(|report| has_it(&report.disks)) {
+        return conflict(
+            format!("the disk at {path} is a copy of one that node {owner} is using"),
+            "keep using the original, or stop that node permanently first",
+        );
+    }
+    let capacity_bytes =
+        member.disks.capacity_and_open_time(disk).map_or(0, |(capacity, _)| capacity);
+    let here = Disk { id: disk, node: member.me.id, path: path.to_string(), capacity_bytes };
+    match member.propose(Command::MoveDisk { disk: here, from }).await {
+        Ok(_) => {}
+        // It says what to do itself.
+        Err(ProposeError::Rejected(Rejected::Members(cause))) => return conflict(cause, ""),
+        Err(error) => return Err(errors::refused(member, error)),
+    }
+    member.events.record(format!("disk {path}: taken over from node {owner} with its replicas"));
+    tracing::info!(%disk, %path, from = %owner, "disk taken over with its replicas");
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! What the metadata group says, in the API's form: cause and remedy, names instead of ids.
+
+use crate::{
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::feature_gates::all_support_repair,
+    security::{self, volume_keys},
+    startup::lifecycle::name_of,
+};
+use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
+use holdfast_meta::{Disk, ProposeError, Rejected, Volume, VolumeName};
+use holdfast_types::NodeId;
+
+/// Why a proposal came to nothing.
+pub(super) fn refused(member: &NodeContext, error: ProposeError) -> ErrorBody {
+    match error {
+        ProposeError::Rejected(rejected) => rejection(member, rejected),
+        ProposeError::Unavailable(cause) => ErrorBody::new(
+            ErrorCode::Unavailable,
+            format!("the metadata group cannot commit changes now: {cause}"),
+            "nothing was changed, and attached volumes keep serving; restart voters until a \
+             majority of them is running (holdfast node list)",
+        ),
+        ProposeError::Unknown => ErrorBody::new(
+            ErrorCode::Timeout,
+            "the metadata group did not answer in time; the change may have been made",
+            "check whether the change took effect before you retry",
+        ),
+    }
+}
+
+fn rejection(member: &NodeContext, rejected: Rejected) -> ErrorBody {
+    let (code, reason, remedy) = match &rejected {
+        Rejected::Attached(node) => return attached(&name_of(member, *node)),
+        Rejected::HoldsAttachment(volume) => {
+            return ErrorBody::new(
+                ErrorCode::Conflict,
+                format!("volume {volume} is attached to the node"),
+                "attach it elsewhere, or detach it, first",
+            )
+            .because(Reason::InUse);
+        }
+        Rejected::NotAttached(Some(node)) => {
+            let message = format!("the volume is attached to node {}", name_of(member, *node));
+            return ErrorBody::new(ErrorCode::Conflict, message, "")
+                .because(Reason::AttachedElsewhere);
+        }
+        Rejected::NoVolume(_) => (ErrorCode::NotFound, Reason::NoVolume, ""),
+        Rejected::NoNode(_) => (ErrorCode::NotFound, Reason::NoNode, ""),
+        Rejected::NoDisk(_) => (ErrorCode::NotFound, Reason::NoDisk, ""),
+        Rejected::Geometry(_) | Rejected::Text(_) => (ErrorCode::Invalid, Reason::Other, ""),
+        Rejected::Members(_) => {
+            (ErrorCode::Invalid, Reason::Other, "request a different number of replicas")
+        }
+        Rejected::EpochMoved { .. } => (ErrorCode::Conflict, Reason::OtherEpoch, "try again"),
+        Rejected::GenerationMoved { .. } => (ErrorCode::Conflict, Reason::Other, "try again"),
+        Rejected::NotAttached(None) => (ErrorCode::Conflict, Reason::AttachedElsewhere, ""),
+        Rejected::AttachmentMoved { .. } => (ErrorCode::Conflict, Reason::OtherAttachment, ""),
+        Rejected::NameTaken(_) => (ErrorCode::Conflict, Reason::Exists, ""),
+        Rejected::Shrinks { .. } => (ErrorCode::Conflict, Reason::WouldShrink, ""),
+        Rejected::Deleting(_) => (ErrorCode::Conflict, Reason::Deleting, ""),
+        Rejected::TooFewNodes { .. } | Rejected::NoPlacement(_) => {
+            (ErrorCode::Conflict, Reason::NoPlace, "")
+        }
+        Rejected::HoldsReplicas(_) => (ErrorCode::Conflict, Reason::InUse, ""),
+        _ => (ErrorCode::Conflict, Reason::Other, ""),
+    };
+    ErrorBody::new(code, rejected.to_string(), remedy).because(reason)
+}
+
+/// Waits until the local catalogue is current. Clean-up commands take a 404 for success, so it must not be stale.
+pub(super) async fn catch_up(member: &NodeContext) -> Result<(), ErrorBody> {
+    member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| refused(member, error))
+}
+
+/// Refuses what a node of an earlier release could not take in.
+pub(super) async fn check_repair_support(member: &NodeContext) -> Result<(), ErrorBody> {
+    all_support_repair(member.reports().await.values()).map_err(old_release)
+}
+
+/// Refuses an encrypted volume while a node answers that knows of none.
+pub(super) async fn check_encryption_support(member: &NodeContext) -> Result<(), ErrorBody> {
+    if member.catalogue().trust_store().is_secure() {
+        return Ok(());
+    }
+    let (unable, reports) = tokio::join!(security::propagate(member), member.reports());
+    match unable.into_iter().find(|(node, _)| reports.contains_key(node)) {
+        Some((node, cause)) => Err(old_release(format!("{}: {cause}", name_of(member, node)))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses to give a volume to a node that lacks its key.
+pub(super) async fn check_key(
+    member: &NodeContext,
+    node: NodeId,
+    volume: &Volume,
+) -> Result<(), ErrorBody> {
+    let can = volume_keys::can_serve(member, node, volume.id).await;
+    can.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause, ""))
+}
+
+/// Some node could not take that in.
+pub(super) fn old_release(old: String) -> ErrorBody {
+    let message = format!("not all nodes support this operation: {old}");
+    ErrorBody::new(ErrorCode::Conflict, message, "upgrade every node to this release first")
+        .because(Reason::OldRelease)
+}
+
+/// The volume is in use on that node.
+pub(super) fn attached(node: &str) -> ErrorBody {
+    ErrorBody::new(
+        ErrorCode::Conflict,
+        format!("the volume is attached to node {node}"),
+        "detach it first (holdfast volume detach)",
+    )
+    .because(Reason::Attached)
+}
+
+/// The volume of that name.
+pub(super) fn volume(member: &NodeContext, name: &str) -> Result<Volume, ErrorBody> {
+    let parsed: VolumeName =
+        name.parse().map_err(|error| ErrorBody::new(ErrorCode::Invalid, format!("{error}"), ""))?;
+    member.catalogue().by_name(&parsed).cloned().ok_or_else(|| no_volume(name))
+}
+
+/// There is none of that name.
+pub(super) fn no_volume(name: &str) -> ErrorBody {
+    let remedy = "see `holdfast volume list`";
+    ErrorBody::new(ErrorCode::NotFound, format!("there is no volume {name}"), remedy)
+        .because(Reason::NoVolume)
+}
+
+/// The node of that name or id; none is this one.
+pub(super) fn node(member: &NodeContext, text: Option<&str>) -> Result<NodeId, ErrorBody> {
+    let Some(text) = text else { return Ok(member.me.id) };
+    let catalogue = member.catalogue();
+    let by_id = || text.parse().ok().and_then(|id| catalogue.node(id));
+    match catalogue.node_by_name(text).or_else(by_id) {
+        Some(node) => Ok(node.id),
+        None => Err(no_node(text)),
+    }
+}
+
+/// The disk of that id.
+pub(super) fn disk(member: &NodeContext, text: &str) -> Result<Disk, ErrorBody> {
+    let catalogue = member.catalogue();
+    let disk = text.parse().ok().and_then(|id| catalogue.disk(id)).cloned();
+    disk.ok_or_else(|| no_disk(text))
+}
+
+/// There is none of that id.
+pub(super) fn no_disk(text: &str) -> ErrorBody {
+    let message = format!("there is no disk {text}");
+    ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast disk list`").because(Reason::NoDisk)
+}
+
+/// There is none of that name or id.
+pub(super) fn no_node(text: &str) -> ErrorBody {
+    let message = format!("there is no node {text}");
+    ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast node list`").because(Reason::NoNode)
+}

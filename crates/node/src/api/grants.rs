@@ -1,0 +1,184 @@
+//! Tokens and clients: made, listed, revoked.
+
+use super::{auth, errors, format_time};
+use crate::{
+    cluster::context::NodeContext,
+    security::{self, clocks},
+};
+use holdfast_api::{
+    GrantKind,
+    types::{
+        CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient, NewToken, Role,
+        Secret,
+    },
+};
+use holdfast_meta::{Catalogue, Command, LifecyclePhase, SecurityChange};
+use holdfast_trust::{Clocks, Grant, Grants, Right, Token, TrustError, now_s};
+use holdfast_types::VolumeId;
+
+/// Time enough to start some nodes.
+const JOIN_TOKEN_TTL_S: u64 = 3600;
+/// For all else; and at most for joining, which gives the most.
+const DEFAULT_TTL_S: u64 = 365 * 86_400;
+
+pub(super) fn role(right: &Right) -> Option<Role> {
+    match right {
+        Right::Join => Some(Role::Join),
+        Right::Admin => Some(Role::Admin),
+        Right::Operator => Some(Role::Operator),
+        Right::Viewer => Some(Role::Viewer),
+        Right::User(_) => Some(Role::User),
+        Right::Open { .. } => None,
+    }
+}
+
+/// None for one that is being deleted: its name may be another's.
+pub(super) fn volume_name(catalogue: &Catalogue, volume: VolumeId) -> Option<String> {
+    catalogue
+        .volume(volume)
+        .filter(|it| it.phase == LifecyclePhase::Active)
+        .map(|it| it.name.to_string())
+}
+
+fn to_api(catalogue: &Catalogue, name: &str, grant: &Grant) -> GrantStatus {
+    let named = |id: &VolumeId| volume_name(catalogue, *id).unwrap_or_else(|| id.to_string());
+    let (volumes, read_only) = match &grant.right {
+        Right::User(volume) => (vec![named(volume)], false),
+        Right::Open { volumes, read_only } => (volumes.iter().map(named).collect(), *read_only),
+        _ => (Vec::new(), false),
+    };
+    let time = |s: u64| format_time(s.saturating_mul(1000)).replace(".000Z", "Z");
+    GrantStatus {
+        name: name.to_owned(),
+        role: role(&grant.right),
+        volumes,
+        read_only,
+        created: time(grant.made_s),
+        expires: Some(time(grant.until_s)).filter(|text| !text.is_empty()),
+        expired: grant.until_s <= now_s(),
+        generation: grant.generation,
+    }
+}
+
+pub(super) fn list(catalogue: &Catalogue, kind: GrantKind) -> Vec<GrantStatus> {
+    let all =
+        catalogue.grants().iter().filter(|(_, it)| it.is_client() == (kind == GrantKind::Client));
+    all.map(|(name, grant)| to_api(catalogue, name, grant)).collect()
+}
+
+fn invalid(cause: impl Into<String>) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Invalid, cause, "")
+}
+
+fn internal(cause: TrustError) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Internal, cause, "")
+}
+
+/// When a new grant expires; a duration of 0 means never.
+fn until_s(clocks: Clocks, lasts_s: u64) -> u64 {
+    if lasts_s == 0 { u64::MAX } else { clocks.now_s.saturating_add(lasts_s) }
+}
+
+/// Returns when every node that answers goes by it.
+async fn change(member: &NodeContext, change: SecurityChange) -> Result<(), ErrorBody> {
+    member
+        .propose(Command::Security(change))
+        .await
+        .map_err(|error| errors::refused(member, error))?;
+    security::propagate(member).await;
+    Ok(())
+}
+
+async fn add(member: &NodeContext, name: String, grant: Grant) -> Result<GrantStatus, ErrorBody> {
+    Grants::check_name(&name).map_err(invalid)?;
+    let shown = to_api(&member.catalogue(), &name, &grant);
+    change(member, SecurityChange::Grant(name, grant)).await.map(|()| shown)
+}
+
+pub(super) async fn create_token(
+    member: &NodeContext,
+    create: CreateToken,
+) -> Result<NewToken, ErrorBody> {
+    let generation = auth::generation(member).await?;
+    let authority = member.catalogue().trust_store().authority().ok_or_else(auth::not_secure)?.key;
+    let right = match (create.role, &create.volume) {
+        (Role::User, Some(volume)) => Right::User(errors::volume(member, volume)?.id),
+        (Role::User, None) | (_, Some(_)) => {
+            return Err(invalid(
+                "a token with the role user needs a volume, and other roles do not accept one \
+                 (--role user --volume NAME)",
+            ));
+        }
+        (Role::Join, None) => Right::Join,
+        (Role::Admin, None) => Right::Admin,
+        (Role::Operator, None) => Right::Operator,
+        (Role::Viewer, None) => Right::Viewer,
+    };
+    let lasts_s = match (create.role, create.lasts_s) {
+        (Role::Join, None) => JOIN_TOKEN_TTL_S,
+        (Role::Join, Some(lasts_s)) if !(1..=DEFAULT_TTL_S).contains(&lasts_s) => {
+            return Err(invalid("a join token must expire within 365 days"));
+        }
+        (_, lasts_s) => lasts_s.unwrap_or(DEFAULT_TTL_S),
+    };
+    let token = Token::generate(authority).map_err(internal)?;
+    let proof = token.fingerprint();
+    let name =
+        create.name.unwrap_or_else(|| format!("{}-{:.8}", create.role.as_str(), proof.to_string()));
+    let clocks = clocks::read(member).await;
+    let made_s = member.catalogue().grants().safe_made_s(&name, clocks);
+    let until_s = until_s(clocks, lasts_s);
+    let grant = add(member, name, Grant { proof, right, made_s, until_s, generation }).await?;
+    Ok(NewToken { grant, token: Secret(token.reveal()) })
+}
+
+pub(super) async fn create_client(
+    member: &NodeContext,
+    create: CreateClient,
+) -> Result<NewClient, ErrorBody> {
+    let generation @ 1.. = auth::generation(member).await? else {
+        return Err(auth::not_secure());
+    };
+    let volumes = create.volumes.iter().map(|name| errors::volume(member, name).map(|it| it.id));
+    let right =
+        Right::Open { volumes: volumes.collect::<Result<_, _>>()?, read_only: create.read_only };
+    let clocks = clocks::read(member).await;
+    let made_s = member.catalogue().grants().safe_made_s(&create.name, clocks);
+    let until_s = until_s(clocks, create.lasts_s.unwrap_or(DEFAULT_TTL_S));
+    let files = member
+        .security
+        .gate
+        .key_store()
+        .certify_client(&create.name, made_s, until_s)
+        .map_err(internal)?;
+    let grant = Grant { proof: files.fingerprint, right, made_s, until_s, generation };
+    let grant = add(member, create.name, grant).await?;
+    Ok(NewClient {
+        grant,
+        authority: files.authority,
+        certificate: files.certificate,
+        key: Secret(files.key),
+    })
+}
+
+pub(super) async fn revoke(
+    member: &NodeContext,
+    kind: GrantKind,
+    name: String,
+) -> Result<(), ErrorBody> {
+    Grants::check_name(&name).map_err(invalid)?;
+    member
+        .meta
+        .read_barrier(crate::cluster::context::PROPOSE_MAX)
+        .await
+        .map_err(|error| errors::refused(member, error))?;
+    if list(&member.catalogue(), kind).iter().all(|grant| grant.name != name) {
+        let kind = if kind == GrantKind::Client { "client" } else { "token" };
+        return Err(ErrorBody::new(
+            ErrorCode::NotFound,
+            format!("there is no {kind} {name}"),
+            format!("see `holdfast {kind} list`"),
+        ));
+    }
+    change(member, SecurityChange::Revoke(name)).await
+}

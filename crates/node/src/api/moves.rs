@@ -1,0 +1,89 @@
+//! Where a volume is served: engines that go elsewhere while clients stay, and nodes that relay.
+
+use super::{errors, read_only, volumes};
+use crate::{cluster::context::NodeContext, cluster::readers, startup::lifecycle::name_of};
+use holdfast_api::types::{ErrorBody, ErrorCode, MoveVolume, Reason, RelayVolume};
+use holdfast_meta::{Command, Volume};
+use holdfast_types::NodeId;
+use std::time::{Duration, Instant};
+
+/// Longest wait for an engine to have gone: its node has to answer what is under way, and tries
+/// again every two seconds.
+const MOVE_MAX: Duration = Duration::from_secs(20);
+/// Between two looks at that.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Has a volume's engine go to another node; returns when it serves there.
+pub(super) async fn move_engine(
+    member: &NodeContext,
+    name: &str,
+    wanted: MoveVolume,
+) -> Result<(), ErrorBody> {
+    errors::check_repair_support(member).await?;
+    let volume = volumes::current(member, name).await?;
+    let to = errors::node(member, Some(&wanted.node))?;
+    errors::check_key(member, to, &volume).await?;
+    if !readers::serving(&member.catalogue(), &volume).contains(&to) {
+        // A repeated attach ends readers and leaves their tags.
+        read_only::untag(member, &volume, to).await?;
+    }
+    let moved = member.propose(Command::MoveEngine { volume: volume.id, to }).await;
+    moved.map_err(|error| errors::refused(member, error))?;
+    let began = Instant::now();
+    loop {
+        let attached = member.volume(volume.id).and_then(|now| now.attached);
+        let there = attached.is_some_and(|attached| attached.node == to);
+        if there
+            && let Ok(report) = member.report(to).await
+            && report.engine(volume.id).is_some_and(|engine| engine.serving)
+        {
+            return Ok(());
+        }
+        let goes = member.catalogue().moves_to(volume.id) == Some(to);
+        if !there && !goes {
+            let message = "the volume was attached elsewhere or detached meanwhile";
+            let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "");
+            return Err(overtaken.because(Reason::Overtaken));
+        }
+        if began.elapsed() >= MOVE_MAX {
+            let at = attached.map_or_else(String::new, |at| name_of(member, at.node));
+            let message = match there {
+                true => format!("the engine of {name} is on {at} but is not serving yet"),
+                false => format!("the engine of {name} is still on {at}"),
+            };
+            let remedy = "the engine moves once both nodes are reachable and its in-flight requests have \
+                 completed; see `holdfast events`";
+            return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Starts or ends a relay. Returns a notice if there was none to end.
+pub(super) async fn relay(
+    member: &NodeContext,
+    name: &str,
+    wanted: RelayVolume,
+) -> Result<Option<String>, ErrorBody> {
+    errors::check_repair_support(member).await?;
+    let volume = volumes::current(member, name).await?;
+    let node = errors::node(member, Some(&wanted.node))?;
+    let catalogue = member.catalogue();
+    if !wanted.relays && readers::is_reader(&catalogue, &volume, node) {
+        return read_only::end(member, &volume, node).await.map(|()| None);
+    }
+    set_relay(member, &volume, node, wanted.relays).await?;
+    read_only::untag(member, &volume, node).await?;
+    let had_none = !wanted.relays && !readers::serving(&catalogue, &volume).contains(&node);
+    Ok(had_none.then(|| format!("node {} was not relaying volume {name}", wanted.node)))
+}
+
+pub(super) async fn set_relay(
+    member: &NodeContext,
+    volume: &Volume,
+    node: NodeId,
+    relays: bool,
+) -> Result<(), ErrorBody> {
+    let command = Command::Relay { volume: volume.id, node, relays };
+    member.propose(command).await.map(drop).map_err(|error| errors::refused(member, error))
+}

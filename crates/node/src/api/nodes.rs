@@ -1,0 +1,375 @@
+//! Changes of nodes and disks.
+
+use super::{disk_takeover, errors};
+use crate::{
+    DiskConfig, NodeError, StoreConfig,
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    peer::PeerQuery,
+    security::{self, key_rotation},
+    storage::disks,
+};
+use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
+use holdfast_engine::runtime::{DiskChangeError, DiskStatus};
+use holdfast_meta::{Catalogue, Command, Disk, SchedulingState};
+use holdfast_replica::DiskStoreError;
+use holdfast_types::{DiskId, NodeId};
+use std::{path::PathBuf, time::Duration};
+use tokio::{sync::watch, time::timeout};
+
+/// Longest wait for a node to have joined.
+const JOIN_MAX: Duration = Duration::from_secs(30);
+/// Longest wait for an added disk to be in the catalogue.
+const REGISTER_MAX: Duration = Duration::from_secs(10);
+
+/// Longest wait for another node to remove its disk: one proposal and a checkpoint.
+const REMOVE_MAX: Duration = Duration::from_secs(20);
+
+/// Joins the cluster that `join.seed` is part of.
+pub(super) async fn join(
+    member: &NodeContext,
+    seeds: &watch::Sender<Vec<String>>,
+    mut registered: watch::Receiver<bool>,
+    join: JoinCluster,
+) -> Result<(), ErrorBody> {
+    if let Some(cluster) = member.meta.cluster() {
+        return Err(ErrorBody::new(
+            ErrorCode::Conflict,
+            format!("this node is part of cluster {cluster} already"),
+            "to move it, remove it there, empty its data directory and disks, and start it with \
+             --seed of the other cluster",
+        ));
+    }
+    let seed = join.seed;
+    if seed
+        .rsplit_once(':')
+        .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
+    {
+        let message = format!("{seed:?} is not a node address");
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, "give HOST:PORT"));
+    }
+    seeds.send_replace(vec![seed.clone()]);
+    match timeout(JOIN_MAX, registered.wait_for(|registered| *registered)).await {
+        Ok(_) => Ok(()),
+        Err(_) => Err(ErrorBody::new(
+            ErrorCode::Timeout,
+            format!("the node has not joined the cluster of {seed} yet; it keeps retrying"),
+            "check that this is the peer address of a cluster member (holdfast node list)",
+        )),
+    }
+}
+
+/// Removes a node, by name or id.
+pub(super) async fn remove(member: &NodeContext, node: &str, force: bool) -> Result<(), ErrorBody> {
+    let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
+    barrier.map_err(|error| errors::refused(member, error))?;
+    // A catalogue that was brought back may list the key of a node that it does not know.
+    let listed = member.catalogue().trust_store().nodes();
+    let id = match node.parse() {
+        Ok(id) if listed.contains(&id) => id,
+        _ => errors::node(member, Some(node))?,
+    };
+    let removed = member.meta.remove_node(id, force, PROPOSE_MAX).await;
+    removed.map_err(|error| errors::refused(member, error))?;
+    // The others do that by themselves, too, a moment later.
+    if listed.contains(&id) && id != member.me.id {
+        let struck = key_rotation::revoke_node_key(member, id).await;
+        struck.map_err(|cause| {
+            ErrorBody::new(
+                ErrorCode::Timeout,
+                cause,
+                "the node's key will be revoked when the metadata group is available",
+            )
+        })?;
+        security::propagate(member).await;
+    }
+    Ok(())
+}
+
+/// Says what a node is used for, by name or id.
+pub(super) async fn set_scheduling_state(
+    member: &NodeContext,
+    node: &str,
+    duty: NodeDuty,
+) -> Result<NodeId, ErrorBody> {
+    errors::check_repair_support(member).await?;
+    errors::catch_up(member).await?;
+    let node = errors::node(member, Some(node))?;
+    let duty = match duty {
+        NodeDuty::Full => SchedulingState::Full,
+        NodeDuty::Cordoned => SchedulingState::Cordoned,
+        NodeDuty::Draining => SchedulingState::Draining,
+    };
+    let set = member.propose(Command::SetSchedulingState { node, state: duty }).await;
+    set.map_err(|error| errors::refused(member, error))?;
+    Ok(node)
+}
+
+/// Takes a disk of this node into use.
+pub(super) async fn add_disk(
+    member: &NodeContext,
+    store: StoreConfig,
+    add: AddDisk,
+) -> Result<DiskId, ErrorBody> {
+    let config = DiskConfig { path: add.path.into(), capacity_bytes: add.capacity_bytes };
+    let failed = |error: NodeError| {
+        let remedy = match &error {
+            // Says it itself.
+            NodeError::Disk { source: DiskStoreError::Occupied { .. }, .. }
+            | NodeError::DuplicateDisk { .. }
+            | NodeError::NotMounted { .. } => "",
+            NodeError::ControlCharacter { .. } => {
+                return ErrorBody::new(ErrorCode::Invalid, error.to_string(), "");
+            }
+            _ => "fix the cause, or give another path",
+        };
+        ErrorBody::new(ErrorCode::Conflict, error.to_string(), remedy)
+    };
+    let path = config.path.clone();
+    if !path.is_absolute() {
+        let message = format!("{} is not an absolute path", path.display());
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, "give one that begins with /"));
+    }
+    // The list of disks cannot hold a line feed, even for a disk that is already formatted.
+    if path.to_string_lossy().contains('\n') {
+        return Err(failed(NodeError::ControlCharacter { path }));
+    }
+    let brought = config.clone();
+    if add.take_over {
+        errors::check_repair_support(member).await?;
+        // One that was given when the node started, or that was refused before.
+        if let Some(disk) = disk_takeover::open_at(member, &path).await {
+            disk_takeover::take_over(member, disk, &brought, true).await?;
+            let added = member.added_disks.clone();
+            let remembered = blocking(move || {
+                let cannot = |source| NodeError::DiskOpen { path: brought.path.clone(), source };
+                added.add(&brought).map_err(cannot)
+            });
+            remembered.await.map_err(failed)?;
+            return Ok(disk);
+        }
+    }
+    let overwrite = add.overwrite.iter().map(|text| text.parse()).collect::<Result<_, _>>();
+    let overwrite = overwrite.map_err(|error| ErrorBody::new(ErrorCode::Invalid, error, ""))?;
+    let laid_out = StoreConfig { overwrite, ..store.clone() };
+    let added = member.added_disks.clone();
+    let prepared = blocking(move || {
+        let prepared = disks::prepare(config.clone())?;
+        disks::format_if_needed(&prepared, &laid_out)?;
+        // From here on the next start opens it, whatever becomes of this one.
+        let remembered = added.add(&config);
+        let cannot = |source| NodeError::DiskOpen { path: config.path, source };
+        Ok((prepared, remembered.map_err(cannot)?))
+    });
+    let (prepared, is_new) = prepared.await.map_err(failed)?;
+    let inventory = member.disks.clone();
+    let build = move |pool: &holdfast_io::BufPool| disks::open(prepared, &store, pool, &inventory);
+    let disk = match member.shard.add_disk(build).await {
+        Ok(disk) => disk,
+        Err(error) => {
+            if is_new {
+                forget(member, path).await;
+            }
+            return Err(match error {
+                DiskChangeError::Build(error) => failed(error),
+                error => ErrorBody::new(ErrorCode::Conflict, error.to_string(), ""),
+            });
+        }
+    };
+    tracing::info!(%disk, "disk added");
+    let (opened, at) = (member.known_disks.clone(), path.clone());
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || opened.record([(at, disk)])).await {
+        tracing::warn!(%disk, %error, "cannot record the disk's path");
+    }
+    if let Err(refused) = disk_takeover::take_over(member, disk, &brought, add.take_over).await {
+        forget(member, path).await;
+        return Err(refused);
+    }
+    // The reconciler finds it within a second.
+    let mut catalogues = member.meta.catalogue();
+    let known = catalogues.wait_for(|catalogue| catalogue.disk(disk).is_some());
+    let _ = timeout(REGISTER_MAX, known).await;
+    if let Some(reason) = member.disks.unregistered(disk) {
+        // It stays open until then: what it holds may be somebody's.
+        forget(member, path).await;
+        let remedy = "this node keeps the disk open until it restarts, and ignores it after that";
+        return Err(ErrorBody::new(ErrorCode::Conflict, reason, remedy));
+    }
+    Ok(disk)
+}
+
+/// Does `work` where it may block.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
+) -> Result<T, NodeError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| {
+        let source = std::io::Error::other(error);
+        Err(NodeError::System { what: "an internal task of the node failed", source })
+    })
+}
+
+/// Has the next start not open a disk that was added.
+async fn forget(member: &NodeContext, path: PathBuf) {
+    member.disks.forget_unopened(&path);
+    let (added, opened, disk) =
+        (member.added_disks.clone(), member.known_disks.clone(), path.clone());
+    let forgotten = tokio::task::spawn_blocking(move || {
+        added.remove(&disk)?;
+        opened.forget(&disk)
+    });
+    let forgotten = forgotten.await;
+    let forgotten = forgotten.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+    if let Err(error) = forgotten {
+        tracing::warn!(path = %path.display(), %error, "cannot update the disk list; the next start will open a removed disk");
+    }
+}
+
+/// Refuses to remove a disk that holds a replica, even a learner, whose space would never be
+/// reclaimed. A failed disk cannot delete anything, so only replicas that a volume still lists count.
+fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBody> {
+    let is_listed = |volume| {
+        catalogue.volume(volume).is_some_and(|it| it.set.all().any(|copy| copy.disk == disk.disk))
+    };
+    let held = disk.replicas.iter().find(|held| disk.failure.is_none() || is_listed(held.volume));
+    let Some(held) = held else { return Ok(()) };
+    let name = catalogue.volume(held.volume).map(|volume| volume.name.to_string());
+    let name = name.unwrap_or_else(|| held.volume.to_string());
+    Err(ErrorBody::new(
+        ErrorCode::Conflict,
+        format!("the disk still holds a replica of volume {name}"),
+        "wait until that replica has been moved to another disk or rebuilt there",
+    ))
+}
+
+/// Takes an empty disk out of use.
+pub(super) async fn remove_disk(member: &NodeContext, text: &str) -> Result<(), ErrorBody> {
+    errors::catch_up(member).await?;
+    let catalogue = member.catalogue();
+    let disk = errors::disk(member, text)?;
+    let mut volumes = catalogue.volumes();
+    if let Some(volume) = volumes.find(|v| v.set.members.iter().any(|m| m.disk == disk.id)) {
+        return Err(ErrorBody::new(
+            ErrorCode::Conflict,
+            format!("the disk holds a replica of volume {}", volume.name),
+            format!("move its replicas away first (holdfast disk drain {})", disk.id),
+        ));
+    }
+    let here = disk.node == member.me.id;
+    // Otherwise its node would say at once that it has it.
+    if !here
+        && member.report(disk.node).await.is_ok_and(|r| r.disks.iter().any(|d| d.disk == disk.id))
+    {
+        let asked =
+            member.query(disk.node, PeerQuery::RemoveDisk { disk: disk.id }, REMOVE_MAX).await;
+        asked.map_err(|cause| {
+            let message =
+                format!("disk {text} is in use on another node, which did not remove it: {cause}");
+            ErrorBody::new(
+                ErrorCode::Conflict,
+                message,
+                "send the request to that node (--api), or stop it first",
+            )
+        })?;
+        // The caller's next request to this node should no longer list the disk.
+        let _ = member.meta.read_barrier(PROPOSE_MAX).await;
+        return Ok(());
+    }
+    unregister_disk(member, &disk).await
+}
+
+/// Removes a disk of this node at the request of another node.
+pub(crate) async fn remove_own_disk(member: &NodeContext, disk: DiskId) -> Result<(), ErrorBody> {
+    let known = member.catalogue().disk(disk).filter(|disk| disk.node == member.me.id).cloned();
+    unregister_disk(member, &known.ok_or_else(|| errors::no_disk(&disk.to_string()))?).await
+}
+
+/// Takes a disk out of the catalogue, and closes it if it is on this node.
+async fn unregister_disk(member: &NodeContext, disk: &Disk) -> Result<(), ErrorBody> {
+    let (catalogue, here) = (member.catalogue(), disk.node == member.me.id);
+    // The catalogue first: refused, or not answered, the disk stays open and in use. Its node
+    // does not say meanwhile that it has it.
+    member.disks.set_leaving(disk.id, true);
+    let removed = async {
+        let status = member.shard.status().await;
+        let status = status.map_err(|error| {
+            ErrorBody::new(ErrorCode::Internal, error.to_string(), "restart the node")
+        })?;
+        let on_shard = status.disks.iter().find(|held| held.disk == disk.id);
+        if let Some(held) = on_shard.filter(|_| here) {
+            refuse_in_use(held, &catalogue)?;
+        }
+        let removed = member.propose(Command::RemoveDisk { disk: disk.id }).await;
+        removed.map_err(|error| errors::refused(member, error))?;
+        if here && on_shard.is_some() {
+            let closed = member.shard.remove_disk(disk.id).await;
+            closed.map_err(|error| ErrorBody::new(ErrorCode::Conflict, error.to_string(), ""))?;
+            member.disks.remove(disk.id);
+        }
+        Ok(())
+    }
+    .await;
+    member.disks.set_leaving(disk.id, false);
+    // A replacement may have taken the disk's path.
+    let is_replaced =
+        member.known_disks.at(disk.path.as_ref()).is_some_and(|other| other != disk.id);
+    if here && removed.is_ok() && !is_replaced {
+        forget(member, disk.path.clone().into()).await;
+    }
+    removed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_replica::{DiskSpace, RecoveryReport, VolumeReport};
+    use holdfast_types::{Epoch, HistoryId, Lsn, ReplicaId, VolumeId};
+    use holdfast_wire::Credits;
+
+    fn report(volume: VolumeId) -> VolumeReport {
+        VolumeReport {
+            volume,
+            replica: ReplicaId::from_u128(3),
+            history: HistoryId::from_u128(9),
+            blocks: 1,
+            promised: Epoch::ZERO,
+            last_lsn: Lsn::ZERO,
+            durable_lsn: Lsn::ZERO,
+            commit_lsn: Lsn::ZERO,
+            applied_lsn: Lsn::ZERO,
+            fetched_lsn: Lsn::ZERO,
+            epochs: Vec::new(),
+            suspect: false,
+            map_lost: false,
+            floored: true,
+            heard: Epoch::ZERO,
+            replica_label: std::sync::Arc::default(),
+            encrypted: false,
+        }
+    }
+
+    #[test]
+    fn a_disk_that_holds_a_replica_which_counts_for_nothing_is_in_use() {
+        let mut disk = DiskStatus {
+            disk: DiskId::from_u128(2),
+            label: "/d".to_owned(),
+            backend: String::new(),
+            credits: Credits::NONE,
+            in_flight: 0,
+            failure: None,
+            recovery: RecoveryReport {
+                records: 0,
+                wal_bytes: 0,
+                end: String::new(),
+                suspect: false,
+            },
+            replicas: Vec::new(),
+            space: DiskSpace::default(),
+            log: Default::default(),
+            work: Default::default(),
+        };
+        let catalogue = Catalogue::default();
+        assert!(refuse_in_use(&disk, &catalogue).is_ok());
+        disk.replicas.push(report(VolumeId::from_u128(1)));
+        assert_eq!(refuse_in_use(&disk, &catalogue).unwrap_err().code, ErrorCode::Conflict);
+    }
+}

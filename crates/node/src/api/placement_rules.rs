@@ -1,0 +1,226 @@
+//! Where replicas are to be: tags, rules of volumes, limits of disks, and what moves for that.
+
+use super::{errors, volumes};
+use crate::{
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::feature_gates::all_support_disk_moves,
+    cluster::readers::TAG_PREFIX,
+    controllers::repair::RepairController,
+    startup::lifecycle::name_of,
+};
+use holdfast_api::types::{
+    ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
+    SetPlacement, StuckReplica, ZoneRule,
+};
+use holdfast_meta::{
+    Catalogue, Command, Disk, FillLimits, PlacementRules, TagOwner, Tags, Volume, ZonePolicy,
+    placement,
+    repair_controller::{MoveReason, ProposedMove, preview},
+};
+use holdfast_types::{DiskId, NodeId};
+
+/// Words that are to be tags.
+pub(super) fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
+    let tags = words.iter().map(|word| word.parse());
+    tags.collect::<Result<_, _>>().map_err(|bad: holdfast_meta::BadTag| {
+        ErrorBody::new(ErrorCode::Invalid, bad.to_string(), "")
+    })
+}
+
+pub(super) fn zones(rule: ZoneRule) -> ZonePolicy {
+    match rule {
+        ZoneRule::Soft => ZonePolicy::Soft,
+        ZoneRule::Hard => ZonePolicy::Hard,
+    }
+}
+
+/// Has the metadata group agree on something that earlier releases do not know.
+async fn propose(member: &NodeContext, command: Command) -> Result<(), ErrorBody> {
+    errors::check_repair_support(member).await?;
+    member.propose(command).await.map_err(|error| errors::refused(member, error))?;
+    Ok(())
+}
+
+async fn change_tags(
+    member: &NodeContext,
+    carrier: TagOwner,
+    change: &ChangeTags,
+) -> Result<(), ErrorBody> {
+    if let Some(tag) = change.add.iter().chain(&change.remove).find(|it| it.starts_with(TAG_PREFIX))
+    {
+        let message = format!("the tag {tag:?} has the reserved prefix {TAG_PREFIX}");
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, "choose another tag"));
+    }
+    let (add, remove) = (tags(&change.add)?, tags(&change.remove)?);
+    propose(member, Command::ChangeTags { owner: carrier, add, remove }).await
+}
+
+/// Tags a node, by name or id.
+pub(super) async fn tag_node(
+    member: &NodeContext,
+    node: &str,
+    change: &ChangeTags,
+) -> Result<NodeId, ErrorBody> {
+    errors::catch_up(member).await?;
+    let node = errors::node(member, Some(node))?;
+    change_tags(member, TagOwner::Node(node), change).await?;
+    Ok(node)
+}
+
+/// Tags a disk.
+pub(super) async fn tag_disk(
+    member: &NodeContext,
+    disk: &str,
+    change: &ChangeTags,
+) -> Result<DiskId, ErrorBody> {
+    errors::catch_up(member).await?;
+    let disk = errors::disk(member, disk)?.id;
+    change_tags(member, TagOwner::Disk(disk), change).await?;
+    Ok(disk)
+}
+
+/// Says how full a disk may get.
+pub(super) async fn set_limits(
+    member: &NodeContext,
+    disk: &str,
+    set: SetDiskLimits,
+) -> Result<DiskId, ErrorBody> {
+    let disk = errors::disk(member, disk)?.id;
+    let held = member.catalogue().fill_limits(disk).unwrap_or(member.rules.fill_limits);
+    let SetDiskLimits { nearly_full, full } = set;
+    let limits = (nearly_full.is_some() || full.is_some()).then(|| FillLimits {
+        nearly_full: nearly_full.unwrap_or(held.nearly_full),
+        full: full.unwrap_or(held.full),
+    });
+    propose(member, Command::SetFillLimits { disk, limits }).await?;
+    Ok(disk)
+}
+
+/// Whether there could be so many replicas of a volume under its rules, if it has any.
+pub(super) fn check_placement(
+    member: &NodeContext,
+    volume: &Volume,
+    replicas: u8,
+    rules: &PlacementRules,
+) -> Result<(), ErrorBody> {
+    if *rules == PlacementRules::default() {
+        return Ok(());
+    }
+    let catalogue = member.catalogue();
+    let request = placement::PlacementRequest { replicas, size_bytes: volume.size_bytes, rules };
+    let usable = |disk: &Disk| placement::is_open(&catalogue, volume, disk);
+    let places = placement::select_disks(&catalogue, request, &usable);
+    places.map_err(|rejected| errors::refused(member, rejected.into()))?;
+    Ok(())
+}
+
+/// Says where a volume's replicas may be.
+pub(super) async fn set_placement(
+    member: &NodeContext,
+    name: &str,
+    set: SetPlacement,
+) -> Result<(), ErrorBody> {
+    let volume = volumes::current(member, name).await?;
+    let mut rules = member.catalogue().placement_rules(volume.id).clone();
+    if let Some(words) = &set.tags {
+        rules.tags = tags(words)?;
+    }
+    rules.zones = set.zones.map_or(rules.zones, zones);
+    check_placement(member, &volume, volume.replicas, &rules)?;
+    if let Some(local) = set.local {
+        propose(member, Command::KeepLocal { volume: volume.id, local }).await?;
+    }
+    propose(member, Command::SetPlacementRules { volume: volume.id, rules }).await
+}
+
+/// Has disks evened out, or only says what would move.
+pub(super) async fn rebalance(
+    member: &NodeContext,
+    wanted: RebalanceCluster,
+) -> Result<MovePlan, ErrorBody> {
+    let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
+    barrier.map_err(|error| errors::refused(member, error))?;
+    let volume = wanted.volume.map(|name| errors::volume(member, &name)).transpose()?;
+    let volume = volume.map(|volume| volume.id);
+    let catalogue = member.catalogue();
+    let sight = RepairController::observe_cluster(member, &catalogue).await;
+    let moves = preview::rebalance(&catalogue, &sight, member.rules, volume);
+    if !wanted.preview && !moves.is_empty() {
+        propose(member, Command::Rebalance { volume, wanted: true }).await?;
+    }
+    Ok(MovePlan { moves: to_api(member, &catalogue, &moves), stuck: Vec::new() })
+}
+
+/// What draining a node would move.
+pub(super) async fn preview_drain(member: &NodeContext, node: &str) -> Result<MovePlan, ErrorBody> {
+    Ok(drain_plan(member, TagOwner::Node(errors::node(member, Some(node))?)).await)
+}
+
+/// What draining a disk would move.
+pub(super) async fn preview_disk_drain(
+    member: &NodeContext,
+    disk: &str,
+) -> Result<MovePlan, ErrorBody> {
+    Ok(drain_plan(member, TagOwner::Disk(errors::disk(member, disk)?.id)).await)
+}
+
+/// Starts or cancels the drain of a disk.
+pub(super) async fn drain_disk(
+    member: &NodeContext,
+    disk: &str,
+    draining: bool,
+) -> Result<DiskId, ErrorBody> {
+    errors::catch_up(member).await?;
+    let disk = errors::disk(member, disk)?.id;
+    if member.catalogue().is_draining(disk) != draining {
+        all_support_disk_moves(member).await.map_err(|cause| ErrorBody {
+            remedy: "start every node with this release, or remove nodes that are gone".to_owned(),
+            ..errors::old_release(cause)
+        })?;
+        let drained = member.propose(Command::DrainDisk { disk, draining }).await;
+        drained.map_err(|error| errors::refused(member, error))?;
+    }
+    Ok(disk)
+}
+
+async fn drain_plan(member: &NodeContext, target: TagOwner) -> MovePlan {
+    let catalogue = member.catalogue();
+    let sight = RepairController::observe_cluster(member, &catalogue).await;
+    let drain = preview::drain(&catalogue, &sight, member.rules, target);
+    let name = |volume| {
+        let known = catalogue.volume(volume);
+        known.map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
+    };
+    let stuck = drain.stuck.into_iter();
+    let stuck = stuck.map(|(volume, reason)| StuckReplica { volume: name(volume), reason });
+    MovePlan { moves: to_api(member, &catalogue, &drain.moves), stuck: stuck.collect() }
+}
+
+fn to_api(member: &NodeContext, catalogue: &Catalogue, moves: &[ProposedMove]) -> Vec<PlannedMove> {
+    let node = |disk| {
+        let disk = catalogue.disk(disk);
+        disk.map_or_else(String::new, |disk| name_of(member, disk.node))
+    };
+    let shown = |step: &ProposedMove| PlannedMove {
+        volume: catalogue.volume(step.volume).map_or_else(String::new, |v| v.name.to_string()),
+        from: node(step.from),
+        from_disk: step.from.to_string(),
+        to: node(step.to),
+        to_disk: step.to.to_string(),
+        bytes: step.bytes,
+        why: why(step.why).to_owned(),
+    };
+    moves.iter().map(shown).collect()
+}
+
+fn why(why: MoveReason) -> &'static str {
+    match why {
+        MoveReason::Drained => "its node is being drained",
+        MoveReason::DiskDrained => "its disk is being drained",
+        MoveReason::Rules => "it violates the volume's placement rules",
+        MoveReason::Full => "its disk is full",
+        MoveReason::Zone => "the target zone has fewer replicas",
+        MoveReason::Near => "the target node uses the volume",
+        MoveReason::Even => "the target disk is less full",
+    }
+}

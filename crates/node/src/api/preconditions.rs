@@ -1,0 +1,96 @@
+//! Changes that are made only if a volume is as expected. Names become ids here; the metadata group compares, where it makes the change.
+
+use super::{errors, volumes::current};
+use crate::{cluster::context::NodeContext, cluster::feature_gates::all_support_repair};
+use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
+use holdfast_meta::{Command, CommandOutcome, Precondition, ProposeError, Volume, VolumeChange};
+use holdfast_types::{AttachmentNo, Epoch, VolumeId};
+
+/// The volume that is meant, as of now.
+pub(super) async fn volume(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+) -> Result<Volume, ErrorBody> {
+    let found = current(member, name).await;
+    let Some(id) = &expect.if_id else { return found };
+    match found {
+        Ok(volume) if volume.id.to_string() != *id => {
+            let message = format!("there is no volume {name} with the id {id}");
+            let remedy = "the name now belongs to a different volume; see `holdfast volume show`";
+            Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoVolume))
+        }
+        found => found,
+    }
+}
+
+fn expected(member: &NodeContext, expect: &Expect) -> Result<Precondition, ErrorBody> {
+    let node = expect.if_node.as_deref().map(|node| errors::node(member, Some(node)));
+    Ok(Precondition {
+        free: expect.if_free,
+        node: node.transpose()?,
+        attachment: expect.if_attachment.map(AttachmentNo::new),
+        epoch: expect.if_epoch.map(Epoch::new),
+    })
+}
+
+/// Checks the conditions against the local catalogue, for changes whose commands cannot carry them.
+pub(super) fn compare(
+    member: &NodeContext,
+    volume: &Volume,
+    expect: &Expect,
+) -> Result<(), ErrorBody> {
+    let compared = member.catalogue().compare(volume, &expected(member, expect)?);
+    compared.map_err(|rejected| errors::refused(member, ProposeError::Rejected(rejected)))
+}
+
+/// Has the metadata group make a change.
+pub(super) async fn propose(
+    member: &NodeContext,
+    volume: VolumeId,
+    expect: &Expect,
+    change: VolumeChange,
+) -> Result<CommandOutcome, ErrorBody> {
+    let expected = expected(member, expect)?;
+    let plain = match expected == Precondition::default() {
+        true => legacy_command(member, volume, change).await,
+        false => None,
+    };
+    let command = match plain {
+        Some(command) => command,
+        None => {
+            all_support_attachment_numbers(member).await.map_err(errors::old_release)?;
+            Command::Change { volume, expected, change }
+        }
+    };
+    member.propose(command).await.map_err(|error| errors::refused(member, error))
+}
+
+/// In words that earlier releases know, where there may be some.
+async fn legacy_command(
+    member: &NodeContext,
+    volume: VolumeId,
+    change: VolumeChange,
+) -> Option<Command> {
+    Some(match change {
+        VolumeChange::Attach { node, read_only } => {
+            match all_support_attachment_numbers(member).await {
+                Ok(()) => Command::AttachNumbered { volume, node, read_only },
+                Err(_) => Command::Attach { volume, node, read_only },
+            }
+        }
+        VolumeChange::Detach => Command::Detach { volume },
+        VolumeChange::Delete => Command::DeleteVolume { volume },
+        VolumeChange::Resize { size_bytes } => Command::Resize { volume, size_bytes },
+        VolumeChange::Share { .. } | VolumeChange::Release { .. } => return None,
+    })
+}
+
+/// Whether every node can count attachments; else which release cannot.
+async fn all_support_attachment_numbers(member: &NodeContext) -> Result<(), String> {
+    // Once one was counted, they all can, and nobody is asked.
+    match member.catalogue().last_attachment_no() {
+        AttachmentNo::ZERO => all_support_repair(member.reports().await.values()),
+        _ => Ok(()),
+    }
+}

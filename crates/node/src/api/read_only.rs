@@ -1,0 +1,173 @@
+//! Read-only attachment of a volume that is already attached. It never disconnects the volume's clients.
+
+use super::{
+    attach::served,
+    errors,
+    moves::{move_engine, set_relay},
+    preconditions,
+    volumes::PollDeadline,
+};
+use crate::{
+    cluster::context::{NodeContext, PROPOSE_MAX, REPORT_MAX},
+    cluster::readers,
+    peer::PeerQuery,
+    startup::lifecycle::name_of,
+};
+use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason};
+use holdfast_meta::{Command, ProposeError, Rejected, TagOwner, Tags, Volume};
+use holdfast_types::{AttachmentNo, NodeId};
+use std::time::Duration;
+
+/// Grace period for clients that have just disconnected, which their node may not have noticed yet.
+const DISCONNECT_MAX: Duration = Duration::from_secs(1);
+
+/// How [`attach`] ended.
+pub(super) enum ReadOnlyOutcome {
+    /// The node serves the volume read-only. The notice is for the caller.
+    Served(Option<String>),
+    /// The volume is detached, or the node holds it and it has no clients. An ordinary attach is harmless.
+    Unused,
+}
+
+/// Makes `node` a reader, unless it holds the attachment itself.
+pub(super) async fn attach(
+    member: &NodeContext,
+    volume: &Volume,
+    expect: &Expect,
+    node: NodeId,
+) -> Result<ReadOnlyOutcome, ErrorBody> {
+    let catalogue = member.catalogue();
+    let users = catalogue.users(volume);
+    let (Some(attached), Some(&holder)) = (volume.attached, users.keys().next()) else {
+        return Ok(ReadOnlyOutcome::Unused);
+    };
+    let holds = users.contains_key(&node);
+    if holds && attached.read_only && !catalogue.is_shared(volume.id) {
+        return served(member, volume, node, true).await.map(|()| ReadOnlyOutcome::Served(None));
+    }
+    preconditions::compare(member, volume, expect)?;
+    let serving = readers::serving(&catalogue, volume);
+    if holds {
+        refuse_clients(member, volume, &serving).await?;
+        return Ok(ReadOnlyOutcome::Unused);
+    }
+    if !readers::is_reader(&catalogue, volume, node) {
+        if serving.contains(&node) && !attached.read_only {
+            refuse_clients(member, volume, &[node]).await?;
+        }
+        begin(member, volume, node, catalogue.attachment_no(volume.id)).await?;
+    }
+    served(member, volume, holder, attached.read_only).await?;
+    // A client that connects next must find the node informed. If the node misses this, the log reaches it later.
+    let _ = member.query(node, PeerQuery::CatchUp, PROPOSE_MAX).await;
+    let (name, holder, node) = (&volume.name, name_of(member, holder), name_of(member, node));
+    let nbd = catalogue.node_by_name(&node).map(|it| &it.nbd).filter(|nbd| !nbd.is_empty());
+    let at = nbd.map(|nbd| format!(" at nbd://{nbd}/{name}")).unwrap_or_default();
+    Ok(ReadOnlyOutcome::Served(Some(format!(
+        "volume {name} stays attached to {holder}, and {node} serves it read-only{at}; `holdfast \
+         volume detach {name} --node {node}` ends that without disconnecting the other clients"
+    ))))
+}
+
+/// Refuses to make nodes read-only while clients are connected to them.
+async fn refuse_clients(
+    member: &NodeContext,
+    volume: &Volume,
+    nodes: &[NodeId],
+) -> Result<(), ErrorBody> {
+    let io_timeout = PollDeadline::of(DISCONNECT_MAX);
+    for &node in nodes {
+        while !member.usage(node, volume.id).await.clients.is_empty() {
+            if !io_timeout.wait_for_next_poll().await {
+                let (name, node) = (&volume.name, name_of(member, node));
+                let message = format!(
+                    "volume {name} has clients on node {node}, and attaching it read-only would \
+                     disconnect them or fail their writes"
+                );
+                let remedy = "attach it read-only on another node (--node), or stop them first";
+                return Err(
+                    ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InUse)
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The tag is committed before the relay, so that the node never sees the relay without the restriction.
+async fn begin(
+    member: &NodeContext,
+    volume: &Volume,
+    node: NodeId,
+    attachment: AttachmentNo,
+) -> Result<(), ErrorBody> {
+    let (name, node_name) = (&volume.name, name_of(member, node));
+    errors::check_repair_support(member).await?;
+    if attachment == AttachmentNo::ZERO {
+        let message =
+            format!("volume {name} was attached by release 0.1, which does not support readers");
+        let remedy = "attach it again on its present node first";
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    }
+    let down = |error| format!("node {node_name} does not answer: {error}");
+    let report = member.report(node).await;
+    report.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, down(error), "start it"))?;
+    if member.query(node, PeerQuery::Readers, REPORT_MAX).await.is_err() {
+        return Err(errors::old_release(format!(
+            "{node_name} cannot enforce read-only access for a reader"
+        )));
+    }
+    let (add, remove) =
+        ([readers::tag(attachment)], readers::expired_tags(&member.catalogue(), node));
+    let tag = Command::ChangeTags { owner: TagOwner::Node(node), add: add.into(), remove };
+    member.propose(tag).await.map_err(|error| match error {
+        ProposeError::Rejected(Rejected::Text(_)) => ErrorBody::new(
+            ErrorCode::Conflict,
+            format!("node {node_name} has reached its limit of tags and read-only volumes"),
+            "use another node, or detach a reader there",
+        ),
+        error => errors::refused(member, error),
+    })?;
+    set_relay(member, volume, node, true).await?;
+    if member.catalogue().attachment_no(volume.id) != attachment {
+        // The tag does not cover the new attachment, so the relay would accept writes.
+        let _ = set_relay(member, volume, node, false).await;
+        let message = "the volume was attached elsewhere meanwhile";
+        return Err(
+            ErrorBody::new(ErrorCode::Conflict, message, "try again").because(Reason::Overtaken)
+        );
+    }
+    Ok(())
+}
+
+/// Ends a reader. An engine that failed over to it first returns to a node that holds the attachment.
+pub(super) async fn end(
+    member: &NodeContext,
+    volume: &Volume,
+    node: NodeId,
+) -> Result<(), ErrorBody> {
+    let catalogue = member.catalogue();
+    let has_engine = volume.attached.is_some_and(|attached| attached.node == node)
+        || catalogue.moves_to(volume.id) == Some(node);
+    if let Some(holder) = catalogue.users(volume).keys().next().filter(|_| has_engine) {
+        let home = MoveVolume { node: holder.to_string() };
+        move_engine(member, volume.name.as_str(), home).await?;
+    }
+    set_relay(member, volume, node, false).await?;
+    untag(member, volume, node).await
+}
+
+/// Lifts the restriction for clients that connect to `node` from now on.
+pub(super) async fn untag(
+    member: &NodeContext,
+    volume: &Volume,
+    node: NodeId,
+) -> Result<(), ErrorBody> {
+    let catalogue = member.catalogue();
+    if readers::is_tagged(&catalogue, volume, node) {
+        let remove = [readers::tag(catalogue.attachment_no(volume.id))].into();
+        let untag = Command::ChangeTags { owner: TagOwner::Node(node), add: Tags::new(), remove };
+        member.propose(untag).await.map_err(|error| errors::refused(member, error))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! How far replicas are that are being filled: their own nodes say.
+
+use crate::{cluster::context::NodeContext, peer::RebuildReport};
+use holdfast_api::types::{FillStatus, ReplicaStatus};
+use holdfast_meta::Volume;
+
+/// Adds it to what is known of a volume's replicas.
+pub(super) async fn add(member: &NodeContext, volume: &Volume, replicas: &mut [ReplicaStatus]) {
+    for replica in replicas.iter_mut().filter(|replica| may_be_rebuilding(replica)) {
+        let mut copies = volume.set.all();
+        let Some(copy) = copies.find(|copy| copy.replica.to_string() == replica.id) else {
+            continue;
+        };
+        // A node reports progress per volume. Beside a learner on the same node, it is the learner's.
+        let has_learner = volume.set.learners.iter().any(|other| other.node == copy.node);
+        if replica.holds_all() && has_learner {
+            continue;
+        }
+        replica.fill = member.rebuild_progress(copy.node, volume.id).await.and_then(to_api);
+    }
+}
+
+/// Without an engine that serves clients, nobody but its node knows.
+fn may_be_rebuilding(replica: &ReplicaStatus) -> bool {
+    matches!(replica.state.as_str(), "catching-up" | "idle")
+}
+
+/// None while records are all that is needed: that takes a moment.
+fn to_api(fill: RebuildReport) -> Option<FillStatus> {
+    let RebuildReport { slots_done: passed, slots_total: of, bytes, elapsed_ms: for_ms } = fill;
+    let percent = passed.min(of).saturating_mul(100).checked_div(of)?;
+    let left_ms = for_ms.saturating_mul(of.saturating_sub(passed)).checked_div(passed);
+    Some(FillStatus {
+        percent: percent as u8,
+        copied_bytes: bytes,
+        bytes_per_s: bytes.saturating_mul(1000) / for_ms.max(1),
+        left_s: left_ms.map(|ms| ms.div_ceil(1000)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_is_as_fast_as_what_was_done() {
+        let fill =
+            RebuildReport { slots_done: 250, slots_total: 1000, bytes: 64 << 20, elapsed_ms: 2000 };
+        let (copied_bytes, bytes_per_s) = (64 << 20, 32 << 20);
+        let expected = FillStatus { percent: 25, copied_bytes, bytes_per_s, left_s: Some(6) };
+        assert_eq!(to_api(fill), Some(expected));
+        let begun = RebuildReport { slots_done: 0, slots_total: 1000, bytes: 0, elapsed_ms: 0 };
+        assert_eq!(to_api(begun), Some(FillStatus::default()));
+        assert_eq!(to_api(RebuildReport { slots_total: 0, ..begun }), None);
+        let done = to_api(RebuildReport { slots_done: 1000, ..fill }).unwrap();
+        assert_eq!((done.percent, done.left_s), (100, Some(0)));
+    }
+}

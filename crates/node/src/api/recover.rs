@@ -1,0 +1,300 @@
+//! The last resort: says what is left of a volume, and has it go on from one replica.
+
+use super::{
+    data_loss::{self, LossVerdict, SurvivingReplica},
+    errors,
+};
+use crate::{
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    peer::ReplicaReport,
+    startup::lifecycle::name_of,
+};
+use holdfast_api::types::{ErrorBody, ErrorCode, RecoverVolume, Recovery, RemainingReplica};
+use holdfast_meta::{Command, ProposeError, Rejected, Volume};
+use holdfast_types::{HistoryId, NodeId};
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+/// How often a volume is looked at anew that has changed since it was looked at.
+const ATTEMPTS_MAX: usize = 5;
+/// Longest wait for the replica to take the new history; it takes one write.
+const BEGIN_MAX: Duration = Duration::from_secs(20);
+/// Between two looks at it.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What is left of the volume of that name.
+pub(super) async fn show(member: &NodeContext, name: &str) -> Result<Recovery, ErrorBody> {
+    let volume = errors::volume(member, name)?;
+    let copies = survey_replicas(member, &volume).await;
+    let verdict = assess_loss(member, &volume, &copies);
+    let shown = |copy: &SurvivingReplica| {
+        let found = copy.found.as_ref().ok();
+        RemainingReplica {
+            id: copy.at.replica.to_string(),
+            node: copy.node.clone(),
+            disk: copy.at.disk.to_string(),
+            voter: copy.voter,
+            unlisted: !copy.listed,
+            error: copy.found.as_ref().err().cloned(),
+            last_epoch: found.map(|found| found.last.epoch.get()),
+            last_lsn: found.map(|found| found.last.lsn.get()),
+            commit_lsn: found.map(|found| found.commit.get()),
+            log_whole: found.map(|found| !found.damaged),
+            loss: match &verdict {
+                LossVerdict::Intact(_) => None,
+                LossVerdict::Lost(_) => data_loss::loss(copy, &copies),
+            },
+        }
+    };
+    Ok(Recovery {
+        volume: name.to_owned(),
+        needed: matches!(verdict, LossVerdict::Lost(_)),
+        reason: verdict.reason().to_owned(),
+        best: data_loss::best(&copies).map(|best| best.at.replica.to_string()),
+        replicas: copies.iter().map(shown).collect(),
+    })
+}
+
+/// Has a volume go on from one replica. Says what that means.
+pub(super) async fn recover(
+    member: &NodeContext,
+    name: &str,
+    recover: RecoverVolume,
+) -> Result<String, ErrorBody> {
+    if !recover.accept_data_loss || recover.from.is_empty() {
+        let message = "nothing was done: recovery may lose data, and the request did not accept that or \
+             did not name a replica";
+        let remedy = "review the remaining replicas (holdfast volume recover), then set accept_data_loss and from";
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
+    }
+    errors::check_repair_support(member).await?;
+    let history = HistoryId::random();
+    let mut looks = 0;
+    loop {
+        let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
+        barrier.map_err(|error| errors::refused(member, error))?;
+        // The commands are void if the volume changes after this snapshot.
+        let catalogue = member.catalogue();
+        let volume = errors::volume(member, name)?;
+        let copies = survey_replicas(member, &volume).await;
+        let engine = engine(member, &volume).await;
+        let verdict = assess_loss(member, &volume, &copies);
+        let kept = choose(member, engine, (&verdict, &copies), &recover.from)?;
+        let steps = catalogue.recovery_steps(volume.id, kept.at, history);
+        let steps = steps.map_err(|rejected| impossible(member, kept, rejected))?;
+        looks += 1;
+        match propose_all(member, steps).await {
+            Ok(()) => {
+                let said = describe(kept, &copies);
+                member
+                    .events
+                    .record(format!("volume {name}: recovered with possible data loss; {said}"));
+                tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {said}");
+                let begun = wait_for_new_history(member, &volume, &kept.at, history).await;
+                let mut notice = said;
+                if !begun {
+                    notice += "; its node has not applied the recovery yet";
+                }
+                if let EngineActivity::Silent(node) = engine {
+                    let node = name_of(member, node);
+                    notice += &format!(
+                        "; {node}, where it is attached, does not answer: attach it elsewhere"
+                    );
+                }
+                return Ok(notice);
+            }
+            // An engine or a manager did something meanwhile: what was seen may be true no more.
+            Err(ProposeError::Rejected(
+                Rejected::EpochMoved { .. } | Rejected::GenerationMoved { .. },
+            )) if looks < ATTEMPTS_MAX => {}
+            Err(error) => return Err(errors::refused(member, error)),
+        }
+    }
+}
+
+async fn propose_all(member: &NodeContext, commands: Vec<Command>) -> Result<(), ProposeError> {
+    for command in commands {
+        member.propose(command).await?;
+    }
+    Ok(())
+}
+
+fn impossible(member: &NodeContext, kept: &SurvivingReplica, rejected: Rejected) -> ErrorBody {
+    match rejected {
+        Rejected::Members(cause) if !kept.listed => ErrorBody::new(
+            ErrorCode::Conflict,
+            format!(
+                "the replica on {} cannot be added back to the replica set: {cause}",
+                kept.node
+            ),
+            "move its disk to a node that has no replica of the volume (holdfast disk add --take-over)",
+        ),
+        other => errors::refused(member, ProposeError::Rejected(other)),
+    }
+}
+
+/// Replicas of the volume that nodes have on their disks although its set does not list them.
+async fn unlisted(member: &NodeContext, volume: &Volume) -> Vec<holdfast_meta::ReplicaMember> {
+    let (reports, catalogue) = (member.reports().await, member.catalogue());
+    let mut found = Vec::new();
+    for (node, report) in reports {
+        for ReplicaReport { volume: of, replica, disk, .. } in report.replicas {
+            // A node may still have a stale copy of a disk that another node has taken over.
+            let is_owner = catalogue.disk(disk).is_some_and(|known| known.node == node);
+            if of == volume.id && is_owner && volume.set.all().all(|copy| copy.replica != replica) {
+                found.push(holdfast_meta::ReplicaMember { replica, node, disk, ready: true });
+            }
+        }
+    }
+    found
+}
+
+/// Asks for the state of every replica: members first, then learners, then unlisted ones.
+async fn survey_replicas(member: &NodeContext, volume: &Volume) -> Vec<SurvivingReplica> {
+    let all = volume.set.all().copied().chain(unlisted(member, volume).await);
+    let (mut asked, mut found) = (JoinSet::new(), Vec::new());
+    for (index, at) in all.enumerate() {
+        found.push(SurvivingReplica {
+            at,
+            node: name_of(member, at.node),
+            voter: index < volume.set.members.len(),
+            listed: index < volume.set.all().count(),
+            found: Err("its node did not answer".to_owned()),
+        });
+        let (member, id) = (member.clone(), volume.id);
+        asked.spawn(async move { (index, member.surviving_state(at.node, id, at.replica).await) });
+    }
+    while let Some(answered) = asked.join_next().await {
+        // A question that panicked is one that was not answered.
+        if let Ok((at, remains)) = answered {
+            found[at].found = remains;
+        }
+    }
+    found
+}
+
+/// Whether anything is lost; where the catalogue was brought back, also what it cannot know.
+fn assess_loss(member: &NodeContext, volume: &Volume, copies: &[SurvivingReplica]) -> LossVerdict {
+    let catalogue = member.catalogue();
+    let Some(doubt) = catalogue.unconfirmed_volume(volume.id) else {
+        return data_loss::assess(copies);
+    };
+    if doubt.is_open {
+        let reason = "no replica records the replica count, so more up-to-date replicas may exist";
+        return LossVerdict::Lost(reason.to_owned());
+    }
+    // One of two members has every committed write, but cannot confirm that the set is the latest.
+    let answered = copies.iter().filter(|copy| copy.voter && copy.found.is_ok()).count();
+    let members = volume.set.members.len();
+    if 2 * answered <= members {
+        return LossVerdict::Lost(format!(
+            "{answered} of {members} voting replicas answer, and a majority has to confirm the replica set after \
+             the cluster's recovery"
+        ));
+    }
+    // All have been asked, and too few vouch for the set that the catalogue has.
+    let listed = || copies.iter().filter(|copy| copy.listed);
+    match listed().all(|copy| copy.found.is_ok()) {
+        true if !listed().all(|copy| doubt.reported.contains(&copy.at.replica)) => LossVerdict::Lost(
+            "the volume was used after the catalogue was copied, and its replicas do not record \
+             the later replica set"
+                .to_owned(),
+        ),
+        _ => data_loss::assess(copies),
+    }
+}
+
+/// The replica that is meant, if the volume has to and can go on from it.
+fn choose<'a>(
+    member: &NodeContext,
+    engine: EngineActivity,
+    (verdict, copies): (&LossVerdict, &'a [SurvivingReplica]),
+    from: &str,
+) -> Result<&'a SurvivingReplica, ErrorBody> {
+    let conflict =
+        |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    if let EngineActivity::Serves(node) = engine {
+        let node = name_of(member, node);
+        return conflict(format!("the volume is served on {node}: nothing is lost"), "");
+    }
+    if let LossVerdict::Intact(reason) = verdict {
+        return conflict(
+            reason.clone(),
+            "attach it (holdfast volume attach), or see why it is not served (holdfast volume show)",
+        );
+    }
+    let kept = data_loss::named(copies, from).map_err(|cause| {
+        ErrorBody::new(ErrorCode::NotFound, cause, "see `holdfast volume recover`")
+    })?;
+    match &kept.found {
+        Err(error) => conflict(
+            format!("the state of the replica on {} is unknown: {error}", kept.node),
+            "start its node, or recover from another replica",
+        ),
+        Ok(found) if found.mixed => conflict(
+            format!(
+                "the replica on {} was being rebuilt, so its blocks are not consistent with each other",
+                kept.node
+            ),
+            "recover from another replica, or restore a backup",
+        ),
+        Ok(_) => Ok(kept),
+    }
+}
+
+/// What the volume's engine does.
+#[derive(Clone, Copy)]
+enum EngineActivity {
+    /// There is none, or it cannot serve.
+    Idle,
+    /// It answers clients, on that node.
+    Serves(NodeId),
+    /// The node that should have one does not answer.
+    Silent(NodeId),
+}
+
+async fn engine(member: &NodeContext, volume: &Volume) -> EngineActivity {
+    let Some(node) = member.catalogue().engine_node(volume) else { return EngineActivity::Idle };
+    match member.report(node).await {
+        Err(_) => EngineActivity::Silent(node),
+        Ok(report) => {
+            // One that has lost its quorum goes on waiting for it.
+            let waits = report.waiting.iter().any(|(waits, _)| *waits == volume.id);
+            let serving = report.engine(volume.id).is_some_and(|engine| engine.serving);
+            if serving && !waits { EngineActivity::Serves(node) } else { EngineActivity::Idle }
+        }
+    }
+}
+
+fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
+    let stays = kept.found.as_ref().map(|found| found.recoverable).unwrap_or_default();
+    let (lsn, epoch) = (stays.lsn, stays.epoch);
+    let mut said = format!(
+        "the volume continues from the replica on {}, at LSN {lsn} of epoch {epoch}",
+        kept.node
+    );
+    let better = data_loss::best(copies)
+        .filter(|best| best.found.as_ref().is_ok_and(|found| found.recoverable > stays));
+    if let Some(better) = better {
+        said += &format!(", although the replica on {} was more up to date", better.node);
+    }
+    said
+}
+
+/// Waits until the replica has the new history on its disk; `false`: not in time.
+async fn wait_for_new_history(
+    member: &NodeContext,
+    volume: &Volume,
+    at: &holdfast_meta::ReplicaMember,
+    history: HistoryId,
+) -> bool {
+    let began = Instant::now();
+    while began.elapsed() < BEGIN_MAX {
+        let found = member.surviving_state(at.node, volume.id, at.replica).await;
+        if found.is_ok_and(|found| found.history == history) {
+            return true;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    false
+}

@@ -1,0 +1,420 @@
+//! The cluster at one moment: the catalogue as applied here, and what every node
+//! that answers says of itself.
+
+use super::{errors, health};
+use crate::{
+    cluster::context::NodeContext,
+    cluster::portals,
+    cluster::readers,
+    peer::{EngineReport, NodeReport, ReplicaReport},
+    storage::disks::UnopenedDisk,
+    storage::space::SpaceReport,
+    uri,
+};
+use holdfast_api::types::{
+    Attachment, Cluster, DiskFullness, DiskLimits, DiskStatus, ErrorBody, NodeDuty, NodeRole,
+    NodeStatus, Placement, ReplicaStatus, VolumePhase, VolumeStatus, ZoneRule,
+};
+use holdfast_meta::{
+    Catalogue, Disk, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, SchedulingState,
+    TagOwner, Volume, ZonePolicy, placement,
+};
+use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// A leader that has not heard a quorum for so long may have been replaced.
+const QUORUM_SILENT_MS_MAX: u64 = 3000;
+
+/// A snapshot of the cluster: the locally applied catalogue and the status of each reachable node.
+pub(super) struct ClusterView {
+    me: Node,
+    catalogue: Arc<Catalogue>,
+    meta: MetaStatus,
+    reports: BTreeMap<NodeId, Result<NodeReport, String>>,
+    spaces: BTreeMap<DiskId, SpaceReport>,
+    /// The disks of this node that did not open.
+    unopened: Vec<UnopenedDisk>,
+    fill_limits: FillLimits,
+    /// Why nodes that answer take no part in the metadata group.
+    metadata_faults: BTreeMap<NodeId, String>,
+    /// For how long those that do not answer have been silent.
+    silent_ms: BTreeMap<NodeId, u64>,
+    /// Where nodes listen for iSCSI initiators.
+    portals: BTreeMap<NodeId, String>,
+    /// iSCSI URLs of volumes.
+    urls: BTreeMap<VolumeId, String>,
+}
+
+impl ClusterView {
+    /// Asks everyone.
+    pub(super) async fn collect(member: &NodeContext) -> Self {
+        let catalogue = member.catalogue();
+        let mut nodes: Vec<NodeId> = catalogue.nodes().map(|node| node.id).collect();
+        if catalogue.node(member.me.id).is_none() {
+            nodes.push(member.me.id);
+        }
+        let (reports, metadata_fault, spaces, ()) = tokio::join!(
+            member.reports_of(nodes.clone()),
+            member.metadata_faults(nodes.clone()),
+            member.disk_space(nodes),
+            portals::refresh(member)
+        );
+        let mut silent_ms = BTreeMap::new();
+        for (node, report) in &reports {
+            if report.is_err()
+                && let Some(ms) = member.silent_ms(*node).await
+            {
+                silent_ms.insert(*node, ms);
+            }
+        }
+        let volumes = catalogue.volumes().filter(|volume| volume.attached.is_some());
+        let url = |volume: &Volume| {
+            Some((volume.id, uri::of_target(&portals::target(member, &catalogue, volume))?))
+        };
+        Self {
+            me: member.me.clone(),
+            meta: member.meta.status(),
+            reports,
+            spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
+            unopened: member.disks.unopened(),
+            fill_limits: member.rules.fill_limits,
+            metadata_faults: metadata_fault,
+            silent_ms,
+            portals: member.portals.all(member.me.id),
+            urls: volumes.filter_map(url).collect(),
+            catalogue,
+        }
+    }
+
+    fn report(&self, node: NodeId) -> Option<&NodeReport> {
+        self.reports.get(&node).and_then(|report| report.as_ref().ok())
+    }
+
+    fn name(&self, node: NodeId) -> String {
+        match self.catalogue.node(node) {
+            Some(node) => node.name.clone(),
+            None if node == self.me.id => self.me.name.clone(),
+            None => node.to_string(),
+        }
+    }
+
+    /// The cluster as a whole.
+    pub(super) fn cluster(&self) -> Cluster {
+        let stale = if self.meta.cluster.is_none() {
+            Some("this node is not part of a cluster yet".to_owned())
+        } else if let Some(failed) = &self.meta.failed {
+            Some(format!("the metadata group on this node has failed: {failed}"))
+        } else if self.meta.leader.is_none() {
+            Some("this node knows of no leader of the metadata group".to_owned())
+        } else {
+            let silent = self.meta.quorum_silent_ms.filter(|ms| *ms > QUORUM_SILENT_MS_MAX);
+            silent
+                .map(|ms| format!("a majority of the metadata group has not responded for {ms} ms"))
+        };
+        Cluster {
+            id: self.meta.cluster.map(|id| id.to_string()),
+            leader: self.meta.leader.map(|node| self.name(node)),
+            term: self.meta.term,
+            stale,
+        }
+    }
+
+    /// All nodes, by name.
+    pub(super) fn nodes(&self) -> Vec<NodeStatus> {
+        let mut known: Vec<&Node> = self.catalogue.nodes().collect();
+        if self.catalogue.node(self.me.id).is_none() {
+            known.push(&self.me);
+        }
+        let mut all: Vec<_> = known.into_iter().map(|node| self.node(node)).collect();
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+
+    fn node(&self, node: &Node) -> NodeStatus {
+        let role = if self.meta.leader == Some(node.id) {
+            NodeRole::Leader
+        } else if self.meta.voters.contains(&node.id) {
+            NodeRole::Voter
+        } else if self.meta.learners.contains(&node.id) {
+            NodeRole::Learner
+        } else {
+            NodeRole::None
+        };
+        let report = self.reports.get(&node.id);
+        NodeStatus {
+            id: node.id.to_string(),
+            name: node.name.clone(),
+            zone: node.zone.clone(),
+            peer: node.peer.clone(),
+            api: node.api.clone(),
+            nbd: node.nbd.clone(),
+            iscsi: self.portals.get(&node.id).cloned().unwrap_or_default(),
+            role,
+            duty: match self.catalogue.scheduling_state(node.id) {
+                SchedulingState::Full => NodeDuty::Full,
+                SchedulingState::Cordoned => NodeDuty::Cordoned,
+                SchedulingState::Draining => NodeDuty::Draining,
+            },
+            online: report.is_some_and(Result::is_ok),
+            error: report.and_then(|report| report.as_ref().err().cloned()),
+            silent_ms: self.silent_ms.get(&node.id).copied(),
+            metadata_fault: self.metadata_faults.get(&node.id).cloned(),
+            version: self.report(node.id).map(|report| report.version.clone()),
+            tags: self.tags(TagOwner::Node(node.id)),
+        }
+    }
+
+    /// What a node or a disk itself is tagged with.
+    fn tags(&self, carrier: TagOwner) -> Vec<String> {
+        let (declared, given) = self.catalogue.tags(carrier);
+        let tags = declared.union(&given).map(ToString::to_string);
+        tags.filter(|tag| !tag.starts_with(readers::TAG_PREFIX)).collect()
+    }
+
+    /// All disks, by node.
+    pub(super) fn disks(&self) -> Vec<DiskStatus> {
+        let mut all: Vec<DiskStatus> = self.catalogue.disks().map(|disk| self.disk(disk)).collect();
+        // A disk that the cluster does not take is shown by its own node.
+        if let Some(report) = self.report(self.me.id) {
+            let unknown =
+                |disk: &&crate::peer::DiskReport| self.catalogue.disk(disk.disk).is_none();
+            all.extend(report.disks.iter().filter(unknown).map(|disk| {
+                self.disk(&Disk {
+                    id: disk.disk,
+                    node: self.me.id,
+                    path: disk.path.clone(),
+                    capacity_bytes: disk.capacity_bytes,
+                })
+            }));
+        }
+        all.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));
+        all
+    }
+
+    fn disk(&self, disk: &Disk) -> DiskStatus {
+        let report = self.report(disk.node);
+        let live = report.and_then(|report| report.disks.iter().find(|live| live.disk == disk.id));
+        let on_disk = |volume: &Volume| volume.set.all().filter(|m| m.disk == disk.id).count();
+        let missing = report.is_some() && live.is_none();
+        // A disk that is failed or absent will never confirm a deletion.
+        let works = live.is_some_and(|live| live.failure.is_none());
+        let undeleted = self.catalogue.dropped().filter(|gone| works && gone.copy.disk == disk.id);
+        DiskStatus {
+            id: disk.id.to_string(),
+            node: self.name(disk.node),
+            path: disk.path.clone(),
+            capacity_bytes: disk.capacity_bytes,
+            replicas: (self.catalogue.volumes().map(on_disk).sum::<usize>() + undeleted.count())
+                as u64,
+            backend: live.map(|live| live.backend.clone()),
+            free_bytes: live.map(|live| live.free_bytes),
+            available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
+            wal_free_bytes: live.map(|live| live.wal_free_bytes),
+            failure: match live {
+                Some(live) => live.failure.clone(),
+                None if missing => Some(self.why_missing(disk)),
+                None => None,
+            },
+            recovery: live.map(|live| live.recovery.clone()),
+            tags: self.tags(TagOwner::Disk(disk.id)),
+            used_percent: self.spaces.get(&disk.id).map(|space| space.space().percent()),
+            fullness: match self.catalogue.fullness(disk.id) {
+                Fullness::Normal => DiskFullness::Room,
+                Fullness::Nearly => DiskFullness::NearlyFull,
+                Fullness::Full => DiskFullness::Full,
+            },
+            limits: Some(self.limits(disk.id)),
+            draining: self.catalogue.is_draining(disk.id),
+        }
+    }
+
+    /// Only the disk's own node knows the cause. It also records the cause as an event.
+    fn why_missing(&self, disk: &Disk) -> String {
+        let mut here = self.unopened.iter().filter(|_| disk.node == self.me.id);
+        match here.find(|unopened| unopened.config.path.as_os_str() == &*disk.path) {
+            Some(unopened) => unopened.cause.clone(),
+            None => "its node has not opened the disk; see `holdfast events`".to_owned(),
+        }
+    }
+
+    fn limits(&self, disk: DiskId) -> DiskLimits {
+        let own = self.catalogue.fill_limits(disk);
+        let FillLimits { nearly_full, full } = own.unwrap_or(self.fill_limits);
+        DiskLimits { nearly_full, full, own: own.is_some() }
+    }
+
+    /// All volumes, by name.
+    pub(super) fn volumes(&self) -> Vec<VolumeStatus> {
+        let mut all: Vec<_> = self.catalogue.volumes().map(|volume| self.status(volume)).collect();
+        all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        all
+    }
+
+    /// The volume of that name.
+    pub(super) fn volume(&self, name: &str) -> Result<VolumeStatus, ErrorBody> {
+        let parsed = name.parse().ok();
+        let volume = parsed.and_then(|name| self.catalogue.by_name(&name));
+        volume.map(|volume| self.status(volume)).ok_or_else(|| errors::no_volume(name))
+    }
+
+    fn engine(&self, volume: &Volume) -> Option<&EngineReport> {
+        self.report(volume.attached?.node)?.engine(volume.id)
+    }
+
+    fn replica(&self, node: NodeId, replica: ReplicaId) -> Option<&ReplicaReport> {
+        self.report(node)?.replicas.iter().find(|held| held.replica == replica)
+    }
+
+    fn status(&self, volume: &Volume) -> VolumeStatus {
+        let engine = self.engine(volume);
+        let beside = volume.attached.and_then(|attached| {
+            let mut all = volume.set.all();
+            let copy = all.find(|copy| copy.node == attached.node)?;
+            self.replica(copy.node, copy.replica)
+        });
+        let all = volume.set.all().filter_map(|copy| self.replica(copy.node, copy.replica));
+        let most = all.map(|held| held.applied.get()).max();
+        let voters = volume.set.members.iter().map(|copy| self.copy(volume, copy, true, engine));
+        let learners =
+            volume.set.learners.iter().map(|copy| self.copy(volume, copy, false, engine));
+        let replicas: Vec<ReplicaStatus> = voters.chain(learners).collect();
+        VolumeStatus {
+            health: health::assess(volume.name.as_str(), &replicas, usize::from(volume.replicas)),
+            name: volume.name.to_string(),
+            id: volume.id.to_string(),
+            size_bytes: volume.size_bytes,
+            logical_block_bytes: volume.logical_block_bytes,
+            wrapped_by: self.catalogue.wrapped_key(volume.id).map(holdfast_keys::wrapped_by),
+            phase: match volume.phase {
+                LifecyclePhase::Active => VolumePhase::Active,
+                LifecyclePhase::Deleting => VolumePhase::Deleting,
+            },
+            state: self.state(volume, engine),
+            attached: volume.attached.map(|attached| Attachment {
+                node: self.name(attached.node),
+                home: self.name(self.catalogue.attached_node(volume).unwrap_or(attached.node)),
+                uri: self.uri(volume, attached.node),
+                iscsi: self.urls.get(&volume.id).cloned(),
+                read_only: attached.read_only,
+                shared: self.catalogue.is_shared(volume.id),
+                users: self
+                    .catalogue
+                    .users(volume)
+                    .into_iter()
+                    .map(|(node, by)| (self.name(node), by.get()))
+                    .collect(),
+                readers: readers::serving(&self.catalogue, volume)
+                    .into_iter()
+                    .filter(|node| readers::is_reader(&self.catalogue, volume, *node))
+                    .map(|node| (self.name(node), self.uri(volume, node)))
+                    .collect(),
+            }),
+            attachment: self.catalogue.attachment_no(volume.id).get(),
+            epoch: volume.epoch.get(),
+            generation: volume.set.generation.get(),
+            replicas_wanted: volume.replicas,
+            min_replicas: volume.min_replicas,
+            commit_lsn: engine.map_or(0, |engine| engine.commit.get()),
+            applied_lsn: beside.map(|held| held.applied.get()).or(most).unwrap_or(0),
+            sessions: engine.map_or(0, |engine| engine.sessions),
+            in_flight: engine.map_or(0, |engine| engine.in_flight),
+            counters: engine.map(|engine| engine.counters).unwrap_or_default(),
+            replicas,
+            clients: Vec::new(),
+            relays: self.catalogue.relays(volume.id).map(|node| self.name(node)).collect(),
+            moves_to: self.catalogue.moves_to(volume.id).map(|node| self.name(node)),
+            notes: Vec::new(),
+            scrub: None,
+            placement: self.placement(volume),
+        }
+    }
+
+    fn placement(&self, volume: &Volume) -> Placement {
+        let rules = self.catalogue.placement_rules(volume.id);
+        Placement {
+            tags: rules.tags.iter().map(ToString::to_string).collect(),
+            zones: match rules.zones {
+                ZonePolicy::Soft => ZoneRule::Soft,
+                ZonePolicy::Hard => ZoneRule::Hard,
+            },
+            local: self.catalogue.is_local(volume.id),
+            problem: placement::obstacle(&self.catalogue, volume),
+        }
+    }
+
+    fn uri(&self, volume: &Volume, node: NodeId) -> Option<String> {
+        let node = self.catalogue.node(node).filter(|node| !node.nbd.is_empty())?;
+        Some(format!("nbd://{}/{}", node.nbd, volume.name))
+    }
+
+    fn state(&self, volume: &Volume, engine: Option<&EngineReport>) -> String {
+        let Some(attached) = volume.attached else {
+            return match volume.phase {
+                LifecyclePhase::Active => "detached".to_owned(),
+                LifecyclePhase::Deleting => "deleting".to_owned(),
+            };
+        };
+        let Some(report) = self.report(attached.node) else { return "unreachable".to_owned() };
+        let why = |volume: VolumeId| report.waiting.iter().find(|(waits, _)| *waits == volume);
+        match (engine, why(volume.id)) {
+            (Some(engine), _) if engine.serving => "serving".to_owned(),
+            (_, Some((_, reason))) => format!("attaching: {reason}"),
+            // Serving by its own account, and not offered to clients yet.
+            (Some(engine), None) if engine.state != "serving" => engine.state.clone(),
+            (_, None) => "attaching".to_owned(),
+        }
+    }
+
+    fn copy(
+        &self,
+        volume: &Volume,
+        copy: &holdfast_meta::ReplicaMember,
+        voter: bool,
+        engine: Option<&EngineReport>,
+    ) -> ReplicaStatus {
+        let held = self.replica(copy.node, copy.replica);
+        let seen = engine.filter(|engine| engine.serving).and_then(|engine| {
+            let member = engine.members.iter().find(|member| member.replica == copy.replica)?;
+            Some((engine, member))
+        });
+        let answered = self.report(copy.node).is_some();
+        let mut disks = self.report(copy.node).into_iter().flat_map(|report| &report.disks);
+        let has_failed = disks.any(|disk| disk.disk == copy.disk && disk.failure.is_some());
+        let state = match (seen, held) {
+            (_, None) if answered && copy.ready => "lost".to_owned(),
+            (Some((_, member)), _) if has_failed && member.state == "streaming" => {
+                "at-risk".to_owned()
+            }
+            (None, Some(_)) if has_failed => "lost".to_owned(),
+            (Some((_, member)), _) => member.state.clone(),
+            (None, Some(held)) if held.suspect => "suspect".to_owned(),
+            (None, Some(_)) => match volume.phase {
+                LifecyclePhase::Active => "idle".to_owned(),
+                LifecyclePhase::Deleting => "deleting".to_owned(),
+            },
+            (None, None) if answered => "creating".to_owned(),
+            (None, None) => "unreachable".to_owned(),
+        };
+        ReplicaStatus {
+            id: copy.replica.to_string(),
+            node: self.name(copy.node),
+            disk: copy.disk.to_string(),
+            voter,
+            ready: copy.ready,
+            state,
+            lag: seen
+                .map(|(engine, member)| engine.last.get().saturating_sub(member.matched.get())),
+            last_lsn: held.map(|held| held.last.get()),
+            applied_lsn: held.map(|held| held.applied.get()),
+            fill: None,
+            used_bytes: self.spaces.get(&copy.disk).and_then(|space| {
+                let found = space.replicas.iter().find(|(replica, _)| *replica == copy.replica);
+                found.map(|(_, bytes)| *bytes)
+            }),
+            moves_to: self.catalogue.replica_move(copy.replica).and_then(|wanted| {
+                let disk = self.catalogue.disk(wanted.to)?;
+                Some(self.name(disk.node))
+            }),
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Changes of volumes: proposed, then waited for.
+
+use super::{default_replicas, errors, placement_rules, preconditions};
+use crate::{
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    security::volume_keys,
+    startup::lifecycle::name_of,
+};
+use holdfast_api::types::{
+    CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
+};
+use holdfast_meta::{
+    Catalogue, Command, Disk, LifecyclePhase, PlacementRules, ProposeError, Rejected, ReplicaSet,
+    SchedulingState, SecurityChange, Volume, VolumeChange, VolumeName, placement,
+};
+use holdfast_types::{DiskId, Epoch, Generation, HistoryId, VolumeId};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+/// Longest wait for a quorum of a new volume's replicas; making one takes milliseconds.
+const CREATE_MAX: Duration = Duration::from_secs(20);
+/// After a quorum is ready: how long the others may still take before they are named.
+const ALL_READY_MAX: Duration = Duration::from_secs(3);
+/// Longest wait for a volume to have grown.
+const RESIZE_MAX: Duration = Duration::from_secs(30);
+/// Between two looks at another node.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Creates a volume. Says what the one who asked should know although it succeeded.
+pub(crate) async fn create(
+    member: &NodeContext,
+    create: CreateVolume,
+) -> Result<Option<String>, ErrorBody> {
+    let name: VolumeName = create
+        .name
+        .parse()
+        .map_err(|error| ErrorBody::new(ErrorCode::Invalid, format!("{error}"), ""))?;
+    check_size(create.size_bytes)?;
+    let zones = placement_rules::zones(create.zones.unwrap_or_default());
+    let rules = PlacementRules { tags: placement_rules::tags(&create.tags)?, zones };
+    // Placed by the catalogue as of now, not as of what this node has heard.
+    let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
+    barrier.map_err(|error| errors::refused(member, error))?;
+    let catalogue = member.catalogue();
+    if let Some(held) = catalogue.by_name(&name) {
+        check_same(held, &create, &rules, &catalogue)?;
+        return wait_ready(member, held.id).await;
+    }
+    let on_duty = |disk: &&Disk| {
+        catalogue.scheduling_state(disk.node) == SchedulingState::Full
+            && !catalogue.is_draining(disk.id)
+    };
+    let open = |disk: &Disk| placement::accepts(&catalogue, disk, false);
+    let wanted = create.replicas.unwrap_or_else(|| default_replicas::wanted(member, &catalogue));
+    let replicas = create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted));
+    if replicas < wanted {
+        errors::check_repair_support(member).await?;
+    }
+    let healthy = healthy_disks(member).await;
+    let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+    let request =
+        placement::PlacementRequest { replicas, size_bytes: create.size_bytes, rules: &rules };
+    let near = create.near.as_deref().and_then(|near| errors::node(member, Some(near)).ok());
+    let members = placement::choose(&catalogue, request, near, &usable)
+        // Better one that has to come back first than none.
+        .or_else(|_| placement::choose(&catalogue, request, near, &open))
+        .map_err(|rejected| {
+            let refused = errors::refused(member, rejected.into());
+            let full = catalogue.disks().filter(on_duty).filter(|disk| !open(disk)).count();
+            match full {
+                0 => refused,
+                full => ErrorBody {
+                    remedy: format!(
+                        "{full} disks are too full for a new replica; see `holdfast disk list`"
+                    ),
+                    ..refused
+                },
+            }
+        })?;
+    let thin = overcommit_warning(member, &members, create.size_bytes);
+    let volume = VolumeId::random();
+    let (size_bytes, history) = (create.size_bytes, HistoryId::random());
+    let logical_block_bytes = create.logical_block_bytes;
+    let logical_block_bytes =
+        logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
+    let least = create.min_replicas.unwrap_or(1);
+    // The catalogue refuses a minimum above the count.
+    let min_replicas = if least <= wanted { least.min(replicas) } else { least };
+    let command = if rules == PlacementRules::default() && !create.encrypted {
+        // Earlier releases know this one.
+        Command::CreateVolume {
+            volume,
+            name,
+            size_bytes,
+            logical_block_bytes,
+            history,
+            members,
+            replicas,
+            min_replicas,
+        }
+    } else {
+        errors::check_repair_support(member).await?;
+        let new = Volume {
+            id: volume,
+            name,
+            size_bytes,
+            logical_block_bytes,
+            history,
+            epoch: Epoch::ZERO,
+            attached: None,
+            set: ReplicaSet { generation: Generation::new(1), members, learners: Vec::new() },
+            replicas,
+            min_replicas,
+            phase: LifecyclePhase::Active,
+        };
+        let (volume, rules) = (Box::new(new), rules.clone());
+        if create.encrypted {
+            errors::check_encryption_support(member).await?;
+            let wrapped = volume_keys::generate(member, volume.id).await;
+            let wrapped = wrapped
+                .map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
+            Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped })
+        } else {
+            Command::CreateWithPlacement { volume, rules }
+        }
+    };
+    match member.propose(command).await {
+        // Somebody asked for it at the same time; perhaps for the same.
+        Err(ProposeError::Rejected(Rejected::NameTaken(name))) => {
+            let catalogue = member.catalogue();
+            let Some(held) = catalogue.by_name(&name) else {
+                return Err(errors::refused(member, Rejected::NameTaken(name).into()));
+            };
+            check_same(held, &create, &rules, &catalogue)?;
+            return wait_ready(member, held.id).await;
+        }
+        created => created.map_err(|error| errors::refused(member, error))?,
+    };
+    let mut degraded = None;
+    if replicas < wanted {
+        default_replicas::raise(member, volume, wanted, least).await?;
+        degraded = Some(format!(
+            "the volume starts degraded, with {replicas} of {wanted} replicas, because other nodes are \
+             cordoned, draining or still starting; the rest is built when they accept replicas"
+        ));
+    }
+    let missing = wait_ready(member, volume).await?;
+    Ok(both(degraded, both(thin, missing)))
+}
+
+/// Whether the volume of that name is the one that is asked for, as it is now.
+fn check_same(
+    held: &Volume,
+    create: &CreateVolume,
+    rules: &PlacementRules,
+    catalogue: &Catalogue,
+) -> Result<(), ErrorBody> {
+    let other = if held.size_bytes != create.size_bytes {
+        format!("has {} bytes", held.size_bytes)
+    } else if create.logical_block_bytes.is_some_and(|bytes| bytes != held.logical_block_bytes) {
+        format!("has blocks of {} bytes", held.logical_block_bytes)
+    } else if create.replicas.is_some_and(|replicas| replicas != held.replicas) {
+        format!("has {} replicas", held.replicas)
+    } else if create.min_replicas.is_some_and(|least| least != held.min_replicas) {
+        format!("has a minimum of {} replicas", held.min_replicas)
+    } else if create.encrypted != catalogue.wrapped_key(held.id).is_some() {
+        if create.encrypted { "is not encrypted" } else { "is encrypted" }.to_owned()
+    } else if rules != catalogue.placement_rules(held.id) {
+        "has different placement rules".to_owned()
+    } else {
+        return Ok(());
+    };
+    let message = format!("a volume named {} exists, and {other}", held.name);
+    let exists = ErrorBody::new(ErrorCode::Conflict, message, "choose another name");
+    Err(exists.because(Reason::Exists))
+}
+
+fn both(one: Option<String>, other: Option<String>) -> Option<String> {
+    let notices: Vec<String> = one.into_iter().chain(other).collect();
+    (!notices.is_empty()).then(|| notices.join("; "))
+}
+
+/// Refuses a size that no volume can have, with the nearest that one can.
+fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
+    const UNIT: u64 = holdfast_types::BLOCK_BYTES as u64;
+    match size_bytes.max(1).checked_next_multiple_of(UNIT) {
+        Some(whole) if whole != size_bytes => {
+            let message = format!(
+                "a volume's size must be a multiple of {UNIT} bytes, and {size_bytes} is not"
+            );
+            Err(ErrorBody::new(ErrorCode::Invalid, message, format!("give {whole}")))
+        }
+        // What is too large is the catalogue's to say.
+        _ => Ok(()),
+    }
+}
+
+/// A volume takes no space before it is written; who writes to this one finds out late.
+fn overcommit_warning(
+    member: &NodeContext,
+    copies: &[holdfast_meta::ReplicaMember],
+    size_bytes: u64,
+) -> Option<String> {
+    let catalogue = member.catalogue();
+    let disks = copies.iter().filter_map(|copy| catalogue.disk(copy.disk));
+    let smallest = disks.min_by_key(|disk| disk.capacity_bytes)?;
+    let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
+    let (size, room) = (gib(size_bytes), gib(smallest.capacity_bytes));
+    let node = name_of(member, smallest.node);
+    (size > room).then(|| {
+        format!(
+            "the volume's size of {size:.1} GiB exceeds the {room:.1} GiB of its disk on \
+             {node}: writes will fail when that disk is full"
+        )
+    })
+}
+
+/// Disks of nodes that answer, which have not failed.
+async fn healthy_disks(member: &NodeContext) -> BTreeSet<DiskId> {
+    let reports = member.reports().await;
+    let disks = reports.values().flat_map(|report| &report.disks);
+    disks.filter(|disk| disk.failure.is_none()).map(|disk| disk.disk).collect()
+}
+
+/// Returns when a quorum is ready, and, if they are soon, all.
+async fn wait_ready(member: &NodeContext, id: VolumeId) -> Result<Option<String>, ErrorBody> {
+    let began = Instant::now();
+    let mut catalogues = member.meta.catalogue();
+    loop {
+        let catalogue = catalogues.borrow_and_update().clone();
+        let Some(volume) = catalogue.volume(id) else {
+            return Err(errors::no_volume("that was just created; it was deleted meanwhile"));
+        };
+        let all = volume.set.members.len();
+        let missing: Vec<String> = volume
+            .set
+            .members
+            .iter()
+            .filter(|copy| !copy.ready)
+            .map(|copy| name_of(member, copy.node))
+            .collect();
+        let ready = all - missing.len();
+        let quorum = ready > all / 2;
+        let waited = began.elapsed();
+        if ready == all {
+            return Ok(None);
+        }
+        if quorum && waited >= ALL_READY_MAX {
+            return Ok(Some(format!(
+                "{ready} of {all} replicas are ready; missing: {}. They will be created when \
+                 their nodes are available",
+                missing.join(", ")
+            )));
+        }
+        if waited >= CREATE_MAX {
+            return Err(ErrorBody::new(
+                ErrorCode::Timeout,
+                format!(
+                    "volume {} is created, but only {ready} of {all} replicas are ready; missing: {}",
+                    volume.name,
+                    missing.join(", ")
+                ),
+                "it can be served once a majority of its replicas is ready; start those nodes, \
+                 or delete the volume",
+            ));
+        }
+        let left = if quorum { ALL_READY_MAX } else { CREATE_MAX }.saturating_sub(waited);
+        // Whether it changed or the time is over: look again.
+        let _ = tokio::time::timeout(left, catalogues.changed()).await;
+    }
+}
+
+/// Says how many replicas a volume is to have.
+pub(crate) async fn set_replicas(
+    member: &NodeContext,
+    name: &str,
+    set: SetReplicas,
+) -> Result<(), ErrorBody> {
+    errors::check_repair_support(member).await?;
+    let volume = current(member, name).await?;
+    let replicas = set.replicas;
+    let min_replicas = set.min_replicas.unwrap_or(volume.min_replicas.min(replicas));
+    if replicas > volume.replicas {
+        let rules = member.catalogue().placement_rules(volume.id).clone();
+        placement_rules::check_placement(member, &volume, replicas, &rules)?;
+    }
+    let command = Command::SetReplicas { volume: volume.id, replicas, min_replicas };
+    member.propose(command).await.map_err(|error| errors::refused(member, error))?;
+    Ok(())
+}
+
+/// Deletes a volume that is not attached.
+pub(super) async fn delete(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+) -> Result<(), ErrorBody> {
+    let volume = match preconditions::volume(member, name, expect).await {
+        // Whoever names an id had that volume: it is gone.
+        Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
+        found => found?,
+    };
+    preconditions::propose(member, volume.id, expect, VolumeChange::Delete).await?;
+    Ok(())
+}
+
+/// The volume, as of now if the metadata group can be asked.
+pub(super) async fn current(member: &NodeContext, name: &str) -> Result<Volume, ErrorBody> {
+    let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
+    barrier.map_err(|error| errors::refused(member, error))?;
+    errors::volume(member, name)
+}
+
+/// Makes a volume larger; returns when it is, if it is attached.
+pub(super) async fn resize(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    resize: ResizeVolume,
+) -> Result<Option<String>, ErrorBody> {
+    check_size(resize.size_bytes)?;
+    let volume = preconditions::volume(member, name, expect).await?;
+    let change = VolumeChange::Resize { size_bytes: resize.size_bytes };
+    preconditions::propose(member, volume.id, expect, change).await?;
+    let thin = overcommit_warning(member, &volume.set.members, resize.size_bytes);
+    Ok(both(thin, Some(wait_resized(member, &volume, resize.size_bytes).await.to_owned())))
+}
+
+/// Waits until a volume has its new size; says who sees it when.
+async fn wait_resized(member: &NodeContext, volume: &Volume, size_bytes: u64) -> &'static str {
+    let Some(attached) = volume.attached else {
+        return "the new size takes effect when the volume is attached";
+    };
+    let io_timeout = PollDeadline::of(RESIZE_MAX);
+    loop {
+        let report = member.report(attached.node).await;
+        let engine = report.as_ref().ok().and_then(|report| report.engine(volume.id));
+        if engine.is_some_and(|e| e.serving && e.size_bytes >= size_bytes) {
+            return "clients see the new size when they connect again";
+        }
+        if !io_timeout.wait_for_next_poll().await {
+            return "the new size takes effect when the volume's engine is serving again";
+        }
+    }
+}
+
+/// How long to go on looking at another node.
+pub(super) struct PollDeadline {
+    began: Instant,
+    within: Duration,
+}
+
+impl PollDeadline {
+    pub(super) fn of(within: Duration) -> Self {
+        Self { began: Instant::now(), within }
+    }
+
+    /// Waits a little; whether there is time for another look.
+    pub(super) async fn wait_for_next_poll(&self) -> bool {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        self.began.elapsed() < self.within
+    }
+}

@@ -1,0 +1,137 @@
+//! What has happened, for people: replicas that were replaced, volumes that moved, nodes that went away.
+//!
+//! Each node keeps what it did or saw; whoever wants to know of the cluster asks all. It is in the file
+//! `events` of the data directory, a JSON object a line, so that it outlives the process. What happened in the
+//! second before a crash may be missing there; the log has it, too.
+
+use crate::controllers::scrub::now;
+use holdfast_io::crashsafe;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::VecDeque,
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::sync::Notify;
+
+/// The file's name.
+pub(crate) const FILE: &str = "events";
+/// Events that are kept: days' worth, unless things are very wrong.
+const RETAINED_MAX: usize = 4096;
+/// Events of one node that one answer holds.
+const RESPONSE_EVENTS_MAX: usize = 1000;
+/// What happens together is written together.
+const BATCH_DELAY: Duration = Duration::from_secs(1);
+
+/// Something that happened.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalEvent {
+    /// Counts the events of its node.
+    pub(crate) number: u64,
+    /// Milliseconds since 1970.
+    pub(crate) at_ms: u64,
+    /// One sentence that begins with what it is about.
+    pub(crate) what: String,
+}
+
+/// What happened on this node. Clones share it.
+#[derive(Clone)]
+pub(crate) struct EventLog {
+    file: Arc<PathBuf>,
+    entries: Arc<Mutex<VecDeque<LocalEvent>>>,
+    unsaved: Arc<Notify>,
+}
+
+impl EventLog {
+    /// Reads what earlier processes have seen; lines that cannot be understood are left out.
+    pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
+        let text = match std::fs::read(&file) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(error),
+        };
+        let held = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        let (held, unsaved) = (Arc::new(Mutex::new(held)), Arc::default());
+        Ok(Self { file: Arc::new(file), entries: held, unsaved })
+    }
+
+    fn entries(&self) -> MutexGuard<'_, VecDeque<LocalEvent>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that something happened: one sentence that begins with what it is about.
+    pub(crate) fn record(&self, what: impl Into<String>) {
+        let mut held = self.entries();
+        let number = held.back().map_or(1, |last| last.number + 1);
+        let at_ms = now().as_millis() as u64;
+        if held.len() >= RETAINED_MAX {
+            held.pop_front();
+        }
+        held.push_back(LocalEvent { number, at_ms, what: what.into() });
+        drop(held);
+        self.unsaved.notify_one();
+    }
+
+    /// The latest of those that happened at this time or later.
+    pub(crate) fn since(&self, at_ms: u64) -> Vec<LocalEvent> {
+        let held = self.entries();
+        let later = held.iter().filter(|event| event.at_ms >= at_ms);
+        let skipped = later.clone().count().saturating_sub(RESPONSE_EVENTS_MAX);
+        later.skip(skipped).cloned().collect()
+    }
+
+    /// Writes the events to their file. This call blocks on disk I/O.
+    pub(crate) fn save(&self) -> io::Result<()> {
+        let mut text = Vec::new();
+        for event in &*self.entries() {
+            serde_json::to_writer(&mut text, event)?;
+            text.push(b'\n');
+        }
+        crashsafe::atomic_write(&self.file, &text)
+    }
+
+    /// Saves what happens until it is dropped.
+    pub(crate) async fn run_writer(self) {
+        loop {
+            self.unsaved.notified().await;
+            tokio::time::sleep(BATCH_DELAY).await;
+            let events = self.clone();
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || events.save()).await {
+                tracing::warn!(%error, "cannot save the event log");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_numbered_bounded_and_outlive_the_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(FILE);
+        let events = EventLog::load(file.clone()).unwrap();
+        (0..RETAINED_MAX + 10).for_each(|at| events.record(format!("number \"{at}\"\n")));
+        let last = events.since(0);
+        assert_eq!(
+            (last.len(), last.last().unwrap().number),
+            (RESPONSE_EVENTS_MAX, RETAINED_MAX as u64 + 10)
+        );
+        assert!(events.since(u64::MAX).is_empty());
+        events.save().unwrap();
+        let again = EventLog::load(file.clone()).unwrap();
+        assert_eq!(again.since(0), last);
+        again.record("after the restart");
+        assert_eq!(again.since(0).last().unwrap().number, RETAINED_MAX as u64 + 11);
+        let half = std::fs::read_to_string(&file).unwrap().split_off(20);
+        std::fs::write(&file, half).unwrap();
+        assert_eq!(
+            EventLog::load(file).unwrap().entries().len(),
+            RETAINED_MAX - 1,
+            "but for the torn line"
+        );
+    }
+}

@@ -1,0 +1,215 @@
+//! Volumes as iSCSI targets: what they are called, and on which nodes initiators find them.
+//!
+//! Names and numbers follow from what the catalogue has, so that they are the same on all nodes and after every
+//! restart. Where other nodes listen for initiators, they say themselves; what they said last counts until they say something
+//! else, also while they are away.
+
+use crate::{
+    cluster::context::NodeContext,
+    cluster::readers,
+    peer::{PeerQuery, PeerResponse},
+    startup::listeners::LocalPortal,
+};
+use holdfast_frontend::{
+    iscsi::{Portal, Target},
+    scsi::Path,
+};
+use holdfast_meta::{Catalogue, Volume};
+use holdfast_types::{NodeId, VolumeId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::Instant};
+
+/// Naming authority of all targets (RFC 7143, §4.2.7.5): a domain that nobody can own. What keeps names apart is
+/// the cluster's id behind it.
+const AUTHORITY: &str = "iqn.2025-12.internal.holdfast";
+/// Digits of the cluster's id in a name.
+const CLUSTER_DIGITS: usize = 12;
+/// What a node said is as good as new for so long.
+const CACHE_TTL: Duration = Duration::from_secs(2);
+/// Longest wait for nodes to say where they listen: an initiator's login waits as well.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Where nodes listen for initiators.
+#[derive(Debug, Default)]
+pub(crate) struct Portals {
+    pub(crate) own: LocalPortal,
+    others: Mutex<BTreeMap<NodeId, CachedPortal>>,
+}
+
+#[derive(Clone, Debug)]
+struct CachedPortal {
+    /// Empty where it does not listen for initiators.
+    address: String,
+    at: Instant,
+}
+
+impl Portals {
+    /// This node listens there.
+    pub(crate) fn new(own: LocalPortal) -> Self {
+        Self { own, others: Mutex::default() }
+    }
+
+    /// All that are known.
+    pub(crate) fn all(&self, me: NodeId) -> BTreeMap<NodeId, String> {
+        let others = self.others();
+        let others = others.iter().map(|(node, said)| (*node, said.address.clone()));
+        others.chain([(me, self.own.address.clone())]).collect()
+    }
+
+    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, CachedPortal>> {
+        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn address(&self, me: NodeId, node: NodeId) -> Option<String> {
+        let address = if node == me {
+            self.own.address.clone()
+        } else {
+            self.others().get(&node)?.address.clone()
+        };
+        (!address.is_empty()).then_some(address)
+    }
+}
+
+/// Asks all nodes where they listen for initiators, unless they said so just now.
+pub(crate) async fn refresh(member: &NodeContext) {
+    let catalogue = member.catalogue();
+    let is_asked = |node: &NodeId| {
+        let others = member.portals.others();
+        *node != member.me.id && others.get(node).is_none_or(|said| said.at.elapsed() > CACHE_TTL)
+    };
+    let nodes: Vec<NodeId> = catalogue.nodes().map(|node| node.id).filter(is_asked).collect();
+    let mut asked = JoinSet::new();
+    for node in nodes {
+        let member = member.clone();
+        asked.spawn(async move {
+            let answer = member.query(node, PeerQuery::Portal, QUERY_TIMEOUT).await;
+            let at = Instant::now();
+            let mut others = member.portals.others();
+            match answer {
+                Ok(PeerResponse::Portal(address)) => {
+                    others.insert(node, CachedPortal { address, at });
+                }
+                // It is away, or of an earlier release: not asked again at once.
+                _ => {
+                    let silent = CachedPortal { address: String::new(), at };
+                    others.entry(node).or_insert(silent).at = at;
+                }
+            }
+        });
+    }
+    while asked.join_next().await.is_some() {}
+}
+
+/// The nodes that `me` announces for a volume, the engine's first. Readers and writable nodes never announce each
+/// other, because a multipath writer would fail over to a write-protected path.
+fn serving(catalogue: &Catalogue, volume: &Volume, me: NodeId) -> Vec<NodeId> {
+    let is_reader = |node| readers::is_reader(catalogue, volume, node);
+    let mut nodes = readers::serving(catalogue, volume);
+    nodes.retain(|node| is_reader(*node) == is_reader(me));
+    nodes
+}
+
+/// The ways to a volume, as initiators are told of them.
+pub(crate) fn paths(catalogue: &Catalogue, volume: VolumeId, me: NodeId) -> Vec<Path> {
+    let Some(volume) = catalogue.volume(volume) else { return Vec::new() };
+    let engine = volume.attached.map(|attached| attached.node);
+    let path =
+        |node| Path { port: portal_group_tag(catalogue, node), optimized: Some(node) == engine };
+    serving(catalogue, volume, me).into_iter().map(path).collect()
+}
+
+/// The iSCSI name of a volume.
+pub(crate) fn target_name(catalogue: &Catalogue, volume: &Volume) -> String {
+    let cluster = catalogue.cluster().unwrap_or_default().to_string().replace('-', "");
+    format!("{AUTHORITY}:{}:{}", &cluster[..CLUSTER_DIGITS], volume.name)
+}
+
+/// A volume as a target.
+pub(crate) fn target(member: &NodeContext, catalogue: &Catalogue, volume: &Volume) -> Target {
+    let portals = serving(catalogue, volume, member.me.id).into_iter().filter_map(|node| {
+        let address = member.portals.address(member.me.id, node)?;
+        Some(Portal { address, group: portal_group_tag(catalogue, node) })
+    });
+    Target { name: target_name(catalogue, volume), portals: portals.collect() }
+}
+
+/// The number of a node among all ways to a volume: its portal group's tag, and the identifier of its SCSI port. From 1;
+/// no two nodes have the same. It comes from the node's id, so that others may come and go.
+pub(crate) fn portal_group_tag(catalogue: &Catalogue, node: NodeId) -> u16 {
+    let mut taken = BTreeSet::new();
+    let known = catalogue.nodes().map(|known| known.id).filter(|known| *known != node);
+    // Those before it choose first.
+    for id in known.take_while(|known| *known < node).chain([node]) {
+        let [high, low, ..] = id.to_bytes();
+        let mut number = u16::from_be_bytes([high, low]).max(1);
+        while !taken.insert(number) {
+            number = number.checked_add(1).unwrap_or(1);
+        }
+        if id == node {
+            return number;
+        }
+    }
+    unreachable!("the node itself is the last")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_meta::{Command, LifecyclePhase, Node, ReplicaSet};
+    use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, VolumeId};
+
+    fn node(high: u128, low: u128) -> NodeId {
+        NodeId::from_u128(high << 112 | low)
+    }
+
+    fn put(catalogue: &mut Catalogue, id: NodeId) {
+        let text = String::new;
+        let (name, peer) = (format!("n{id}"), id.to_string());
+        let node = Node { id, name, zone: text(), peer, api: text(), nbd: text() };
+        catalogue.apply(&Command::PutNode(node)).unwrap();
+    }
+
+    #[test]
+    fn numbers_are_a_nodes_own() {
+        let mut catalogue = Catalogue::default();
+        let nodes = [node(0, 1), node(7, 1), node(7, 2), node(8, 1), node(u16::MAX.into(), 1)];
+        nodes.into_iter().for_each(|id| put(&mut catalogue, id));
+        let numbers = nodes.map(|id| portal_group_tag(&catalogue, id));
+        assert_eq!(numbers, [1, 7, 8, 9, u16::MAX]);
+        assert_eq!(
+            portal_group_tag(&Catalogue::default(), node(8, 1)),
+            8,
+            "it has one before it is known"
+        );
+    }
+
+    #[test]
+    fn names_come_from_cluster_and_volume() {
+        let mut catalogue = Catalogue::default();
+        let cluster = ClusterId::from_u128(0x0123_4567_89ab_cdef << 64);
+        catalogue.apply(&Command::InitCluster { cluster }).unwrap();
+        let volume = Volume {
+            id: VolumeId::from_u128(1),
+            name: "db".parse().unwrap(),
+            size_bytes: 4096,
+            logical_block_bytes: 512,
+            history: HistoryId::from_u128(2),
+            epoch: Epoch::ZERO,
+            attached: None,
+            set: ReplicaSet {
+                generation: Generation::new(1),
+                members: Vec::new(),
+                learners: Vec::new(),
+            },
+            replicas: 1,
+            min_replicas: 1,
+            phase: LifecyclePhase::Active,
+        };
+        let name = target_name(&catalogue, &volume);
+        assert_eq!(name, "iqn.2025-12.internal.holdfast:0123456789ab:db");
+    }
+}

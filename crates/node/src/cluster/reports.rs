@@ -1,0 +1,327 @@
+//! How things stand on this node, for whoever asks; and what its replicas hold.
+
+use crate::{
+    api,
+    cluster::context::NodeContext,
+    cluster::unavailability,
+    controllers::reconcile::label_report,
+    frontends::clients::HostConnections,
+    peer::{
+        ClientReport, DiskReport, EngineReport, LogEnd, MemberReport, NodeReport, OrphanReplica,
+        PeerQuery, PeerResponse, RebuildReport, ReplicaReport, SlotChecksums, SurvivingState,
+        UsageReport,
+    },
+    security::{self, volume_keys},
+    storage::space,
+};
+use holdfast_api::types::{Counters, RecoveryStatus};
+use holdfast_engine::runtime::{DiskStatus, ShardStatus, VolumeStatus};
+use holdfast_engine::scrub::DIGEST_SLOTS;
+use holdfast_meta::Incarnation;
+use holdfast_replica::{CatchUpProgress, ReadError, SlotDigest, VolumeReport};
+use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
+use std::{collections::BTreeMap, sync::PoisonError};
+
+/// Answers a question about this node.
+pub(crate) async fn handle_query(member: &NodeContext, question: PeerQuery) -> PeerResponse {
+    let answered = match question {
+        PeerQuery::Report => {
+            report(member).await.map(|report| PeerResponse::Report(Box::new(report)))
+        }
+        PeerQuery::Hold { volume, replica, elapsed_ms: for_ms } => {
+            hold(member, volume, replica, for_ms).await
+        }
+        PeerQuery::Release { volume, replica } => release(member, volume, replica).await,
+        PeerQuery::Digest { volume, replica, at, from, count } => {
+            digest(member, volume, replica, at, from, count).await
+        }
+        PeerQuery::Usage { volume } => Ok(PeerResponse::Usage(usage(member, volume))),
+        PeerQuery::Events { since_ms } => Ok(PeerResponse::Events(member.events.since(since_ms))),
+        PeerQuery::RebuildProgress { volume } => {
+            rebuild_progress(member, volume).await.map(PeerResponse::RebuildProgress)
+        }
+        PeerQuery::SurvivingState { volume, replica } => {
+            surviving_state(member, volume, replica).await.map(PeerResponse::SurvivingState)
+        }
+        PeerQuery::Readers => Ok(PeerResponse::Done),
+        PeerQuery::Orphans => orphans(member).await.map(PeerResponse::Orphans),
+        PeerQuery::Clock => Ok(PeerResponse::Clock(holdfast_trust::now_s())),
+        PeerQuery::MetadataFault => {
+            let fault = member.data_dir_fault.lock().unwrap_or_else(PoisonError::into_inner);
+            Ok(PeerResponse::MetadataFault(fault.clone().or(member.meta.status().failed)))
+        }
+        PeerQuery::Portal => Ok(PeerResponse::Portal(member.portals.own.address.clone())),
+        PeerQuery::Space => space::of_disks(member).await.map(PeerResponse::Space),
+        PeerQuery::CatchUp => security::catch_up(member).await.map(|()| PeerResponse::Done),
+        PeerQuery::Exposure => Ok(PeerResponse::Exposure(
+            member.security.exposure.warnings(member.security.gate.is_secure()),
+        )),
+        PeerQuery::Audit { since_ms } => {
+            let entries = member.security.audit.since(since_ms).await;
+            entries.map(PeerResponse::Audit).map_err(|error| error.to_string())
+        }
+        PeerQuery::CanUnwrapKey { volume, wrapped } => {
+            let key = volume_keys::unwrap(member, volume, &wrapped).await;
+            key.map(|_| PeerResponse::Done).map_err(|error| error.to_string())
+        }
+        PeerQuery::DiskMoves => Ok(PeerResponse::Done),
+        PeerQuery::RemoveDisk { disk } => {
+            let removed = api::nodes::remove_own_disk(member, disk).await;
+            removed.map(|()| PeerResponse::Done).map_err(|error| error.to_string())
+        }
+        PeerQuery::Scrub { volume, begin } => {
+            if begin {
+                member.scrubs.request(volume);
+            }
+            Ok(PeerResponse::Scrub(member.scrubs.of(volume)))
+        }
+    };
+    answered.unwrap_or_else(PeerResponse::Failed)
+}
+
+/// In a cluster whose catalogue was never brought back, what that does not know was deleted.
+async fn orphans(member: &NodeContext) -> Result<Vec<OrphanReplica>, String> {
+    let status = member.shard.status().await.map_err(|gone| gone.to_string())?;
+    let catalogue = member.catalogue();
+    let is_dropped = |held: &VolumeReport| {
+        catalogue.dropped().any(|dropped| dropped.copy.replica == held.replica)
+    };
+    let mut strays = Vec::new();
+    if member.meta.status().incarnation == Incarnation::FIRST {
+        return Ok(strays);
+    }
+    for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
+        let unknown =
+            |held: &&VolumeReport| catalogue.volume(held.volume).is_none() && !is_dropped(held);
+        let said = disk.replicas.iter().filter(unknown).map(label_report);
+        strays.extend(said.map(|said| OrphanReplica { disk: disk.disk, label: said }));
+    }
+    Ok(strays)
+}
+
+fn usage(member: &NodeContext, volume: VolumeId) -> UsageReport {
+    let shown = |client: HostConnections| ClientReport {
+        machine: client.machine.to_string(),
+        connected_s: client.since.elapsed().as_secs(),
+        connections: client.connections as u64,
+    };
+    UsageReport {
+        clients: member.clients.of(volume).into_iter().map(shown).collect(),
+        notes: member.sector_mismatches.of(volume).into_iter().collect(),
+    }
+}
+
+async fn status(member: &NodeContext) -> Result<ShardStatus, String> {
+    member.shard.status().await.map_err(|gone| gone.to_string())
+}
+
+async fn rebuild_progress(
+    member: &NodeContext,
+    volume: VolumeId,
+) -> Result<Option<RebuildReport>, String> {
+    let shard = status(member).await?;
+    let found = shard.catch_ups.iter().find(|catch_up| catch_up.volume == volume);
+    Ok(found.map(|catch_up| {
+        let CatchUpProgress { passed, of, bytes, .. } = catch_up.progress;
+        RebuildReport { slots_done: passed, slots_total: of, bytes, elapsed_ms: catch_up.for_ms }
+    }))
+}
+
+async fn surviving_state(
+    member: &NodeContext,
+    volume: VolumeId,
+    replica: ReplicaId,
+) -> Result<SurvivingState, String> {
+    let shard = status(member).await?;
+    let held = shard.disks.iter().find_map(|disk| {
+        let mut held = disk.replicas.iter();
+        Some((disk, held.find(|held| (held.volume, held.replica) == (volume, replica))?))
+    });
+    let Some((disk, held)) = held else {
+        return Err("its node does not have the disk that holds it".to_owned());
+    };
+    match &disk.failure {
+        Some(failure) => Err(format!("its disk has failed: {failure}")),
+        None => Ok(surviving_state_of(held)),
+    }
+}
+
+pub(crate) fn surviving_state_of(held: &VolumeReport) -> SurvivingState {
+    let end = |lsn: Lsn| {
+        let span = held.epochs.iter().rev().find(|span| span.first <= lsn);
+        LogEnd { epoch: span.map_or(Epoch::ZERO, |span| span.epoch), lsn }
+    };
+    SurvivingState {
+        history: held.history,
+        last: end(held.last_lsn),
+        recoverable: end(if held.suspect { held.commit_lsn } else { held.last_lsn }),
+        commit: held.commit_lsn,
+        damaged: held.suspect,
+        mixed: held.fetched_lsn > held.last_lsn || held.map_lost,
+    }
+}
+
+async fn report(member: &NodeContext) -> Result<NodeReport, String> {
+    let shard = status(member).await?;
+    let disks = shard.disks.iter().map(|disk| local_disk(member, disk)).collect();
+    let replicas = shard.disks.iter().flat_map(local_replicas).collect();
+    let engines = shard.volumes.iter().map(|volume| local_engine(member, volume)).collect();
+    let waiting = unavailable_volumes(member, &shard);
+    Ok(NodeReport {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        disks,
+        engines,
+        replicas,
+        waiting,
+    })
+}
+
+/// Volumes attached here that do not answer, and why: what clients are told, too.
+fn unavailable_volumes(member: &NodeContext, shard: &ShardStatus) -> Vec<(VolumeId, String)> {
+    let failed = member.attachments.waiting().into_iter();
+    let mut waiting: BTreeMap<VolumeId, String> = failed
+        .map(|volume| (volume, unavailability::no_engine_reason(member, shard, volume)))
+        .collect();
+    for volume in shard.volumes.iter().filter(|volume| volume.stopped.is_none()) {
+        if let Some(obstacle) = unavailability::engine_reason(member, volume) {
+            waiting.insert(volume.volume, obstacle);
+        }
+    }
+    waiting.into_iter().collect()
+}
+
+fn local_disk(member: &NodeContext, disk: &DiskStatus) -> DiskReport {
+    let (capacity_bytes, took) = member.disks.capacity_and_open_time(disk.disk).unwrap_or_default();
+    DiskReport {
+        disk: disk.disk,
+        path: disk.label.clone(),
+        capacity_bytes,
+        backend: disk.backend.clone(),
+        free_bytes: disk.credits.slots.saturating_mul(SLOT_BYTES as u64),
+        wal_free_bytes: disk.credits.wal_bytes,
+        failure: disk
+            .failure
+            .clone()
+            .or_else(|| member.disks.fault(disk.disk))
+            .or_else(|| member.disks.unregistered(disk.disk)),
+        recovery: RecoveryStatus {
+            records: disk.recovery.records,
+            wal_bytes: disk.recovery.wal_bytes,
+            took_ms: took.as_millis() as u64,
+            end: disk.recovery.end.clone(),
+            suspect: disk.recovery.suspect,
+        },
+    }
+}
+
+fn local_replicas(disk: &DiskStatus) -> impl Iterator<Item = ReplicaReport> {
+    disk.replicas.iter().map(|replica| ReplicaReport {
+        volume: replica.volume,
+        replica: replica.replica,
+        disk: disk.disk,
+        blocks: replica.blocks,
+        last: replica.last_lsn,
+        commit: replica.commit_lsn,
+        applied: replica.applied_lsn,
+        fetched: replica.fetched_lsn,
+        suspect: replica.suspect,
+    })
+}
+
+fn local_engine(member: &NodeContext, volume: &VolumeStatus) -> EngineReport {
+    let counters = volume.counters;
+    let geometry = member.exports.geometry(volume.volume);
+    EngineReport {
+        volume: volume.volume,
+        state: match &volume.stopped {
+            None => volume.state.to_string(),
+            Some(reason) => format!("{}: {reason}", volume.state),
+        },
+        serving: geometry.is_some() && volume.state == holdfast_engine::runtime::StateName::Serving,
+        epoch: volume.epoch,
+        generation: volume.generation,
+        commit: volume.commit_lsn,
+        last: volume.last_lsn,
+        size_bytes: geometry.as_ref().map_or(0, |geometry| geometry.size_bytes),
+        read_only: geometry.is_some_and(|geometry| geometry.read_only),
+        sessions: volume.sessions as u64,
+        in_flight: volume.in_flight as u64,
+        counters: Counters {
+            reads: counters.reads,
+            read_bytes: counters.read_bytes,
+            writes: counters.writes,
+            write_bytes: counters.write_bytes,
+            discards: counters.discards,
+            flushes: counters.flushes,
+            errors: counters.errors,
+        },
+        members: volume
+            .members
+            .iter()
+            .map(|copy| MemberReport {
+                replica: copy.replica,
+                node: copy.node,
+                state: copy.state.to_string(),
+                matched: copy.matched,
+            })
+            .collect(),
+    }
+}
+
+/// The disk that holds this very copy.
+async fn disk_of(
+    member: &NodeContext,
+    volume: VolumeId,
+    replica: ReplicaId,
+) -> Result<ReplicaReport, String> {
+    let shard = status(member).await?;
+    let mut held = shard.disks.iter().flat_map(local_replicas);
+    held.find(|held| (held.volume, held.replica) == (volume, replica))
+        .ok_or_else(|| "the replica is not on its disk".to_owned())
+}
+
+async fn hold(
+    member: &NodeContext,
+    volume: VolumeId,
+    replica: ReplicaId,
+    for_ms: u64,
+) -> Result<PeerResponse, String> {
+    let disk = disk_of(member, volume, replica).await?.disk;
+    let held = member.shard.hold(disk, volume, for_ms).await;
+    held.map_err(|error| error.to_string())?;
+    Ok(PeerResponse::Held(disk_of(member, volume, replica).await?))
+}
+
+async fn release(
+    member: &NodeContext,
+    volume: VolumeId,
+    replica: ReplicaId,
+) -> Result<PeerResponse, String> {
+    let disk: DiskId = disk_of(member, volume, replica).await?.disk;
+    let released = member.shard.release(disk, volume).await;
+    released.map_err(|error| error.to_string())?;
+    Ok(PeerResponse::Done)
+}
+
+async fn digest(
+    member: &NodeContext,
+    volume: VolumeId,
+    replica: ReplicaId,
+    at: Lsn,
+    from: SlotNo,
+    count: u64,
+) -> Result<PeerResponse, String> {
+    let disk = disk_of(member, volume, replica).await?.disk;
+    match member.shard.digest(disk, volume, at, from, count.min(DIGEST_SLOTS)).await {
+        Ok(Ok(slots)) => Ok(PeerResponse::Digest(slots.iter().map(slot_checksums).collect())),
+        Ok(Err(ReadError::Corrupt { block })) => Ok(PeerResponse::Corrupt(block)),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn slot_checksums(digest: &SlotDigest) -> SlotChecksums {
+    let present = |block: &usize| digest.mask & (1 << block) != 0;
+    let crcs = (0..SLOT_BLOCKS).filter(present).map(|block| digest.crcs[block]).collect();
+    SlotChecksums { slot: digest.slot, mask: digest.mask, crcs }
+}

@@ -1,0 +1,464 @@
+//! Makes what is attached to this node be served here: one task for each volume, which
+//! takes an epoch, attaches, watches, and takes a new epoch when the engine stopped by
+//! itself while the catalogue still names this node.
+
+use crate::{
+    cluster::context::NodeContext,
+    cluster::desired_state::{AttachMode, DesiredAttachment, has_moved, spec},
+    controllers::handover,
+    frontends::exports,
+    frontends::relay,
+    frontends::reservations,
+    frontends::shard_exports,
+    security::volume_keys::CachedVolumeKey,
+    startup::lifecycle::name_of,
+};
+use holdfast_engine::{
+    core::StopReason,
+    runtime::{AttachError, DetachError, ReplicaList},
+};
+use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
+use holdfast_types::{AttachmentNo, BLOCK_BYTES, Epoch, NodeId, VolumeId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+/// First pause after a failed attempt; doubled after each further one.
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// Longest pause: a volume is served soon after what it waited for is there.
+const RETRY_MAX: Duration = Duration::from_secs(2);
+
+/// Longest pause when too many logs are damaged: each attempt takes an epoch, and what
+/// would help is a replica that comes back or a person.
+const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
+/// Longest pause between attempts to hand an engine over: clients may wait during each.
+const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
+
+/// The volumes attached to this node. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Attachments {
+    /// Why a volume that is attached here is not served, for those that are not.
+    waiting: Arc<Mutex<BTreeMap<VolumeId, String>>>,
+}
+
+impl Attachments {
+    fn reasons(&self) -> MutexGuard<'_, BTreeMap<VolumeId, String>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Volumes attached here that an attempt has failed to serve.
+    pub(crate) fn waiting(&self) -> Vec<VolumeId> {
+        self.reasons().keys().copied().collect()
+    }
+
+    /// What the attempt to serve this one failed with.
+    pub(crate) fn failure_reason(&self, volume: VolumeId) -> Option<String> {
+        self.reasons().get(&volume).cloned()
+    }
+
+    /// Whether that is news.
+    fn set_waiting(&self, volume: VolumeId, reason: Option<String>) -> bool {
+        match reason {
+            Some(reason) => self.reasons().insert(volume, reason.clone()) != Some(reason),
+            None => self.reasons().remove(&volume).is_some(),
+        }
+    }
+}
+
+/// Keeps the tasks, and what each is to bring about.
+pub(crate) struct AttachmentSupervisor {
+    member: NodeContext,
+    volumes: BTreeMap<VolumeId, watch::Sender<Option<DesiredAttachment>>>,
+    tasks: JoinSet<()>,
+}
+
+impl AttachmentSupervisor {
+    pub(crate) fn new(member: NodeContext) -> Self {
+        Self { member, volumes: BTreeMap::new(), tasks: JoinSet::new() }
+    }
+
+    /// Follows the catalogue.
+    pub(crate) fn follow(&mut self, catalogue: &Catalogue) {
+        let me = self.member.me.id;
+        let mut wanted = BTreeMap::new();
+        for volume in catalogue.volumes() {
+            if let Some(now) = DesiredAttachment::of(volume, catalogue, me) {
+                wanted.insert(volume.id, now);
+            }
+        }
+        self.volumes.retain(|volume, told| {
+            let wanted = wanted.get(volume).cloned();
+            told.send_if_modified(|told| std::mem::replace(told, wanted.clone()) != wanted);
+            // A task whose volume is wanted no longer ends when it has detached.
+            !told.is_closed()
+        });
+        for (volume, wanted) in wanted {
+            self.volumes.entry(volume).or_insert_with(|| {
+                let (told, wishes) = watch::channel(Some(wanted));
+                let one = AttachmentTask {
+                    member: self.member.clone(),
+                    volume,
+                    desired: wishes,
+                    key: CachedVolumeKey::default(),
+                };
+                self.tasks.spawn(one.run());
+                told
+            });
+        }
+        while self.tasks.try_join_next().is_some() {}
+    }
+}
+
+/// One volume's task.
+struct AttachmentTask {
+    member: NodeContext,
+    volume: VolumeId,
+    desired: watch::Receiver<Option<DesiredAttachment>>,
+    key: CachedVolumeKey,
+}
+
+/// An engine that serves.
+struct RunningEngine {
+    /// As it was attached, and has grown since.
+    volume: Volume,
+    access: AttachMode,
+    /// What the engine was last told.
+    replicas: Option<ReplicaList>,
+}
+
+/// Why a volume is not served.
+struct AttachFailure {
+    reason: String,
+    /// The longest pause before the next attempt.
+    backoff_max: Duration,
+}
+
+impl From<String> for AttachFailure {
+    fn from(reason: String) -> Self {
+        Self { reason, backoff_max: RETRY_MAX }
+    }
+}
+
+impl From<&AttachError> for AttachFailure {
+    fn from(error: &AttachError) -> Self {
+        let longest = match error {
+            AttachError::Stopped { reason: StopReason::Suspect, .. } => RETRY_SUSPECT_MAX,
+            _ => RETRY_MAX,
+        };
+        Self { reason: error.to_string(), backoff_max: longest }
+    }
+}
+
+impl AttachmentTask {
+    async fn run(mut self) {
+        let mut pause = RETRY_FIRST;
+        loop {
+            let Some(wanted) = self.desired.borrow_and_update().clone() else { break };
+            let (volume, access) = (self.volume, wanted.access);
+            let turn_over =
+                move |_| async move { shard_exports::switch_attachment(volume, access) };
+            if self.member.shard.run(turn_over).await.is_err() {
+                return;
+            }
+            if let AttachMode::Relay { attachment, .. } = access {
+                self.relay(attachment).await;
+                continue;
+            }
+            match self.attach(&wanted).await {
+                Ok(Some(serving)) => {
+                    pause = RETRY_FIRST;
+                    self.member.attachments.set_waiting(self.volume, None);
+                    let (member, epoch) = (self.member.clone(), serving.volume.epoch);
+                    tokio::select! {
+                        () = reservations::follow(&member, self.volume, Some(epoch)) => {}
+                        () = self.watch(serving) => {}
+                    }
+                    self.member.exports.withdraw(self.volume);
+                }
+                // Something else is wanted by now.
+                Ok(None) => {}
+                Err(AttachFailure { reason, backoff_max: longest }) => {
+                    if self.member.attachments.set_waiting(self.volume, Some(reason.clone())) {
+                        self.note(&format!("is not served yet: {reason}"));
+                        tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
+                    }
+                    tokio::select! {
+                        () = tokio::time::sleep(pause) => {}
+                        // The sender is gone when the node stops.
+                        changed = self.desired.changed() => if changed.is_err() { return },
+                    }
+                    pause = (pause * 2).min(longest);
+                }
+            }
+        }
+        self.detach().await;
+        self.member.attachments.set_waiting(self.volume, None);
+        let volume = self.volume;
+        // A shard that is gone has closed them all.
+        let _ = self.member.shard.run(move |_| async move { shard_exports::close(volume) }).await;
+    }
+
+    /// Passes I/O on until something else is wanted, or another attachment.
+    async fn relay(&mut self, by: AttachmentNo) {
+        // An engine may be left here that was not asked before. Clients stay if it has answered them.
+        if let Err(reason) = handover::pause(&self.member, self.volume).await {
+            tracing::debug!(volume = %self.volume, reason, "cannot pause the engine; stopping it anyway");
+        }
+        self.detach().await;
+        self.member.attachments.set_waiting(self.volume, None);
+        loop {
+            let wanted = self.desired.borrow_and_update().clone();
+            let Some(AttachMode::Relay { engine, read_only, attachment }) =
+                wanted.map(|wanted| wanted.access)
+            else {
+                break;
+            };
+            if attachment != by {
+                break;
+            }
+            let Some(volume) = self.member.volume(self.volume) else { break };
+            let export = exports::export(&volume, read_only);
+            if relay::relay_to(&self.member, volume.id, engine, export, by).await.is_err() {
+                return;
+            }
+            self.member.exports.publish(&volume, read_only, by);
+            let member = self.member.clone();
+            let changed = tokio::select! {
+                () = reservations::follow(&member, self.volume, None) => return,
+                changed = self.desired.changed() => changed,
+            };
+            if changed.is_err() {
+                // The node stops, and closes all connections by itself.
+                return std::future::pending().await;
+            }
+        }
+        self.member.exports.withdraw(self.volume);
+        let _ = relay::switch_to_local_engine(&self.member, self.volume).await;
+    }
+
+    /// Lets go of the engine, in favour of one on `to`, if that can be done now. Whether it was.
+    async fn hand_over(&mut self, epoch: Epoch, to: NodeId) -> bool {
+        let name = name_of(&self.member, to);
+        self.member.exports.withdraw(self.volume);
+        match handover::hand_over(&self.member, self.volume, epoch, to).await {
+            Ok(()) => {
+                tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
+                self.note(&format!("its engine is moving to {name}; clients stay connected"));
+                self.detach().await;
+                // What is wanted here now comes with the catalogue that this node has already.
+                let _ = timeout(RETRY_MAX, self.desired.changed()).await;
+                true
+            }
+            Err(reason) => {
+                tracing::warn!(volume = %self.volume, node = name, reason, "cannot move the engine to another node yet");
+                false
+            }
+        }
+    }
+
+    fn note(&self, what: &str) {
+        if let Some(volume) = self.member.volume(self.volume) {
+            self.member.events.record(format!("volume {}: {what}", volume.name));
+        }
+    }
+
+    /// Takes an epoch and attaches; `None` when that is wanted no longer.
+    async fn attach(
+        &mut self,
+        wanted: &DesiredAttachment,
+    ) -> Result<Option<RunningEngine>, AttachFailure> {
+        // What is left of an earlier engine.
+        self.detach().await;
+        handover::wait_for_release(&self.member, self.volume).await;
+        let for_clients = wanted.access != AttachMode::Maintenance;
+        let encryption = self.key.for_engine(&self.member, self.volume, for_clients).await?;
+        let Some(granted) = self.acquire_epoch().await? else { return Ok(None) };
+        let epoch = granted.epoch;
+        let member = self.member.clone();
+        let spec = spec(&granted, &member.catalogue(), wanted.access, encryption);
+        let attaching = member.shard.attach(spec);
+        tokio::pin!(attaching);
+        let attached = loop {
+            tokio::select! {
+                attached = &mut attaching => break attached,
+                changed = self.desired.changed() => {
+                    let now = self.desired.borrow().clone();
+                    // It grows when it is served.
+                    let same = now.is_some_and(|now| {
+                        (now.access, now.history) == (wanted.access, wanted.history)
+                    });
+                    if changed.is_ok() && same {
+                        continue;
+                    }
+                    // An engine that still recovers has nothing under way.
+                    let _ = member.shard.stop_engine(self.volume).await;
+                    let _ = (&mut attaching).await;
+                    return Ok(None);
+                }
+            }
+        };
+        attached.map_err(|error| AttachFailure::from(&error))?;
+        tracing::info!(volume = %granted.id, name = %granted.name, %epoch, "volume attached");
+        if for_clients {
+            member.events.record(format!("volume {}: is served here", granted.name));
+        }
+        let serving = RunningEngine { volume: granted, access: wanted.access, replicas: None };
+        if let Some(attachment) = wanted.access.attachment() {
+            let (id, here) = (self.volume, member.clone());
+            reservations::sync_catalogue(&member, id, epoch).await;
+            let open = member.shard.run(move |shard| async move {
+                if let Some(engine) = shard.volume(id) {
+                    reservations::refresh(&here, id);
+                    shard_exports::publish(id, engine, attachment);
+                }
+            });
+            open.await.map_err(|gone| gone.to_string())?;
+        }
+        self.offer(&serving);
+        Ok(Some(serving))
+    }
+
+    fn offer(&self, serving: &RunningEngine) {
+        if let AttachMode::Clients { read_only, attachment } = serving.access {
+            self.member.exports.publish(&serving.volume, read_only, attachment);
+        }
+    }
+
+    /// A new epoch; `None` when the volume is not (yet, or any more) attached here.
+    async fn acquire_epoch(&mut self) -> Result<Option<Volume>, String> {
+        let Some(volume) = self.member.volume(self.volume) else { return Ok(None) };
+        let mut expected: Epoch = volume.epoch;
+        loop {
+            let node = self.member.me.id;
+            let grant = Command::GrantEpoch { volume: self.volume, node, expected };
+            match self.member.propose(grant).await {
+                Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted)),
+                Ok(other) => {
+                    return Err(format!("unexpected response to an epoch grant: {other:?}"));
+                }
+                // An earlier question of ours may have come through, or somebody else's.
+                Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => expected = held,
+                Err(ProposeError::Rejected(Rejected::NotAttached(_))) => {
+                    // This node's catalogue lags; it is told when that changes.
+                    tokio::time::sleep(RETRY_FIRST).await;
+                    return Ok(None);
+                }
+                Err(error) => return Err(error.to_string()),
+            }
+            if self.desired.has_changed().unwrap_or(true) {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Returns when the engine has stopped, or something is wanted that needs another one.
+    async fn watch(&mut self, mut serving: RunningEngine) {
+        let mut changes = self.member.shard.changes();
+        let mut relays = BTreeSet::new();
+        let (mut target, mut next, mut pause) = (None, Instant::now(), RETRY_MAX);
+        loop {
+            changes.mark_unchanged();
+            let wanted = self.desired.borrow_and_update().clone();
+            match &wanted {
+                Some(wanted)
+                    if (wanted.access, wanted.history)
+                        == (serving.access, serving.volume.history)
+                        && !has_moved(&serving.volume, &wanted.replicas) => {}
+                _ => return,
+            }
+            match self.member.serves(self.volume).await {
+                Ok(true) => {}
+                Ok(false) => {
+                    self.note("its engine stopped and is restarting");
+                    return tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
+                }
+                Err(_) => return,
+            }
+            let Some(wanted) = wanted else { return };
+            let size_bytes = wanted.size_bytes;
+            if serving.replicas.as_ref() != Some(&wanted.replicas) {
+                serving.replicas = Some(wanted.replicas.clone());
+                if self.member.shard.set_replicas(self.volume, wanted.replicas).await.is_err() {
+                    return;
+                }
+            }
+            if relays != wanted.relays {
+                relays.clone_from(&wanted.relays);
+                let (volume, nodes) = (self.volume, wanted.relays);
+                let keep = move |_| async move { shard_exports::retain_relays(volume, &nodes) };
+                if self.member.shard.run(keep).await.is_err() {
+                    return;
+                }
+            }
+            if target != wanted.moves_to {
+                (target, next, pause) = (wanted.moves_to, Instant::now(), RETRY_MAX);
+            }
+            if let Some(to) = target
+                && Instant::now() >= next
+            {
+                if self.hand_over(serving.volume.epoch, to).await {
+                    return;
+                }
+                self.offer(&serving);
+                next = Instant::now() + pause;
+                pause = (pause * 2).min(RETRY_HAND_OVER_MAX);
+            }
+            let member = self.member.clone();
+            let grow = async {
+                if size_bytes <= serving.volume.size_bytes {
+                    std::future::pending().await
+                }
+                member.shard.resize(self.volume, size_bytes / BLOCK_BYTES as u64).await
+            };
+            tokio::select! {
+                grown = grow => match grown {
+                    Ok(()) => {
+                        serving.volume.size_bytes = size_bytes;
+                        self.offer(&serving);
+                        tracing::info!(volume = %self.volume, size_bytes, "volume grown");
+                    }
+                    Err(error) => {
+                        tracing::warn!(volume = %self.volume, %error, "cannot grow the volume yet");
+                        tokio::time::sleep(RETRY_FIRST).await;
+                    }
+                },
+                changed = changes.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep_until(next), if target.is_some() => {}
+                changed = self.desired.changed() => if changed.is_err() {
+                    // The node stops: the shard detaches everything by itself.
+                    return std::future::pending().await;
+                },
+            }
+        }
+    }
+
+    async fn detach(&self) {
+        match self.member.shard.detach(self.volume).await {
+            Ok(()) | Err(DetachError::NotAttached(_)) => {}
+            Err(error) => {
+                tracing::debug!(volume = %self.volume, %error, "cannot detach the volume")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_damaged_logs_are_waited_for_at_length() {
+        let stopped = |reason| AttachError::Stopped { volume: VolumeId::from_u128(1), reason };
+        let longest = |error: &AttachError| AttachFailure::from(error).backoff_max;
+        assert_eq!(longest(&stopped(StopReason::Suspect)), RETRY_SUSPECT_MAX);
+        assert_eq!(longest(&stopped(StopReason::Fenced { promised: Epoch::new(2) })), RETRY_MAX);
+        assert!(RETRY_MAX < RETRY_SUSPECT_MAX);
+    }
+}

@@ -1,0 +1,356 @@
+//! Keeps the cluster's volumes whole, on the node that leads the metadata group: looks at all nodes
+//! every few seconds and has [`holdfast_meta::repair_controller`] say what comes next.
+//!
+//! For how long a replica has been away is known to the one who looks: when another node leads, it begins
+//! to count anew.
+
+use crate::{
+    Config,
+    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::feature_gates::{all_support_disk_moves, all_support_repair},
+    peer::{MemberReport, NodeReport},
+    security::{key_holders::KeyHolders, volume_keys},
+    startup::lifecycle::name_of,
+    storage::space::SpaceReport,
+};
+use holdfast_meta::{
+    Catalogue, Command, Fullness, ProposeError,
+    repair_controller::{ObservedState, RepairPolicy, plan},
+};
+use holdfast_types::{DiskId, NodeId, ReplicaId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+/// Between two looks.
+const PASS_INTERVAL: Duration = Duration::from_secs(2);
+/// After one that led to something: more may follow from it.
+const FOLLOW_UP_INTERVAL: Duration = Duration::from_millis(250);
+/// Replicas that are built on a node at a time: one fetches while another waits for its sources.
+const REBUILDS_MAX: usize = 2;
+/// A replica that lacks no more records than these holds everything soon, whatever becomes of the others: an
+/// engine takes it in, too.
+const LAG_RECORDS_MAX: u64 = 1024;
+
+/// By which rules a node does that when it leads.
+pub(crate) fn rules(config: &Config) -> RepairPolicy {
+    RepairPolicy {
+        replace_after_ms: config.timing.replace_after_ms,
+        rebuilds_max: REBUILDS_MAX,
+        take_over_after_ms: config.timing.shrink_after_ms,
+        fill_limits: config.placement.fill_limits,
+        balance: config.placement.balance,
+    }
+}
+
+/// The repair controller. It runs on the metadata leader and tracks how long replicas and nodes
+/// have been unreachable.
+pub(crate) struct RepairController {
+    member: NodeContext,
+    missing: BTreeMap<ReplicaId, Instant>,
+    silent: BTreeMap<NodeId, Instant>,
+    /// Nodes that answered last time.
+    answered: Option<BTreeSet<NodeId>>,
+    /// It was said that a node is of an earlier release.
+    warned_old_release: bool,
+    key_holders: KeyHolders,
+}
+
+impl RepairController {
+    pub(crate) fn new(member: NodeContext) -> Self {
+        let (missing, silent) = (BTreeMap::new(), BTreeMap::new());
+        let key_holders = KeyHolders::default();
+        Self { member, missing, silent, answered: None, warned_old_release: false, key_holders }
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(mut self) {
+        let mut pause = PASS_INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = PASS_INTERVAL;
+            match self.member.meta.status().leader == Some(self.member.me.id) {
+                true => {
+                    if self.run_pass().await {
+                        pause = FOLLOW_UP_INTERVAL;
+                    }
+                }
+                false => {
+                    self.missing.clear();
+                    self.silent.clear();
+                    self.answered = None;
+                }
+            }
+        }
+    }
+
+    /// Whether anything changed.
+    async fn run_pass(&mut self) -> bool {
+        // What was decided on an old catalogue would be void, and this node may lead no more.
+        if self.member.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+            return false;
+        }
+        let catalogue = self.member.catalogue();
+        if catalogue.volumes().next().is_none() {
+            return false;
+        }
+        let (reports, spaces, disk_moves) = self.ask(&catalogue).await;
+        self.record_node_changes(reports.keys().copied().collect());
+        let sight =
+            ObservedState { disk_moves, ..self.observed_state(&catalogue, &reports, &spaces) };
+        let commands = self.plan(&catalogue, sight).await;
+        if commands.is_empty() {
+            return false;
+        }
+        if let Err(old) = all_support_repair(reports.values()) {
+            if !std::mem::replace(&mut self.warned_old_release, true) {
+                tracing::warn!(
+                    "replicas will not be replaced until all nodes run this release: {old}"
+                );
+            }
+            return false;
+        }
+        self.warned_old_release = false;
+        let mut changed = false;
+        for command in commands {
+            let what = self.describe(&catalogue, &command);
+            match self.member.propose(command).await {
+                Ok(_) => {
+                    changed = true;
+                    tracing::info!("{what}");
+                    self.member.events.record(what);
+                }
+                // Things have moved on since.
+                Err(ProposeError::Rejected(reason)) => {
+                    tracing::debug!(%reason, "repair step rejected: {what}")
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "repair step failed: {what}");
+                    break;
+                }
+            }
+        }
+        changed
+    }
+
+    /// What comes next. Only nodes that an engine is about to go to are asked for keys: a server may keep those.
+    async fn plan(&mut self, catalogue: &Catalogue, mut sight: ObservedState) -> Vec<Command> {
+        let mut asked = BTreeSet::new();
+        loop {
+            let commands = plan(catalogue, &sight, self.member.rules, ReplicaId::random);
+            let homes = commands.iter().filter_map(|command| match command {
+                Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
+                    Some((*volume, *to))
+                }
+                _ => None,
+            });
+            let encrypted = homes.filter(|(volume, _)| catalogue.wrapped_key(*volume).is_some());
+            let new: Vec<_> = encrypted.filter(|home| asked.insert(*home)).collect();
+            let ask = |(volume, node)| {
+                let member = self.member.clone();
+                async move { volume_keys::can_serve(&member, node, volume).await }
+            };
+            let keyless = self.key_holders.lacking(&new, Instant::now(), ask).await;
+            if keyless.is_empty() {
+                return commands;
+            }
+            sight.keyless.extend(keyless);
+        }
+    }
+
+    async fn ask(
+        &self,
+        catalogue: &Catalogue,
+    ) -> (BTreeMap<NodeId, NodeReport>, Vec<SpaceReport>, bool) {
+        let nodes = catalogue.nodes().map(|node| node.id).collect();
+        let disk_moves = async { all_support_disk_moves(&self.member).await.is_ok() };
+        tokio::join!(self.member.reports(), self.member.disk_space(nodes), disk_moves)
+    }
+
+    /// What is known of the cluster now, for whoever wants to know what would follow from it.
+    pub(crate) async fn observe_cluster(
+        member: &NodeContext,
+        catalogue: &Catalogue,
+    ) -> ObservedState {
+        let mut repair_controller = Self::new(member.clone());
+        let (reports, spaces, disk_moves) = repair_controller.ask(catalogue).await;
+        ObservedState {
+            disk_moves,
+            ..repair_controller.observed_state(catalogue, &reports, &spaces)
+        }
+    }
+
+    /// Says which nodes went away or came back since the last look.
+    fn record_node_changes(&mut self, answer: BTreeSet<NodeId>) {
+        let Some(before) = self.answered.replace(answer.clone()) else { return };
+        for node in before.difference(&answer) {
+            self.member
+                .events
+                .record(format!("node {}: does not answer", name_of(&self.member, *node)));
+        }
+        for node in answer.difference(&before) {
+            self.member.events.record(format!("node {}: answers", name_of(&self.member, *node)));
+        }
+    }
+
+    /// What the reports say of every replica that the catalogue has.
+    fn observed_state(
+        &mut self,
+        catalogue: &Catalogue,
+        reports: &BTreeMap<NodeId, NodeReport>,
+        spaces: &[SpaceReport],
+    ) -> ObservedState {
+        let mut sight = ObservedState::default();
+        for space in spaces {
+            sight.spaces.insert(space.disk, space.space());
+            sight.held_bytes.extend(space.replicas.iter().copied());
+        }
+        for disk in reports.values().flat_map(|report| &report.disks) {
+            if disk.failure.is_none() {
+                sight.disks.insert(disk.disk, disk.free_bytes);
+            }
+        }
+        let held: BTreeSet<ReplicaId> =
+            reports.values().flat_map(|report| &report.replicas).map(|held| held.replica).collect();
+        // It has all, and is as good as away: others wait for it whenever it counts.
+        let slow: BTreeSet<ReplicaId> = reports
+            .values()
+            .flat_map(|report| &report.engines)
+            .flat_map(|engine| &engine.members)
+            .filter(|copy| copy.state == "slow")
+            .map(|copy| copy.replica)
+            .collect();
+        let failed = |report: &NodeReport, disk| {
+            report.disks.iter().any(|held| held.disk == disk && held.failure.is_some())
+        };
+        let now = Instant::now();
+        self.silent.retain(|node, _| !reports.contains_key(node));
+        for node in catalogue.nodes().filter(|node| !reports.contains_key(&node.id)) {
+            let since = *self.silent.entry(node.id).or_insert(now);
+            sight.silent_ms.insert(node.id, (now - since).as_millis() as u64);
+        }
+        let mut still = BTreeMap::new();
+        let copies = catalogue
+            .volumes()
+            .flat_map(|volume| volume.set.all().map(move |copy| (volume.name.as_str(), copy)));
+        for (volume, copy) in copies {
+            let works = sight.disks.contains_key(&copy.disk);
+            let is_slow = slow.contains(&copy.replica);
+            if works && !is_slow && (!copy.ready || held.contains(&copy.replica)) {
+                continue;
+            }
+            let known = self.missing.get(&copy.replica).copied();
+            if is_slow {
+                // Nothing new goes there.
+                sight.disks.insert(copy.disk, 0);
+                if known.is_none() && self.answered.is_some() {
+                    let node = name_of(&self.member, copy.node);
+                    let what =
+                        format!("volume {volume}: the replica on {node} is too slow to vote");
+                    self.member.events.record(what);
+                }
+            }
+            let since = known.unwrap_or(now);
+            still.insert(copy.replica, since);
+            let missing_ms = (now - since).as_millis() as u64;
+            sight.missing_ms.insert(copy.replica, missing_ms);
+            // A disk that its node has been without for so long was exchanged for another.
+            let without = |report: &NodeReport| {
+                failed(report, copy.disk)
+                    || !is_slow && missing_ms >= self.member.rules.replace_after_ms
+            };
+            if reports.get(&copy.node).is_some_and(without) {
+                sight.lost.insert(copy.replica);
+            }
+        }
+        self.missing = still;
+        for engine in reports.values().flat_map(|report| &report.engines) {
+            // The slowest is always some records behind.
+            let lag = |copy: &MemberReport| engine.commit.get().saturating_sub(copy.matched.get());
+            let streams =
+                |copy: &&MemberReport| copy.state == "streaming" && lag(copy) <= LAG_RECORDS_MAX;
+            // A disk that would not survive a restart may still serve.
+            let lasts = |copy: &&MemberReport| !sight.lost.contains(&copy.replica);
+            let level = engine.members.iter().filter(streams).filter(lasts);
+            if engine.state == "serving" {
+                let level = level.map(|copy| copy.replica).collect();
+                sight.served.insert(engine.volume, level);
+            }
+        }
+        sight
+    }
+
+    fn describe(&self, catalogue: &Catalogue, command: &Command) -> String {
+        let name = |volume| {
+            let known = catalogue.volume(volume);
+            known.map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
+        };
+        let node = |node| name_of(&self.member, node);
+        match command {
+            Command::AddReplica { volume, member, .. } => {
+                format!("volume {}: building a new replica on {}", name(*volume), node(member.node))
+            }
+            Command::MoveWithinNode { volume, member, .. } => {
+                let to = self.disk(catalogue, member.disk);
+                format!("volume {}: moving a replica within its node, to {to}", name(*volume))
+            }
+            Command::DropReplica { volume, replica, .. } => {
+                let mut all = catalogue.volumes().flat_map(|volume| volume.set.all());
+                let at = all.find(|copy| copy.replica == *replica);
+                let at = at.map_or_else(|| replica.to_string(), |copy| node(copy.node));
+                format!(
+                    "volume {}: removing the replica on {at}, which is no longer needed",
+                    name(*volume)
+                )
+            }
+            Command::MoveEngine { volume, to } => {
+                format!("volume {}: requested a move of its engine to {}", name(*volume), node(*to))
+            }
+            Command::HandOver { volume, to, .. } => {
+                format!("volume {}: {} takes over its engine", name(*volume), node(*to))
+            }
+            Command::MaintenanceAttach { volume, node: Some(at), .. } => {
+                format!(
+                    "volume {}: attached to {} for maintenance of its replicas",
+                    name(*volume),
+                    node(*at)
+                )
+            }
+            Command::MaintenanceAttach { volume, .. } => {
+                format!("volume {}: maintenance attachment ended", name(*volume))
+            }
+            Command::MoveReplica { volume, replica, to, .. } => {
+                let mut all = catalogue.volumes().flat_map(|volume| volume.set.all());
+                let Some(copy) = all.find(|copy| copy.replica == *replica) else {
+                    return format!("volume {}: a replica is scheduled to move", name(*volume));
+                };
+                let to = match catalogue.disk(*to).filter(|to| to.id != copy.disk) {
+                    Some(to) => format!("is scheduled to move to {}", node(to.node)),
+                    None => "is no longer scheduled to move".to_owned(),
+                };
+                format!("volume {}: the replica on {} {to}", name(*volume), node(copy.node))
+            }
+            Command::NoteFullness { disk, fullness } => {
+                let what = match fullness {
+                    Fullness::Normal => "has enough free space again",
+                    Fullness::Nearly => "is nearly full and gets no new replicas",
+                    Fullness::Full => {
+                        "is full; its replicas move to other disks that have free space"
+                    }
+                };
+                format!("disk {}: {what}", self.disk(catalogue, *disk))
+            }
+            Command::Rebalance { .. } => "disk rebalancing finished".to_owned(),
+            other => format!("{other:?}"),
+        }
+    }
+
+    /// A disk in words: where it is.
+    fn disk(&self, catalogue: &Catalogue, disk: DiskId) -> String {
+        catalogue.disk(disk).map_or_else(
+            || disk.to_string(),
+            |disk| format!("{} on {}", disk.path, name_of(&self.member, disk.node)),
+        )
+    }
+}

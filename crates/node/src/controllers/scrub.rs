@@ -1,0 +1,358 @@
+//! Reads every replica of the volumes that are served here, in the background and now and then, and compares
+//! them. A block that does not match its checksum is written anew from a good replica at once.
+//!
+//! This says which volume is due, and does what its [`Scrub`] wants. When each was done, and what was found, is in
+//! the file `scrubs` of the data directory: its version, then a line for each volume.
+
+mod detached;
+
+use crate::{api::verify::compare_part, cluster::context::NodeContext};
+pub(crate) use detached::scrubbing_node;
+use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals};
+use holdfast_io::crashsafe;
+use holdfast_meta::Volume;
+use holdfast_types::{BlockNo, VolumeId};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+use tokio::sync::Notify;
+
+/// The file's name.
+pub(crate) const FILE: &str = "scrubs";
+const FIRST_LINE: &str = "holdfast scrubs 1";
+/// Between two looks at what is due: a tenth of the time between scrubs, within these bounds.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// One that was broken off goes on after this time.
+const RESUME_DELAY: Duration = Duration::from_secs(600);
+
+/// How often, and how fast.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubConfig {
+    /// Each volume is read again after so long.
+    pub every_ms: u64,
+    /// Bytes of each replica that are read in a second at most.
+    pub bytes_per_s: u64,
+}
+
+impl Default for ScrubConfig {
+    fn default() -> Self {
+        Self { every_ms: 14 * 86_400_000, bytes_per_s: 32 << 20 }
+    }
+}
+
+/// What is known of a volume's scrubs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScrubRecord {
+    /// When the last one ended, in seconds since 1970, or when the volume was first seen here.
+    pub(crate) at_s: u64,
+    /// Blocks that were compared; 0: there was none yet.
+    pub(crate) blocks: u64,
+    /// Bad copies of blocks that were written anew.
+    pub(crate) repaired: u64,
+    /// Other differences between replicas, and bad blocks that could not be written anew.
+    pub(crate) different: u64,
+    /// How much of the present one is done.
+    pub(crate) percent: Option<u8>,
+}
+
+/// Shared by whoever scrubs and whoever asks. Clones share it.
+#[derive(Clone)]
+pub(crate) struct ScrubSchedule {
+    file: Arc<PathBuf>,
+    records: Arc<Mutex<BTreeMap<VolumeId, ScrubRecord>>>,
+    /// Volumes that come next, whenever they were read last, and not before what time.
+    requested: Arc<Mutex<BTreeMap<VolumeId, Instant>>>,
+    /// Scrubs that were broken off, and when they began.
+    unfinished: Arc<Mutex<BTreeMap<VolumeId, (Scrub, Instant)>>>,
+    woken: Arc<Notify>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ScrubSchedule {
+    /// Reads what earlier processes have done; what cannot be understood is nothing.
+    pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
+        let held = match std::fs::read(&file) {
+            Ok(bytes) => parse(&String::from_utf8_lossy(&bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
+            Err(error) => return Err(error),
+        };
+        let (asked, unfinished, woken) = Default::default();
+        Ok(Self {
+            file: Arc::new(file),
+            records: Arc::new(Mutex::new(held)),
+            requested: asked,
+            unfinished,
+            woken,
+        })
+    }
+
+    /// What is known of a volume.
+    pub(crate) fn of(&self, volume: VolumeId) -> ScrubRecord {
+        let waits = lock(&self.requested).contains_key(&volume);
+        let mut known = lock(&self.records).get(&volume).copied().unwrap_or_default();
+        let reached = lock(&self.unfinished).get(&volume).map_or(0, |(scrub, _)| scrub.percent());
+        known.percent = known.percent.or(waits.then_some(reached));
+        known
+    }
+
+    /// Has a volume be the next, from its start.
+    pub(crate) fn request(&self, volume: VolumeId) {
+        lock(&self.unfinished).remove(&volume);
+        lock(&self.requested).insert(volume, Instant::now());
+        self.woken.notify_one();
+    }
+
+    /// These are all volumes of the cluster; whether one is new. Its time runs from now, wherever it is served:
+    /// a volume that moves is read too soon rather than too late.
+    fn sync_volumes(&self, volumes: &BTreeSet<VolumeId>) -> bool {
+        let mut held = lock(&self.records);
+        // A node that starts may know none for a moment.
+        held.retain(|volume, _| volumes.is_empty() || volumes.contains(volume));
+        let before = held.len();
+        for volume in volumes {
+            held.entry(*volume).or_insert(ScrubRecord { at_s: now_s(), ..ScrubRecord::default() });
+        }
+        held.len() > before
+    }
+
+    /// Takes the volume that comes next, of those that are `served`: one that was asked for, else the one that
+    /// was read longest ago, if that is `every_s` or more.
+    fn take_next(
+        &self,
+        served: &BTreeSet<VolumeId>,
+        every_s: u64,
+        now: Instant,
+    ) -> Option<VolumeId> {
+        lock(&self.unfinished).retain(|volume, _| served.contains(volume));
+        let mut asked = lock(&self.requested);
+        asked.retain(|volume, _| served.contains(volume));
+        let ready = asked.iter().find(|(_, from)| **from <= now).map(|(volume, _)| *volume);
+        if let Some(volume) = ready {
+            asked.remove(&volume);
+            return ready;
+        }
+        let (held, now_s) = (lock(&self.records), now_s());
+        let old = held.iter().filter(|(volume, known)| {
+            served.contains(volume)
+                && !asked.contains_key(volume)
+                // A date in the future comes from a wrong clock, and must not postpone the scrub.
+                && now_s.abs_diff(known.at_s) >= every_s
+        });
+        old.min_by_key(|(_, known)| known.at_s).map(|(volume, _)| *volume)
+    }
+
+    fn set(&self, volume: VolumeId, change: impl FnOnce(&mut ScrubRecord)) {
+        change(lock(&self.records).entry(volume).or_default());
+    }
+
+    /// Writes the scrub results to their file. This call blocks on disk I/O.
+    fn save(&self) -> io::Result<()> {
+        let line = |(volume, known): (&VolumeId, &ScrubRecord)| {
+            let ScrubRecord { at_s, blocks, repaired: mended, different, .. } = known;
+            format!("{volume} {at_s} {blocks} {mended} {different}\n")
+        };
+        let lines: String = lock(&self.records).iter().map(line).collect();
+        crashsafe::atomic_write(&self.file, format!("{FIRST_LINE}\n{lines}").as_bytes())
+    }
+}
+
+fn parse(text: &str) -> BTreeMap<VolumeId, ScrubRecord> {
+    let mut lines = text.lines();
+    if lines.next() != Some(FIRST_LINE) {
+        return BTreeMap::new();
+    }
+    let known = |line: &str| {
+        let mut words = line.split(' ');
+        let volume = words.next()?.parse().ok()?;
+        let numbers: Vec<u64> = words.map_while(|word| word.parse().ok()).collect();
+        let [at_s, blocks, mended, different] = *numbers.as_slice() else { return None };
+        Some((volume, ScrubRecord { at_s, blocks, repaired: mended, different, percent: None }))
+    };
+    lines.filter_map(known).collect()
+}
+
+/// Since 1970: for people, and across restarts.
+#[expect(clippy::disallowed_methods, reason = "nothing is measured with it but days")]
+pub(crate) fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+pub(crate) fn now_s() -> u64 {
+    now().as_secs()
+}
+
+/// Scrubs until it is dropped.
+pub(crate) async fn run(member: NodeContext, config: ScrubConfig) {
+    let look_every =
+        Duration::from_millis(config.every_ms / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+    loop {
+        while let Some(volume) = next(&member, config).await {
+            scrub(&member, &volume, config).await;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(look_every) => {}
+            () = member.scrubs.woken.notified() => {}
+        }
+    }
+}
+
+/// The volume that is due for longest, of those that are served here.
+async fn next(member: &NodeContext, config: ScrubConfig) -> Option<Volume> {
+    let status = member.shard.status().await.ok()?;
+    let served = status.volumes.iter().filter(|volume| volume.stopped.is_none());
+    let catalogue = member.catalogue();
+    let unused = detached::volumes(&catalogue, member.me.id);
+    let served: BTreeSet<VolumeId> = served.map(|volume| volume.volume).chain(unused).collect();
+    if member.scrubs.sync_volumes(&catalogue.volumes().map(|volume| volume.id).collect()) {
+        // Or each restart would put the first scrub off.
+        save(member).await;
+    }
+    let next = member.scrubs.take_next(&served, config.every_ms / 1000, Instant::now())?;
+    catalogue.volume(next).cloned()
+}
+
+async fn save(member: &NodeContext) {
+    let scrubs = member.scrubs.clone();
+    let saved = tokio::task::spawn_blocking(move || scrubs.save()).await;
+    if let Ok(Err(error)) = saved {
+        tracing::warn!(%error, "cannot record which volumes were scrubbed");
+    }
+}
+
+async fn scrub(member: &NodeContext, volume: &Volume, config: ScrubConfig) {
+    let (id, name, scrubs) = (volume.id, &volume.name, &member.scrubs);
+    let every = Duration::from_millis(config.every_ms);
+    // However long one replica stays away, the others are read again in time.
+    let unfinished = lock(&scrubs.unfinished).remove(&id).filter(|(_, at)| at.elapsed() < every);
+    let is_new = unfinished.is_none();
+    let (mut scrub, began) = unfinished.unwrap_or_else(|| {
+        (Scrub::new(volume.size_bytes, PART_SLOTS, config.bytes_per_s), Instant::now())
+    });
+    let ended = drive(member, id, &mut scrub).await;
+    let ScrubTotals { blocks, repaired: mended, unrepaired: unmended, different } = scrub.totals();
+    if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
+        member.events.record(format!(
+            "volume {name}: scrub repaired {mended} bad copies of blocks and could not repair \
+             {unmended}; {different} blocks differ between replicas"
+        ));
+    }
+    if let Err(why) = ended {
+        if is_new {
+            member.events.record(format!("volume {name}: scrub did not finish: {why}"));
+        }
+        // Whoever has asked meanwhile gets a new one at once.
+        if !lock(&scrubs.requested).contains_key(&id) {
+            lock(&scrubs.unfinished).insert(id, (scrub, began));
+            lock(&scrubs.requested)
+                .entry(id)
+                .or_insert(Instant::now() + RESUME_DELAY.min(every.max(POLL_INTERVAL_MIN)));
+        }
+        scrubs.set(id, |known| known.percent = None);
+        return;
+    }
+    tracing::info!(volume = %name, blocks, mended, unmended, different, "volume scrubbed");
+    let different = different + unmended;
+    let done = ScrubRecord { at_s: now_s(), blocks, repaired: mended, different, percent: None };
+    scrubs.set(id, |known| *known = done);
+    save(member).await;
+}
+
+/// Does what a scrub wants until it is done, or says why it cannot go on now.
+async fn drive(member: &NodeContext, id: VolumeId, scrub: &mut Scrub) -> Result<(), String> {
+    loop {
+        member.scrubs.set(id, |known| known.percent = Some(scrub.percent()));
+        // It takes hours, in which replicas and engines come and go.
+        let catalogue = member.catalogue();
+        let volume = catalogue.volume(id).ok_or("the volume was deleted")?;
+        if scrubbing_node(&catalogue, volume) != Some(member.me.id) {
+            return Err("another node is now responsible for scrubbing the volume".to_owned());
+        }
+        match scrub.step() {
+            ScrubStep::Compare(slots) => {
+                let began = Instant::now();
+                let walked = compare_part(member, volume, slots).await;
+                let different = walked.found.intact_differences();
+                if different > 0 {
+                    tracing::error!(
+                        volume = %volume.name, different, first = ?walked.found.listed.first(),
+                        "replicas differ in blocks that match their checksums; this is a bug, \
+                         please report it with the output of `holdfast replica verify`"
+                    );
+                }
+                scrub.compared(&walked, began.elapsed().as_millis() as u64);
+            }
+            ScrubStep::Repair(bad) => {
+                if !repair_blocks(member, volume, bad).await {
+                    return Err("the volume has no engine on this node to repair it".to_owned());
+                }
+            }
+            ScrubStep::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
+            ScrubStep::Later(why) => return Err(why),
+            ScrubStep::Done => return Ok(()),
+        }
+    }
+}
+
+/// Has blocks written anew; whether an engine has taken that on.
+async fn repair_blocks(member: &NodeContext, volume: &Volume, bad: Vec<BlockNo>) -> bool {
+    match volume.attached {
+        None => detached::repair_blocks(member, volume.id, bad).await,
+        Some(_) => matches!(member.shard.repair(volume.id, bad).await, Ok(true)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_broken_off_comes_again_soon_and_not_when_it_is_due_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let scrubs = ScrubSchedule::load(dir.path().join(FILE)).unwrap();
+        let (old, new) = (VolumeId::from_u128(1), VolumeId::from_u128(2));
+        let (served, now) = (BTreeSet::from([old, new]), Instant::now());
+        let next = |at| scrubs.take_next(&served, 3600, at);
+        assert!(scrubs.sync_volumes(&served) && !scrubs.sync_volumes(&served));
+        assert_eq!(next(now), None, "both were seen just now");
+        scrubs.set(old, |known| known.at_s = now_s() + 86_400);
+        assert_eq!(next(now), Some(old), "its date was written by a clock that was ahead");
+        scrubs.set(old, |known| known.at_s = now_s() - 3600);
+        assert_eq!(next(now), Some(old));
+        lock(&scrubs.requested).insert(old, now + RESUME_DELAY);
+        assert_eq!(next(now), None, "it rests, though it is due");
+        assert_eq!(next(now + RESUME_DELAY), Some(old));
+        scrubs.request(new);
+        assert_eq!(next(Instant::now()), Some(new));
+        lock(&scrubs.requested).insert(new, now);
+        assert_eq!(scrubs.take_next(&BTreeSet::new(), 3600, now), None);
+        assert!(lock(&scrubs.requested).is_empty(), "others serve it now");
+    }
+
+    #[test]
+    fn the_next_process_knows_what_was_done() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(FILE);
+        let scrubs = ScrubSchedule::load(file.clone()).unwrap();
+        let volume = VolumeId::from_u128(7);
+        assert_eq!(scrubs.of(volume), ScrubRecord::default());
+        let done = ScrubRecord { at_s: 5, blocks: 9, repaired: 1, different: 0, percent: None };
+        scrubs.set(volume, |known| *known = ScrubRecord { percent: Some(40), ..done });
+        assert_eq!(scrubs.of(volume).percent, Some(40));
+        scrubs.save().unwrap();
+        let again = ScrubSchedule::load(file.clone()).unwrap();
+        assert_eq!(again.of(volume), done);
+        again.request(volume);
+        assert_eq!(again.of(volume).percent, Some(0), "it is the next");
+        std::fs::write(&file, "something else\n1 2 3\n").unwrap();
+        assert_eq!(ScrubSchedule::load(file).unwrap().of(volume), ScrubRecord::default());
+    }
+}

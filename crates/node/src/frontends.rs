@@ -1,0 +1,14 @@
+//! Client access over NBD and iSCSI: admission, exports, relays and persistent reservations.
+
+pub(crate) mod acceptor;
+pub(crate) mod admission;
+pub(crate) mod client_limits;
+pub(crate) mod clients;
+pub(crate) mod export_name;
+pub(crate) mod exports;
+pub(crate) mod io_timeout;
+pub(crate) mod iscsi_sessions;
+pub(crate) mod partition_check;
+pub(crate) mod relay;
+pub(crate) mod reservations;
+pub(crate) mod shard_exports;

@@ -1,0 +1,225 @@
+//! Accepts clients: negotiation runs here, on the control plane, and the
+//! socket then moves to its volume's shard for good. What concerns iSCSI alone is in
+//! [`initiators`](crate::initiators).
+
+use crate::{
+    IscsiConfig,
+    cluster::context::NodeContext,
+    frontends::admission::{self, Admission, AdmissionPermit, ClientOrigin},
+    frontends::clients::ClientHost,
+    frontends::partition_check::SectorSizeMismatches,
+    frontends::shard_exports::{self, ConnectionTarget as Slot},
+    security::clients::{self, ClientCertificate},
+};
+use holdfast_block::BlockDevice;
+use holdfast_engine::runtime::{Shard, ShardGone};
+use holdfast_frontend::{
+    Exports as _,
+    nbd::{
+        self, ConnectionEnd, Connections, HandshakeEnd, HandshakeLimits, MemoryPool, Negotiated,
+        StartTls,
+    },
+};
+use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
+use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
+use std::{rc::Rc, time::Duration};
+use tokio::{sync::watch, time::MissedTickBehavior};
+
+/// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// How often clients are looked at that may have vanished or stand still.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait, at a stop, for clients to take the replies that they have coming.
+const CLOSE_MAX: Duration = Duration::from_secs(5);
+
+/// What clients speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientProtocol {
+    Nbd,
+    Iscsi,
+}
+
+/// Accepts connections until the node stops.
+#[derive(Clone)]
+pub(crate) struct Acceptor {
+    pub(crate) member: NodeContext,
+    handshakes: HandshakeLimiter,
+    pub(crate) connections: admission::ConnectionLimiter,
+    /// Requests that wait longer are answered with an error.
+    io_timeout: Option<Duration>,
+    pub(crate) iscsi: IscsiConfig,
+    pub(crate) stopped: watch::Receiver<bool>,
+}
+
+impl Acceptor {
+    pub(crate) fn new(
+        member: NodeContext,
+        connections: admission::ConnectionLimiter,
+        io_timeout: Option<Duration>,
+        iscsi: IscsiConfig,
+        stopped: watch::Receiver<bool>,
+    ) -> Self {
+        let handshakes = HandshakeLimiter::default();
+        Self { member, handshakes, connections, io_timeout, iscsi, stopped }
+    }
+
+    /// Begins to look after clients, for as long as the shard runs. To be called before
+    /// anything is served.
+    pub(crate) async fn monitor_clients(&self) -> Result<(), ShardGone> {
+        let (bytes, io_timeout) = (self.connections.client_bytes(), self.io_timeout);
+        let begin = move |_| {
+            shard_exports::init(MemoryPool::new(bytes), io_timeout);
+            monitor_clients()
+        };
+        self.member.shard.spawn(begin).await
+    }
+
+    pub(crate) async fn accept(self, listener: Listener, protocol: ClientProtocol) {
+        loop {
+            tokio::select! {
+                () = until_stopped(self.stopped.clone()) => return,
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, peer)) => {
+                        // Here and not in the task: tasks do not begin in the order of arrival.
+                        let place = self.handshakes.enter();
+                        match protocol {
+                            ClientProtocol::Nbd => {
+                                tokio::spawn(self.clone().connection(stream, peer, place));
+                            }
+                            ClientProtocol::Iscsi => {
+                                tokio::spawn(self.clone().serve_initiator(stream, peer, place));
+                            }
+                        }
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, ?protocol, "cannot accept a connection");
+                        tokio::time::sleep(ACCEPT_RETRY).await;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn connection(self, mut stream: Stream, peer: Address, mut place: HandshakeSlot) {
+        let limits = HandshakeLimits::default();
+        let (member, connections) = (self.member.clone(), self.connections.clone());
+        let machine = ClientHost::of(&stream, &peer);
+        let (gate, required) = (&self.member.security.gate, clients::needs_tls(&member, &peer));
+        let is_near = peer.is_local();
+        let peer = peer.to_string();
+        let asks = ClientOrigin { address: peer.clone(), machine };
+        let admission = Admission::new(member, connections, place.ticket(), asks);
+        let upgraded =
+            |stream: &Stream| drop(admission.certificate.set(ClientCertificate::of(stream)));
+        let tls = match gate.is_secure().then(|| gate.nbd_config()).transpose() {
+            Ok(config) => config.map(|config| StartTls { config, required, upgraded: &upgraded }),
+            Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
+        };
+        let negotiated = tokio::select! {
+            () = until_stopped(self.stopped.clone()) => return,
+            () = place.lost() => return tracing::debug!(peer, "dropping a slow NBD handshake because other connections are waiting"),
+            negotiated = nbd::negotiate_tls(&mut stream, &admission, &limits, tls) => negotiated,
+        };
+        drop(place);
+        let negotiated = match negotiated {
+            Ok(negotiated) => negotiated,
+            // Nobody told the client.
+            Err(HandshakeEnd::UnknownExport(name)) => {
+                let reason = admission.not_found_reason(&name);
+                return tracing::info!(peer, reason, "client refused");
+            }
+            Err(end @ (HandshakeEnd::Tls(_) | HandshakeEnd::TlsRequired)) => {
+                let deed = admission.audit_event("connect by NBD".to_owned());
+                return self.member.security.audit.refused(deed, &end.to_string());
+            }
+            Err(end) => {
+                return tracing::debug!(peer, %end, "NBD handshake ended without opening an export");
+            }
+        };
+        let Some(pass) = admission.into_permit() else { return };
+        if !is_near && !stream.is_tls() {
+            self.member.security.exposure.track_unauthenticated(&peer, &stream);
+        }
+        clients::watch(&self.member, &stream);
+        let socket = stream.detach();
+        let misfits = self.member.sector_mismatches.clone();
+        let serving = self.member.shard.spawn(move |shard| async move {
+            serve_here(&shard, &pass, socket, negotiated, &peer, &misfits).await;
+            drop(pass);
+        });
+        if serving.await.is_err() {
+            tracing::debug!("the shard stopped before a connection reached it");
+        }
+    }
+
+    /// Makes every connection answer what it has and close. A client that does not
+    /// take its replies is waited for no longer than [`CLOSE_MAX`].
+    pub(crate) async fn close_connections(&self) {
+        let closing = self.member.shard.run(|_| async {
+            let all = shard_exports::all_connections();
+            all.iter().for_each(Connections::stop);
+            for connections in &all {
+                connections.idle().await;
+            }
+        });
+        if tokio::time::timeout(CLOSE_MAX, closing).await.is_err() {
+            tracing::warn!("dropping the connections of clients that did not read their replies");
+        }
+    }
+}
+
+/// All requests of the shard's clients share `memory`.
+async fn monitor_clients() {
+    let mut looks = tokio::time::interval(CLIENT_CHECK_INTERVAL);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        shard_exports::check_clients(looks.tick().await.into_std());
+    }
+}
+
+async fn serve_here(
+    shard: &Shard,
+    pass: &AdmissionPermit,
+    socket: DetachedStream,
+    negotiated: Negotiated,
+    peer: &str,
+    misfits: &SectorSizeMismatches,
+) {
+    let volume = pass.volume;
+    let slot = shard_exports::nbd_target(volume)
+        .filter(|_| shard_exports::matches_attachment(volume, pass.attachment));
+    let Some(Slot { device, connections }) = slot else {
+        return tracing::debug!(peer, %volume, "volume was detached during a handshake");
+    };
+    let (told, now) = (&negotiated.geometry, device.geometry());
+    if told.size_bytes > now.size_bytes || now.read_only && !told.read_only {
+        // It comes again and is told what is true.
+        return tracing::debug!(peer, %volume, "volume changed during a handshake");
+    }
+    let name = negotiated.export.clone();
+    let stream = match socket.attach() {
+        Ok(stream) => stream,
+        Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
+    };
+    tracing::debug!(peer, %volume, "client connected");
+    let end = nbd::serve(stream, negotiated, device, &connections, shard.pool()).await;
+    match end {
+        ConnectionEnd::Vanished | ConnectionEnd::Stalled => {
+            tracing::warn!(peer, %volume, reason = %end, "client connection terminated");
+        }
+        _ => tracing::debug!(peer, %volume, ?end, "client left"),
+    }
+    if matches!(end, ConnectionEnd::Disconnected | ConnectionEnd::Closed)
+        && connections.is_empty()
+        && let Some(engine) = shard.volume(volume)
+    {
+        let engine: Rc<dyn BlockDevice> = engine;
+        misfits.check(volume, &name, &engine).await;
+    }
+}
+
+/// Resolves when the node stops.
+pub(crate) async fn until_stopped(mut stopped: watch::Receiver<bool>) {
+    // An error means that the sender is gone, and so is the node.
+    let _ = stopped.wait_for(|stopped| *stopped).await;
+}

@@ -1,0 +1,384 @@
+//! Whether a client may begin, decided before it is told so: whoever gets through the handshake
+//! has a connection, and a volume that answers. Everyone else hears why not.
+
+use crate::{
+    cluster::context::NodeContext,
+    cluster::readers,
+    cluster::unavailability,
+    frontends::client_limits::ClientLimits,
+    frontends::clients::{ClientHost, ConnectionGuard},
+    frontends::export_name::{ExportLookup, ExportSelector},
+    frontends::exports,
+    security::clients::ClientCertificate,
+    startup::lifecycle::name_of,
+};
+use holdfast_api::AuditEvent;
+use holdfast_frontend::{Export, Exports};
+use holdfast_link::handshakes::HandshakeTicket;
+use holdfast_meta::{Catalogue, Volume};
+use holdfast_types::{AttachmentNo, VolumeId};
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+/// Longest wait for a volume that is attached here and does not answer yet: a restart, an
+/// owed lease, a recovery are over by then.
+const SERVED_WAIT: Duration = Duration::from_secs(10);
+/// Longest wait for a connection to end when all are taken: one that is being
+/// replaced may not have ended yet.
+const CONNECTION_WAIT: Duration = Duration::from_secs(1);
+/// Between two looks at a volume that does not answer yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The connections that there may be. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionLimiter {
+    slots: Arc<Semaphore>,
+    capacity: Arc<ClientLimits>,
+}
+
+/// What a client that was admitted holds until it leaves.
+#[derive(Debug)]
+pub(crate) struct AdmissionPermit {
+    pub(crate) volume: VolumeId,
+    /// The attachment that it has named, or has a share in; zero if it has named none.
+    pub(crate) attachment: AttachmentNo,
+    _slot: OwnedSemaphorePermit,
+    _presence: ConnectionGuard,
+}
+
+impl ConnectionLimiter {
+    pub(crate) fn new(capacity: ClientLimits) -> Self {
+        let slots = Arc::new(Semaphore::new(capacity.connections));
+        Self { slots, capacity: Arc::new(capacity) }
+    }
+
+    /// Bytes for the requests of all of them.
+    pub(crate) fn client_bytes(&self) -> usize {
+        self.capacity.client_bytes
+    }
+
+    pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, String> {
+        let entered = timeout(CONNECTION_WAIT, self.slots.clone().acquire_owned()).await;
+        // The semaphore is never closed.
+        entered.ok().and_then(Result::ok).ok_or_else(|| self.capacity.limit_reached_reason())
+    }
+}
+
+/// Who asks.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientOrigin {
+    /// As in the log.
+    pub(crate) address: String,
+    pub(crate) machine: ClientHost,
+}
+
+/// A volume that was asked for and is to be served here.
+struct ResolvedExport {
+    asked: ExportSelector,
+    volume: Volume,
+    read_only: bool,
+    /// That which it has now.
+    attachment: AttachmentNo,
+}
+
+/// The exports as one client meets them.
+pub(crate) struct Admission {
+    member: NodeContext,
+    connections: ConnectionLimiter,
+    ticket: HandshakeTicket,
+    peer: ClientOrigin,
+    decided: Mutex<AdmissionState>,
+    /// Once it has begun TLS.
+    pub(crate) certificate: OnceLock<ClientCertificate>,
+}
+
+#[derive(Debug, Default)]
+struct AdmissionState {
+    /// What was asked for last that this node had not heard of, and whether it is certain that there is no more to hear.
+    heard: Option<(String, bool)>,
+    /// The export that was asked for last, and the answer.
+    answer: Option<(String, Result<Export, String>)>,
+    pass: Option<AdmissionPermit>,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        member: NodeContext,
+        connections: ConnectionLimiter,
+        ticket: HandshakeTicket,
+        peer: ClientOrigin,
+    ) -> Self {
+        Self {
+            member,
+            connections,
+            ticket,
+            peer,
+            decided: Mutex::default(),
+            certificate: OnceLock::new(),
+        }
+    }
+
+    /// That of a client that was admitted.
+    pub(crate) fn into_permit(self) -> Option<AdmissionPermit> {
+        self.decided.into_inner().unwrap_or_else(PoisonError::into_inner).pass
+    }
+
+    fn decided(&self) -> MutexGuard<'_, AdmissionState> {
+        self.decided.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What this client does, for the audit.
+    pub(crate) fn audit_event(&self, what: String) -> AuditEvent {
+        let who = self.certificate.get().map(|it| it.owner(self.member.catalogue().grants()));
+        AuditEvent {
+            who: who.unwrap_or_else(|| "anybody".to_owned()),
+            from: self.peer.address.clone(),
+            what,
+        }
+    }
+
+    /// See [`ClientCertificate::only_reads`].
+    fn only_reads(&self, catalogue: &Catalogue, volume: Option<VolumeId>) -> Result<bool, String> {
+        self.certificate.get().map_or(Ok(false), |it| it.only_reads(catalogue.grants(), volume))
+    }
+
+    async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), String> {
+        let slot = self.connections.enter().await?;
+        // Who waits for this node does not dawdle: others may have its place meanwhile.
+        let _aside = self.ticket.step_aside();
+        let (volume, by, export) = self.served(&export.name).await?;
+        let (presence, machines) = self.member.clients.enter(volume, self.peer.machine);
+        if let Some(machines) = machines.filter(|_| !export.geometry.read_only) {
+            let machines: Vec<String> = machines.iter().map(ToString::to_string).collect();
+            tracing::warn!(
+                volume = export.name,
+                machines = machines.join(", "),
+                "clients on several machines can write to this volume; mounting it on two of \
+                 them corrupts any file system that is not a cluster file system"
+            );
+        }
+        if self.member.security.gate.is_secure() {
+            let how = if export.geometry.read_only { ", read-only" } else { "" };
+            self.member
+                .security
+                .audit
+                .opened(self.audit_event(format!("open volume {}{how}", export.name)));
+        }
+        Ok((export, AdmissionPermit { volume, attachment: by, _slot: slot, _presence: presence }))
+    }
+
+    /// The export, as soon as its volume answers.
+    async fn served(&self, name: &str) -> Result<(VolumeId, AttachmentNo, Export), String> {
+        let mut changes = self.member.exports.changes();
+        let until = Instant::now() + SERVED_WAIT;
+        loop {
+            changes.mark_unchanged();
+            let Some(here) = self.here(name) else { return Err(self.not_found_reason(name)) };
+            let volume = here.volume.id;
+            let obstacle = unavailability::reason(&self.member, volume).await;
+            let obstacle = match (obstacle, self.member.exports.get(volume, here.attachment)) {
+                (None, Some(mut export)) => {
+                    export.geometry.read_only |= here.read_only
+                        || self.only_reads(&self.member.catalogue(), Some(volume))?;
+                    let by = here.asked.attachment.map_or(AttachmentNo::ZERO, |_| here.attachment);
+                    return Ok((volume, by, Export { name: name.to_owned(), ..export }));
+                }
+                (None, None) => "is about to be served".to_owned(),
+                (Some(obstacle), _) => obstacle,
+            };
+            if Instant::now() >= until {
+                let name = here.asked.name;
+                return Err(format!(
+                    "volume {name} {obstacle}; this node keeps retrying, see `holdfast volume \
+                     show {name}`"
+                ));
+            }
+            // Whether something changed or not: look again.
+            let _ = timeout(POLL_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    /// What was asked for, if it is to be served here.
+    fn here(&self, name: &str) -> Option<ResolvedExport> {
+        let asked = ExportSelector::parse(name)?;
+        let catalogue = self.member.catalogue();
+        let ExportLookup::Valid(volume) = asked.look_up(&catalogue) else { return None };
+        let read_only = self.is_read_only(&catalogue, volume)?;
+        let attachment = catalogue.attachment_no(volume.id);
+        Some(ResolvedExport { asked, volume: volume.clone(), read_only, attachment })
+    }
+
+    /// Returns when this node has heard of what was asked for, or of everything until now; false if neither can be had.
+    async fn sync_catalogue(&self, asked: &ExportSelector) -> bool {
+        let mut catalogues = self.member.meta.catalogue();
+        let heard =
+            catalogues.wait_for(|now| asked.look_up(now) != ExportLookup::AttachmentUnknown);
+        let all = async {
+            if self.member.meta.read_barrier(SERVED_WAIT).await.is_err() {
+                std::future::pending().await
+            }
+        };
+        let either = async {
+            tokio::select! {
+                _ = heard => {}
+                () = all => {}
+            }
+        };
+        timeout(SERVED_WAIT, either).await.is_ok()
+    }
+
+    /// Why who asked for an attachment does not get it.
+    fn stale_attachment_reason(&self, catalogue: &Catalogue, asked: &ExportSelector) -> String {
+        let (name, by) = (&asked.name, asked.attachment.unwrap_or_default());
+        let now = match catalogue.by_name(name) {
+            None => "there is no such volume now".to_owned(),
+            Some(Volume { attached: None, .. }) => "the volume is attached to no node".to_owned(),
+            Some(volume) if catalogue.is_shared(volume.id) => {
+                "the volume is shared under other numbers".to_owned()
+            }
+            Some(volume @ Volume { attached: Some(attached), .. }) => {
+                let now = catalogue.attachment_no(volume.id);
+                let node = name_of(&self.member, attached.node);
+                let at = catalogue.node(attached.node).filter(|node| !node.nbd.is_empty());
+                let at = at.map(|at| format!(", at nbd://{}/{name}", at.nbd)).unwrap_or_default();
+                format!("the volume is attached to node {node} by attachment {now}{at}")
+            }
+        };
+        format!("attachment {by} of volume {name} is over: {now}")
+    }
+
+    /// Whether this client may only read a volume; `None` if it is not to have it here.
+    fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
+        let (attached, me) = (volume.attached?, self.member.me.id);
+        let here = attached.node == me || catalogue.relays(volume.id).any(|node| node == me);
+        let read_only = attached.read_only || readers::is_reader(catalogue, volume, me);
+        here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || read_only)
+    }
+}
+
+impl Exports for Admission {
+    /// By the catalogue, which a node that has just started has before anything is served.
+    fn list(&self) -> Vec<Export> {
+        let catalogue = self.member.catalogue();
+        let here = catalogue.volumes().filter_map(|volume| {
+            Some(exports::export(volume, self.is_read_only(&catalogue, volume)?))
+        });
+        let mut all: Vec<_> = here.collect();
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+
+    fn find(&self, name: &str) -> Option<Export> {
+        if name.is_empty() {
+            let mut all = self.list();
+            return if all.len() == 1 { all.pop() } else { None };
+        }
+        let here = self.here(name)?;
+        // A client that comes again by this name is let in for as long.
+        Some(Export { name: name.to_owned(), ..exports::export(&here.volume, here.read_only) })
+    }
+
+    fn permit(&self, name: &str) -> Result<(), String> {
+        if name.is_empty() && !self.list().is_empty() {
+            return Ok(());
+        }
+        let catalogue = self.member.catalogue();
+        let volume = ExportSelector::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
+        let refused = |why: &String| {
+            self.member.security.audit.refused(self.audit_event(format!("open volume {name}")), why)
+        };
+        self.only_reads(&catalogue, volume.map(|it| it.id)).map(drop).inspect_err(refused)
+    }
+
+    fn may_be_stale(&self, name: &str) -> bool {
+        let Some(asked) = ExportSelector::parse(name) else { return false };
+        asked.look_up(&self.member.catalogue()) == ExportLookup::AttachmentUnknown
+            && self.decided().heard.as_ref().is_none_or(|(heard, _)| heard != name)
+    }
+
+    fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(async move {
+            let Some(asked) = ExportSelector::parse(name) else { return };
+            let _aside = self.ticket.step_aside();
+            let is_certain = self.sync_catalogue(&asked).await;
+            self.decided().heard = Some((name.to_owned(), is_certain));
+        })
+    }
+
+    fn not_found_reason(&self, name: &str) -> String {
+        if name.is_empty() {
+            return "the client must specify an export name, because this node does not serve \
+                 exactly one volume"
+                .to_owned();
+        }
+        let catalogue = self.member.catalogue();
+        let asked = ExportSelector::parse(name);
+        let standing = asked.as_ref().map(|asked| (asked, asked.look_up(&catalogue)));
+        let volume = match standing {
+            Some((_, ExportLookup::Valid(volume))) => volume,
+            Some((_, ExportLookup::AttachmentUnknown))
+                if !self
+                    .decided()
+                    .heard
+                    .as_ref()
+                    .is_some_and(|(heard, sure)| heard == name && *sure) =>
+            {
+                return format!(
+                    "volume {name} is not in this node's catalogue, and the metadata group does \
+                     not answer; try again"
+                );
+            }
+            Some((asked, ExportLookup::AttachmentEnded | ExportLookup::AttachmentUnknown)) => {
+                return self.stale_attachment_reason(&catalogue, asked);
+            }
+            Some((_, ExportLookup::NoVolume)) | None => {
+                return format!("there is no volume {name:?}; `holdfast volume list` shows all");
+            }
+        };
+        let Some(attached) = volume.attached else {
+            let me = &self.member.me.name;
+            return format!(
+                "volume {name} is attached to no node; run `holdfast volume attach {name} \
+                 --node {me}` to serve it here"
+            );
+        };
+        let node = name_of(&self.member, attached.node);
+        match catalogue.node(attached.node).filter(|node| !node.nbd.is_empty()) {
+            Some(at) => {
+                let nbd = &at.nbd;
+                format!("volume {name} is served by node {node}: connect to nbd://{nbd}/{name}")
+            }
+            None => format!("volume {name} is served by node {node}, on its unix socket"),
+        }
+    }
+
+    fn admit(&self, export: &Export) -> Option<Result<Export, String>> {
+        let (name, answer) = self.decided().answer.take()?;
+        (name == export.name).then_some(answer)
+    }
+
+    fn decide<'a>(&'a self, export: &'a Export) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(async move {
+            let judged = self.evaluate(export).await;
+            let mut decided = self.decided();
+            let answer = match judged {
+                Ok((export, pass)) => {
+                    decided.pass = Some(pass);
+                    Ok(export)
+                }
+                Err(reason) => {
+                    tracing::info!(peer = self.peer.address, reason, "client refused");
+                    Err(reason)
+                }
+            };
+            decided.answer = Some((export.name.clone(), answer));
+        })
+    }
+}

@@ -1,0 +1,158 @@
+//! How many clients a node takes, and how much memory for what they have under way: by what the
+//! process may use of its machine.
+
+use holdfast_frontend::nbd::{CONNECTION_BYTES, PAYLOAD_BYTES_MAX};
+use holdfast_io::limits::{self, MemoryLimit};
+use std::fmt;
+
+/// The part of the memory that clients' requests may take, by default: the rest is for
+/// caches, the log and what replicas on other nodes have not confirmed.
+const MEMORY_SHARE: u64 = 4;
+/// No more is taken by default: far more than any network has on its way.
+const MEMORY_MAX: u64 = 4 << 30;
+/// No less: a few of the largest requests.
+const MEMORY_MIN: u64 = 64 << 20;
+/// What is assumed of a system that does not say how much memory there is.
+const ASSUMED_MEMORY_BYTES: u64 = 1 << 30;
+/// Of the memory for clients, connections may take three parts in four before anything is asked
+/// for; the rest is always there for large requests.
+const FOR_CONNECTIONS: (u64, u64) = (3, 4);
+/// Connections, however much memory there is: four for each of a thousand volumes.
+const CONNECTIONS_MAX: u64 = 4096;
+/// Of the files that the process may have open, these are for disks and other nodes: a fixed
+/// number, and one in so many.
+const FILES_RESERVED: (u64, u64) = (64, 4);
+/// Descriptors of a connection: a second one watches for room to send.
+const FILES_PER_CONNECTION: u64 = 2;
+
+/// The node's limits on client connections and request memory, derived from the process's limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClientLimits {
+    /// Connections at a time.
+    pub(crate) connections: usize,
+    bound: LimitingResource,
+    /// Bytes for clients' requests, those of their connections included.
+    pub(crate) client_bytes: usize,
+    /// What the process may use in all, and who says so.
+    pub(crate) memory: Option<MemoryLimit>,
+}
+
+/// What there would have to be more of for more connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LimitingResource {
+    Memory,
+    OpenFiles(u64),
+    Nothing,
+}
+
+/// Bytes for clients' requests where nothing else is said: a part of what this process may use.
+#[must_use]
+pub fn client_bytes_default() -> u64 {
+    share(limits::memory().as_ref())
+}
+
+fn share(memory: Option<&MemoryLimit>) -> u64 {
+    let all = memory.map_or(ASSUMED_MEMORY_BYTES, |limit| limit.bytes);
+    (all / MEMORY_SHARE).clamp(MEMORY_MIN, MEMORY_MAX)
+}
+
+impl ClientLimits {
+    /// That of this process. `client_bytes`: what the settings say about memory for clients.
+    pub(crate) fn of_this_process(client_bytes: Option<u64>) -> Self {
+        Self::new(limits::memory(), limits::raise_open_files(), client_bytes)
+    }
+
+    fn new(memory: Option<MemoryLimit>, open_files: u64, client_bytes: Option<u64>) -> Self {
+        let share = || share(memory.as_ref());
+        let client_bytes = client_bytes.unwrap_or_else(share).max(MEMORY_MIN);
+        let (part, of) = FOR_CONNECTIONS;
+        let for_connections =
+            (client_bytes / of * part).min(client_bytes - u64::from(PAYLOAD_BYTES_MAX));
+        let by_memory = for_connections / CONNECTION_BYTES as u64;
+        let files = open_files - open_files / FILES_RESERVED.1;
+        let by_files = (files.saturating_sub(FILES_RESERVED.0) / FILES_PER_CONNECTION).max(1);
+        let (connections, bound) = [
+            (CONNECTIONS_MAX, LimitingResource::Nothing),
+            (by_memory, LimitingResource::Memory),
+            (by_files, LimitingResource::OpenFiles(open_files)),
+        ]
+        .into_iter()
+        .min_by_key(|(connections, _)| *connections)
+        .unwrap_or((CONNECTIONS_MAX, LimitingResource::Nothing));
+        let as_size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        Self {
+            connections: as_size(connections),
+            bound,
+            client_bytes: as_size(client_bytes),
+            memory,
+        }
+    }
+
+    /// Why a client is refused that comes when all connections are taken.
+    pub(crate) fn limit_reached_reason(&self) -> String {
+        let remedy = match self.bound {
+            LimitingResource::Memory => {
+                "disconnect clients, or raise the memory budget for clients (--client-memory-mib)"
+                    .to_owned()
+            }
+            LimitingResource::OpenFiles(files) => format!(
+                "disconnect clients, or raise the limit of {files} open files (ulimit -n, LimitNOFILE=)"
+            ),
+            LimitingResource::Nothing => {
+                "disconnect clients, or attach volumes to other nodes".to_owned()
+            }
+        };
+        format!("all {} connections that this node allows are in use; {remedy}", self.connections)
+    }
+}
+
+impl fmt::Display for ClientLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: u64| bytes >> 20;
+        write!(f, "{} MiB for clients' requests", mib(self.client_bytes as u64))?;
+        if let Some(limit) = &self.memory {
+            write!(f, " of {} MiB ({})", mib(limit.bytes), limit.source)?;
+        }
+        write!(f, ", {} connections", self.connections)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_io::limits::LimitSource;
+
+    fn capacity(memory: u64, files: u64) -> ClientLimits {
+        let memory = MemoryLimit { bytes: memory, source: LimitSource::Machine };
+        ClientLimits::new(Some(memory), files, None)
+    }
+
+    #[test]
+    fn seventy_volumes_have_four_connections_each_also_on_small_machines() {
+        for (memory, files) in [(1 << 30, 1 << 20), (64 << 30, 1024), (1 << 30, 1024)] {
+            let capacity = capacity(memory, files);
+            assert!(capacity.connections >= 280, "{capacity}");
+        }
+        assert_eq!(capacity(64 << 30, 1 << 20).connections, 4096);
+    }
+
+    #[test]
+    fn the_largest_request_always_finds_room_beside_all_connections() {
+        for shift in 20..40 {
+            let capacity = capacity(1 << shift, 1 << 20);
+            let taken = capacity.connections * CONNECTION_BYTES;
+            assert!(capacity.client_bytes - taken >= PAYLOAD_BYTES_MAX as usize, "{capacity}");
+            assert!(capacity.connections > 0);
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_what_there_is_too_little_of() {
+        assert!(
+            capacity(256 << 20, 1 << 20).limit_reached_reason().contains("--client-memory-mib")
+        );
+        assert!(capacity(8 << 30, 256).limit_reached_reason().contains("256 open files"));
+        assert!(capacity(64 << 30, 1 << 20).limit_reached_reason().contains("other nodes"));
+        assert_eq!(capacity(1 << 30, 0).connections, 1);
+    }
+}

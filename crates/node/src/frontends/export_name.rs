@@ -1,0 +1,131 @@
+//! What a client asks for: `NAME`, or `NAME@NUMBER`, which stands for the volume only as long as its attachment has
+//! that number. No volume has an `@` in its name.
+
+use holdfast_meta::{Catalogue, Volume, VolumeName};
+use holdfast_types::AttachmentNo;
+
+/// A parsed export name: `NAME`, or `NAME@NUMBER` to require a specific attachment number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ExportSelector {
+    pub(crate) name: VolumeName,
+    pub(crate) attachment: Option<AttachmentNo>,
+}
+
+/// How it stands with what was asked for, as far as a catalogue knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExportLookup<'a> {
+    /// There is that volume, and the attachment is the one that it has.
+    Valid(&'a Volume),
+    /// There is no such volume.
+    NoVolume,
+    /// The attachment is over, for good.
+    AttachmentEnded,
+    /// It began after all that the catalogue knows.
+    AttachmentUnknown,
+}
+
+impl ExportSelector {
+    /// `None` if no volume can be called that.
+    pub(crate) fn parse(export: &str) -> Option<Self> {
+        let (name, by) = match export.split_once('@') {
+            None => (export, None),
+            Some((name, number)) => {
+                let by = number.parse::<u64>().ok().filter(|by| by.to_string() == number)?;
+                (name, Some(AttachmentNo::new(by)))
+            }
+        };
+        Some(Self { name: name.parse().ok()?, attachment: by })
+    }
+
+    pub(crate) fn look_up<'a>(&self, catalogue: &'a Catalogue) -> ExportLookup<'a> {
+        let volume = catalogue.by_name(&self.name);
+        match (self.attachment, volume) {
+            (None, Some(volume)) => ExportLookup::Valid(volume),
+            (None, None) => ExportLookup::NoVolume,
+            (Some(by), _) if by > catalogue.last_attachment_no() => ExportLookup::AttachmentUnknown,
+            (Some(by), Some(volume))
+                if by != AttachmentNo::ZERO
+                    && catalogue.users(volume).values().any(|number| *number == by) =>
+            {
+                ExportLookup::Valid(volume)
+            }
+            (Some(_), _) => ExportLookup::AttachmentEnded,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_meta::{Command, Disk, Node, ReplicaMember};
+    use holdfast_types::{DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
+
+    const VOLUME: VolumeId = VolumeId::from_u128(1);
+
+    fn catalogue() -> Catalogue {
+        let (node, disk) = (NodeId::from_u128(1), DiskId::from_u128(2));
+        let text = |text: &str| text.to_owned();
+        let (peer, api, nbd, zone) = (text("h:1"), text(""), text(""), text(""));
+        let copy = ReplicaMember { replica: ReplicaId::from_u128(3), node, disk, ready: true };
+        let mut catalogue = Catalogue::default();
+        for command in [
+            Command::PutNode(Node { id: node, name: text("n"), zone, peer, api, nbd }),
+            Command::PutDisk(Disk { id: disk, node, path: text("/d"), capacity_bytes: 1 << 30 }),
+            Command::CreateVolume {
+                volume: VOLUME,
+                name: "db".parse().unwrap(),
+                size_bytes: 4096,
+                logical_block_bytes: 512,
+                history: HistoryId::from_u128(9),
+                members: vec![copy],
+                replicas: 1,
+                min_replicas: 1,
+            },
+        ] {
+            catalogue.apply(&command).unwrap();
+        }
+        catalogue
+    }
+
+    #[test]
+    fn a_number_stands_behind_the_name_in_one_form_only() {
+        let by = |export: &str| {
+            ExportSelector::parse(export).map(|asked| asked.attachment.map(AttachmentNo::get))
+        };
+        assert_eq!((by("db"), by("db@7"), by("db@0")), (Some(None), Some(Some(7)), Some(Some(0))));
+        for bad in ["", "db@", "db@07", "db@+7", "db@7@7", "@7", "db@18446744073709551616", "d b@7"]
+        {
+            assert_eq!(by(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn it_is_valid_while_the_volume_has_that_attachment() {
+        let mut catalogue = catalogue();
+        let standing = |catalogue: &Catalogue, export: &str| match ExportSelector::parse(export)
+            .unwrap()
+            .look_up(catalogue)
+        {
+            ExportLookup::Valid(volume) => volume.name.to_string(),
+            other => format!("{other:?}"),
+        };
+        let node = NodeId::from_u128(1);
+        assert_eq!(standing(&catalogue, "db@0"), "Over", "one without a number is not to be named");
+        assert_eq!(standing(&catalogue, "db@1"), "Unheard");
+        let take = Command::AttachNumbered { volume: VOLUME, node, read_only: false };
+        catalogue.apply(&take).unwrap();
+        assert_eq!(standing(&catalogue, "db@1"), "db");
+        assert_eq!(standing(&catalogue, "db"), "db");
+        assert_eq!(
+            (&*standing(&catalogue, "x@1"), &*standing(&catalogue, "x")),
+            ("Over", "NoVolume")
+        );
+        catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+        assert_eq!(standing(&catalogue, "db@1"), "Over", "it never comes back");
+        catalogue.apply(&take).unwrap();
+        assert_eq!(
+            (&*standing(&catalogue, "db@1"), &*standing(&catalogue, "db@2")),
+            ("Over", "db")
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! The volumes that are served here, kept for what runs off the shard: handshakes and reports.
+
+use holdfast_block::Geometry;
+use holdfast_engine::runtime::REQUEST_BYTES_MAX;
+use holdfast_frontend::Export;
+use holdfast_meta::Volume;
+use holdfast_types::{AttachmentNo, BLOCK_BYTES, VolumeId};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, PoisonError, RwLock},
+};
+use tokio::sync::watch;
+
+/// The served volumes. Clones share one list.
+#[derive(Clone, Debug)]
+pub(crate) struct ExportList {
+    /// With the attachment by which each is.
+    served: Arc<RwLock<BTreeMap<VolumeId, (Export, AttachmentNo)>>>,
+    /// Counts changes.
+    changes: watch::Sender<u64>,
+}
+
+impl Default for ExportList {
+    fn default() -> Self {
+        Self { served: Arc::default(), changes: watch::Sender::new(0) }
+    }
+}
+
+/// What clients of a volume are told.
+pub(crate) fn export(volume: &Volume, read_only: bool) -> Export {
+    Export {
+        name: volume.name.to_string(),
+        description: format!("holdfast volume {}", volume.id),
+        geometry: Geometry {
+            size_bytes: volume.size_bytes,
+            logical_block_bytes: volume.logical_block_bytes,
+            preferred_block_bytes: BLOCK_BYTES as u32,
+            max_request_bytes: REQUEST_BYTES_MAX,
+            read_only,
+        },
+    }
+}
+
+impl ExportList {
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<VolumeId, (Export, AttachmentNo)>)) {
+        change(&mut self.served.write().unwrap_or_else(PoisonError::into_inner));
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Its engine serves, with the size that `volume` says.
+    pub(crate) fn publish(&self, volume: &Volume, read_only: bool, attachment: AttachmentNo) {
+        let export = export(volume, read_only);
+        self.change(|served| {
+            served.insert(volume.id, (export, attachment));
+        });
+    }
+
+    /// It is served no longer, or not at the moment.
+    pub(crate) fn withdraw(&self, volume: VolumeId) {
+        self.change(|served| {
+            served.remove(&volume);
+        });
+    }
+
+    fn find<T>(&self, volume: VolumeId, take: impl Fn(&(Export, AttachmentNo)) -> T) -> Option<T> {
+        self.served.read().unwrap_or_else(PoisonError::into_inner).get(&volume).map(take)
+    }
+
+    /// What clients of a volume are told, while it is served by this attachment.
+    pub(crate) fn get(&self, volume: VolumeId, attachment: AttachmentNo) -> Option<Export> {
+        self.find(volume, |(export, by)| (*by == attachment).then(|| export.clone())).flatten()
+    }
+
+    /// A volume's geometry, while it is served.
+    pub(crate) fn geometry(&self, volume: VolumeId) -> Option<Geometry> {
+        self.find(volume, |(export, _)| export.geometry.clone())
+    }
+
+    /// Tells of every change.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+}

@@ -1,0 +1,81 @@
+//! Says of every request how long it waits for replicas that are away.
+
+use holdfast_block::{BlockDevice, Geometry, Request, Session};
+use std::{rc::Rc, time::Duration};
+
+/// A device whose requests do not wait for ever.
+pub(crate) struct IoTimeoutDevice {
+    device: Rc<dyn BlockDevice>,
+    timeout: Duration,
+}
+
+impl IoTimeoutDevice {
+    /// `device`, whose requests wait so long at `most`.
+    pub(crate) fn new(device: Rc<dyn BlockDevice>, most: Duration) -> Self {
+        Self { device, timeout: most }
+    }
+}
+
+impl BlockDevice for IoTimeoutDevice {
+    fn discards(&self) -> Option<u64> {
+        self.device.discards()
+    }
+
+    fn geometry(&self) -> Geometry {
+        self.device.geometry()
+    }
+
+    fn open(&self) -> Rc<Session> {
+        self.device.open()
+    }
+
+    fn submit(&self, session: &Rc<Session>, mut request: Request) {
+        let io_timeout =
+            request.context.io_timeout.map_or(self.timeout, |less| less.min(self.timeout));
+        request.context.io_timeout = Some(io_timeout);
+        self.device.submit(session, request);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_block::{Context, Op, Priority, SessionId};
+    use std::{cell::RefCell, time::Instant};
+
+    #[derive(Default)]
+    struct Recorder(RefCell<Vec<Option<Duration>>>);
+
+    impl BlockDevice for Recorder {
+        fn geometry(&self) -> Geometry {
+            Geometry {
+                size_bytes: 4096,
+                logical_block_bytes: 512,
+                preferred_block_bytes: 4096,
+                max_request_bytes: 4096,
+                read_only: false,
+            }
+        }
+        fn open(&self) -> Rc<Session> {
+            Rc::new(Session::new(SessionId(1)))
+        }
+        fn submit(&self, _: &Rc<Session>, request: Request) {
+            self.0.borrow_mut().push(request.context.io_timeout);
+        }
+    }
+
+    #[test]
+    fn nobody_is_made_more_patient() {
+        let recorder = Rc::new(Recorder::default());
+        let device = IoTimeoutDevice::new(recorder.clone(), Duration::from_secs(7));
+        let session = device.open();
+        let less = Duration::from_secs(1);
+        for io_timeout in [None, Some(less), Some(Duration::from_secs(60))] {
+            let context =
+                Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout };
+            device.submit(&session, Request { tag: 0, context, op: Op::Flush });
+        }
+        let most = Some(Duration::from_secs(7));
+        assert_eq!(*recorder.0.borrow(), [most, Some(less), most]);
+    }
+}

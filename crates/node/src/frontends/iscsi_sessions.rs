@@ -1,0 +1,217 @@
+//! iSCSI initiators: logins and discovery run here, on the control plane, and a session then moves to
+//! its volume's shard for good.
+
+use crate::{
+    cluster::portals,
+    frontends::acceptor::{Acceptor, until_stopped},
+    frontends::admission::{Admission, ClientOrigin},
+    frontends::clients::ClientHost,
+    frontends::reservations,
+    frontends::shard_exports,
+};
+use holdfast_engine::runtime::Shard;
+use holdfast_frontend::{
+    Export, Exports,
+    iscsi::{
+        self, CloseReason, Credentials, LoginEnd, NegotiatedSession, SessionEnd, Target, Targets,
+    },
+    scsi::{Unit, UnitIdentity},
+};
+use holdfast_io::{
+    net::{Address, DetachedStream, Stream},
+    text,
+};
+use holdfast_link::handshakes::HandshakeSlot;
+use holdfast_types::VolumeId;
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    pin::Pin,
+    rc::Rc,
+};
+use tokio::runtime::Handle;
+
+/// Names and secrets of initiators, as the file has them now.
+///
+/// # Errors
+/// It cannot be read, or says something that cannot be.
+pub(crate) fn credentials(file: &Path) -> Result<Credentials, String> {
+    let text = text::read(file, text::SMALL_BYTES_MAX)
+        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    Credentials::parse(&text).map_err(|error| format!("{}: {error}", file.display()))
+}
+
+/// The volumes as one initiator meets them.
+struct InitiatorTargets {
+    admission: Admission,
+    /// All that are served anywhere, as of now.
+    targets: Vec<Target>,
+    /// Those that are served here, and what they are called there.
+    here: Vec<(String, String)>,
+    group: u16,
+    secrets: Option<PathBuf>,
+    /// The cluster is secure, it comes from beyond loopback, and there are no secrets.
+    lacks_secret: bool,
+}
+
+impl Exports for InitiatorTargets {
+    fn list(&self) -> Vec<Export> {
+        self.admission.list()
+    }
+
+    fn not_found_reason(&self, name: &str) -> String {
+        self.admission.not_found_reason(name)
+    }
+
+    fn admit(&self, export: &Export) -> Option<Result<Export, String>> {
+        self.admission.admit(export)
+    }
+
+    fn decide<'a>(&'a self, export: &'a Export) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        self.admission.decide(export)
+    }
+}
+
+impl Targets for InitiatorTargets {
+    fn portal_group(&self) -> u16 {
+        self.group
+    }
+
+    fn targets(&self) -> Vec<Target> {
+        self.targets.clone()
+    }
+
+    fn served(&self, target: &str) -> Option<Export> {
+        let (_, volume) = self.here.iter().find(|(name, _)| name == target)?;
+        self.admission.find(volume)
+    }
+
+    fn credentials(&self) -> Result<Option<Credentials>, String> {
+        if self.lacks_secret {
+            return Err(
+                "the cluster is secure: initiators beyond loopback need --iscsi-secrets".to_owned()
+            );
+        }
+        self.secrets.as_deref().map(credentials).transpose()
+    }
+}
+
+impl Acceptor {
+    /// Serves an initiator.
+    pub(crate) async fn serve_initiator(
+        self,
+        mut stream: Stream,
+        peer: Address,
+        mut place: HandshakeSlot,
+    ) {
+        let machine = ClientHost::of(&stream, &peer);
+        let came_by = stream.local_ip();
+        let is_unproven = !peer.is_local() && self.iscsi.secrets.is_none();
+        let lacks_secret = is_unproven && self.member.security.gate.is_secure();
+        let peer = peer.to_string();
+        let asks = ClientOrigin { address: peer.clone(), machine };
+        let (member, connections) = (self.member.clone(), self.connections.clone());
+        let admission = Admission::new(member, connections, place.ticket(), asks);
+        let login = async {
+            let asking = self.initiator_targets(admission, came_by, lacks_secret).await;
+            let negotiated = iscsi::negotiate(&mut stream, &asking).await;
+            (negotiated, asking.admission)
+        };
+        let (negotiated, admission) = tokio::select! {
+            () = until_stopped(self.stopped.clone()) => return,
+            () = place.lost() => return tracing::debug!(peer, "dropping a slow iSCSI login because other connections are waiting"),
+            done = login => done,
+        };
+        drop(place);
+        let negotiated = match negotiated {
+            Ok(negotiated) => negotiated,
+            Err(end @ LoginEnd::Refused { .. }) => {
+                return tracing::info!(peer, reason = %end, "iSCSI login refused");
+            }
+            Err(end) => return tracing::debug!(peer, %end, "iSCSI login ended without a session"),
+        };
+        let Some(pass) = admission.into_permit() else { return };
+        let volume = pass.volume;
+        if is_unproven {
+            self.member.security.exposure.track_unauthenticated(&peer, &stream);
+        }
+        let socket = stream.detach();
+        let (member, control) = (self.member.clone(), Handle::current());
+        let removable = self.iscsi.removable;
+        let serving = self.member.shard.spawn(move |shard| async move {
+            let make = |target, port| {
+                let identity = UnitIdentity { volume, target, port, removable };
+                let unit = Unit::new(identity, shard.pool());
+                reservations::open(&member, control, volume, &unit);
+                unit
+            };
+            serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
+            drop(pass);
+        });
+        if serving.await.is_err() {
+            tracing::debug!("the shard stopped before a session reached it");
+        }
+    }
+
+    async fn initiator_targets(
+        &self,
+        admission: Admission,
+        came_by: Option<IpAddr>,
+        lacks_secret: bool,
+    ) -> InitiatorTargets {
+        portals::refresh(&self.member).await;
+        let (member, catalogue) = (&self.member, self.member.catalogue());
+        let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
+        let mut targets: Vec<Target> =
+            attached.map(|volume| portals::target(member, &catalogue, volume)).collect();
+        targets.sort_by(|a, b| a.name.cmp(&b.name));
+        let group = portals::portal_group_tag(&catalogue, member.me.id);
+        if let (Some(port), Some(ip)) = (member.portals.own.wildcard_port, came_by) {
+            let own = targets.iter_mut().flat_map(|target| &mut target.portals);
+            let address = SocketAddr::new(ip.to_canonical(), port).to_string();
+            own.filter(|portal| portal.group == group)
+                .for_each(|portal| portal.address.clone_from(&address));
+        }
+        let name = |export: Export| {
+            let volume = catalogue.by_name(&export.name.parse().ok()?)?;
+            Some((portals::target_name(&catalogue, volume), export.name))
+        };
+        InitiatorTargets {
+            lacks_secret,
+            here: admission.list().into_iter().filter_map(name).collect(),
+            targets,
+            group,
+            secrets: self.iscsi.secrets.clone(),
+            admission,
+        }
+    }
+}
+
+async fn serve_here(
+    shard: &Shard,
+    volume: VolumeId,
+    socket: DetachedStream,
+    negotiated: NegotiatedSession,
+    peer: &str,
+    make: impl FnOnce(String, u16) -> Rc<Unit>,
+) {
+    let unit = || make(negotiated.target.name.clone(), negotiated.group);
+    let Some(door) = shard_exports::iscsi_target(volume, unit) else {
+        return tracing::debug!(peer, %volume, "volume was detached during a login");
+    };
+    let stream = match socket.attach() {
+        Ok(stream) => stream,
+        Err(error) => return tracing::warn!(peer, %error, "cannot serve a session"),
+    };
+    let initiator = negotiated.identity.initiator.clone();
+    tracing::debug!(peer, initiator, %volume, "initiator logged in");
+    let end = iscsi::serve(stream, negotiated, &door, shard.pool()).await;
+    match end {
+        SessionEnd::Closed(CloseReason::Vanished | CloseReason::Stalled)
+        | SessionEnd::Silent
+        | SessionEnd::Violation(_) => {
+            tracing::warn!(peer, initiator, %volume, reason = %end, "iSCSI session terminated");
+        }
+        _ => tracing::debug!(peer, initiator, %volume, reason = %end, "iSCSI session ended"),
+    }
+}

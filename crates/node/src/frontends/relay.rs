@@ -1,0 +1,273 @@
+//! Volumes whose engine is on another node than their clients: this node passes their I/O on, or is the one
+//! that it is passed on to.
+
+use crate::{
+    cluster::context::NodeContext, frontends::admission::ConnectionLimiter,
+    frontends::reservations, frontends::shard_exports,
+};
+use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry};
+use holdfast_engine::runtime::{Shard, ShardGone};
+use holdfast_frontend::{
+    Export, Relay,
+    nbd::{self, Contexts, Mode, Negotiated},
+};
+use holdfast_io::net::Stream;
+use holdfast_link::greeting;
+use holdfast_types::{AttachmentNo, NodeId, VolumeId};
+use holdfast_wire::peer::{HelloPurpose, Welcome};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    time::Duration,
+};
+use tokio::{
+    net::UnixStream,
+    sync::oneshot,
+    task::spawn_local,
+    time::{Instant, sleep, timeout},
+};
+
+/// How long a node that relays waits for an engine that is about to serve: less than a greeting may take.
+const SERVED_WAIT: Duration = Duration::from_millis(1500);
+/// Between two looks at that, when nothing is said to have changed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Why a relay gets no connection.
+const ATTACHMENT_ENDED: &str = "the volume is served by another attachment";
+/// Between two looks at whether a relay that is not offered any more is still used.
+const USAGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A node that relays, and what it knows of the volume.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RelayOrigin {
+    pub(crate) node: NodeId,
+    /// By which its clients came; zero if that has no number.
+    pub(crate) attachment: AttachmentNo,
+    /// Of its reservations.
+    pub(crate) fence: u64,
+}
+
+/// A relay of this node.
+struct ActiveRelay {
+    relay: Rc<Relay>,
+    /// For as long as which its clients may use the volume.
+    attachment: AttachmentNo,
+    /// Where the engine is.
+    engine: Rc<Cell<NodeId>>,
+    /// Gone when the relay is not offered any more.
+    _offered: oneshot::Sender<()>,
+}
+
+std::thread_local! {
+    /// Those of the shard whose thread this is.
+    static ACTIVE_RELAYS: RefCell<BTreeMap<VolumeId, ActiveRelay>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// Has this node's clients of a volume served by the engine on that node.
+pub(crate) async fn relay_to(
+    member: &NodeContext,
+    id: VolumeId,
+    engine: NodeId,
+    export: Export,
+    attachment: AttachmentNo,
+) -> Result<(), ShardGone> {
+    let (me, geometry) = (member.me.id, export.geometry);
+    let begin = move |shard: Shard| async move {
+        let known = ACTIVE_RELAYS.with_borrow(|all| {
+            let passing = all.get(&id).filter(|passing| passing.attachment == attachment)?;
+            passing.relay.set_geometry(geometry.clone());
+            Some((passing.relay.clone(), passing.engine.replace(engine)))
+        });
+        if let Some((relay, before)) = known {
+            if before != engine {
+                relay.engine_moved();
+            }
+            return;
+        }
+        let relay = Relay::new(shard.pool(), geometry, ClientIdentity::random());
+        let engine = Rc::new(Cell::new(engine));
+        let (offered, withdrawn) = oneshot::channel();
+        let (at, _offered) = (engine.clone(), offered);
+        let passing = ActiveRelay { relay: relay.clone(), attachment, engine: at, _offered };
+        ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, passing));
+        shard_exports::publish(id, relay.clone(), attachment);
+        spawn_local(async move {
+            let connect = || connect(shard.clone(), me, engine.get(), (id, attachment));
+            tokio::select! {
+                () = relay.run(connect) => {}
+                () = unused(&relay, withdrawn) => {}
+            }
+        });
+    };
+    member.shard.run(begin).await
+}
+
+/// The engine is to be here: what the relay has under way goes to it, and those who use it change to
+/// the next device that is offered.
+pub(crate) async fn switch_to_local_engine(
+    member: &NodeContext,
+    volume: VolumeId,
+) -> Result<(), ShardGone> {
+    let me = member.me.id;
+    let end = move |_| async move {
+        if let Some(passing) = ACTIVE_RELAYS.with_borrow_mut(|all| all.remove(&volume)) {
+            passing.engine.set(me);
+            passing.relay.engine_moved();
+        }
+    };
+    member.shard.run(end).await
+}
+
+/// Whether the engine of a volume that is relayed here can be reached; `None` if it is not relayed.
+pub(crate) async fn is_connected(member: &NodeContext, volume: VolumeId) -> Option<bool> {
+    let is = move |_| async move {
+        ACTIVE_RELAYS
+            .with_borrow(|all| all.get(&volume).map(|passing| passing.relay.is_connected()))
+    };
+    member.shard.run(is).await.ok().flatten()
+}
+
+/// Resolves when nobody has the relay but the task that runs it.
+async fn unused(relay: &Rc<Relay>, withdrawn: oneshot::Receiver<()>) {
+    let _ = withdrawn.await;
+    while Rc::strong_count(relay) > 1 {
+        sleep(USAGE_POLL_INTERVAL).await;
+    }
+}
+
+/// A connection to the engine of a volume.
+async fn connect(
+    shard: Shard,
+    me: NodeId,
+    engine: NodeId,
+    (volume, attachment): (VolumeId, AttachmentNo),
+) -> Result<Stream, String> {
+    if engine != me {
+        let purpose = match (attachment, reservations::fence(volume)) {
+            (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { volume },
+            (attachment, fence) => HelloPurpose::Reserved { volume, fence, attachment },
+        };
+        let connected = shard.connect(engine, purpose).await;
+        return connected.map_err(|error| error.to_string());
+    }
+    if !shard_exports::matches_attachment(volume, attachment) {
+        return Err(ATTACHMENT_ENDED.to_owned());
+    }
+    let device = shard.volume(volume).ok_or("the engine does not serve yet")?;
+    let pair = UnixStream::pair().and_then(|(a, b)| Ok((Stream::unix(a)?, Stream::unix(b)?)));
+    let (ours, theirs) = pair.map_err(|error| error.to_string())?;
+    let negotiated = negotiated(volume.to_string(), device.geometry());
+    spawn_local(async move {
+        let connections = shard_exports::connections();
+        nbd::serve(theirs, negotiated, device, &connections, shard.pool()).await
+    });
+    Ok(ours)
+}
+
+/// What nodes need not negotiate. Sizes are compared where clients are, and by the engine.
+fn negotiated(export: String, geometry: Geometry) -> Negotiated {
+    Negotiated {
+        export,
+        geometry: Geometry { size_bytes: u64::MAX, ..geometry },
+        mode: Mode::Extended,
+        contexts: Contexts { allocation: true },
+        by_node: true,
+        arrival: ArrivalOrder::next(),
+        leftover: Vec::new(),
+    }
+}
+
+/// Serves a node that relays a volume whose engine is here.
+pub(crate) async fn admit(
+    member: &NodeContext,
+    connections: &ConnectionLimiter,
+    mut stream: Stream,
+    passer: RelayOrigin,
+    volume: VolumeId,
+) {
+    let RelayOrigin { node: from, attachment, fence } = passer;
+    let export = match served_here(member, from, volume).await {
+        Ok(export) => export,
+        Err(reason) => {
+            // Whoever does not wait for the reason does not get it.
+            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
+            return;
+        }
+    };
+    let (me, socket, connections) = (member.me.id, stream.detach(), connections.clone());
+    let serving = member.shard.spawn(move |shard| async move {
+        let mut stream = match socket.attach() {
+            Ok(stream) => stream,
+            Err(error) => return tracing::warn!(node = %from, %error, "cannot serve a relay"),
+        };
+        if reservations::fence(volume) > fence {
+            // It may still pass on what somebody has reserved against. It comes back when it knows.
+            let reason = "the volume's reservations have changed".to_owned();
+            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
+            return;
+        }
+        if !shard_exports::matches_attachment(volume, attachment) {
+            // Its clients came before the volume was taken over, or after, and this node has yet to hear of that.
+            let _ = greeting::welcome(
+                &mut stream,
+                Welcome::Refused { reason: ATTACHMENT_ENDED.to_owned() },
+            )
+            .await;
+            return;
+        }
+        let Some(place) = shard_exports::relay_target(volume, from) else { return };
+        // After the node's last connection has ended, which had a slot as well.
+        let _slot = match connections.enter().await {
+            Ok(slot) => slot,
+            Err(reason) => {
+                tracing::warn!(node = %from, reason, "relay refused");
+                let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
+                return;
+            }
+        };
+        if greeting::welcome(&mut stream, Welcome::Accepted { node: me }).await.is_err() {
+            return;
+        }
+        let negotiated = negotiated(export.name, export.geometry);
+        tracing::debug!(%volume, node = %from, "relay connected");
+        let end =
+            nbd::serve(stream, negotiated, place.device, &place.connections, shard.pool()).await;
+        tracing::debug!(%volume, node = %from, ?end, "relay disconnected");
+    });
+    if serving.await.is_err() {
+        tracing::debug!("the shard stopped before a connection reached it");
+    }
+}
+
+/// The volume, as soon as its engine serves here and that node relays it.
+async fn served_here(
+    member: &NodeContext,
+    from: NodeId,
+    volume: VolumeId,
+) -> Result<Export, String> {
+    let mut changes = member.exports.changes();
+    let until = Instant::now() + SERVED_WAIT;
+    loop {
+        changes.mark_unchanged();
+        let catalogue = member.catalogue();
+        let attached = catalogue.volume(volume).and_then(|known| known.attached);
+        let here = attached.is_some_and(|attached| attached.node == member.me.id);
+        let relays = catalogue.relays(volume).any(|node| node == from);
+        if here
+            && relays
+            && let Some(export) = member.exports.get(volume, catalogue.attachment_no(volume))
+        {
+            return Ok(export);
+        }
+        if Instant::now() >= until {
+            let reason = match here {
+                true if relays => "the volume is not served yet",
+                true => "the node does not relay the volume",
+                false => "the volume is attached elsewhere",
+            };
+            return Err(reason.to_owned());
+        }
+        // Whether something changed or not: look again.
+        let _ = timeout(POLL_INTERVAL, changes.changed()).await;
+    }
+}

@@ -1,0 +1,48 @@
+//! Which part of the node answers what.
+
+use super::{PeerHandler, PeerQuery, PeerResponse};
+use crate::{
+    cluster::context::NodeContext, cluster::reports, frontends::admission::ConnectionLimiter,
+    frontends::relay, security::enrol,
+};
+use holdfast_io::net::Stream;
+use holdfast_link::gate::admission::{AdmissionReply, Applicant};
+use holdfast_meta::BoxFuture;
+use holdfast_trust::Fingerprint;
+use holdfast_types::VolumeId;
+use std::net::SocketAddr;
+
+/// What other nodes ask.
+pub(crate) struct NodePeerHandler {
+    pub(crate) member: NodeContext,
+    /// Those of relays are among them.
+    pub(crate) connections: ConnectionLimiter,
+}
+
+impl PeerHandler for NodePeerHandler {
+    fn meta(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
+        Box::pin(self.member.meta.handle(request))
+    }
+
+    fn ask(&self, question: PeerQuery) -> BoxFuture<'_, PeerResponse> {
+        Box::pin(reports::handle_query(&self.member, question))
+    }
+
+    fn apply(
+        &self,
+        key: Fingerprint,
+        applicant: Option<Box<Applicant>>,
+        from: SocketAddr,
+    ) -> BoxFuture<'_, AdmissionReply> {
+        Box::pin(enrol::answer(&self.member, key, applicant, from))
+    }
+
+    fn admit_relay(
+        &self,
+        stream: Stream,
+        from: relay::RelayOrigin,
+        volume: VolumeId,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(relay::admit(&self.member, &self.connections, stream, from, volume))
+    }
+}

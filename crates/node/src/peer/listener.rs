@@ -1,0 +1,179 @@
+//! Takes the connections of other nodes.
+
+use super::{NodeIdentity, query};
+use crate::{frontends::acceptor::until_stopped, frontends::relay::RelayOrigin};
+use holdfast_engine::runtime::ShardHandle;
+use holdfast_io::net::{Address, Listener, Stream};
+use holdfast_link::{
+    gate::{
+        InboundPeer,
+        admission::{self, AdmissionReply, Applicant},
+    },
+    greeting,
+    handshakes::HandshakeLimiter,
+};
+use holdfast_meta::BoxFuture;
+use holdfast_trust::Fingerprint;
+use holdfast_types::{AttachmentNo, NodeId, VolumeId};
+use holdfast_wire::{
+    Frame, KindSet,
+    peer::{Hello, HelloPurpose, Welcome},
+};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+use tokio::sync::{Semaphore, watch};
+
+/// Connections of other nodes at a time: a stream and a catch-up for each of a thousand
+/// volumes from each of a few nodes, and room for what is being given up.
+const CONNECTIONS_MAX: usize = 8192;
+/// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// Who answers what other nodes ask on the control plane.
+pub(crate) trait PeerHandler: Send + Sync + 'static {
+    /// A message of the metadata group.
+    fn meta(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>>;
+    /// A question of a member of this cluster.
+    fn ask(&self, question: super::PeerQuery) -> BoxFuture<'_, super::PeerResponse>;
+    /// Somebody with this key who asks for the cluster's.
+    fn apply(
+        &self,
+        key: Fingerprint,
+        applicant: Option<Box<Applicant>>,
+        from: SocketAddr,
+    ) -> BoxFuture<'_, AdmissionReply>;
+    /// A node that passes on what its clients ask of a volume. It waits for a welcome.
+    fn admit_relay(&self, stream: Stream, from: RelayOrigin, volume: VolumeId)
+    -> BoxFuture<'_, ()>;
+}
+
+/// Accepts connections until the node stops.
+#[derive(Clone)]
+pub(crate) struct PeerListener {
+    identity: NodeIdentity,
+    shard: ShardHandle,
+    answers: Arc<dyn PeerHandler>,
+    slots: Arc<Semaphore>,
+    handshakes: HandshakeLimiter,
+    stopped: watch::Receiver<bool>,
+}
+
+impl PeerListener {
+    pub(crate) fn new(
+        identity: NodeIdentity,
+        shard: ShardHandle,
+        answers: Arc<dyn PeerHandler>,
+        stopped: watch::Receiver<bool>,
+    ) -> Self {
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Self { identity, shard, answers, slots, handshakes: HandshakeLimiter::default(), stopped }
+    }
+
+    pub(crate) async fn accept(self, listener: Listener) {
+        loop {
+            // Waiting peers stay in the kernel's queue while all places are taken.
+            let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
+            tokio::select! {
+                () = until_stopped(self.stopped.clone()) => return,
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, peer)) => {
+                        let this = self.clone();
+                        tokio::spawn(async move {
+                            let stopped = this.stopped.clone();
+                            tokio::select! {
+                                () = until_stopped(stopped) => {}
+                                () = this.connection(stream, peer) => {}
+                            }
+                            drop(slot);
+                        });
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept a connection from another node");
+                        tokio::time::sleep(ACCEPT_RETRY).await;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn connection(&self, mut stream: Stream, from: Address) {
+        let Address::Tcp(from) = from else { return };
+        let peer = from.to_string();
+        // In a plain cluster none can be told from a member, and members come by the thousand.
+        let (gate, mut place) = (&self.identity.gate, self.handshakes.enter());
+        let arrival = tokio::select! {
+            arrival = gate.admit(&mut stream, &peer) => arrival,
+            () = place.lost(), if gate.is_secure() => return,
+        };
+        drop(place);
+        let hello = match arrival {
+            Ok(InboundPeer::Node(hello)) => hello,
+            Ok(InboundPeer::Applicant(key, applicant)) => {
+                let reply = self.answers.apply(key, applicant, from).await;
+                // One that is not told asks again.
+                let _ = tokio::time::timeout(
+                    greeting::GREETING_MAX,
+                    admission::send(&mut stream, &reply),
+                )
+                .await;
+                return;
+            }
+            Err(error) => return tracing::debug!(peer, %error, "peer handshake failed"),
+        };
+        if let Err(reason) = greeting::check(&hello, self.identity.node, self.identity.cluster()) {
+            tracing::debug!(peer, from = %hello.from, reason, "refused a connection");
+            // Whoever does not wait for the reason does not get it.
+            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
+            return;
+        }
+        if hello.purpose == HelloPurpose::Meta {
+            return self.serve_requests(stream, hello, peer).await;
+        }
+        let passed = match hello.purpose {
+            HelloPurpose::Volume { volume } => Some((volume, AttachmentNo::ZERO, 0)),
+            HelloPurpose::Reserved { volume, fence, attachment } => {
+                Some((volume, attachment, fence))
+            }
+            _ => None,
+        };
+        if let Some((volume, attachment, fence)) = passed {
+            let from = RelayOrigin { node: hello.from, attachment, fence };
+            return self.answers.admit_relay(stream, from, volume).await;
+        }
+        if self.shard.accept(stream.detach(), hello).await.is_err() {
+            tracing::debug!(peer, "the shard stopped before a connection reached it");
+        }
+    }
+
+    /// Answers one question after the other until the other side closes.
+    async fn serve_requests(&self, mut stream: Stream, hello: Hello, peer: String) {
+        let me: NodeId = self.identity.node;
+        if greeting::welcome(&mut stream, Welcome::Accepted { node: me }).await.is_err() {
+            return;
+        }
+        loop {
+            let request = match greeting::receive(&mut stream, KindSet::META).await {
+                Ok(Frame::Meta(request)) => request,
+                Ok(_) => unreachable!("no other kind was asked for"),
+                Err(error) => return tracing::trace!(peer, %error, "peer request stream ended"),
+            };
+            let answer = match query::decode_request(request) {
+                query::PeerRequest::Meta(request) => self.answers.meta(request).await,
+                // Only members of the cluster may ask about it.
+                query::PeerRequest::Query(question) if hello.cluster.is_some() => {
+                    query::encode_response(&self.answers.ask(question).await)
+                }
+                query::PeerRequest::Query(_) => {
+                    let reason = "the node must join the cluster first".to_owned();
+                    query::encode_response(&super::PeerResponse::Failed(reason))
+                }
+                query::PeerRequest::Malformed(error) => {
+                    return tracing::warn!(peer, from = %hello.from, error, "cannot decode a peer request");
+                }
+            };
+            let sent = greeting::send(&mut stream, &Frame::Meta(answer));
+            if sent.await.is_err() {
+                return;
+            }
+        }
+    }
+}

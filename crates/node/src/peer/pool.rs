@@ -1,0 +1,160 @@
+//! Asks other nodes: one request, one answer, over connections that are kept. Each
+//! connection carries one request at a time, so that a slow answer holds up no other.
+
+use super::{NodeIdentity, PeerQuery, PeerResponse, query};
+use holdfast_io::net::Stream;
+use holdfast_link::greeting;
+use holdfast_meta::{BoxFuture, Transport};
+use holdfast_types::{ClusterId, NodeId};
+use holdfast_wire::{
+    Frame, KindSet,
+    peer::{Hello, HelloPurpose, PROTOCOL_VERSION},
+};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{sync::oneshot, time::timeout};
+
+/// Idle connections kept to one address: what a leader has under way to a follower at a
+/// time, and a question or two of the API.
+const IDLE_MAX: usize = 4;
+/// Addresses to which idle connections are kept: more than a cluster has nodes; beyond
+/// that all are closed and opened again when needed.
+const ADDRESSES_MAX: usize = 1024;
+
+/// Connections to other nodes. Clones share them.
+#[derive(Clone)]
+pub(crate) struct PeerPool {
+    identity: NodeIdentity,
+    idle: Arc<Mutex<HashMap<String, Vec<IdleConnection>>>>,
+}
+
+/// A greeted connection with nothing under way.
+struct IdleConnection {
+    stream: Stream,
+    node: NodeId,
+    /// What the greeting said; a node that joined since greets anew.
+    cluster: Option<ClusterId>,
+}
+
+impl PeerPool {
+    pub(crate) fn new(identity: NodeIdentity) -> Self {
+        Self { identity, idle: Arc::default() }
+    }
+
+    /// Asks `node` at `address`; waits no longer than `within`.
+    ///
+    /// # Errors
+    /// Why there is no answer.
+    pub(crate) async fn query(
+        &self,
+        node: NodeId,
+        address: &str,
+        question: &PeerQuery,
+        within: Duration,
+    ) -> Result<PeerResponse, String> {
+        let request = query::encode_query(question);
+        match timeout(within, self.exchange(Some(node), address, request)).await {
+            Ok(answer) => query::decode_response(&answer?),
+            Err(_) => Err(format!("no answer within {} ms", within.as_millis())),
+        }
+    }
+
+    async fn exchange(
+        &self,
+        to: Option<NodeId>,
+        address: &str,
+        request: Vec<u8>,
+    ) -> Result<Vec<u8>, String> {
+        // The peer may have restarted since; then a fresh connection is tried, once.
+        if let Some(mut idle) = self.take_idle(to, address)
+            && let Ok(answer) = once(&mut idle.stream, &request).await
+        {
+            self.put_idle(address, idle);
+            return Ok(answer);
+        }
+        let mut fresh = self.dial(to, address).await?;
+        let answer = once(&mut fresh.stream, &request).await?;
+        self.put_idle(address, fresh);
+        Ok(answer)
+    }
+
+    /// Goes on when the caller gives up, for the next one: Raft waits no longer than a heartbeat, and with TLS a
+    /// connection takes four round trips.
+    async fn dial(&self, to: Option<NodeId>, address: &str) -> Result<IdleConnection, String> {
+        let cluster = self.identity.cluster();
+        let hello = Hello {
+            version: PROTOCOL_VERSION,
+            cluster,
+            from: self.identity.node,
+            to,
+            purpose: HelloPurpose::Meta,
+        };
+        let (links, address, (tell, told)) = (self.clone(), address.to_owned(), oneshot::channel());
+        tokio::spawn(async move {
+            let dialled = links.identity.gate.dial(&address, &hello).await;
+            let dialled = dialled.map(|(stream, node)| IdleConnection { stream, node, cluster });
+            if let Err(Ok(unused)) = tell.send(dialled.map_err(|error| error.to_string())) {
+                links.put_idle(&address, unused);
+            }
+        });
+        told.await.map_err(|_| "the node is shutting down")?
+    }
+
+    fn idle(&self) -> MutexGuard<'_, HashMap<String, Vec<IdleConnection>>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How many connections to `address` are kept.
+    #[cfg(test)]
+    pub(super) fn idle_connections(&self, address: &str) -> usize {
+        self.idle().get(address).map_or(0, Vec::len)
+    }
+
+    fn take_idle(&self, to: Option<NodeId>, address: &str) -> Option<IdleConnection> {
+        let cluster = self.identity.cluster();
+        let mut idle = self.idle();
+        let list = idle.get_mut(address)?;
+        // What does not fit will not fit again: another node has the address now.
+        list.retain(|idle| idle.cluster == cluster && to.is_none_or(|to| to == idle.node));
+        list.pop()
+    }
+
+    fn put_idle(&self, address: &str, connection: IdleConnection) {
+        let mut idle = self.idle();
+        if idle.len() >= ADDRESSES_MAX && !idle.contains_key(address) {
+            idle.clear();
+        }
+        let list = idle.entry(address.to_owned()).or_default();
+        if list.len() < IDLE_MAX {
+            list.push(connection);
+        }
+    }
+}
+
+async fn once(stream: &mut Stream, request: &[u8]) -> Result<Vec<u8>, String> {
+    let exchanged = async {
+        let sent = greeting::send(stream, &Frame::Meta(request.to_vec()));
+        sent.await?;
+        greeting::receive(stream, KindSet::META).await
+    };
+    match exchanged.await {
+        Ok(Frame::Meta(answer)) => Ok(answer),
+        Ok(_) => unreachable!("no other kind was asked for"),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+impl Transport for PeerPool {
+    fn call(
+        &self,
+        to: Option<NodeId>,
+        address: &str,
+        request: Vec<u8>,
+    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let (links, address) = (self.clone(), address.to_owned());
+        Box::pin(async move { links.exchange(to, &address, query::wrap_meta(request)).await })
+    }
+}

@@ -1,0 +1,351 @@
+//! What nodes ask each other beside the metadata group's messages: how things stand, and
+//! what replicas hold. Behind one byte that says which of the two a request is.
+
+use crate::{
+    cluster::events::LocalEvent, controllers::scrub::ScrubRecord, storage::space::SpaceReport,
+};
+use holdfast_api::types::{AuditEntry, Counters, RecoveryStatus};
+use holdfast_meta::LabelReport;
+use holdfast_types::{
+    BlockMask, DiskId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo,
+    VolumeId, codec,
+};
+use serde::{Deserialize, Serialize};
+
+/// First byte of a request: the rest is the metadata group's.
+const META: u8 = 0;
+/// First byte of a request: the rest is an [`PeerQuery`].
+const QUERY: u8 = 1;
+/// What a decoded question may take.
+const QUERY_BYTES_MAX: usize = 64 << 10;
+/// What a decoded answer may take: a report about a few thousand volumes.
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
+
+/// A question. Replicas are named by volume and copy, so that no copy answers for another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PeerQuery {
+    /// How do things stand on your node?
+    Report,
+    /// Apply nothing more for a while; a second call only moves the end.
+    Hold { volume: VolumeId, replica: ReplicaId, elapsed_ms: u64 },
+    /// End that.
+    Release { volume: VolumeId, replica: ReplicaId },
+    /// What do you hold at `at` of `count` slots from `from` on?
+    Digest { volume: VolumeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
+    /// Reports how clients use the volume. Older releases reject this request.
+    Usage { volume: VolumeId },
+    /// Reports the progress of the volume's scrub, and schedules one if `begin` is set. Older
+    /// releases reject this request.
+    Scrub { volume: VolumeId, begin: bool },
+    /// Lists the events at or after `since_ms` (Unix time). Older releases reject this request.
+    Events { since_ms: u64 },
+    /// Reports the rebuild progress of the node's replica, if it is being rebuilt. Older releases
+    /// reject this request.
+    RebuildProgress { volume: VolumeId },
+    /// Reports what could be recovered if this were the only replica left. Older releases reject
+    /// this request.
+    SurvivingState { volume: VolumeId, replica: ReplicaId },
+    /// Reports why the node is not participating in the metadata group, if it is not. Older
+    /// releases reject this request.
+    MetadataFault,
+    /// Reports the node's iSCSI listen address. Older releases reject this request.
+    Portal,
+    /// Lists the volumes with orphan replicas, which the catalogue does not know. Older releases
+    /// reject this request.
+    Orphans,
+    /// Reports the space usage of the node's disks. Older releases reject this request.
+    Space,
+    /// Makes the node apply all metadata committed so far. Older releases reject this request.
+    CatchUp,
+    /// Lists where the node accepts unauthenticated connections. Older releases reject this
+    /// request.
+    Exposure,
+    /// Lists the audit events at or after `since_ms`. Older releases reject this request.
+    Audit { since_ms: u64 },
+    /// Asks whether the node can unwrap this volume key. Older releases reject this request.
+    CanUnwrapKey { volume: VolumeId, wrapped: String },
+    /// Does this node enforce [reader tags](crate::readers)? Earlier releases cannot decode the question.
+    Readers,
+    /// Reports the node's wall clock. Older releases reject this request.
+    Clock,
+    /// Confirms support for disk drains and moves within a node. Older releases reject this request.
+    DiskMoves,
+    /// Removes an unused disk of the node. Older releases reject this request.
+    RemoveDisk { disk: DiskId },
+}
+
+/// An answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PeerResponse {
+    /// To [`PeerQuery::NodeReport`].
+    Report(Box<NodeReport>),
+    /// To [`PeerQuery::Hold`]: where the replica stands.
+    Held(ReplicaReport),
+    /// To [`PeerQuery::Release`], [`PeerQuery::CatchUp`], [`PeerQuery::CanUnwrapKey`], [`PeerQuery::DiskMoves`] and [`PeerQuery::RemoveDisk`].
+    Done,
+    /// To [`PeerQuery::Digest`]: slots with something present, in address order.
+    Digest(Vec<SlotChecksums>),
+    /// To [`PeerQuery::Digest`]: this block does not match its checksum.
+    Corrupt(u64),
+    /// Why there is no answer.
+    Failed(String),
+    /// To [`PeerQuery::Usage`].
+    Usage(UsageReport),
+    /// To [`PeerQuery::Scrub`].
+    Scrub(ScrubRecord),
+    /// To [`PeerQuery::Events`].
+    Events(Vec<LocalEvent>),
+    /// To [`PeerQuery::RebuildProgress`].
+    RebuildProgress(Option<RebuildReport>),
+    /// To [`PeerQuery::SurvivingState`].
+    SurvivingState(SurvivingState),
+    /// To [`PeerQuery::MetadataFault`].
+    MetadataFault(Option<String>),
+    /// To [`PeerQuery::Portal`]: `HOST:PORT`, or nothing.
+    Portal(String),
+    /// To [`PeerQuery::Space`].
+    Space(Vec<SpaceReport>),
+    /// To [`PeerQuery::Orphans`].
+    Orphans(Vec<OrphanReplica>),
+    /// To [`PeerQuery::Exposure`].
+    Exposure(Vec<String>),
+    /// To [`PeerQuery::Audit`].
+    Audit(Vec<AuditEntry>),
+    /// To [`PeerQuery::Clock`]: seconds since 1970.
+    Clock(u64),
+}
+
+/// A replica of a volume that the catalogue does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OrphanReplica {
+    pub(crate) disk: DiskId,
+    pub(crate) label: LabelReport,
+}
+
+/// A slot's blocks and their checksums.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlotChecksums {
+    pub(crate) slot: SlotNo,
+    /// Which blocks are present.
+    pub(crate) mask: BlockMask,
+    /// Checksums of those, in address order.
+    pub(crate) crcs: Vec<u32>,
+}
+
+impl SlotChecksums {
+    /// The checksum of a block, if it is present.
+    pub(crate) fn crc(&self, block: usize) -> Option<u32> {
+        let bits = u32::from(self.mask);
+        if block >= SLOT_BLOCKS || bits & (1 << block) == 0 {
+            return None;
+        }
+        let below = (bits & ((1 << block) - 1)).count_ones() as usize;
+        self.crcs.get(below).copied()
+    }
+}
+
+/// How things stand on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeReport {
+    pub(crate) version: String,
+    pub(crate) disks: Vec<DiskReport>,
+    pub(crate) engines: Vec<EngineReport>,
+    pub(crate) replicas: Vec<ReplicaReport>,
+    /// Volumes attached here that are not served, and why.
+    pub(crate) waiting: Vec<(VolumeId, String)>,
+}
+
+impl NodeReport {
+    /// The engine of a volume, if there is one.
+    pub(crate) fn engine(&self, volume: VolumeId) -> Option<&EngineReport> {
+        self.engines.iter().find(|engine| engine.volume == volume)
+    }
+}
+
+/// A disk of that node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskReport {
+    pub(crate) disk: DiskId,
+    pub(crate) path: String,
+    pub(crate) capacity_bytes: u64,
+    pub(crate) backend: String,
+    pub(crate) free_bytes: u64,
+    pub(crate) wal_free_bytes: u64,
+    pub(crate) failure: Option<String>,
+    pub(crate) recovery: RecoveryStatus,
+}
+
+/// An engine on that node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EngineReport {
+    pub(crate) volume: VolumeId,
+    /// In words; `serving` when it does.
+    pub(crate) state: String,
+    pub(crate) serving: bool,
+    pub(crate) epoch: Epoch,
+    pub(crate) generation: Generation,
+    pub(crate) commit: Lsn,
+    pub(crate) last: Lsn,
+    pub(crate) size_bytes: u64,
+    pub(crate) read_only: bool,
+    pub(crate) sessions: u64,
+    pub(crate) in_flight: u64,
+    pub(crate) counters: Counters,
+    pub(crate) members: Vec<MemberReport>,
+}
+
+/// How a volume is used.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UsageReport {
+    /// By machine.
+    pub(crate) clients: Vec<ClientReport>,
+    /// What is wrong with what they have made of it, for people.
+    pub(crate) notes: Vec<String>,
+}
+
+/// A machine's connections to a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClientReport {
+    /// Its address, or in words.
+    pub(crate) machine: String,
+    pub(crate) connected_s: u64,
+    pub(crate) connections: u64,
+}
+
+/// A copy as its engine sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberReport {
+    pub(crate) replica: ReplicaId,
+    pub(crate) node: NodeId,
+    /// In words.
+    pub(crate) state: String,
+    pub(crate) matched: Lsn,
+}
+
+/// A replica on that node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaReport {
+    pub(crate) volume: VolumeId,
+    pub(crate) replica: ReplicaId,
+    pub(crate) disk: DiskId,
+    pub(crate) blocks: u64,
+    pub(crate) last: Lsn,
+    pub(crate) commit: Lsn,
+    pub(crate) applied: Lsn,
+    pub(crate) fetched: Lsn,
+    pub(crate) suspect: bool,
+}
+
+/// How far a replica on that node is that is being filled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RebuildReport {
+    /// Slots of the volume that were gone through.
+    pub(crate) slots_done: u64,
+    /// So many has the volume; none while records are all that is needed.
+    pub(crate) slots_total: u64,
+    /// What was copied.
+    pub(crate) bytes: u64,
+    /// For how long.
+    pub(crate) elapsed_ms: u64,
+}
+
+/// What there is of a volume in one replica on that node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SurvivingState {
+    pub(crate) history: HistoryId,
+    /// The last record of its log.
+    pub(crate) last: LogEnd,
+    /// The last one that stays when the volume goes on from here: a damaged log is given up, but for what
+    /// is known to be committed.
+    pub(crate) recoverable: LogEnd,
+    /// All up to here is known to be committed.
+    pub(crate) commit: Lsn,
+    /// Its log may have lost what it acknowledged.
+    pub(crate) damaged: bool,
+    /// It was being filled: some of its blocks are newer than its log.
+    pub(crate) mixed: bool,
+}
+
+/// A record, by what decides which log is the better one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LogEnd {
+    pub(crate) epoch: Epoch,
+    pub(crate) lsn: Lsn,
+}
+
+/// A request taken apart.
+pub(super) enum PeerRequest {
+    Meta(Vec<u8>),
+    Query(PeerQuery),
+    Malformed(String),
+}
+
+pub(super) fn wrap_meta(mut request: Vec<u8>) -> Vec<u8> {
+    request.insert(0, META);
+    request
+}
+
+pub(super) fn encode_query(question: &PeerQuery) -> Vec<u8> {
+    let mut request = codec::encode(question);
+    request.insert(0, QUERY);
+    request
+}
+
+pub(super) fn decode_request(mut request: Vec<u8>) -> PeerRequest {
+    match request.first() {
+        Some(&META) => {
+            request.remove(0);
+            PeerRequest::Meta(request)
+        }
+        Some(&QUERY) => match codec::decode::<_, QUERY_BYTES_MAX>(&request[1..]) {
+            Ok(question) => PeerRequest::Query(question),
+            Err(error) => PeerRequest::Malformed(error.to_string()),
+        },
+        first => PeerRequest::Malformed(format!("unexpected request that begins with {first:?}")),
+    }
+}
+
+pub(super) fn encode_response(answer: &PeerResponse) -> Vec<u8> {
+    codec::encode(answer)
+}
+
+pub(super) fn decode_response(bytes: &[u8]) -> Result<PeerResponse, String> {
+    match codec::decode::<_, RESPONSE_BYTES_MAX>(bytes) {
+        Ok(PeerResponse::Failed(reason)) => Err(reason),
+        Ok(answer) => Ok(answer),
+        Err(error) => Err(format!("cannot decode the response: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_of_both_kinds_are_told_apart() {
+        let meta = decode_request(wrap_meta(vec![1, 2, 3]));
+        assert!(matches!(meta, PeerRequest::Meta(bytes) if bytes == [1, 2, 3]));
+        let ask = decode_request(encode_query(&PeerQuery::Report));
+        assert!(matches!(ask, PeerRequest::Query(PeerQuery::Report)));
+        for bad in [vec![], vec![9], vec![QUERY], vec![QUERY, 77], vec![QUERY, 0, 0]] {
+            assert!(matches!(decode_request(bad.clone()), PeerRequest::Malformed(_)), "{bad:?}");
+        }
+        let answer = PeerResponse::Corrupt(7);
+        assert_eq!(decode_response(&encode_response(&answer)), Ok(answer));
+        let failed = encode_response(&PeerResponse::Failed("no".to_owned()));
+        assert_eq!(decode_response(&failed), Err("no".to_owned()));
+        assert!(decode_response(&[200]).is_err());
+    }
+
+    #[test]
+    fn a_block_that_is_not_present_has_no_checksum() {
+        let sum = SlotChecksums {
+            slot: SlotNo::new(3),
+            mask: 0b1000_0000_0000_0101,
+            crcs: vec![10, 12, 25],
+        };
+        let all: Vec<_> = (0..17).map(|block| sum.crc(block)).collect();
+        assert_eq!((all[0], all[1], all[2], all[15]), (Some(10), None, Some(12), Some(25)));
+        assert_eq!(all.iter().flatten().count(), 3);
+    }
+}

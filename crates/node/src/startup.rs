@@ -1,0 +1,6 @@
+//! Startup and shutdown of a node: binds the listeners and wires all other modules together.
+
+pub(crate) mod lifecycle;
+pub(crate) mod listeners;
+pub(crate) mod quick_start;
+pub(crate) mod ready;

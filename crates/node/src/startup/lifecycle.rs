@@ -1,0 +1,498 @@
+//! Bring-up, service and take-down of a node.
+
+use crate::startup::quick_start::foreign_disk;
+use crate::{
+    Config, DataDir, NodeError, Ready,
+    api::ApiService,
+    cluster::context::{NodeContext, NodeContextInner},
+    cluster::events::{self, EventLog},
+    cluster::portals::Portals,
+    cluster::set_proposals::{self, PROPOSALS_MAX},
+    controllers::attachments::Attachments,
+    controllers::handover,
+    controllers::reconcile::Reconciler,
+    controllers::repair::{self, RepairController},
+    controllers::scrub::{self, ScrubSchedule},
+    controllers::voter_events,
+    frontends::acceptor::{Acceptor, ClientProtocol, until_stopped},
+    frontends::admission::ConnectionLimiter,
+    frontends::client_limits::ClientLimits,
+    frontends::clients::ClientRegistry,
+    frontends::exports::ExportList,
+    frontends::iscsi_sessions,
+    frontends::partition_check::SectorSizeMismatches,
+    peer::{NodeIdentity, NodePeerHandler, PeerListener, PeerPool},
+    security::{self, Security, enrol, exposure::Exposure, key_rotation},
+    startup::listeners::Listeners,
+    startup::quick_start,
+    storage::added_disks::{self, AddedDisks},
+    storage::catalogue_backups,
+    storage::data_dir,
+    storage::disks::{self, DiskInventory, ShardSettings},
+    storage::known_disks::{self, KnownDisks},
+    uri,
+};
+use holdfast_engine::runtime::{SetProposal, Shard, SpawnError};
+use holdfast_io::net::Address;
+use holdfast_meta::{
+    BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaGroup, Node, ReplicaLabel,
+};
+use holdfast_types::NodeId;
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+
+/// Longest wait, at a stop, for the metadata group to close its store.
+const META_CLOSE_MAX: Duration = Duration::from_secs(5);
+/// Longest wait, at a stop, for requests of the API under way.
+const TASKS_END_MAX: Duration = Duration::from_secs(3);
+
+/// Runs a node until `stop` resolves: brings it up, calls `on_ready` when it is part of a
+/// cluster and serves, and takes it down in the reverse order. A stop gives leases
+/// back; what is attached stays attached, and is served again by the next start.
+pub async fn run(
+    config: Config,
+    on_ready: impl FnOnce(&Ready) + Send,
+    stop: impl Future<Output = ()> + Send,
+) -> Result<(), NodeError> {
+    run_until(config, Box::new(on_ready), Box::pin(stop)).await
+}
+
+/// Hears once of a node that is up.
+type OnReady<'a> = Box<dyn FnOnce(&Ready) + Send + 'a>;
+
+/// Not generic, so that the whole node is compiled once, here, and not wherever it is run.
+fn run_until<'a>(
+    config: Config,
+    on_ready: OnReady<'a>,
+    mut stop: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, Result<(), NodeError>> {
+    Box::pin(async move {
+        let mut on_ready = Some(on_ready);
+        loop {
+            let ended = run_once(&config, &mut on_ready, &mut stop).await;
+            let Err(NodeError::Meta(MetaError::Superseded)) = ended else { return ended };
+            // As a process that is started again: nothing of the old group is left in memory.
+            tracing::info!("restarting as a new member of the recovered metadata group");
+        }
+    })
+}
+
+async fn run_once(
+    config: &Config,
+    on_ready: &mut Option<OnReady<'_>>,
+    stop: &mut BoxFuture<'_, ()>,
+) -> Result<(), NodeError> {
+    let mut node = RunningNode::open(config).await?;
+    let came_up = tokio::select! {
+        came_up = node.start(config) => Some(came_up),
+        () = &mut *stop => None,
+    };
+    let ended = match came_up {
+        Some(Ok(ready)) => {
+            if let Some(on_ready) = on_ready.take() {
+                on_ready(&ready);
+            }
+            tokio::select! {
+                failed = node.failed() => Err(failed),
+                () = stop => Ok(()),
+            }
+        }
+        Some(Err(error)) => Err(error),
+        None => Ok(()),
+    };
+    node.shut_down().await;
+    ended
+}
+
+/// A node whose parts are open.
+struct RunningNode {
+    /// Holds the directory's lock.
+    data: DataDir,
+    member: NodeContext,
+    identity: NodeIdentity,
+    /// Bound, and served when the node has come up.
+    nbd: Vec<holdfast_io::net::Listener>,
+    /// The iSCSI listener, which is bound early and served once the node is up.
+    iscsi: Option<holdfast_io::net::Listener>,
+    addresses: ListenAddresses,
+    seeds: watch::Sender<Vec<String>>,
+    acceptor: Acceptor,
+    registered: watch::Sender<bool>,
+    stopping: watch::Sender<bool>,
+    /// What answers others.
+    tasks: JoinSet<Result<(), NodeError>>,
+    /// What acts by itself: ended before what it acts upon.
+    reconciling: JoinSet<Result<(), NodeError>>,
+}
+
+/// Where it listens.
+struct ListenAddresses {
+    nbd: Vec<Address>,
+    api: Vec<Address>,
+    peer: Option<Address>,
+}
+
+impl RunningNode {
+    /// Opens everything, in this order: directory, listeners (so that a taken port is
+    /// noticed before anything is written), disks, metadata group. Then answers other nodes
+    /// and the API.
+    async fn open(config: &Config) -> Result<Self, NodeError> {
+        let mut data = DataDir::open_or_create(&config.data_dir)?;
+        let listeners = Listeners::bind(config, &data).await?;
+        let advertised = listeners.advertised(config)?;
+        if let Some(file) = &config.iscsi.secrets {
+            // What is wrong with it is said now, and not to the first initiator.
+            iscsi_sessions::credentials(file).map_err(|reason| NodeError::Secrets { reason })?;
+        }
+        let cannot = |source| NodeError::DirectoryAccess { path: config.data_dir.clone(), source };
+        let opened = KnownDisks::load(data.join(known_disks::FILE)).map_err(cannot)?;
+        let added = AddedDisks::load(data.join(added_disks::FILE)).map_err(cannot)?;
+        let capacity = ClientLimits::of_this_process(config.client_bytes);
+        tracing::info!("{capacity}");
+        let prepared = disks::prepare_all(config, (&added, &opened), !data.has_metadata()?)?;
+        data.renew_id_if_metadata_lost()?;
+
+        let inventory = DiskInventory::default();
+        let (propose, proposed) = mpsc::channel::<SetProposal>(PROPOSALS_MAX);
+        let settings = ShardSettings {
+            node: data.node(),
+            lease_ms: config.timing.lease_ms,
+            shrink_after_ms: config.timing.shrink_after_ms,
+            poll_us: config.timing.poll_us,
+            proposals: propose,
+        };
+        let (store, known) = (config.store.clone(), inventory.clone());
+        // A quick start exists only to serve its volume from this node.
+        let needs_disk = config.volume.is_some();
+        let build = move || disks::open_all(prepared, needs_disk, &store, settings, &known);
+        let shard = Shard::spawn("shard-0", build).await.map_err(|error| match error {
+            SpawnError::Thread(source) => {
+                NodeError::System { what: "cannot start a thread", source }
+            }
+            SpawnError::Build(error) => error,
+        })?;
+
+        let me = Node {
+            id: data.node(),
+            name: config.name.clone().map_or_else(host_name, Ok)?,
+            zone: config.zone.clone(),
+            peer: advertised.peer,
+            api: advertised.api,
+            nbd: advertised.nbd,
+        };
+        let security =
+            Security::open(&config.security, &data, &me, Exposure::of(&listeners, config))?;
+        let gate = security.gate.clone();
+        let identity = NodeIdentity::new(data.node(), gate.clone());
+        shard
+            .run(move |shard| async move { shard.set_gate(gate) })
+            .await
+            .map_err(|_| NodeError::shard_gone())?;
+        let links = PeerPool::new(identity.clone());
+        let status = shard.status().await.map_err(|_| NodeError::shard_gone())?;
+        let mut replicas = status.disks.iter().flat_map(|disk| &disk.replicas);
+        let meta = MetaConfig {
+            only_joins: replicas
+                .any(|held| ReplicaLabel::from_bytes(&held.replica_label).is_some()),
+            bootstrap_mode: if config.security.join_token.is_some() {
+                BootstrapMode::Never
+            } else {
+                config.bootstrap
+            },
+            dir: data.meta(),
+            node: data.node(),
+            advertise: me.peer.clone(),
+            seeds: config.seeds.clone(),
+            heartbeat_ms: config.timing.heartbeat_ms,
+            election_ms: config.timing.election_ms,
+            voters: config.voters,
+            replace_after_ms: config.timing.replace_after_ms,
+        };
+        let meta = MetaGroup::open(meta, Arc::new(links.clone())).await?;
+        // Before anybody may connect: a disk that is away has promised what nobody here knows.
+        let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk));
+        opened.record(found).map_err(cannot)?;
+        let replicas = status.disks.iter().flat_map(|disk| &disk.replicas);
+        let held = replicas.map(|held| held.replica).collect();
+        let away =
+            disks::volumes_with_missing_replicas(&meta.catalogue().borrow(), data.node(), &held);
+        shard.suspend_leases(away).await.map_err(|_| NodeError::shard_gone())?;
+        if let Some(cluster) = meta.cluster() {
+            identity.set_cluster(cluster);
+        }
+        quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
+
+        let member = NodeContext::new(NodeContextInner {
+            me,
+            security,
+            meta,
+            shard,
+            links,
+            exports: ExportList::default(),
+            portals: Portals::new(advertised.iscsi),
+            clients: ClientRegistry::default(),
+            sector_mismatches: SectorSizeMismatches::default(),
+            attachments: Attachments::default(),
+            disks: inventory,
+            data_dir_fault: std::sync::Mutex::default(),
+            added_disks: added,
+            known_disks: opened,
+            scrubs: ScrubSchedule::load(data.join(scrub::FILE)).map_err(cannot)?,
+            events: EventLog::load(data.join(events::FILE)).map_err(cannot)?,
+            rules: repair::rules(config),
+            placement: config.placement.clone(),
+            seed_count: config.seeds.iter().collect::<std::collections::BTreeSet<_>>().len(),
+        });
+        security::start(&member, config).await?;
+        let (stopping, stopped) = watch::channel(false);
+        let mut tasks = JoinSet::new();
+        let events = member.events.clone();
+        let until = until_stopped(stopped.clone());
+        tasks.spawn(async move {
+            tokio::select! {
+                () = until => {}
+                () = events.run_writer() => {}
+            }
+            Ok(())
+        });
+        let answering = member.clone();
+        tasks.spawn(async move {
+            set_proposals::forward(answering, proposed).await;
+            Ok(())
+        });
+        let local = |all: &[holdfast_io::net::Listener]| {
+            all.iter().map(|listener| listener.local_addr().clone()).collect::<Vec<_>>()
+        };
+        let Listeners { nbd, api, peer, iscsi } = listeners;
+        let connections = ConnectionLimiter::new(capacity);
+        let addresses = ListenAddresses {
+            nbd: local(&nbd),
+            api: local(&api),
+            peer: peer.as_ref().map(|listener| listener.local_addr().clone()),
+        };
+        if let Some(listener) = peer {
+            let answers = Arc::new(NodePeerHandler {
+                member: member.clone(),
+                connections: connections.clone(),
+            });
+            let shard = member.shard.clone();
+            let peers = PeerListener::new(identity.clone(), shard, answers, stopped.clone());
+            tasks.spawn(async move {
+                peers.accept(listener).await;
+                Ok(())
+            });
+        }
+        let seeds = watch::Sender::new(config.seeds.clone());
+        let registered = watch::Sender::new(false);
+        let service = Arc::new(ApiService::new(
+            member.clone(),
+            addresses.nbd.iter().map(|address| uri::of_listener("nbd", address)).collect(),
+            registered.subscribe(),
+            seeds.clone(),
+            config.store.clone(),
+        ));
+        for listener in api {
+            let (service, until) = (service.clone(), until_stopped(stopped.clone()));
+            tasks.spawn(async move {
+                if let Err(error) = holdfast_api::server::serve(listener, service, until).await {
+                    tracing::error!(%error, "the management API stopped");
+                }
+                Ok(())
+            });
+        }
+        let io_timeout = match config.timing.io_timeout_ms {
+            0 => None,
+            ms => Some(Duration::from_millis(ms)),
+        };
+        let iscsi_config = config.iscsi.clone();
+        let acceptor =
+            Acceptor::new(member.clone(), connections, io_timeout, iscsi_config, stopped);
+        Ok(Self {
+            data,
+            member,
+            identity,
+            nbd,
+            iscsi,
+            addresses,
+            seeds,
+            acceptor,
+            registered,
+            stopping,
+            tasks,
+            reconciling: JoinSet::new(),
+        })
+    }
+
+    /// Becomes part of a cluster and begins to do what it wants of this node.
+    async fn start(&mut self, config: &Config) -> Result<Ready, NodeError> {
+        self.spawn_controller(security::run(self.member.clone(), config.seeds.clone()));
+        if let Some(token) = &config.security.join_token {
+            enrol::join(&self.member, token, &config.seeds).await?;
+        }
+        self.join().await?;
+        let looks = self.acceptor.monitor_clients().await;
+        looks.map_err(|_| NodeError::shard_gone())?;
+        let reconciler = Reconciler::new(self.member.clone(), self.registered.clone());
+        self.reconciling.spawn(reconciler.run());
+        self.spawn_controller(RepairController::new(self.member.clone()).run());
+        self.spawn_controller(scrub::run(self.member.clone(), config.timing.scrub));
+        self.spawn_controller(disks::monitor::run(self.member.clone(), config.store.clone()));
+        self.spawn_controller(data_dir::monitor::run(self.member.clone(), &self.data));
+        self.spawn_controller(voter_events::run(self.member.clone()));
+        self.spawn_controller(catalogue_backups::run(
+            self.member.clone(),
+            catalogue_backups::dir(&self.data),
+        ));
+        let meta = self.member.meta.clone();
+        self.reconciling.spawn(async move {
+            tokio::select! {
+                second = meta.is_second() => Err(second.into()),
+                superseded = meta.is_superseded() => Err(superseded.into()),
+            }
+        });
+        for listener in self.nbd.drain(..) {
+            let acceptor = self.acceptor.clone();
+            self.tasks.spawn(async move {
+                acceptor.accept(listener, ClientProtocol::Nbd).await;
+                Ok(())
+            });
+        }
+        if let Some(listener) = self.iscsi.take() {
+            let acceptor = self.acceptor.clone();
+            self.tasks.spawn(async move {
+                acceptor.accept(listener, ClientProtocol::Iscsi).await;
+                Ok(())
+            });
+        }
+        let volume = {
+            let (member, registered) = (self.member.clone(), self.registered.subscribe());
+            let ready = quick_start::start(&member, registered, config.volume.as_ref());
+            tokio::select! {
+                ready = ready => ready?,
+                failed = first_failure(&mut self.reconciling) => return Err(failed),
+            }
+        };
+        if config.security.secure {
+            key_rotation::renew(&self.member, 0).await.map_err(NodeError::Security)?;
+        }
+        let Ok(shard) = self.member.shard.status().await else {
+            return Err(NodeError::shard_gone());
+        };
+        let me = &self.member.me;
+        tracing::info!(node = %me.id, name = %me.name, "node is up");
+        Ok(Ready {
+            data_dir: config.data_dir.clone(),
+            node: self.data.node(),
+            name: me.name.clone(),
+            nbd: self.addresses.nbd.clone(),
+            api: self.addresses.api.clone(),
+            peer: self.addresses.peer.clone(),
+            backend: shard.disks.first().map(|disk| disk.backend.clone()).unwrap_or_default(),
+            volume,
+        })
+    }
+
+    /// Runs something that acts by itself, and cannot fail.
+    fn spawn_controller(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        self.reconciling.spawn(async {
+            work.await;
+            Ok(())
+        });
+    }
+
+    /// Forms a cluster or joins one, by the seeds that it was started with or by those that
+    /// the API named since.
+    async fn join(&mut self) -> Result<(), NodeError> {
+        let mut seeds = self.seeds.subscribe();
+        loop {
+            let now = seeds.borrow_and_update().clone();
+            if self.identity.cluster().is_none() {
+                tracing::info!(seeds = now.join(","), "looking for a cluster");
+            }
+            tokio::select! {
+                joined = self.member.meta.form_or_join(now) => match joined {
+                    Ok(()) => break,
+                    Err(MetaError::Forgotten) => return Err(foreign_disk(&self.member).await),
+                    Err(error) => return Err(error.into()),
+                },
+                // The sender is this node's own.
+                _ = seeds.changed() => {}
+            }
+        }
+        let Some(cluster) = self.member.meta.cluster() else {
+            unreachable!("the node is now part of a cluster")
+        };
+        self.identity.set_cluster(cluster);
+        let told = self.member.shard.set_cluster(cluster).await;
+        told.map_err(|_| NodeError::shard_gone())
+    }
+
+    /// Resolves when the node cannot go on.
+    async fn failed(&mut self) -> NodeError {
+        tokio::select! {
+            failed = first_failure(&mut self.tasks) => failed,
+            failed = first_failure(&mut self.reconciling) => failed,
+        }
+    }
+
+    async fn shut_down(mut self) {
+        tracing::info!("stopping");
+        handover::evacuate_engines(&self.member).await;
+        self.member.meta.resign().await;
+        // No receiver left means that every task has ended already.
+        let _ = self.stopping.send(true);
+        // Otherwise what is detached below would be attached anew.
+        self.reconciling.shutdown().await;
+        // Clients get the answers that they have coming while the engines still serve.
+        self.acceptor.close_connections().await;
+        if self.member.shard.shutdown().await.is_err() {
+            tracing::error!("the shard stopped unexpectedly; the next start recovers from its log");
+        }
+        let ended = async { while self.tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(TASKS_END_MAX, ended).await.is_err() {
+            tracing::debug!("aborting unfinished API requests");
+        }
+        if tokio::time::timeout(META_CLOSE_MAX, self.member.meta.shutdown()).await.is_err() {
+            tracing::warn!("timed out closing the metadata store; no data is lost");
+        }
+        if let Err(error) = self.member.events.save() {
+            tracing::warn!(%error, "cannot save the event log");
+        }
+        tracing::info!("stopped");
+    }
+}
+
+/// The first task that ends with an error; those that end well are nobody's concern.
+async fn first_failure(tasks: &mut JoinSet<Result<(), NodeError>>) -> NodeError {
+    loop {
+        match tasks.join_next().await {
+            Some(Ok(Err(error))) => return error,
+            Some(Ok(Ok(()))) => {}
+            Some(Err(panic)) => {
+                let source = std::io::Error::other(panic);
+                return NodeError::System { what: "an internal task of the node failed", source };
+            }
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// What the host calls itself.
+fn host_name() -> Result<String, NodeError> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    name.map(|name| name.trim().to_owned()).map_err(|source| NodeError::System {
+        what: "cannot read the host's name; name the node with --name",
+        source,
+    })
+}
+
+/// A node's id in words.
+pub(crate) fn name_of(member: &NodeContext, node: NodeId) -> String {
+    match member.catalogue().node(node) {
+        Some(node) => node.name.clone(),
+        None => node.to_string(),
+    }
+}

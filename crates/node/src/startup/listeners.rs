@@ -1,0 +1,160 @@
+//! Where a node listens, and what it tells others to connect to.
+
+use crate::{Config, DataDir, NodeError};
+use holdfast_io::{
+    group_id,
+    net::{Address, Listener},
+};
+use std::net::SocketAddr;
+
+/// Every listener of a node, bound before anything is written.
+pub(crate) struct Listeners {
+    /// The unix socket, then TCP if it is on.
+    pub(crate) nbd: Vec<Listener>,
+    /// The unix socket, then TCP if it is on.
+    pub(crate) api: Vec<Listener>,
+    pub(crate) peer: Option<Listener>,
+    /// For iSCSI initiators.
+    pub(crate) iscsi: Option<Listener>,
+}
+
+/// What others are told to connect to; empty where nothing listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AdvertisedAddresses {
+    pub(crate) peer: String,
+    pub(crate) api: String,
+    pub(crate) nbd: String,
+    pub(crate) iscsi: LocalPortal,
+}
+
+impl Listeners {
+    /// Binds everything that `config` says.
+    pub(crate) async fn bind(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
+        let unix = config.nbd_socket.clone().unwrap_or_else(|| data.join("nbd.sock"));
+        let mut nbd = vec![listen(&Address::Unix(unix), "--nbd-socket").await?];
+        if let Some(address) = config.nbd {
+            nbd.push(listen(&Address::Tcp(address), "--nbd").await?);
+        }
+        let unix = data.join(holdfast_api::SOCKET_NAME);
+        let mut api = vec![listen(&Address::Unix(unix), "--data-dir").await?];
+        if let Some(group) = &config.socket_group {
+            open_to_group(group, [&nbd[0], &api[0]])?;
+        }
+        if let Some(address) = config.api {
+            api.push(listen(&Address::Tcp(address), "--api").await?);
+        }
+        let peer = match config.listen {
+            Some(address) => Some(listen(&Address::Tcp(address), "--listen").await?),
+            None => None,
+        };
+        let iscsi = match config.iscsi.listen {
+            Some(address) => match Listener::bind(&Address::Tcp(address)).await {
+                Ok(listener) => Some(listener),
+                Err(error) if config.iscsi.optional => {
+                    tracing::info!(%error, "volumes are not served over iSCSI (--iscsi)");
+                    None
+                }
+                Err(source) => return Err(NodeError::Listen { source, option: "--iscsi" }),
+            },
+            None => None,
+        };
+        Ok(Self { nbd, api, peer, iscsi })
+    }
+
+    fn portal(&self, config: &Config, peer: &str) -> LocalPortal {
+        let Some(bound) = tcp(self.iscsi.as_slice()) else { return LocalPortal::default() };
+        let told = &config.iscsi.advertise;
+        let is_any = told.is_none() && bound.ip().is_unspecified();
+        let address = match reachable(told, Some(bound), peer) {
+            // A node alone, which others cannot reach either.
+            address if address.is_empty() => format!("127.0.0.1:{}", bound.port()),
+            address => address,
+        };
+        LocalPortal { address, wildcard_port: is_any.then(|| bound.port()) }
+    }
+
+    /// What others are told.
+    pub(crate) fn advertised(&self, config: &Config) -> Result<AdvertisedAddresses, NodeError> {
+        let peer = match (&config.advertise, tcp(self.peer.as_slice())) {
+            (_, None) => String::new(),
+            (Some(told), Some(_)) => told.clone(),
+            (None, Some(bound)) if bound.ip().is_unspecified() => {
+                let option = "--advertise";
+                return Err(NodeError::Advertise { address: bound.to_string(), option });
+            }
+            (None, Some(bound)) => bound.to_string(),
+        };
+        Ok(AdvertisedAddresses {
+            api: reachable(&config.api_advertise, tcp(&self.api), &peer),
+            nbd: reachable(&config.nbd_advertise, tcp(&self.nbd), &peer),
+            iscsi: self.portal(config, &peer),
+            peer,
+        })
+    }
+}
+
+/// Where initiators connect.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LocalPortal {
+    /// `HOST:PORT`; empty where nothing listens.
+    pub(crate) address: String,
+    /// The port, where it is every address of this machine and nobody has said which to tell: initiators are told the one that
+    /// they came by.
+    pub(crate) wildcard_port: Option<u16>,
+}
+
+async fn listen(address: &Address, option: &'static str) -> Result<Listener, NodeError> {
+    Listener::bind(address).await.map_err(|source| NodeError::Listen { source, option })
+}
+
+/// Lets the members of a group use unix sockets.
+fn open_to_group(group: &str, sockets: [&Listener; 2]) -> Result<(), NodeError> {
+    let Some(id) = group_id(group).map_err(|source| NodeError::Groups { source })? else {
+        return Err(NodeError::NoGroup { group: group.to_owned() });
+    };
+    sockets.into_iter().try_for_each(|socket| {
+        socket.open_to_group(id).map_err(|source| NodeError::SocketGroup {
+            socket: socket.local_addr().to_string(),
+            group: group.to_owned(),
+            source,
+        })
+    })
+}
+
+fn tcp(listeners: &[Listener]) -> Option<SocketAddr> {
+    listeners.iter().find_map(|listener| match listener.local_addr() {
+        Address::Tcp(address) => Some(*address),
+        Address::Unix(_) => None,
+    })
+}
+
+/// What was told; else what is bound, by the host that other nodes use when all are.
+fn reachable(told: &Option<String>, bound: Option<SocketAddr>, peer: &str) -> String {
+    match (told, bound) {
+        (_, None) => String::new(),
+        (Some(told), Some(_)) => told.clone(),
+        (None, Some(bound)) if bound.ip().is_unspecified() => match peer.rsplit_once(':') {
+            Some((host, _)) => format!("{host}:{}", bound.port()),
+            None => String::new(),
+        },
+        (None, Some(bound)) => bound.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_bound_to_all_addresses_is_told_by_the_host_of_the_node() {
+        let all: SocketAddr = "0.0.0.0:10829".parse().unwrap();
+        let one: SocketAddr = "10.0.0.1:10829".parse().unwrap();
+        let told = Some("lb:1".to_owned());
+        assert_eq!(reachable(&None, Some(all), "n1.lan:10819"), "n1.lan:10829");
+        assert_eq!(reachable(&None, Some(all), "[fd00::1]:10819"), "[fd00::1]:10829");
+        assert_eq!(reachable(&None, Some(one), "n1.lan:10819"), "10.0.0.1:10829");
+        assert_eq!(reachable(&told, Some(all), "n1.lan:10819"), "lb:1");
+        assert_eq!(reachable(&told, None, "n1.lan:10819"), "", "nothing listens there");
+        assert_eq!(reachable(&None, Some(all), ""), "");
+    }
+}

@@ -1,0 +1,195 @@
+//! Copies of the catalogue in the data directory, for the day on which the metadata group is lost
+//! ([`holdfast_meta::Export`]): `catalogue/latest.json`, and the last of each day before.
+
+mod erase;
+
+use crate::{cluster::context::NodeContext, storage::data_dir::DataDir};
+use chrono::{DateTime, SecondsFormat};
+use holdfast_io::crashsafe;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+use tokio::time::{sleep, timeout};
+
+/// The directory.
+const DIR: &str = "catalogue";
+/// The newest copy in it.
+const LATEST: &str = "latest.json";
+/// Days that are kept.
+const DAYS_MAX: usize = 14;
+/// The least time between two daily copies, on the monotonic clock. Each one pushes out the oldest, so a
+/// wall clock that jumps from day to day must not be able to add many.
+const ROTATE_MIN: Duration = Duration::from_secs(12 * 3600);
+/// What changes together is written together: a new volume and its replicas, say.
+const BATCH_DELAY: Duration = Duration::from_secs(1);
+/// From one copy to the next, at least.
+const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// Without any change it is looked so often whether a day has begun.
+const POLL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Where a node keeps its copies.
+#[must_use]
+pub fn dir(data: &DataDir) -> PathBuf {
+    data.join(DIR)
+}
+
+/// The newest copy in `dir`, then those of days, the latest first.
+///
+/// # Errors
+/// The directory cannot be read; one that is not there has none.
+pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut days = daily_backups(dir)?;
+    days.reverse();
+    let latest = Some(dir.join(LATEST)).filter(|latest| latest.exists());
+    Ok(latest.into_iter().chain(days).collect())
+}
+
+/// The daily copies, the oldest first. Their position in the metadata log decides, because a date may be wrong.
+fn daily_backups(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match std::fs::read_dir(dir) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let mut days = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        if name.ends_with(".json") && name.starts_with(|first: char| first.is_ascii_digit()) {
+            days.push(path);
+        }
+    }
+    days.sort_by_cached_key(|path| {
+        let copy = json_of(path).unwrap_or_default();
+        (copy["lineage"].as_u64(), copy["log_index"].as_u64(), path.clone())
+    });
+    Ok(days)
+}
+
+/// Stores `text`, which was written `at` that time (RFC 3339), as the newest copy. With `may_rotate`, the
+/// previous one becomes the daily copy of its day if that day is over and has none. Returns whether it did.
+fn store_backup(dir: &Path, at: &str, text: &str, may_rotate: bool) -> io::Result<bool> {
+    crashsafe::create_dir(dir)?;
+    let latest = dir.join(LATEST);
+    let over = day_of(&latest).filter(|day| may_rotate && !at.starts_with(day));
+    let daily = over.map(|day| dir.join(format!("{day}.json"))).filter(|daily| !daily.exists());
+    if let Some(daily) = &daily {
+        // A crash here leaves it under its new name: it is found there as well.
+        std::fs::rename(&latest, daily)?;
+        let days = daily_backups(dir)?;
+        for old in &days[..days.len().saturating_sub(DAYS_MAX)] {
+            crashsafe::remove(old)?;
+        }
+    }
+    crashsafe::atomic_write(&latest, text.as_bytes())?;
+    Ok(daily.is_some())
+}
+
+fn json_of(copy: &Path) -> Option<serde_json::Value> {
+    serde_json::from_slice(&std::fs::read(copy).ok()?).ok()
+}
+
+/// The day on which a copy was written, such as 2026-12-22.
+fn day_of(copy: &Path) -> Option<String> {
+    let copy = json_of(copy)?;
+    let day = copy["written"].as_str()?.get(..10)?;
+    day.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-').then(|| day.to_owned())
+}
+
+/// The time now, as text.
+#[must_use]
+pub(crate) fn now_text() -> String {
+    let now = i64::try_from(crate::controllers::scrub::now_s()).unwrap_or(i64::MAX);
+    let now = DateTime::from_timestamp(now, 0).unwrap_or_default();
+    now.to_rfc3339_opts(SecondsFormat::Secs, true)
+}
+
+/// Writes a copy after each change, and each day, until it is dropped.
+pub(crate) async fn run(member: NodeContext, dir: PathBuf) {
+    let mut changes = member.meta.catalogue();
+    let (mut day, mut failed) = (String::new(), false);
+    let mut rotated: Option<Instant> = None;
+    let mut eraser = erase::KeyEraser::default();
+    loop {
+        changes.mark_unchanged();
+        let is_erased = eraser.run_pass(&member.meta, &dir).await;
+        let at = now_text();
+        if let Some(export) = member.meta.export(at.clone()) {
+            eraser.note(&export);
+            let (dir, text) = (dir.clone(), at.clone());
+            let may_rotate = rotated.is_none_or(|at| at.elapsed() >= ROTATE_MIN);
+            let kept = tokio::task::spawn_blocking(move || {
+                store_backup(&dir, &text, &export.to_text(), may_rotate)
+            });
+            match kept.await {
+                Ok(Ok(has_rotated)) => {
+                    (day, failed) = (at, false);
+                    rotated = has_rotated.then(Instant::now).or(rotated);
+                }
+                Ok(Err(error)) if !failed => {
+                    failed = true;
+                    tracing::warn!(%error, "cannot save a copy of the catalogue; retrying");
+                }
+                _ => {}
+            }
+        }
+        sleep(WRITE_INTERVAL_MIN).await;
+        while is_erased && timeout(POLL_INTERVAL, changes.changed()).await.is_err() {
+            let has_begun = now_text().get(..10) != day.get(..10);
+            if failed || has_begun {
+                break;
+            }
+        }
+        sleep(BATCH_DELAY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_and_the_last_of_each_day_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("copies");
+        assert!(list(&dir).unwrap().is_empty());
+        let text = |at: &str| format!("{{\"written\": \"{at}\"}}");
+        for day in 1..=20 {
+            for hour in ["08", "20"] {
+                let at = format!("2026-12-{day:02}T{hour}:00:00Z");
+                store_backup(&dir, &at, &text(&at), true).unwrap();
+            }
+        }
+        std::fs::write(dir.join("notes.txt"), "mine").unwrap();
+        let all = list(&dir).unwrap();
+        assert_eq!(all.len(), 1 + DAYS_MAX);
+        let read = |path: &PathBuf| std::fs::read_to_string(path).unwrap();
+        assert_eq!(read(&all[0]), text("2026-12-20T20:00:00Z"));
+        assert_eq!(read(&all[1]), text("2026-12-19T20:00:00Z"));
+        assert_eq!(read(&all[DAYS_MAX]), text("2026-12-06T20:00:00Z"));
+    }
+
+    #[test]
+    fn a_wrong_date_neither_overwrites_a_daily_copy_nor_decides_which_is_pruned() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut index = 0;
+        let mut write = |at: &str, may_rotate| {
+            index += 1;
+            let text = serde_json::json!({"written": at, "log_index": index}).to_string();
+            store_backup(dir.path(), at, &text, may_rotate).unwrap()
+        };
+        write("2031-01-01", true);
+        (10..=24).for_each(|day| assert!(write(&format!("2026-12-{day}"), true)));
+        assert!(!dir.path().join("2031-01-01.json").exists(), "it was the oldest");
+        assert!(!write("2026-12-15", false) && !write("2026-12-24", true));
+        assert_eq!(json_of(&dir.path().join("2026-12-15.json")).unwrap()["log_index"], 7);
+    }
+
+    #[test]
+    fn the_time_is_text_that_begins_with_the_day() {
+        let now = now_text();
+        assert_eq!((now.len(), &now[10..11]), ("2026-12-22T21:50:43Z".len(), "T"));
+    }
+}

@@ -1,0 +1,170 @@
+//! Decides whether a path may be used as a disk, and locks it.
+//!
+//! The checks that protect other people's data run only before a disk is formatted. A path that
+//! already holds a Holdfast disk skips them, and a path where the node had a disk is never
+//! formatted unless the operator asks for it.
+
+use crate::{
+    Config, DiskConfig, LogDisk, NodeError, StoreConfig, storage::added_disks::AddedDisks,
+    storage::known_disks::KnownDisks, storage::mounts,
+};
+use holdfast_io::{DirLock, LOG_DISK_PREFIX, crashsafe, dirlock::LOCK_FILE};
+use holdfast_replica::disk_ids_at;
+use std::{
+    io,
+    path::{Path, absolute},
+};
+
+/// The names that an interrupted format or the file system itself leaves in a directory.
+const LEFTOVERS: [&str; 5] = [LOCK_FILE, "superblock", "wal", "data", "lost+found"];
+
+/// A disk that this process has locked and not yet opened.
+pub(crate) struct PreparedDisk {
+    pub(super) config: DiskConfig,
+    pub(super) lock: Option<DirLock>,
+    pub(super) may_format: bool,
+}
+
+/// A disk that the node tries to open at its start.
+pub(crate) struct CandidateDisk {
+    pub(super) config: DiskConfig,
+    pub(super) prepared: Result<PreparedDisk, NodeError>,
+    /// Its failure stops the start. This holds only for the new disks of a new node, where a
+    /// failure is most likely a typing error.
+    pub(super) is_required: bool,
+}
+
+/// Prepares the disks of the settings and those that were added later. Blocks.
+pub(crate) fn prepare_all(
+    config: &Config,
+    (added, opened): (&AddedDisks, &KnownDisks),
+    is_first_start: bool,
+) -> Result<Vec<CandidateDisk>, NodeError> {
+    if is_first_start {
+        log_disk(&config.store)?;
+    }
+    let added = added.disks();
+    let mut candidates: Vec<CandidateDisk> = Vec::new();
+    for disk in config.disks().into_iter().chain(added.iter().cloned()) {
+        if candidates.iter().any(|other| other.config.path == disk.path) {
+            continue;
+        }
+        let is_known =
+            opened.at(&disk.path).is_some() || added.iter().any(|other| other.path == disk.path);
+        let prepared = match is_known {
+            true => opened.check(&disk.path).and_then(|()| prepare_known(&disk, &config.store)),
+            false => prepare(disk.clone()),
+        };
+        let is_required = is_first_start && !is_known;
+        let prepared = if is_required { Ok(prepared?) } else { prepared };
+        candidates.push(CandidateDisk { config: disk, prepared, is_required });
+    }
+    Ok(candidates)
+}
+
+/// Prepares a path where the node had a disk before. Blocks.
+pub(super) fn prepare_known(
+    config: &DiskConfig,
+    store: &StoreConfig,
+) -> Result<PreparedDisk, NodeError> {
+    let path = &config.path;
+    let may_overwrite = !store.overwrite.is_empty() && path.exists() && !path.is_dir();
+    let ids = disk_ids_at(path).map_err(|source| cannot_open(path, source))?;
+    if ids.is_empty() && !may_overwrite {
+        return Err(NodeError::DiskMissing { path: path.clone() });
+    }
+    lock(config.clone(), may_overwrite)
+}
+
+/// Prepares a path that the operator names as a new disk, and creates its directory. Blocks.
+pub(crate) fn prepare(config: DiskConfig) -> Result<PreparedDisk, NodeError> {
+    let path = &config.path;
+    // Opening the disk reports an unreadable superblock with a better message.
+    if disk_ids_at(path).is_ok_and(|ids| !ids.is_empty()) {
+        return lock(config, true);
+    }
+    check_path(path)?;
+    if let Some(missing) = mounts::missing(path) {
+        return Err(NodeError::NotMounted { path: path.clone(), missing });
+    }
+    let cannot = |source| cannot_open(path, source);
+    if !path.exists() {
+        if is_device_name(path) {
+            let message = "there is no such device; check its name";
+            return Err(cannot(io::Error::new(io::ErrorKind::NotFound, message)));
+        }
+        crashsafe::create_dir(path).map_err(cannot)?;
+    }
+    // This check precedes the lock, so that a foreign directory gets no lock file.
+    if path.is_dir() {
+        for entry in std::fs::read_dir(path).map_err(cannot)? {
+            let name = entry.map_err(cannot)?.file_name();
+            if !LEFTOVERS.iter().any(|leftover| name == *leftover) {
+                return Err(NodeError::ForeignDisk { path: path.clone() });
+            }
+        }
+    }
+    lock(config, true)
+}
+
+/// Locks a directory. A device is locked when it is opened.
+fn lock(config: DiskConfig, may_format: bool) -> Result<PreparedDisk, NodeError> {
+    let path = &config.path;
+    let lock = path.is_dir().then(|| DirLock::acquire(path)).transpose();
+    let lock = lock.map_err(|source| cannot_open(path, source))?;
+    Ok(PreparedDisk { config, lock, may_format })
+}
+
+/// Returns the directory for the write-ahead logs, if one is configured. Blocks.
+///
+/// # Errors
+/// It is configured and cannot be used.
+pub(super) fn log_disk(store: &StoreConfig) -> Result<Option<&LogDisk>, NodeError> {
+    let Some(log_disk @ LogDisk { path, .. }) = &store.log_disk else { return Ok(None) };
+    let entries = std::fs::read_dir(path);
+    let entries = entries.map_err(|source| NodeError::LogDisk { path: path.clone(), source })?;
+    let mut names = entries.flatten().map(|entry| entry.file_name());
+    if !names.any(|name| name.to_string_lossy().starts_with(LOG_DISK_PREFIX)) {
+        check_path(path)?;
+        if let Some(missing) = mounts::missing(path) {
+            return Err(NodeError::NotMounted { path: path.clone(), missing });
+        }
+    }
+    Ok(Some(log_disk))
+}
+
+/// Refuses a new data directory, disk or log disk whose absolute path has a control character.
+///
+/// # Errors
+/// [`NodeError::ControlCharacter`].
+pub fn check_path(path: &Path) -> Result<(), NodeError> {
+    let path = absolute(path).unwrap_or_else(|_| path.to_owned());
+    match path.to_string_lossy().contains(char::is_control) {
+        true => Err(NodeError::ControlCharacter { path }),
+        false => Ok(()),
+    }
+}
+
+/// Whether a path can only mean a device: a directory made there would be in memory.
+fn is_device_name(path: &Path) -> bool {
+    path.starts_with("/dev") && !path.starts_with("/dev/shm")
+}
+
+fn cannot_open(path: &Path, source: io::Error) -> NodeError {
+    NodeError::DiskOpen { path: path.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::PathBuf;
+
+    #[test]
+    fn a_device_that_is_not_there_becomes_no_directory() {
+        let path = PathBuf::from("/dev/holdfast-no-such-device");
+        let config = DiskConfig { path: path.clone(), capacity_bytes: None };
+        let Err(error) = prepare(config) else { panic!("prepared") };
+        assert!(error.to_string().contains("no such device"), "{error}");
+        assert!(!path.exists());
+    }
+}

@@ -1,0 +1,184 @@
+//! Which disk was at which path, so that a blank one in its place is not taken for new: device
+//! names change places at a boot, and directories may be mount points.
+//!
+//! The file `opened` in the data directory: its version, then a line for each disk with its id
+//! and its absolute path.
+
+use crate::{
+    NodeError, storage::added_disks::read_list, storage::data_dir::monitor::restore_file,
+    storage::mounts,
+};
+use holdfast_io::crashsafe;
+use holdfast_types::DiskId;
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read as _},
+    path::{Path, PathBuf, absolute},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+/// The file's name.
+pub(crate) const FILE: &str = "opened";
+const FIRST_LINE: &str = "holdfast opened disks 1";
+
+/// The list. Clones share it.
+#[derive(Clone)]
+pub(crate) struct KnownDisks {
+    file: Arc<PathBuf>,
+    entries: Arc<Mutex<BTreeMap<PathBuf, DiskId>>>,
+}
+
+impl KnownDisks {
+    /// Reads the list; none is an empty one, and so is that of a later version.
+    pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
+        let held = match read_list(&file, FIRST_LINE) {
+            Ok(text) => parse(&text),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
+            Err(error) => return Err(error),
+        };
+        Ok(Self { file: Arc::new(file), entries: Arc::new(Mutex::new(held)) })
+    }
+
+    /// Refuses a disk that would be formatted although data of this node is somewhere else now.
+    pub(crate) fn check(&self, path: &Path) -> Result<(), NodeError> {
+        if !is_blank(path) {
+            return Ok(());
+        }
+        let path = path.to_owned();
+        if let Some(missing) = mounts::missing(&path) {
+            return Err(NodeError::NotMounted { path, missing });
+        }
+        match self.at(&path) {
+            Some(disk) => Err(NodeError::BlankDisk { path, disk }),
+            None => Ok(()),
+        }
+    }
+
+    /// Where disks were.
+    pub(crate) fn paths(&self) -> Vec<PathBuf> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
+    }
+
+    /// The disk that was there last.
+    pub(crate) fn at(&self, path: &Path) -> Option<DiskId> {
+        let held = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        held.get(&absolute(path).ok()?).copied()
+    }
+
+    /// Notes what is open where, also where it shows when it is not mounted. Blocks.
+    pub(crate) fn record(
+        &self,
+        disks: impl IntoIterator<Item = (PathBuf, DiskId)>,
+    ) -> io::Result<()> {
+        self.change(|held| {
+            for (path, disk) in disks {
+                if path.is_dir() {
+                    mounts::mark(&path);
+                }
+                let line = path.to_str().is_some_and(|path| !path.contains('\n'));
+                if let (true, Ok(path)) = (line, absolute(&path)) {
+                    held.insert(path, disk);
+                }
+            }
+        })
+    }
+
+    /// A disk is given up: whatever stands in its place is new. Blocks.
+    pub(crate) fn forget(&self, path: &Path) -> io::Result<()> {
+        self.change(|held| {
+            absolute(path).map(|path| held.remove(&path)).ok();
+        })
+    }
+
+    /// Writes the list again if its file was deleted. Returns whether it did. Blocks.
+    pub(crate) fn restore(&self) -> io::Result<bool> {
+        let held = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(!held.is_empty() && restore_file(&self.file, serialize(&held).as_bytes())?)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<PathBuf, DiskId>)) -> io::Result<()> {
+        let mut held = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut new = held.clone();
+        change(&mut new);
+        if new != *held {
+            crashsafe::atomic_write(&self.file, serialize(&new).as_bytes())?;
+            *held = new;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a directory or device holds nothing of ours or, at its beginning, of others. One that
+/// cannot be read is for those to judge who open it.
+fn is_blank(path: &Path) -> bool {
+    /// Where a device has its superblocks.
+    const SUPERBLOCK_AREA_BYTES: usize = 8192;
+    if !path.exists() {
+        // A name that no device has is another mistake.
+        return !path.starts_with("/dev");
+    }
+    if path.is_dir() {
+        return !path.join("superblock").exists();
+    }
+    let mut beginning = [0; SUPERBLOCK_AREA_BYTES];
+    let read = File::open(path).and_then(|mut device| device.read_exact(&mut beginning));
+    read.is_ok() && beginning.iter().all(|&byte| byte == 0)
+}
+
+fn serialize(disks: &BTreeMap<PathBuf, DiskId>) -> String {
+    let lines = disks.iter().map(|(path, disk)| format!("{disk} {}\n", path.display()));
+    format!("{FIRST_LINE}\n{}", lines.collect::<String>())
+}
+
+fn parse(text: &str) -> BTreeMap<PathBuf, DiskId> {
+    let mut lines = text.split('\n');
+    if lines.next() != Some(FIRST_LINE) {
+        return BTreeMap::new();
+    }
+    let disk = |line: &str| {
+        let (disk, path) = line.split_once(' ')?;
+        Some((path.into(), disk.parse().ok()?))
+    };
+    lines.filter_map(disk).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_start_knows_what_was_where() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(FILE);
+        let (one, two) = (DiskId::from_u128(1), DiskId::from_u128(2));
+        let opened = KnownDisks::load(file.clone()).unwrap();
+        opened.record([("/mnt/a disk".into(), one), ("relative".into(), two)]).unwrap();
+        let again = KnownDisks::load(file.clone()).unwrap();
+        assert_eq!(again.at(Path::new("/mnt/a disk")), Some(one));
+        assert_eq!(again.at(&absolute("relative").unwrap()), Some(two));
+        assert_eq!(again.at(Path::new("/mnt")), None);
+        again.forget(Path::new("/mnt/a disk")).unwrap();
+        assert_eq!(KnownDisks::load(file).unwrap().at(Path::new("/mnt/a disk")), None);
+    }
+
+    #[test]
+    fn what_is_blank_where_a_disk_was_is_not_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, device) = (dir.path().join("disk"), dir.path().join("device"));
+        std::fs::write(&device, [0; 8192]).unwrap();
+        let opened = KnownDisks::load(dir.path().join(FILE)).unwrap();
+        for path in [&disk, &device] {
+            opened.check(path).unwrap();
+            opened.record([(path.clone(), DiskId::from_u128(1))]).unwrap();
+            let refused = opened.check(path).unwrap_err();
+            assert!(matches!(refused, NodeError::BlankDisk { .. }), "{refused}");
+            opened.forget(path).unwrap();
+            opened.check(path).unwrap();
+        }
+        opened.record([(disk.clone(), DiskId::from_u128(1))]).unwrap();
+        std::fs::create_dir(&disk).unwrap();
+        std::fs::write(disk.join("superblock"), "x").unwrap();
+        opened.check(&disk).unwrap();
+    }
+}

@@ -1,0 +1,58 @@
+//! How much this node's disks have left for data: what they have at hand, and what is free below them.
+
+use crate::{cluster::context::NodeContext, storage::disks::size_and_free};
+use holdfast_meta::repair_controller::DiskUtilization;
+use holdfast_types::{DiskId, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::{path::PathBuf, time::Duration};
+use tokio::time::timeout;
+
+/// Longest wait for a file system to say what it has: one that hangs is not asked for more.
+const FILE_SYSTEM_MAX: Duration = Duration::from_millis(500);
+
+/// How much of a disk is taken.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SpaceReport {
+    pub(crate) disk: DiskId,
+    pub(crate) used_bytes: u64,
+    /// What data can still take, also by what is free on the file system below.
+    pub(crate) free_bytes: u64,
+    /// What each replica takes, about.
+    pub(crate) replicas: Vec<(ReplicaId, u64)>,
+}
+
+impl SpaceReport {
+    /// How much of the disk is taken.
+    pub(crate) fn space(&self) -> DiskUtilization {
+        DiskUtilization { used_bytes: self.used_bytes, free_bytes: self.free_bytes }
+    }
+}
+
+/// Of all disks here that work.
+pub(crate) async fn of_disks(member: &NodeContext) -> Result<Vec<SpaceReport>, String> {
+    let status = member.shard.status().await.map_err(|gone| gone.to_string())?;
+    let mut found = Vec::new();
+    for disk in status.disks.into_iter().filter(|disk| disk.failure.is_none()) {
+        let space = disk.space;
+        let growth_bytes = space.growth_bytes.min(file_system_free_bytes(disk.label.into()).await);
+        found.push(SpaceReport {
+            disk: disk.disk,
+            used_bytes: space.used_bytes,
+            free_bytes: space.free_bytes.saturating_add(growth_bytes),
+            replicas: space.replicas,
+        });
+    }
+    Ok(found)
+}
+
+/// Bytes that the file system of a disk has; a device has what it has.
+async fn file_system_free_bytes(path: PathBuf) -> u64 {
+    let asked = tokio::task::spawn_blocking(move || match path.metadata() {
+        Ok(found) if !found.is_dir() => u64::MAX,
+        _ => size_and_free(&path).map_or(0, |(_, free)| free),
+    });
+    match timeout(FILE_SYSTEM_MAX, asked).await {
+        Ok(Ok(free)) => free,
+        _ => 0,
+    }
+}

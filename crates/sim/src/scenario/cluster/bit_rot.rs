@@ -1,0 +1,95 @@
+//! The end of a cluster that is scrubbed: when clients have left, blocks rot on its disks, and each volume
+//! gets *one* scrub. Nothing else can find them, and the last look at the replicas excuses none.
+
+use super::{
+    World,
+    machine::Machine,
+    params::{MS, SECOND},
+};
+use crate::{
+    invariants::{Violation, liveness},
+    model::WriteId,
+};
+use holdfast_engine::scrub::HOLD_MS;
+use holdfast_types::{BLOCK_BYTES, block_crc};
+use std::{collections::BTreeSet, ops::Range};
+
+/// A scrub ends within this time when nothing goes wrong.
+const SCRUB_NS: u64 = 120 * SECOND;
+/// Until holds are over that nobody released, and all is applied.
+const APPLIED_NS: u64 = HOLD_MS * MS + 15 * SECOND;
+/// Stretches of each replica that rot, and their blocks: some cover whole slots.
+const STRETCHES: Range<u64> = 0..4;
+const STRETCH_BLOCKS: Range<u64> = 1..40;
+/// For how long one node does not answer the scrub.
+const DEAF_NS: Range<u64> = 0..6 * SECOND;
+
+impl World {
+    /// Corrupts blocks after the clients have left, and gives each volume one scrub to repair them.
+    pub(super) fn rot_and_scrub(&mut self) -> Result<(), Violation> {
+        self.scrub_once(Vec::new())?;
+        // Other damage has used up what a quorum can do without. A device has its log among the data.
+        let volumes = 0..self.volumes.len();
+        if self.shape.disk.device
+            || self.machines.iter().any(Machine::is_hurt)
+            || volumes.clone().any(|index| self.is_beyond_help(index))
+        {
+            return Ok(());
+        }
+        self.apply_all()?;
+        volumes.clone().for_each(|index| self.rot(index));
+        let node = self.scrubs.rng.within(0..self.machines.len() as u64) as usize;
+        self.scrubs.deaf = Some((node, self.now_ns() + self.scrubs.rng.within(DEAF_NS)));
+        self.scrub_once(volumes.collect())?;
+        self.apply_all()
+    }
+
+    /// Ends the scrubs of all other volumes, and waits for one of each of these.
+    fn scrub_once(&mut self, volumes: Vec<usize>) -> Result<(), Violation> {
+        self.scrubs.wanted = Some(volumes);
+        let over = self.run_until(self.now_ns() + SCRUB_NS, |world| world.scrubs.are_over())?;
+        over.then_some(()).ok_or_else(|| liveness::overdue("a scrub does not end"))
+    }
+
+    fn apply_all(&mut self) -> Result<(), Violation> {
+        let applied = |world: &mut Self| {
+            world.volumes.iter().all(|volume| {
+                let mut replicas = volume.replicas.iter().filter_map(|((node, _), replica)| {
+                    world.machines[*node].process.as_ref()?.replica(volume.id, *replica)
+                });
+                replicas.all(|(_, held)| held.applied_lsn == volume.reference_log.committed().lsn)
+            })
+        };
+        let done = self.run_until(self.now_ns() + APPLIED_NS, applied)?;
+        done.then_some(())
+            .ok_or_else(|| liveness::overdue("a replica applies nothing after a scrub"))
+    }
+
+    /// Flips a bit in stretches of blocks, on any replicas; each block stays good on one.
+    fn rot(&mut self, index: usize) {
+        let (volume, rng) = (&self.volumes[index], &mut self.scrubs.rng);
+        let crcs = volume.reference_log.blocks();
+        let mut good = vec![volume.replicas.len(); crcs.len()];
+        for (node, at) in volume.replicas.keys() {
+            let mut bad = BTreeSet::new();
+            for _ in 0..rng.within(STRETCHES) {
+                let first = rng.within(0..crcs.len() as u64);
+                bad.extend(first as usize..(first + rng.within(STRETCH_BLOCKS)) as usize);
+            }
+            bad.retain(|block| good.get(*block).is_some_and(|copies| *copies > 1));
+            bad.iter().for_each(|block| good[*block] -= 1);
+            let disk = &mut self.machines[*node].drives[*at].disk;
+            for page in 0..disk.file_bytes("data") / BLOCK_BYTES as u64 {
+                let Some(bytes) = disk.content("data", page) else { continue };
+                let crc = block_crc(&bytes);
+                let encrypted = volume.secrets.as_ref().and_then(|secrets| secrets.named_by(crc));
+                let (block, digest) = encrypted.unwrap_or((WriteId::named_in(&bytes).1, crc));
+                let block = block.get() as usize;
+                if bad.contains(&block) && crcs[block] == Some(digest) {
+                    disk.flip_bit("data", page, rng.within(0..8 * BLOCK_BYTES as u64) as usize);
+                    self.counters.blocks_rotted += 1;
+                }
+            }
+        }
+    }
+}

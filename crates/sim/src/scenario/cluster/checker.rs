@@ -1,0 +1,515 @@
+//! Everything that happens in a cluster, held against the invariants while it happens.
+
+use super::{
+    VolumeFacts, World,
+    drive::{Drive, ReplicaLocation},
+    engine_host::EngineHost,
+    machine::Process,
+};
+use crate::{
+    disk::PowerCutMode,
+    invariants::{
+        Invariant::I8PersistBeforePromise, Violation, ensure, i1_one_writer, i2_log_matching,
+        i3_commit_is_forever, i4_acked_means_committed, i7_applied_is_committed,
+        i8_persist_before_promise, i10_bounded, i12_only_ciphertext,
+    },
+    model::{RecordId, SECTOR_BYTES, WriteId},
+};
+use holdfast_block::{BlockError, Op, SessionId};
+use holdfast_engine::{
+    core::{EngineCommand, EngineCore, EngineEvent as ToEngine, MEMBERS_MAX, MemberId},
+    shard::AttachedVolumeNo,
+};
+use holdfast_replica::{DiskStore, Event, VolumeReport};
+use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, ReplicaId, VolumeId};
+use holdfast_wire::{FromReplica, Record, RecordOp};
+use std::collections::BTreeMap;
+
+/// One in so many acknowledgements is held against the disks themselves.
+const COMPARE_EVERY: u64 = 211;
+
+/// What a replica has said, and must never take back.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReplicaPromises {
+    /// The highest epoch that it has promised.
+    pub(super) promised: Epoch,
+    /// It holds the log up to here on stable storage.
+    pub(super) durable: RecordId,
+    /// An engine of this epoch has asked it to drop what is above; it may have by now.
+    truncate: Option<(Epoch, Lsn)>,
+}
+
+impl ReplicaPromises {
+    /// What its log must reach after a crash.
+    pub(super) fn floor(&self) -> Lsn {
+        let truncated = self.truncate.map_or(Lsn::new(u64::MAX), |(_, last)| last);
+        self.durable.lsn.min(truncated)
+    }
+}
+
+/// What is watched of an engine.
+#[derive(Debug, Default)]
+pub(super) struct WatchedEngine {
+    /// Where its members are.
+    members: BTreeMap<MemberId, ReplicaLocation>,
+    /// The commit LSN that was looked at last.
+    commit: Lsn,
+    /// The writes under way, as their data says.
+    writes: BTreeMap<(SessionId, u64), WriteId>,
+}
+
+pub(super) fn end_of(report: &VolumeReport, lsn: Lsn) -> RecordId {
+    RecordId { lsn, epoch: i2_log_matching::epoch_at(&report.epochs, lsn) }
+}
+
+impl World {
+    fn drive(&mut self, node: usize, at: usize) -> &mut Drive {
+        &mut self.machines[node].drives[at]
+    }
+
+    /// The volume, if it has a replica on this disk: another disk may hold what is left of an earlier one.
+    fn volume_on(&self, id: VolumeId, site: ReplicaLocation) -> Option<usize> {
+        let index = self.volume_of(id)?;
+        self.volumes[index].replicas.contains_key(&site).then_some(index)
+    }
+
+    fn report_of(disk_store: &DiskStore, volume: VolumeId) -> Option<VolumeReport> {
+        disk_store.volumes().into_iter().find(|report| report.volume == volume)
+    }
+
+    /// A node is given an epoch.
+    pub(super) fn watch_grant(
+        &mut self,
+        node: usize,
+        granted: &holdfast_meta::Volume,
+    ) -> Result<(), Violation> {
+        let Some(index) = self.volume_of(granted.id) else { return Ok(()) };
+        let before = self.volumes[index].granted.insert(granted.epoch, node);
+        i1_one_writer::check_granted(granted.id, granted.epoch, before, node)
+    }
+
+    /// An engine begins.
+    pub(super) fn watch_beginning(&mut self, node: usize, post: &EngineHost) {
+        let Some(index) = self.volume_of(post.volume) else { return };
+        self.volumes[index].engines.insert((node, post.epoch), WatchedEngine::default());
+    }
+
+    /// An engine may have new members.
+    pub(super) fn watch_members(
+        &mut self,
+        node: usize,
+        process: &Process,
+        attached_volume: AttachedVolumeNo,
+    ) {
+        let Some(post) = process.posts.get(&attached_volume) else { return };
+        let Some(index) = self.volume_of(post.volume) else { return };
+        let site = |member| {
+            let spec = process.core.member(attached_volume, member)?;
+            Some((member, self.site_of(spec.node, spec.disk)?))
+        };
+        let members: Vec<_> = (0..MEMBERS_MAX).map(MemberId).filter_map(site).collect();
+        if let Some(watched) = self.volumes[index].engines.get_mut(&(node, post.epoch)) {
+            watched.members.extend(members);
+        }
+    }
+
+    /// An engine is gone.
+    pub(super) fn watch_end(&mut self, node: usize, volume: VolumeId, epoch: Epoch) {
+        if let Some(index) = self.volume_of(volume) {
+            self.volumes[index].engines.remove(&(node, epoch));
+        }
+    }
+
+    /// What an engine hears of its clients.
+    pub(super) fn watch_requests(&mut self, node: usize, engine: &EngineCore, event: &ToEngine) {
+        let Some(index) = self.volume_of(engine.volume()) else { return };
+        let key = (node, engine.epoch());
+        let Some(watched) = self.volumes[index].engines.get_mut(&key) else { return };
+        match event {
+            ToEngine::Request { session, request } => {
+                if let Op::Write { data, .. } = &request.op
+                    && let Some(piece) = data.pieces.first()
+                {
+                    let (id, _) = WriteId::named_in(&piece[data.lead..data.lead + SECTOR_BYTES]);
+                    watched.writes.insert((*session, request.tag), id);
+                }
+            }
+            ToEngine::SessionClosed { session } => {
+                watched.writes.retain(|(of, _), _| of != session);
+            }
+            _ => {}
+        }
+    }
+
+    /// Everything that an engine wants, before it is carried out.
+    pub(super) fn watch_commands(
+        &mut self,
+        node: usize,
+        engine: &EngineCore,
+        commands: &[EngineCommand],
+    ) -> Result<(), Violation> {
+        let Some(index) = self.volume_of(engine.volume()) else { return Ok(()) };
+        let key = (node, engine.epoch());
+        let known = self.volumes[index].engines.get(&key).map_or(Lsn::ZERO, |seen| seen.commit);
+        for command in commands {
+            match command {
+                EngineCommand::Append { append, .. } => {
+                    let count = append.records.len() as u64;
+                    self.counters.records += count;
+                    // Committed before this member gets it: it was away or is slow.
+                    let late = append.prev_lsn.get() + count <= known.get();
+                    self.counters.sent_from_window += u64::from(count > 0 && late);
+                    self.watch_encrypted(index, &append.records)?;
+                    let sent = self.volumes[index].reference_log.sent(append);
+                    i2_log_matching::check_sent(engine.volume(), sent)?;
+                }
+                EngineCommand::ReadAuthMetadata { .. } => self.counters.polls += 1,
+                EngineCommand::CatchUp { .. } => self.counters.catch_ups += 1,
+                EngineCommand::Serving => self.watch_serving(index, engine.epoch()),
+                EngineCommand::Read { .. } => {
+                    let has = |process: &Process| {
+                        process.core.attached_volume_of(engine.volume()).is_some()
+                    };
+                    let mut others = self.machines.iter().enumerate();
+                    let elsewhere = others.any(|(other, machine)| {
+                        other != node && machine.process.as_deref().is_some_and(has)
+                    });
+                    self.counters.reads_in_hand_over += u64::from(elsewhere);
+                }
+                _ => {}
+            }
+        }
+        self.watch_commit(index, key, engine.commit_lsn())?;
+        for command in commands {
+            match command {
+                EngineCommand::Truncate { member, truncate } => {
+                    self.watch_truncate(index, key, *member, truncate.last);
+                }
+                EngineCommand::Reply { session, tag, result } => {
+                    let refused = matches!(result, Err(BlockError::NoSpace));
+                    self.counters.space_refused += u64::from(refused);
+                    let watched = self.volumes[index].engines.get_mut(&key);
+                    let write = watched.and_then(|seen| seen.writes.remove(&(*session, *tag)));
+                    if let (true, Some(id)) = (result.is_ok(), write) {
+                        self.watch_reply(index, id, engine.epoch())?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks into the records of an encrypted volume that are sent for the first time.
+    fn watch_encrypted(&mut self, index: usize, records: &[Record]) -> Result<(), Violation> {
+        let VolumeFacts { reference_log, secrets: Some(secrets), .. } = &mut self.volumes[index]
+        else {
+            return Ok(());
+        };
+        for record in records {
+            let at = RecordId { lsn: record.lsn, epoch: record.epoch };
+            if reference_log.knows(at) {
+                continue;
+            }
+            if let RecordOp::Write { data, .. } = &record.op {
+                i12_only_ciphertext::check_hidden("its way to replicas", [data])?;
+            }
+            for block in i12_only_ciphertext::check_sent(secrets.sent(record))?.chunks(BLOCK_BYTES)
+            {
+                reference_log.note_writes(block, at);
+                self.counters.blocks_encrypted += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// An engine serves: what earlier ones had not committed by now they never will.
+    fn watch_serving(&mut self, index: usize, epoch: Epoch) {
+        // What a relay has no answer to, it sends to the next engine, unless its client is identified.
+        if self.shape.relays && !self.shape.identified {
+            return;
+        }
+        let moment = self.next_moment();
+        let VolumeFacts { reference_log, clients, .. } = &mut self.volumes[index];
+        let gone = |id| reference_log.was_sent_before(id, epoch);
+        self.counters.writes_decided += clients.decide(moment, gone);
+    }
+
+    fn watch_commit(
+        &mut self,
+        index: usize,
+        (node, epoch): (usize, Epoch),
+        commit: Lsn,
+    ) -> Result<(), Violation> {
+        let volume = &mut self.volumes[index];
+        let Some(watched) = volume.engines.get_mut(&(node, epoch)) else { return Ok(()) };
+        let begun = volume.reference_log.first_of(epoch).is_some_and(|first| first <= commit);
+        if commit <= watched.commit || !begun {
+            return Ok(());
+        }
+        watched.commit = commit;
+        let end = RecordId { lsn: commit, epoch };
+        i1_one_writer::check_commit(volume.id, &volume.reference_log, volume.ruling, end)?;
+        i3_commit_is_forever::check_commit(volume.id, &volume.reference_log, end)?;
+        volume.ruling = volume.ruling.max(epoch);
+        if commit > volume.reference_log.committed().lsn {
+            volume.reference_log.commit(end);
+        }
+        Ok(())
+    }
+
+    /// A member is told to drop its tail: it may have from now on.
+    fn watch_truncate(
+        &mut self,
+        index: usize,
+        (node, epoch): (usize, Epoch),
+        member: MemberId,
+        last: Lsn,
+    ) {
+        let VolumeFacts { engines, held, .. } = &mut self.volumes[index];
+        let site = engines.get(&(node, epoch)).and_then(|seen| seen.members.get(&member));
+        let Some(held) = site.and_then(|site| held.get_mut(site)) else { return };
+        let lower = held.truncate.map_or(last, |(_, before)| before.min(last));
+        held.truncate = Some((epoch, lower));
+        self.counters.truncations += 1;
+    }
+
+    /// A request is about to be answered with success.
+    fn watch_reply(&mut self, index: usize, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
+        let volume = &self.volumes[index];
+        let Some(truth) = self.metadata.catalogue().volume(volume.id) else { return Ok(()) };
+        let site_of =
+            |member: &holdfast_meta::ReplicaMember| self.site_of(member.node, member.disk);
+        let members: Vec<ReplicaLocation> = truth.set.members.iter().filter_map(site_of).collect();
+        let record = volume.reference_log.record_of(id, epoch).unwrap_or_default();
+        let holds = |site: &ReplicaLocation| {
+            let held = volume.held.get(site).map(|held| held.durable).unwrap_or_default();
+            volume.reference_log.holds(held, record)
+        };
+        let holders: Vec<ReplicaLocation> = members.iter().copied().filter(holds).collect();
+        let (id_of, reference_log) = (volume.id, &volume.reference_log);
+        i4_acked_means_committed::check_acked(
+            id_of,
+            reference_log,
+            (id, epoch),
+            &holders,
+            &members,
+        )?;
+        if self.counters.writes_acked % COMPARE_EVERY == 7 {
+            for site in holders {
+                self.compare_disk(index, site, record)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What a disk would hold if the power failed now and nothing undurable survived.
+    fn compare_disk(
+        &mut self,
+        index: usize,
+        site: ReplicaLocation,
+        record: RecordId,
+    ) -> Result<(), Violation> {
+        let mut disk = self.drive_at(site).disk.power_cut_in(PowerCutMode::LosesAll, 0);
+        let options = self.shape.disk_store.clone();
+        let Ok((disk_store, report)) = DiskStore::open(&mut disk, self.pool.clone(), options)
+        else {
+            return Ok(());
+        };
+        let volume = &self.volumes[index];
+        let Some(found) = Self::report_of(&disk_store, volume.id) else { return Ok(()) };
+        if report.suspect || self.drive_at(site).is_hurt() {
+            return Ok(());
+        }
+        self.counters.disks_compared += 1;
+        let found = end_of(&found, found.last_lsn);
+        i4_acked_means_committed::check_on_disk(
+            volume.id,
+            site.0,
+            &volume.reference_log,
+            record,
+            found,
+        )
+    }
+
+    /// What a disk store says, before anybody else hears it.
+    pub(super) fn watch_event(
+        &mut self,
+        node: usize,
+        at: usize,
+        disk_store: &DiskStore,
+        event: &Event,
+    ) -> Result<(), Violation> {
+        match event {
+            Event::Ack(ack) => {
+                let Some(index) = self.volume_on(ack.volume, (node, at)) else {
+                    return Ok(());
+                };
+                let Some(report) = Self::report_of(disk_store, ack.volume) else { return Ok(()) };
+                let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
+                    return Ok(());
+                };
+                if ack.durable_lsn <= report.last_lsn && ack.durable_lsn >= held.durable.lsn {
+                    held.durable = end_of(&report, ack.durable_lsn);
+                }
+            }
+            Event::Promised { result: Ok(promise), .. } => {
+                let Some(index) = self.volume_on(promise.volume, (node, at)) else {
+                    return Ok(());
+                };
+                let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
+                    return Ok(());
+                };
+                // The log of a suspect replica counts for nobody.
+                let kept = promise.suspect || promise.last_lsn >= held.floor();
+                ensure(I8PersistBeforePromise, kept, || {
+                    let (last, floor) = (promise.last_lsn, held.floor());
+                    format!("node {node} promises with a log up to LSN {last}, it said {floor}")
+                })?;
+                held.promised = held.promised.max(promise.epoch);
+                held.durable = RecordId { lsn: promise.last_lsn, epoch: promise.last_epoch };
+                held.truncate = held.truncate.filter(|(epoch, _)| *epoch >= promise.epoch);
+            }
+            Event::Truncated { result: Ok(()), .. } | Event::FillDone { result: Ok(()), .. } => {
+                let filled = matches!(event, Event::FillDone { .. });
+                for report in disk_store.volumes() {
+                    let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+                    let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
+                        continue;
+                    };
+                    let last = end_of(&report, report.last_lsn);
+                    if filled && report.applied_lsn > held.durable.lsn {
+                        held.durable = end_of(&report, report.applied_lsn);
+                    }
+                    // The event does not say whose it is: others may wait for theirs.
+                    let is_cut = held.truncate.is_some_and(|(_, to)| last.lsn <= to);
+                    if !filled && is_cut && last.lsn <= held.durable.lsn {
+                        held.durable = last;
+                        held.truncate = None;
+                    }
+                }
+            }
+            Event::DiskFailed(error) => {
+                self.disk_failed(node);
+                let drive = &self.machines[node].drives[at];
+                let failed = drive.disk.counts().io_errors > drive.io_errors;
+                i10_bounded::check_given_up(node, failed || drive.is_hurt(), error)?;
+            }
+            Event::VolumeChanged { result: Ok(()), .. }
+                if self.machines[node].drives[at].damaged =>
+            {
+                self.watch_rejoin(node, at, disk_store);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A replica with a damaged log may have started over, and then the others of its disk have
+    /// dropped what is not known to be committed. Once none of a disk is suspect any more, its log
+    /// is a new one, and what it says counts again.
+    fn watch_rejoin(&mut self, node: usize, at: usize, disk_store: &DiskStore) {
+        let reports = disk_store.volumes();
+        for report in &reports {
+            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+            let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else { continue };
+            if report.last_lsn < held.durable.lsn {
+                held.durable = end_of(report, report.last_lsn);
+            }
+        }
+        if reports.iter().all(|report| !report.suspect) {
+            self.drive(node, at).damaged = false;
+        }
+    }
+
+    /// What leaves a node for an engine: nothing that is not on its disk.
+    pub(super) fn watch_answer(
+        &mut self,
+        replica: ReplicaId,
+        message: &FromReplica,
+    ) -> Result<(), Violation> {
+        let (id, said) = match message {
+            FromReplica::Ack(ack) => (ack.volume, ack.durable_lsn),
+            FromReplica::Promised(Ok(promise)) => (promise.volume, promise.last_lsn),
+            _ => return Ok(()),
+        };
+        let Some(index) = self.volume_of(id) else { return Ok(()) };
+        let volume = &self.volumes[index];
+        let site = volume.replicas.iter().find(|(_, held)| **held == replica);
+        let Some(((node, _), held)) = site.and_then(|(site, _)| volume.held.get_key_value(site))
+        else {
+            return Ok(());
+        };
+        ensure(I8PersistBeforePromise, said <= held.durable.lsn, || {
+            format!("node {node} answers for LSN {said}, its disk store for {:?}", held.durable)
+        })
+    }
+
+    /// What a disk store reports about itself, a few times a second.
+    pub(super) fn watch_reports(
+        &mut self,
+        node: usize,
+        disk_store: &DiskStore,
+    ) -> Result<(), Violation> {
+        let Some((_, at)) = self.site_of(self.machines[node].id, disk_store.disk_id()) else {
+            return Ok(());
+        };
+        for report in disk_store.volumes() {
+            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+            let volume = &self.volumes[index];
+            i2_log_matching::check_log(node, &volume.reference_log, &report)?;
+            i7_applied_is_committed::check_report(node, &volume.reference_log, &report)?;
+            let Some(held) = volume.held.get(&(node, at)) else { continue };
+            i8_persist_before_promise::check_kept(node, held.promised, report.promised)?;
+        }
+        Ok(())
+    }
+
+    /// What a process finds on its disk: all that earlier ones have said.
+    pub(super) fn watch_opened(
+        &mut self,
+        node: usize,
+        at: usize,
+        disk_store: &DiskStore,
+    ) -> Result<(), Violation> {
+        let damaged = self.drive(node, at).damaged;
+        if damaged {
+            // What it said may be what was damaged.
+            for report in disk_store.volumes() {
+                let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+                self.volumes[index].held.insert(
+                    (node, at),
+                    ReplicaPromises {
+                        promised: report.promised,
+                        durable: end_of(&report, report.last_lsn),
+                        truncate: None,
+                    },
+                );
+            }
+        }
+        self.watch_reports(node, disk_store)?;
+        for report in disk_store.volumes() {
+            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+            let volume = &mut self.volumes[index];
+            let Some(held) = volume.held.get_mut(&(node, at)) else { continue };
+            if !damaged {
+                i8_persist_before_promise::check_log_kept(node, held.floor(), report.last_lsn)?;
+                if held.durable.lsn <= report.last_lsn && held.truncate.is_none() {
+                    let found = end_of(&report, report.last_lsn);
+                    let kept = volume.reference_log.holds(found, held.durable);
+                    ensure(I8PersistBeforePromise, kept, || {
+                        format!(
+                            "node {node} held {:?}, and comes back with {found:?}",
+                            held.durable
+                        )
+                    })?;
+                }
+            }
+            held.durable = end_of(&report, report.last_lsn);
+            held.truncate = None;
+            self.counters.unacked_recovered +=
+                report.last_lsn.get().saturating_sub(volume.reference_log.committed().lsn.get());
+        }
+        Ok(())
+    }
+}

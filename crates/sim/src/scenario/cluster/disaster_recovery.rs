@@ -1,0 +1,349 @@
+//! Last resorts: another node has the disks of one that is gone for good; a volume goes on from one replica,
+//! because data is declared lost; the metadata group goes on from an old catalogue.
+
+use super::{
+    World,
+    checker::end_of,
+    lifecycle::ProcessEnd,
+    machine::{Machine, MachineState, Process},
+    params::{MS, SECOND},
+    placement,
+};
+use crate::rng::SimRng;
+use holdfast_meta::{
+    Catalogue, Command, Disk as MetaDisk, Incarnation, LabelReport, LifecyclePhase, Node,
+    ReplicaLabel, Volume,
+};
+use holdfast_replica::VolumeReport;
+use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+    rc::Rc,
+};
+
+/// How long nodes are away whose disks are taken over, or whose data is given up.
+const GONE_NS: Range<u64> = 200 * MS..4000 * MS;
+/// Every node begins anew when the metadata group does.
+const JOIN_NS: Range<u64> = MS..800 * MS;
+/// A replica label is on disk after this time, if its node has not ended before.
+const REPLICA_LABEL_NS: u64 = 3 * SECOND;
+/// Copies of the catalogue that are kept.
+const BACKUPS_MAX: usize = 40;
+
+/// What is left of metadata groups.
+#[derive(Default)]
+pub(super) struct Backups {
+    catalogues: VecDeque<Rc<Catalogue>>,
+    /// The group that there is.
+    incarnation: Incarnation,
+    /// Replicas that were to be deleted, whatever an old catalogue says.
+    deleted: BTreeSet<ReplicaId>,
+}
+
+impl Backups {
+    /// The group that there is.
+    pub(super) fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    /// A replica is being deleted.
+    pub(super) fn note_deleted(&mut self, replica: ReplicaId) {
+        self.deleted.insert(replica);
+    }
+
+    pub(super) fn deleted(&self, replica: ReplicaId) -> bool {
+        self.deleted.contains(&replica)
+    }
+}
+
+impl World {
+    /// The catalogue's entry of a node.
+    pub(super) fn put_node(&mut self, node: usize, id: NodeId) -> bool {
+        let at = |what: &str| format!("node{node}.{what}:1");
+        self.command(&Command::PutNode(Node {
+            id,
+            name: format!("node{node}"),
+            zone: placement::zone(node),
+            peer: at("peer"),
+            api: at("api"),
+            nbd: at("nbd"),
+        }))
+    }
+
+    /// A disk's entry.
+    pub(super) fn disk_entry(&self, node: usize, at: usize, id: NodeId) -> MetaDisk {
+        MetaDisk {
+            id: self.machines[node].drives[at].id,
+            node: id,
+            path: format!("/data{at}"),
+            capacity_bytes: 1 << 30,
+        }
+    }
+
+    /// A machine has lost all but its disks: a new node takes them over, at the same address.
+    pub(super) fn take_over(&mut self, node: usize, rng: &mut SimRng) {
+        if self.metadata.is_away() || self.machines[node].state != MachineState::Up {
+            return;
+        }
+        self.take_down(node, ProcessEnd::Cut, GONE_NS, rng);
+        let (old, new) =
+            (self.machines[node].id, NodeId::from_u128(u128::from(rng.bits()) << 64 | 1));
+        if !self.put_node(node, new) {
+            return;
+        }
+        for at in 0..self.shape.disks {
+            let disk = self.disk_entry(node, at, new);
+            self.command(&Command::MoveDisk { disk, from: old });
+        }
+        let catalogue = Rc::clone(self.metadata.catalogue());
+        let attached = |volume: &&Volume| volume.attached.is_some_and(|at| at.node == old);
+        for volume in catalogue.volumes().filter(attached) {
+            self.command(&Command::Attach { volume: volume.id, node: new, read_only: false });
+        }
+        self.machines[node].id = new;
+        // The catalogue drops the learner of a move within the node when its disks are taken over.
+        self.follow_sets();
+        self.counters.disks_taken_over += self.shape.disks as u64;
+    }
+
+    /// All nodes with other replicas of a volume are gone, and it goes on from one that is left.
+    pub(super) fn declare_loss(&mut self, rng: &mut SimRng) {
+        let index = self.any_volume(rng);
+        let id = self.volumes[index].id;
+        let truth = self.metadata.catalogue().volume(id).cloned();
+        let hurt = self.machines.iter().any(Machine::is_hurt);
+        let Some(truth) = truth.filter(|_| !hurt && !self.metadata.is_away()) else { return };
+        if self.metadata.catalogue().unconfirmed_volume(id).is_some() {
+            return;
+        }
+        let sound = |copy: &holdfast_meta::ReplicaMember| {
+            let node = self.node_of(copy.node)?;
+            let process = self.machines[node].process.as_ref()?;
+            let (_, held) = process.replica(id, copy.replica)?;
+            let is_sound = held.history == truth.history
+                && !held.suspect
+                && held.fetched_lsn <= held.applied_lsn
+                && process.core.attached_volume_of(id).is_none();
+            is_sound.then_some((node, copy.replica))
+        };
+        let left: Vec<_> = truth.set.members.iter().filter_map(sound).collect();
+        if left.is_empty() {
+            return;
+        }
+        let (home, kept) = left[rng.within(0..left.len() as u64) as usize];
+        // Whoever has another copy, or an engine that could go on with some.
+        for node in 0..self.machines.len() {
+            let process = self.machines[node].process.as_ref();
+            let has_engine =
+                process.is_some_and(|process| process.core.attached_volume_of(id).is_some());
+            let has_replica = self.volumes[index].replicas.keys().any(|site| site.0 == node);
+            if has_engine || (node != home && has_replica) {
+                self.take_down(node, ProcessEnd::Kill, GONE_NS, rng);
+            }
+        }
+        let command = Command::RecoverVolume {
+            volume: id,
+            epoch: truth.epoch,
+            generation: truth.set.generation,
+            replica: kept,
+            history: HistoryId::from_u128(u128::from(rng.bits()) << 64 | 4),
+        };
+        if !self.command(&command) {
+            return;
+        }
+        self.counters.losses_declared += 1;
+        self.follow_sets();
+    }
+
+    /// A replica here from which its volume goes on takes the new history.
+    pub(super) fn begin_history(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        volume: &Volume,
+        me: NodeId,
+    ) {
+        let only = volume.set.members.first();
+        let held = only.and_then(|only| process.replica(volume.id, only.replica));
+        let Some((disk, held)) = held else { return };
+        let begins_anew = |volume: &Volume| {
+            let only = matches!(volume.set.members.as_slice(),
+                [only] if only.node == me && only.replica == held.replica);
+            only && held.history != volume.history
+        };
+        if !begins_anew(volume) {
+            return;
+        }
+        // As of now, for a replica never goes back to an earlier history.
+        let now = self.volume_now(node, volume.id).filter(begins_anew);
+        if let Some(now) = now {
+            let (copy, now_ms) = ((now.id, held.replica), self.time_at(node).boot_ms);
+            // Refused while its disk has failed: tried again.
+            let begun = process.core.begin_history(disk, copy, now.epoch, now.history, now_ms);
+            // What the old engine had on its way here came until now, and nothing comes any more.
+            if let (Ok(_), Some(index)) = (begun, self.volume_of(volume.id)) {
+                let moment = self.next_moment();
+                let facts = &mut self.volumes[index];
+                facts.reference_log.give_up_beyond(end_of(&held, held.last_lsn));
+                facts.clients.give_up(moment);
+            }
+        }
+    }
+
+    /// A copy of the catalogue is kept now and then.
+    pub(super) fn back_up(&mut self) {
+        self.backups.catalogues.push_front(Rc::clone(self.metadata.catalogue()));
+        self.backups.catalogues.truncate(BACKUPS_MAX);
+    }
+
+    /// The metadata group is lost, and goes on from a copy of its catalogue, on one node. The others join it,
+    /// and begin anew.
+    pub(super) fn bring_back(&mut self, rng: &mut SimRng) {
+        let kept = self.backups.catalogues.len() as u64;
+        if self.metadata.is_away() || kept == 0 {
+            return;
+        }
+        let old = Rc::clone(&self.backups.catalogues[rng.within(0..kept) as usize]);
+        let known = |volume: &Volume| self.is_remembered(&old, volume);
+        if !self.metadata.catalogue().volumes().all(known) {
+            return;
+        }
+        let before = self.backups.incarnation;
+        // Above every epoch: these count up from there.
+        let incarnation = Incarnation((self.now_ns() / 1000).max(before.0 + 1) + 1);
+        let catalogue = old.restored(before, incarnation);
+        self.backups.incarnation = incarnation;
+        self.backups.catalogues.clear();
+        self.forget_news();
+        self.trace
+            .note(&[86, incarnation.0], || "the metadata group goes on from a copy".to_owned());
+        self.counters.metadata_recovered += 1;
+        self.counters.questions += 1;
+        self.metadata.replace(catalogue);
+        for node in 0..self.machines.len() {
+            self.take_down(node, ProcessEnd::Kill, JOIN_NS, rng);
+            // Every node that joins says who it is; this one had another id when the copy was made.
+            let id = self.machines[node].id;
+            if self.metadata.catalogue().node(id).is_none() {
+                self.put_node(node, id);
+            }
+        }
+        let catalogue = Rc::clone(self.metadata.catalogue());
+        for index in 0..self.volumes.len() {
+            let attached = catalogue.volume(self.volumes[index].id).and_then(|held| held.attached);
+            if let Some(home) = attached.and_then(|at| self.node_of(at.node)) {
+                self.volumes[index].home = home;
+            }
+        }
+        self.follow_sets();
+    }
+
+    /// Whether enough replicas of the old set have the present one on disk.
+    fn is_remembered(&self, old: &Catalogue, now: &Volume) -> bool {
+        let Some(before) = old.volume(now.id) else { return false };
+        let decided = |catalogue: &Catalogue, generation| {
+            let incarnation = catalogue.unconfirmed_volume(now.id).map(|doubt| doubt.incarnation);
+            (incarnation.unwrap_or(self.backups.incarnation), generation)
+        };
+        let truth = decided(self.metadata.catalogue(), now.set.generation);
+        if decided(old, before.set.generation) == truth && before.history == now.history {
+            return true;
+        }
+        let remembers = |copy: &&holdfast_meta::ReplicaMember| {
+            let process =
+                self.node_of(copy.node).and_then(|node| self.machines[node].process.as_ref());
+            let since = process.and_then(|process| process.replica_labels.get(&copy.replica));
+            since.is_some_and(|(rank, since_ns)| {
+                *rank == truth && self.now_ns() > since_ns + REPLICA_LABEL_NS
+            })
+        };
+        let of = before.set.members.len();
+        before.set.members.iter().filter(remembers).count() >= of - of / 2
+    }
+
+    /// Whether what a node says is of the metadata group that there is.
+    pub(super) fn is_of_this_group(&self, node: usize) -> bool {
+        let process = self.machines[node].process.as_ref();
+        process.is_none_or(|process| process.incarnation == self.backups.incarnation)
+    }
+
+    /// A replica here remembers what the catalogue says of its volume; or reminds one that may be old.
+    /// Whether it is.
+    pub(super) fn remember(&mut self, node: usize, process: &mut Process, volume: &Volume) -> bool {
+        if volume.phase == LifecyclePhase::Active {
+            for held in process.replicas(volume.id).collect::<Vec<_>>() {
+                self.remember_in(node, process, volume, held);
+            }
+        }
+        process.view.unconfirmed_volume(volume.id).is_some()
+    }
+
+    fn remember_in(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        volume: &Volume,
+        (disk, held): (DiskId, VolumeReport),
+    ) {
+        let doubt = process.view.unconfirmed_volume(volume.id).cloned();
+        let known = ReplicaLabel::from_bytes(&held.replica_label);
+        if let Some(doubt) = doubt {
+            if !doubt.reported.contains(&held.replica) {
+                let reminder = LabelReport {
+                    volume: volume.id,
+                    replica: held.replica,
+                    history: held.history,
+                    promised: held.promised,
+                    blocks: held.blocks,
+                    replica_label: known,
+                };
+                self.remind(node, process, disk, reminder);
+            }
+            return;
+        }
+        let replica_label = ReplicaLabel::of(&process.view, volume, process.incarnation);
+        let is_it = volume.set.all().any(|copy| copy.replica == held.replica);
+        let Some(replica_label) = replica_label.filter(|_| is_it) else { return };
+        let later = known.as_ref().is_some_and(|known| known.rank() > replica_label.rank());
+        if !later && known.as_ref() != Some(&replica_label) {
+            let (copy, bytes) = ((volume.id, held.replica), replica_label.to_bytes().into());
+            if process.core.set_replica_label(disk, copy, bytes).is_ok() {
+                process.replica_labels.insert(held.replica, (replica_label.rank(), self.now_ns()));
+            }
+        } else if let Some(known) = known {
+            // It was there when the process began.
+            process.replica_labels.entry(held.replica).or_insert((known.rank(), 0));
+        }
+    }
+
+    fn remind(&mut self, node: usize, process: &mut Process, disk: DiskId, said: LabelReport) {
+        let at = self.machines[node].drives.iter().position(|drive| drive.id == disk);
+        let disk = self.disk_entry(node, at.unwrap_or(0), self.machines[node].id);
+        let command = Command::ReportReplicas { disk, replicas: vec![said] };
+        if !process.pending.values().any(|pending| pending.command == command) {
+            self.ask(node, process, command, None);
+        }
+    }
+
+    /// What the simulation knows of replicas follows the catalogue, after a step that no repair controller took.
+    pub(super) fn follow_sets(&mut self) {
+        let catalogue = Rc::clone(self.metadata.catalogue());
+        for index in 0..self.volumes.len() {
+            let Some(truth) = catalogue.volume(self.volumes[index].id) else { continue };
+            let copies = truth.set.all();
+            let now =
+                copies.filter_map(|copy| Some((self.site_of(copy.node, copy.disk)?, copy.replica)));
+            let now: BTreeMap<_, _> = now.collect();
+            let volume = &mut self.volumes[index];
+            volume.held.retain(|site, _| now.get(site) == volume.replicas.get(site));
+            for site in now.keys() {
+                volume.held.entry(*site).or_default();
+            }
+            volume.replicas = now;
+        }
+    }
+}
+
+/// How each process knows what its replicas remember: of which group and generation, and since when.
+pub(super) type ReplicaLabels = BTreeMap<ReplicaId, ((Incarnation, Generation), u64)>;

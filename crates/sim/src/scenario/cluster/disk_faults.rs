@@ -1,0 +1,249 @@
+//! What goes wrong with disks: they become slow, full, or fail for a while; bits flip in what
+//! they hold; and writes that they acknowledge are lost, or land elsewhere.
+//!
+//! Slow, full and failing disks cost no data, so they strike wherever they like. *Damage* is
+//! more than one replica can undo, so it strikes within a budget: no more disks of a
+//! run than a quorum can do without ([`World::may_damage`]). What even so no protocol survives
+//! is kept out by construction: a durable write that was lost, and of which nothing later on
+//! the disk says that it was there, looks as if it had never been acknowledged. Such a write is
+//! made good before anybody can miss it ([`World::settle_stray_writes`]), and so is a bit of its data
+//! ([`World::settle_flip`]); all other damage stays.
+
+use super::{
+    SimEvent, World,
+    lifecycle::ProcessEnd,
+    machine::MachineState,
+    params::{MS, SECOND},
+};
+use crate::{
+    disk::{Faults, SimDisk, StrayWriteKind},
+    rng::SimRng,
+};
+use holdfast_meta::ReplicaMember;
+use holdfast_replica::DiskStore;
+use std::ops::Range;
+
+/// How long a disk is slow, and how much slower it is.
+const SLOW_NS: Range<u64> = 300 * MS..6000 * MS;
+const SLOWNESS: Range<u64> = 20..150;
+/// How long somebody else has taken all space.
+const FULL_NS: Range<u64> = SECOND..10 * SECOND;
+/// When others had taken space, they give it back so many times in a hundred.
+const SPACE_RETURNED_PERCENT: u32 = 40;
+/// How long a disk fails operations, and how many in a million.
+const FAILS_NS: Range<u64> = 5 * MS..500 * MS;
+const FAILURES: Range<u64> = 20_000..1_000_000;
+/// An operator restarts a node whose disk has failed after so long.
+const NOTICED_NS: Range<u64> = 100 * MS..3000 * MS;
+/// A disk that failed when a node started is tried again after so long.
+pub(super) const OPEN_AGAIN_NS: u64 = 200 * MS;
+/// How long a node is down that is restarted.
+const RESTART_NS: Range<u64> = 20 * MS..500 * MS;
+/// Pages looked at for one that holds something.
+const ATTEMPTS_MAX: u32 = 40;
+/// Bits in a page.
+const PAGE_BITS: u64 = 8 * 4096;
+/// Writes that go right before one goes astray.
+const RIGHT_BEFORE: Range<u64> = 0..24;
+
+impl World {
+    /// One of a node's disks.
+    pub(super) fn any_drive(&self, rng: &mut SimRng) -> usize {
+        rng.within(0..self.shape.disks as u64) as usize
+    }
+
+    fn any_disk(&mut self, node: usize, rng: &mut SimRng) -> &mut SimDisk {
+        let at = self.any_drive(rng);
+        &mut self.machines[node].drives[at].disk
+    }
+
+    pub(super) fn slow_disk(&mut self, node: usize, rng: &mut SimRng) {
+        let slowness = rng.within(SLOWNESS) as u32;
+        let until_ns = self.now_ns() + rng.within(SLOW_NS);
+        self.counters.slow_disks += 1;
+        let faults = Faults { slowness, ..Faults::NONE };
+        self.any_disk(node, rng).set_faults_until(faults, until_ns);
+    }
+
+    /// Others take all space that is left, or, where they had, give it back.
+    pub(super) fn fill_disk(&mut self, node: usize, rng: &mut SimRng) {
+        let now_ns = self.now_ns();
+        let disk = self.any_disk(node, rng);
+        if disk.taken() > 0 && rng.percent(SPACE_RETURNED_PERCENT) {
+            disk.set_taken(0);
+            self.counters.room_again += 1;
+            return;
+        }
+        let faults = Faults { full: true, ..Faults::NONE };
+        disk.set_faults_until(faults, now_ns + rng.within(FULL_NS));
+        self.counters.full_disks += 1;
+    }
+
+    /// Some or all operations fail. Who sees that gives the disk up, until a new process.
+    pub(super) fn break_disk(&mut self, node: usize, rng: &mut SimRng) {
+        let rate = rng.within(FAILURES) as u32;
+        let faults = match rng.within(0..4) {
+            0 => Faults { read_errors: rate, ..Faults::NONE },
+            1 => Faults { sync_errors: rate, ..Faults::NONE },
+            2 => Faults { write_errors: rate, ..Faults::NONE },
+            _ => {
+                Faults { read_errors: rate, write_errors: rate, sync_errors: rate, ..Faults::NONE }
+            }
+        };
+        let until_ns = self.now_ns() + rng.within(FAILS_NS);
+        self.any_disk(node, rng).set_faults_until(faults, until_ns);
+        self.counters.broken_disks += 1;
+    }
+
+    /// The process on `node` gives a disk up; an operator will notice.
+    pub(super) fn disk_failed(&mut self, node: usize) {
+        self.counters.disks_failed += 1;
+        let machine = &mut self.machines[node];
+        let in_ns = machine.rng.within(NOTICED_NS);
+        let event = SimEvent::Restart { node, life: machine.life, seed: machine.rng.bits() };
+        self.sched.after(in_ns, event);
+    }
+
+    /// A node whose disk has failed is started again.
+    pub(super) fn restart(&mut self, node: usize, life: u64, seed: u64) {
+        if self.machines[node].life == life && self.has_failed(node) {
+            let rng = &mut SimRng::new(seed);
+            self.take_down(node, ProcessEnd::Kill, RESTART_NS, rng);
+        }
+    }
+
+    /// Whether the process on `node` has given a disk up.
+    pub(super) fn has_failed(&self, node: usize) -> bool {
+        self.machines[node].process.as_ref().is_some_and(|process| process.has_failed())
+    }
+
+    /// Whether disks of `node` may be damaged: quorums do without them and all that are
+    /// damaged already.
+    pub(super) fn may_damage(&self, node: usize) -> bool {
+        let others = self.machines.iter().enumerate().filter(|(other, _)| *other != node);
+        let hurt = others.filter(|(_, machine)| machine.is_hurt()).count();
+        let file = !self.shape.disk.device;
+        file && node < self.shape.replicas && hurt < (self.shape.replicas - 1) / 2
+    }
+
+    /// A bit flips in a slot or in a page of the maps.
+    pub(super) fn flip_data(&mut self, node: usize, rng: &mut SimRng) {
+        if !self.may_damage(node) {
+            return;
+        }
+        let at = self.any_drive(rng);
+        let drive = &mut self.machines[node].drives[at];
+        let pages = drive.disk.file_bytes("data") / 4096;
+        let page = (0..ATTEMPTS_MAX)
+            .map(|_| rng.within(0..pages.max(1)))
+            .find(|page| drive.disk.has_content("data", *page));
+        let Some(page) = page else { return };
+        let bit = rng.within(0..PAGE_BITS) as usize;
+        if let Some(flip) = drive.disk.flip_bit("data", page, bit) {
+            drive.harmed = true;
+            drive.flip = Some(flip);
+            self.counters.bit_flips += 1;
+        }
+    }
+
+    /// One of the next writes is lost, or lands elsewhere.
+    pub(super) fn inject_stray_write(&mut self, node: usize, rng: &mut SimRng) {
+        if !self.may_damage(node) {
+            return;
+        }
+        let at = self.any_drive(rng);
+        let drive = &mut self.machines[node].drives[at];
+        let name = match rng.within(0..10) {
+            0..6 => "wal",
+            6..9 => "data",
+            _ => "superblock",
+        };
+        let way = if rng.percent(50) { StrayWriteKind::Lost } else { StrayWriteKind::Misdirected };
+        if drive.disk.arm_stray_write(name, way, rng.within(RIGHT_BEFORE)) {
+            // Where pages are checked by whoever names them, somebody will see; the log
+            // has to be settled first.
+            drive.harmed |= name != "wal";
+            self.trace.note(&[86, node as u64], || format!("{node}: {way:?} write in {name}"));
+        }
+    }
+
+    /// A process is gone, and the next will read what is there. Damage that it must notice
+    /// stays; what it cannot notice although something was lost is made good.
+    pub(super) fn settle_stray_writes(&mut self, node: usize, seed: u64) {
+        debug_assert_eq!(self.machines[node].state, MachineState::Down);
+        for at in 0..self.shape.disks {
+            if !self.machines[node].drives[at].disk.has_stray_writes() {
+                continue;
+            }
+            let found = self.try_to_open(node, at, seed);
+            let unnoticed = found.as_ref().is_some_and(|disk_store| self.forgets(node, disk_store));
+            let drive = &mut self.machines[node].drives[at];
+            drive.damaged |= found.is_none();
+            if unnoticed {
+                self.counters.made_good += 1;
+                for name in ["wal", "data", "superblock"] {
+                    drive.disk.make_good(name);
+                }
+            } else {
+                // The index of a log's segment can have the frame's header. Its payload is missed
+                // when it is applied, and the disk given up then.
+                drive.harmed |= drive.disk.lacks_stray_data();
+                drive.disk.forget_stray_writes();
+            }
+        }
+    }
+
+    /// A process is about to read what is there. A bit that flipped in the data of a log's last
+    /// records, where no mark says that they were durable, makes them look as if they had
+    /// never been acknowledged: it flips back.
+    pub(super) fn settle_flips(&mut self, node: usize) {
+        for at in 0..self.shape.disks {
+            if self.machines[node].drives[at].flip.is_none() {
+                continue;
+            }
+            let found = self.try_to_open(node, at, self.now_ns());
+            let unnoticed = found.is_some_and(|disk_store| self.forgets(node, &disk_store));
+            let drive = &mut self.machines[node].drives[at];
+            if unnoticed && let Some(flip) = drive.flip.take() {
+                self.counters.made_good += 1;
+                drive.disk.take_back(&flip);
+            }
+        }
+    }
+
+    /// What a process would find on a disk, if it could trust that.
+    fn try_to_open(&self, node: usize, at: usize, seed: u64) -> Option<DiskStore> {
+        let mut trial = self.machines[node].drives[at].disk.killed(seed);
+        trial.set_faults(Faults::NONE);
+        let opened = DiskStore::open(&mut trial, self.pool.clone(), self.shape.disk_store.clone());
+        opened.ok().filter(|(_, report)| !report.suspect).map(|(disk_store, _)| disk_store)
+    }
+
+    /// Something that was answered for is not there.
+    fn forgets(&self, node: usize, disk_store: &DiskStore) -> bool {
+        let site = self.site_of(self.machines[node].id, disk_store.disk_id());
+        disk_store.volumes().iter().any(|report| {
+            let volume = self.volumes.iter().find(|volume| volume.id == report.volume);
+            let held = volume.and_then(|volume| volume.held.get(&site?));
+            held.is_some_and(|held| {
+                report.last_lsn < held.floor() || report.promised < held.promised
+            })
+        }) || self.lacks_replica(node, disk_store)
+    }
+
+    /// A replica that was said to be there is not.
+    pub(super) fn lacks_replica(&self, node: usize, disk_store: &DiskStore) -> bool {
+        let id = self.machines[node].id;
+        self.metadata.catalogue().volumes().any(|volume| {
+            let on =
+                |member: &&ReplicaMember| member.node == id && member.disk == disk_store.disk_id();
+            // An old copy of the catalogue may name one that was deleted since.
+            let made =
+                |member: &&ReplicaMember| member.ready && !self.backups.deleted(member.replica);
+            let mut here = volume.set.all().filter(on).filter(made);
+            here.any(|member| {
+                !disk_store.volumes().iter().any(|held| held.replica == member.replica)
+            })
+        })
+    }
+}

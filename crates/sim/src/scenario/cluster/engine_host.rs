@@ -1,0 +1,117 @@
+//! What a node keeps for an engine beside what its shard has: the streams to members, and what
+//! the catalogue wanted of it.
+
+use super::{World, machine::Process};
+use crate::net::{ConnId as NetConn, EndId};
+use holdfast_engine::{
+    core::{MemberId, StopReason},
+    shard::AttachedVolumeNo,
+};
+use holdfast_types::{Epoch, NodeId, ReplicaId, VolumeId};
+
+/// How a member on another node is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MemberStreamState {
+    /// Not now; tried again at this time.
+    Not(u64),
+    /// A connection is being made.
+    Dialled(NetConn),
+    /// By this connection; the engine was told.
+    Open(NetConn),
+}
+
+/// The way to a member on another node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemberStream {
+    pub(super) member: MemberId,
+    pub(super) replica: ReplicaId,
+    pub(super) node: usize,
+    /// Which node that was when the engine heard of the member.
+    pub(super) id: NodeId,
+    pub(super) link: MemberStreamState,
+}
+
+/// A simulated node's state for one engine outside the shard core, such as its member streams.
+pub(super) struct EngineHost {
+    pub(super) volume: VolumeId,
+    pub(super) epoch: Epoch,
+    pub(super) lines: Vec<MemberStream>,
+    /// Members of the set in force.
+    pub(super) voters: Vec<ReplicaId>,
+    pub(super) detaching: bool,
+    pub(super) blocks_asked: u64,
+}
+
+impl EngineHost {
+    pub(super) fn line(&mut self, member: MemberId) -> Option<&mut MemberStream> {
+        self.lines.iter_mut().find(|line| line.member == member)
+    }
+}
+
+impl Process {
+    /// The connection to a member, if the stream is open.
+    pub(super) fn conn_to(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        member: MemberId,
+    ) -> Option<NetConn> {
+        match self.posts.get_mut(&attached_volume)?.line(member)?.link {
+            MemberStreamState::Open(conn) => Some(conn),
+            MemberStreamState::Not(_) | MemberStreamState::Dialled(_) => None,
+        }
+    }
+}
+
+impl World {
+    /// A member is no part of a volume any more.
+    pub(super) fn hang_up_on(
+        &mut self,
+        process: &mut Process,
+        attached_volume: AttachedVolumeNo,
+        member: MemberId,
+    ) {
+        let Some(post) = process.posts.get_mut(&attached_volume) else { return };
+        let gone = post.line(member).map(|line| line.link);
+        post.lines.retain(|line| line.member != member);
+        if let Some(MemberStreamState::Dialled(conn) | MemberStreamState::Open(conn)) = gone {
+            process.outward.remove(&conn);
+            self.close(EndId { conn, dialled: true });
+        }
+    }
+
+    /// Lets go of engines that have stopped: their connections end, without answers to what they
+    /// wait for unless they were asked to stop. Returns whether there were any.
+    pub(super) fn retire_stopped(&mut self, node: usize, process: &mut Process) -> bool {
+        let stopped = std::mem::take(&mut process.stopped);
+        for (attached_volume, reason) in &stopped {
+            process.core.retire(*attached_volume);
+            if let Some(post) = process.posts.remove(attached_volume) {
+                self.retire(node, process, &post, reason);
+            }
+        }
+        !stopped.is_empty()
+    }
+
+    fn retire(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        post: &EngineHost,
+        reason: &StopReason,
+    ) {
+        self.counters.engines_fenced += u64::from(matches!(reason, StopReason::Fenced { .. }));
+        for line in &post.lines {
+            if let MemberStreamState::Dialled(conn) | MemberStreamState::Open(conn) = line.link {
+                process.outward.remove(&conn);
+                self.close(EndId { conn, dialled: true });
+            }
+        }
+        process.pending.retain(|_, pending| pending.epoch() != Some((post.volume, post.epoch)));
+        self.watch_end(node, post.volume, post.epoch);
+        let rest_ns = self.rest_ns(node, reason);
+        process.rest_until_ns.insert(post.volume, self.now_ns() + rest_ns);
+        self.trace.note(&[44, node as u64, post.epoch.get()], || {
+            format!("{node}: engine {} of {} is gone", post.epoch, post.volume)
+        });
+    }
+}

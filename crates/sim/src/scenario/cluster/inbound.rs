@@ -1,0 +1,113 @@
+//! The connections that a node takes: greetings, streams of engines elsewhere, leases,
+//! catch-up; clients' are in `frontend`.
+
+use super::{
+    World,
+    frontend::Frontend,
+    machine::{InboundConn, Process},
+    packet::Packet,
+};
+use crate::net::{ConnId as NetConn, EndId};
+use holdfast_engine::shard::ServerInput;
+use holdfast_replica::ConnId;
+use holdfast_wire::peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome};
+
+impl World {
+    /// Something came on a connection that this node took.
+    pub(super) fn take_inward(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        conn: NetConn,
+        packet: Packet,
+    ) {
+        let now_ms = self.machines[node].clock.ms(self.now_ns());
+        let Some(inward) = process.inward.get(&conn).copied() else {
+            match packet {
+                Packet::Hello(hello) => self.greet(node, process, conn, &hello),
+                Packet::Knock => {
+                    process.frontends.insert(conn, Frontend::new());
+                }
+                Packet::Bytes(bytes) => {
+                    if let Some(frontend) = process.frontends.get_mut(&conn) {
+                        frontend.received(&bytes);
+                    }
+                }
+                // It was closed by this end meanwhile.
+                _ => {}
+            }
+            return;
+        };
+        match (inward, packet) {
+            (InboundConn::Pair(from), Packet::Renew(renew)) => {
+                let grant = process.core.grant(now_ms, from, &renew);
+                self.counters.fences_listed += grant.fenced.len() as u64;
+                self.send(EndId { conn, dialled: false }, Packet::Grant(grant));
+            }
+            (InboundConn::Stream(_), Packet::ToReplica(message)) => {
+                process.core.arrived(ServerInput::Message(ConnId(conn.0), message));
+            }
+            (InboundConn::Source, Packet::Question(question)) => {
+                process.core.arrived(ServerInput::Question(ConnId(conn.0), question));
+            }
+            (inward, packet) => unreachable!("{inward:?} received {packet:?}"),
+        }
+    }
+
+    /// A connection that this node took is gone.
+    pub(super) fn inward_gone(process: &mut Process, conn: NetConn) {
+        if let Some(frontend) = process.frontends.get(&conn) {
+            // It may have hung up before it was taken.
+            frontend.hang_up(conn);
+        }
+        match process.inward.remove(&conn) {
+            Some(InboundConn::Stream(_) | InboundConn::Source) => {
+                process.core.arrived(ServerInput::Closed(ConnId(conn.0)));
+            }
+            Some(InboundConn::Pair(_)) | None => {}
+        }
+    }
+
+    fn greet(&mut self, node: usize, process: &mut Process, conn: NetConn, hello: &Hello) {
+        let me = self.machines[node].id;
+        let wanted = hello.version == PROTOCOL_VERSION && hello.to == Some(me);
+        let (id, from) = (ConnId(conn.0), hello.from);
+        let taken = match hello.purpose {
+            _ if !wanted => Err("another node was meant".to_owned()),
+            HelloPurpose::Pair => Ok(InboundConn::Pair(from)),
+            HelloPurpose::Stream { volume, replica } => process
+                .core
+                .open_stream(id, volume, replica, from)
+                .map(|()| InboundConn::Stream(replica))
+                .map_err(|refusal| refusal.to_string()),
+            HelloPurpose::CatchUp { volume, replica } => process
+                .core
+                .open_source(id, volume, replica, from)
+                .map(|()| InboundConn::Source)
+                .map_err(|refusal| refusal.to_string()),
+            HelloPurpose::Volume { volume } => {
+                let end = EndId { conn, dialled: false };
+                return match self.admit_relay(node, process, conn, from, volume) {
+                    Ok(()) => self.send(end, Packet::Welcome(Welcome::Accepted { node: me })),
+                    Err(reason) => self.turn_away(end, reason),
+                };
+            }
+            HelloPurpose::Meta | HelloPurpose::Reserved { .. } => {
+                Err("the control plane is elsewhere".to_owned())
+            }
+        };
+        let end = EndId { conn, dialled: false };
+        match taken {
+            Ok(inward) => {
+                process.inward.insert(conn, inward);
+                self.send(end, Packet::Welcome(Welcome::Accepted { node: me }));
+            }
+            Err(reason) => self.turn_away(end, reason),
+        }
+    }
+
+    fn turn_away(&mut self, end: EndId, reason: String) {
+        self.send(end, Packet::Welcome(Welcome::Refused { reason }));
+        self.close(end);
+    }
+}

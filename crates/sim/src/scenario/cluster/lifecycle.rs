@@ -1,0 +1,466 @@
+//! Machines and what happens to them: starts, pauses, kills, power cuts.
+
+use super::{
+    DiskCapacity, SimEvent, World,
+    checker::ReplicaPromises,
+    client::LOOSE_BLOCKS_FROM,
+    disk_faults::OPEN_AGAIN_NS,
+    drive::Drive,
+    machine::{Input, Machine, MachineState, Process},
+    params::{ClusterParams, MS},
+    plan,
+};
+use crate::{
+    clock::SimClock,
+    disk::{Faults, SimDisk},
+    history::History,
+    invariants::{Violation, i5_nothing_acknowledged_is_lost},
+    metadata::{MetadataRequestId, SimMetadata},
+    model::{ReferenceLog, SECTOR_BYTES},
+    net::{Arrival, Network, NetworkConditions},
+    plan::Trim,
+    rng::SimRng,
+    scenario::observe::{Observer, is_torn},
+    sched::Schedule,
+    trace::Trace,
+};
+use holdfast_engine::shard::{ShardConfig, ShardCore};
+use holdfast_io::BufPool;
+use holdfast_meta::{Command, ReplicaMember};
+use holdfast_replica::{DiskStore, RecoveryReport, inspect::read_log};
+use holdfast_types::{BLOCK_BYTES, ClusterId, Epoch, HistoryId, NodeId, ReplicaId, VolumeId};
+use std::{collections::BTreeMap, rc::Rc, time::Instant};
+
+/// Other ends learn of a dead process within this time, of a dead machine within that.
+const KILL_TOLD_NS: u64 = 2 * MS;
+const CUT_TOLD_NS: u64 = 3000 * MS;
+/// Bits of a frame's fixed header, each of which is checked.
+const HEADER_BITS: u64 = 8 * 64;
+
+/// How long a node is down that lost power while it started.
+const DOWN_AGAIN_NS: std::ops::Range<u64> = 20 * MS..1000 * MS;
+
+/// Volumes with logical blocks of a sector, among a hundred.
+const SECTORS_PERCENT: u32 = 40;
+
+/// How a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProcessEnd {
+    Kill,
+    Cut,
+}
+
+impl World {
+    /// A cluster that has just been put together: empty disks, a catalogue that names them.
+    pub(super) fn new(
+        seed: u64,
+        room: DiskCapacity,
+        trim: &Trim,
+        trace: Trace,
+    ) -> Result<Self, Violation> {
+        let shape = ClusterParams::of(seed, room, trim);
+        let plan = plan::draw(seed, &shape, trim);
+        let mut machines = Vec::new();
+        for node in 0..shape.nodes {
+            let mut rng = SimRng::nth(seed, "machine", node);
+            let mut drives = Vec::new();
+            for _ in 0..shape.disks {
+                let mut disk = SimDisk::new(rng.bits(), shape.disk, trace.of_node(node));
+                disk.set_taken(shape.taken_bytes());
+                match DiskStore::format(&mut disk, &shape.format) {
+                    Ok(id) => drives.push(Drive::new(id, disk)),
+                    Err(error) => {
+                        return Err(i5_nothing_acknowledged_is_lost::check_opens(&error));
+                    }
+                }
+            }
+            machines.push(Machine {
+                id: NodeId::from_u128(u128::from(rng.bits()) << 64 | 1),
+                drives,
+                clock: SimClock::draw(&mut rng, 0),
+                state: MachineState::Down,
+                life: 0,
+                process: None,
+                rng,
+                aim: None,
+                cut_opening: None,
+            });
+        }
+        let places = shape.nodes + shape.clients;
+        let pool = BufPool::new(super::POOL_BYTES);
+        let sealed = (shape.coded && shape.encrypted.is_some())
+            .then(super::tls::TlsSessions::new)
+            .transpose()?;
+        let mut world = Self {
+            sched: Schedule::default(),
+            net: Network::new(seed, places),
+            machines,
+            metadata: SimMetadata::default(),
+            questions: 0,
+            volumes: Vec::new(),
+            clients: Vec::new(),
+            moment: 0,
+            last_write: 0,
+            base: Instant::now(),
+            codec: shape
+                .coded
+                .then(|| super::codec::Codec::new(&pool, SimRng::of(seed, "coded"), sealed)),
+            garbled: None,
+            pool,
+            repair: super::repair::RepairState::default(),
+            scrubs: super::scrub::Scrubs::new(seed),
+            backups: super::disaster_recovery::Backups::default(),
+            trace,
+            storming: true,
+            outage_counter: 0,
+            outages: BTreeMap::new(),
+            turns: 0,
+            counters: crate::counters::Counts::default(),
+            shape,
+        };
+        world.found(seed);
+        for node in 0..world.machines.len() {
+            world.start(node)?;
+        }
+        world.make_clients(seed);
+        world.brew(plan);
+        if world.shape.replace_after_ms.is_some() {
+            world.look_later();
+        }
+        Ok(world)
+    }
+
+    /// An operator's command, which the group carries out at once.
+    pub(super) fn command(&mut self, command: &Command) -> bool {
+        self.questions += 1;
+        let done = self.metadata.ask(MetadataRequestId(self.questions), command);
+        let accepted = matches!(done, Some(Ok(_)));
+        self.trace
+            .note(&[62, u64::from(accepted)], || format!("operator: {command:?}: {accepted}"));
+        if accepted {
+            self.counters.questions += 1;
+            self.spread();
+        }
+        accepted
+    }
+
+    /// The catalogue's first entries.
+    fn found(&mut self, seed: u64) {
+        let cluster = ClusterId::from_u128(u128::from(SimRng::of(seed, "id").bits()));
+        self.command(&Command::InitCluster { cluster });
+        for node in 0..self.machines.len() {
+            let id = self.machines[node].id;
+            self.put_node(node, id);
+            for at in 0..self.shape.disks {
+                let disk = self.disk_entry(node, at, id);
+                self.command(&Command::PutDisk(disk));
+            }
+        }
+        for index in 0..self.shape.volumes {
+            self.create_volume(index, &mut SimRng::nth(seed, "volume", index));
+        }
+    }
+
+    fn create_volume(&mut self, index: usize, rng: &mut SimRng) {
+        let id = VolumeId::from_u128(u128::from(rng.bits()) << 64 | 3);
+        let history = HistoryId::from_u128(u128::from(rng.bits()) << 64 | 4);
+        let blocks = self.shape.blocks;
+        assert!(blocks > LOOSE_BLOCKS_FROM, "there are blocks to discard");
+        let mut members = Vec::new();
+        let mut replicas = BTreeMap::new();
+        for node in 0..self.shape.replicas {
+            let replica = ReplicaId::from_u128(u128::from(rng.bits()) << 64 | 5);
+            let machine = &self.machines[node];
+            let at = rng.within(0..self.shape.disks as u64) as usize;
+            let disk = machine.drives[at].id;
+            replicas.insert((node, at), replica);
+            members.push(ReplicaMember { replica, node: machine.id, disk, ready: false });
+        }
+        let Ok(name) = format!("volume{index}").parse() else { unreachable!("a good name") };
+        let size_bytes = blocks * BLOCK_BYTES as u64;
+        let logical_block_bytes = match rng.percent(SECTORS_PERCENT) {
+            true => SECTOR_BYTES as u32,
+            false => BLOCK_BYTES as u32,
+        };
+        let created = self.command(&Command::CreateVolume {
+            volume: id,
+            name,
+            size_bytes,
+            logical_block_bytes,
+            history,
+            members,
+            replicas: self.shape.replicas as u8,
+            min_replicas: self.shape.min_replicas,
+        });
+        let home = rng.within(0..self.machines.len() as u64) as usize;
+        let node = self.machines[home].id;
+        let attached = self.command(&Command::Attach { volume: id, node, read_only: false });
+        assert!(created && attached, "the first volumes are accepted");
+        self.volumes.push(super::VolumeFacts {
+            id,
+            reference_log: ReferenceLog::new(blocks),
+            secrets: self.shape.encrypted.map(|seed| {
+                crate::model::EncryptionModel::new(id, SimRng::nth(seed, "secrets", index))
+            }),
+            granted: BTreeMap::new(),
+            ruling: Epoch::ZERO,
+            clients: History::default(),
+            acked: 0,
+            blocks,
+            held: replicas.keys().map(|site| (*site, ReplicaPromises::default())).collect(),
+            replicas,
+            engines: BTreeMap::new(),
+            home,
+        });
+    }
+
+    /// A process starts on a machine that is down.
+    pub(super) fn start(&mut self, node: usize) -> Result<(), Violation> {
+        let now_ns = self.now_ns();
+        if self.machines[node].state != MachineState::Down {
+            return Ok(());
+        }
+        self.settle_flips(node);
+        let Some(opened) = self.open_disks(node)? else { return Ok(()) };
+        let machine = &mut self.machines[node];
+        machine.state = MachineState::Up;
+        machine.life += 1;
+        self.counters.recoveries += 1;
+        for (at, (disk_store, report)) in opened.iter().enumerate() {
+            self.look_at_opened(node, at, disk_store, report)?;
+        }
+        let machine = &mut self.machines[node];
+        let now_ms = machine.clock.ms(now_ns);
+        let config = ShardConfig {
+            node: machine.id,
+            lease_ms: self.shape.lease_ms,
+            shrink_after_ms: self.shape.shrink_after_ms,
+            pool: self.pool.clone(),
+        };
+        let mut core = ShardCore::new(config, now_ms);
+        for (disk_store, _) in opened {
+            core.add_disk(disk_store, now_ms);
+        }
+        let up_ns = machine.drives.iter().map(|drive| drive.disk.now_ns()).max();
+        // What is known here was true once.
+        let view = Rc::clone(self.metadata.catalogue());
+        let (version, up_ns) = (self.counters.questions, up_ns.unwrap_or(now_ns));
+        let incarnation = self.backups.incarnation();
+        let process = Process::new(core, (incarnation, view), version, up_ns);
+        self.machines[node].process = Some(Box::new(process));
+        self.turn_soon(node);
+        Ok(())
+    }
+
+    /// Opens every disk of a machine; `None`: it stays down, or starts again later.
+    fn open_disks(
+        &mut self,
+        node: usize,
+    ) -> Result<Option<Vec<(DiskStore, RecoveryReport)>>, Violation> {
+        let now_ns = self.now_ns();
+        let cut_opening = self.machines[node].cut_opening.take();
+        let mut opened = Vec::new();
+        for at in 0..self.shape.disks {
+            let (pool, options) = (self.pool.clone(), self.shape.disk_store.clone());
+            let drive = &mut self.machines[node].drives[at];
+            drive.disk.advance_to(now_ns);
+            let cut = cut_opening.filter(|(_, seed)| seed % self.shape.disks as u64 == at as u64);
+            if let Some((completions, _)) = cut {
+                drive.disk.power_off_after(completions);
+            }
+            let result = DiskStore::open(&mut drive.disk, pool, options);
+            if let Some((_, seed)) = cut {
+                if drive.disk.is_off() {
+                    self.cut_while_opening(node, seed);
+                    return Ok(None);
+                }
+                drive.disk.power_stays_on();
+            }
+            drive.io_errors = drive.disk.counts().io_errors;
+            match result {
+                Ok(found) => opened.push(found),
+                Err(_) if drive.disk.faults() != Faults::NONE => {
+                    let machine = &mut self.machines[node];
+                    for drive in &mut machine.drives {
+                        drive.disk = drive.disk.killed(now_ns);
+                    }
+                    self.sched.after(OPEN_AGAIN_NS, SimEvent::Start(node, machine.life));
+                    return Ok(None);
+                }
+                // Damage that no log can be read through; the node stays down.
+                Err(_) if drive.damaged || drive.harmed => return Ok(None),
+                Err(error) => return Err(i5_nothing_acknowledged_is_lost::check_opens(&error)),
+            }
+        }
+        Ok(Some(opened))
+    }
+
+    /// What a process has found on one of its disks.
+    fn look_at_opened(
+        &mut self,
+        node: usize,
+        at: usize,
+        disk_store: &DiskStore,
+        report: &RecoveryReport,
+    ) -> Result<(), Violation> {
+        self.counters.records_recovered += report.records;
+        self.counters.suspect_logs += u64::from(report.suspect);
+        self.counters.torn_tails += u64::from(!report.suspect && is_torn(&report.end));
+        self.trace.note(&[63, node as u64, report.records, u64::from(report.suspect)], || {
+            format!("{node}: STARTS, {} records in log {at}: {}", report.records, report.end)
+        });
+        let drive = &mut self.machines[node].drives[at];
+        let damaged = drive.damaged || drive.harmed;
+        i5_nothing_acknowledged_is_lost::check_trusted(damaged, report.suspect, &report.end)?;
+        drive.damaged |= report.suspect;
+        if self.lacks_replica(node, disk_store) {
+            i5_nothing_acknowledged_is_lost::check_replica(damaged, node)?;
+            // Its creation was in what was damaged. It is never made again under its name.
+            self.machines[node].drives[at].harmed = true;
+        }
+        self.watch_opened(node, at, disk_store)
+    }
+
+    /// A process ends, with its machine or without.
+    pub(super) fn end(&mut self, node: usize, end: ProcessEnd, rng: &mut SimRng) {
+        let now_ns = self.now_ns();
+        let seed = rng.bits();
+        let machine = &mut self.machines[node];
+        if machine.state == MachineState::Down {
+            return;
+        }
+        let in_checkpoint = machine
+            .process
+            .as_ref()
+            .is_some_and(|process| process.observers.iter().any(Observer::in_checkpoint));
+        machine.process = None;
+        machine.aim = None;
+        machine.state = MachineState::Down;
+        self.trace.note(&[64, node as u64, u64::from(end == ProcessEnd::Cut)], || {
+            format!("{node}: {}", if end == ProcessEnd::Cut { "POWER CUT" } else { "KILLED" })
+        });
+        let machine = &mut self.machines[node];
+        for (drive, nth) in machine.drives.iter_mut().zip(0..) {
+            // What has ended by now has ended.
+            drive.disk.advance_to(now_ns);
+            drive.disk = match end {
+                ProcessEnd::Cut => drive.disk.power_cut(seed ^ nth),
+                ProcessEnd::Kill => drive.disk.killed(seed ^ nth),
+            };
+            let fate = drive.disk.counts();
+            self.counters.changes_kept += fate.kept;
+            self.counters.changes_lost += fate.lost;
+            self.counters.changes_torn += fate.torn;
+        }
+        if end == ProcessEnd::Cut {
+            machine.clock = SimClock::draw(rng, now_ns);
+            self.counters.cuts += 1;
+            self.counters.cuts_in_checkpoint += u64::from(in_checkpoint);
+        } else {
+            self.counters.kills += 1;
+        }
+        self.settle_stray_writes(node, seed);
+        for end_at in self.net.ends_at(node) {
+            let within_ns = if end == ProcessEnd::Cut { CUT_TOLD_NS } else { KILL_TOLD_NS };
+            self.net.break_from(now_ns, end_at, within_ns);
+        }
+    }
+
+    /// The power failed while a process read what an earlier one had left.
+    fn cut_while_opening(&mut self, node: usize, seed: u64) {
+        let now_ns = self.now_ns();
+        let rng = &mut SimRng::new(seed);
+        let machine = &mut self.machines[node];
+        for drive in &mut machine.drives {
+            drive.disk = drive.disk.power_cut(rng.bits());
+        }
+        machine.clock = SimClock::draw(rng, now_ns);
+        let life = machine.life;
+        self.trace.note(&[67, node as u64], || format!("{node}: POWER CUT while it starts"));
+        self.counters.cuts += 1;
+        self.counters.cuts_in_recovery += 1;
+        self.sched.after(rng.within(DOWN_AGAIN_NS), SimEvent::Start(node, life));
+    }
+
+    /// The process takes no turns until it is resumed.
+    pub(super) fn pause(&mut self, node: usize, for_ns: u64) {
+        let machine = &mut self.machines[node];
+        if machine.state != MachineState::Up {
+            return;
+        }
+        machine.state = MachineState::Paused;
+        if let Some(process) = &mut machine.process {
+            process.turn_at_ns = None;
+            process.turn += 1;
+        }
+        self.counters.pauses += 1;
+        self.counters.pauses_beyond_lease += u64::from(for_ns > self.shape.lease_ms * MS);
+        let life = machine.life;
+        self.trace
+            .note(&[65, node as u64, for_ns], || format!("{node}: PAUSED for {} ms", for_ns / MS));
+        self.sched.after(for_ns, SimEvent::Resume(node, life));
+    }
+
+    pub(super) fn resume(&mut self, node: usize, life: u64) {
+        let machine = &mut self.machines[node];
+        if machine.state == MachineState::Paused && machine.life == life {
+            machine.state = MachineState::Up;
+            self.trace.note(&[66, node as u64], || format!("{node}: goes on"));
+            self.turn_soon(node);
+        }
+    }
+
+    /// Flips a bit of a frame that was durable once, in the log of a machine that is down;
+    /// `first`: of the first one, so that nothing of the log can be read.
+    pub(super) fn damage_log(&mut self, node: usize, first: bool, rng: &mut SimRng) {
+        if self.shape.disk.device || self.machines[node].state != MachineState::Down {
+            return;
+        }
+        let at = self.any_drive(rng);
+        let drive = &mut self.machines[node].drives[at];
+        let Ok(log) = read_log(&mut drive.disk) else { return };
+        let durable: Vec<u64> = log
+            .frames
+            .iter()
+            .filter(|frame| frame.position < log.mark)
+            .map(|frame| frame.offset)
+            .collect();
+        let Some(last) = durable.len().checked_sub(1) else { return };
+        let back = rng.within(0..last as u64 + 1) as usize;
+        let back = if first { last } else { back };
+        let bit = rng.within(0..HEADER_BITS) as usize;
+        if drive.disk.flip_bit("wal", durable[last - back] / 4096, bit).is_some() {
+            drive.damaged = true;
+            self.counters.bit_flips += 1;
+        }
+    }
+
+    /// Something has arrived at a node.
+    pub(super) fn deliver(&mut self, end: crate::net::EndId) -> Result<(), Violation> {
+        let Some((place, arrival)) = self.net.arrive(end) else { return Ok(()) };
+        if place >= self.machines.len() {
+            return self.client_receives(place, end, arrival);
+        }
+        match self.machines[place].state {
+            MachineState::Down => {
+                // Nobody listens.
+                self.net.close(self.sched.now_ns(), end);
+            }
+            MachineState::Up | MachineState::Paused => {
+                if let (Arrival::Closed, Some(process)) = (&arrival, &self.machines[place].process)
+                    && let Some(frontend) = process.frontends.get(&end.conn)
+                    && !end.dialled
+                {
+                    frontend.hang_up(end.conn);
+                }
+                self.hand(place, Input::Arrived(end, arrival));
+            }
+        }
+        Ok(())
+    }
+
+    /// The network between nodes and clients, now.
+    pub(super) fn network_conditions(&mut self) -> &mut NetworkConditions {
+        self.net.conditions_mut()
+    }
+}

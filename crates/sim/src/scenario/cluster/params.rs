@@ -1,0 +1,174 @@
+//! Sizes and tempers of one cluster, drawn from its seed.
+
+use super::{DiskCapacity, fault::FaultMix};
+use crate::{disk::DiskOptions, plan::Trim, rng::SimRng, scenario::spare};
+use holdfast_replica::{DiskStoreOptions, FormatOptions};
+use holdfast_types::SLOT_BYTES;
+
+const MIB: u64 = 1 << 20;
+/// Slots for what a tight disk stores at first: not many more than the least that a disk is
+/// laid out with, and fewer than its volumes have, which are larger then. With the space that
+/// is given back there is room for all of them.
+const TIGHT_SLOTS: std::ops::Range<u64> = 129..136;
+const TIGHT_VOLUMES: u64 = 2;
+const TIGHT_BLOCKS: std::ops::Range<u64> = 1150..1450;
+/// Clusters with several volumes whose nodes have two disks, among a hundred.
+const TWO_DISKS_PERCENT: u32 = 60;
+/// Clusters in which nodes relay volumes, among a hundred.
+const RELAYS_PERCENT: u32 = 25;
+/// The percentage of those in which clients identify their connections.
+const IDENTIFIED_PERCENT: u32 = 50;
+/// Of so many seeds, one has encrypted volumes.
+const ENCRYPTED_EVERY: u64 = 4;
+/// A millisecond in simulated time.
+pub(super) const MS: u64 = 1_000_000;
+/// A second in simulated time.
+pub(super) const SECOND: u64 = 1000 * MS;
+
+/// What the seed drew.
+#[derive(Clone, Debug)]
+pub(super) struct ClusterParams {
+    /// Nodes, each of which votes in the metadata group.
+    pub(super) nodes: usize,
+    /// Replicas of each volume, on the first nodes.
+    pub(super) replicas: usize,
+    pub(super) min_replicas: u8,
+    pub(super) volumes: usize,
+    /// Blocks of each volume at first.
+    pub(super) blocks: u64,
+    pub(super) lease_ms: u64,
+    pub(super) shrink_after_ms: u64,
+    pub(super) clients: usize,
+    /// What a client waits between two requests at most, in nanoseconds.
+    pub(super) think_ns: u64,
+    /// The time in which things go wrong, in nanoseconds; and as it was drawn, before
+    /// it was made shorter.
+    pub(super) fault_phase_ns: u64,
+    pub(super) drawn_fault_phase_ns: u64,
+    /// Messages pass as bytes, not as values.
+    pub(super) coded: bool,
+    /// Before anything else goes wrong, a log is damaged.
+    pub(super) damage_first: bool,
+    pub(super) temper: FaultMix,
+    /// Others have taken the disks but for so many slots, and give them back later.
+    pub(super) tight_slots: Option<u64>,
+    /// Replicas that were away for so long are built anew, where there are nodes or disks to spare.
+    pub(super) replace_after_ms: Option<u64>,
+    /// Disks of each node.
+    pub(super) disks: usize,
+    /// Nodes relay volumes, and engines move while clients stay connected.
+    pub(super) relays: bool,
+    /// Clients identify their connections, as a device does. All of them write, and they move between
+    /// nodes. In the other clusters with relays, each volume has one writer, which stays on its node:
+    /// a relay resends the writes of anonymous clients, so those can take effect twice or late.
+    pub(super) identified: bool,
+    /// All volumes are encrypted, with keys and salts from this seed.
+    pub(super) encrypted: Option<u64>,
+    pub(super) disk: DiskOptions,
+    pub(super) format: FormatOptions,
+    pub(super) disk_store: DiskStoreOptions,
+}
+
+impl ClusterParams {
+    /// What `seed` draws, made smaller.
+    pub(super) fn of(seed: u64, room: DiskCapacity, trim: &Trim) -> Self {
+        let mut shape = Self::draw(&mut SimRng::of(seed, "cluster"), room);
+        // Volumes are small: so that catch-ups take more than one answer, and several sources.
+        let slots = 1 << SimRng::of(seed, "answers").within(0..7);
+        shape.disk_store.slots_bytes_max = slots * SLOT_BYTES;
+        // Fewer clients write then, which would fill no disks.
+        shape.relays =
+            room == DiskCapacity::Drawn && SimRng::of(seed, "relays").percent(RELAYS_PERCENT);
+        shape.identified =
+            shape.relays && SimRng::of(seed, "identified").percent(IDENTIFIED_PERCENT);
+        shape.encrypted = (seed % ENCRYPTED_EVERY == 1).then_some(seed);
+        shape.trimmed(trim)
+    }
+
+    fn draw(rng: &mut SimRng, room: DiskCapacity) -> Self {
+        let nodes = match rng.within(0..10) {
+            0..7 => 3,
+            7..9 => 4,
+            _ => 5,
+        };
+        let segments = rng.within(4..6) as u32;
+        let ring = MIB * u64::from(segments);
+        let data = 16 * MIB;
+        let tight_percent = match room {
+            DiskCapacity::Drawn => 12,
+            DiskCapacity::Little => 100,
+        };
+        let tight_slots = rng.percent(tight_percent).then(|| rng.within(TIGHT_SLOTS));
+        let (volumes, blocks) = match tight_slots {
+            Some(_) => (TIGHT_VOLUMES, rng.within(TIGHT_BLOCKS)),
+            None => (rng.within(1..3), rng.within(160..320)),
+        };
+        let drawn_storm_ns = SECOND * rng.within(10..25);
+        let mut shape = Self {
+            nodes,
+            replicas: if nodes == 5 && rng.percent(50) { 5 } else { 3 },
+            min_replicas: rng.within(1..3) as u8,
+            volumes: volumes as usize,
+            blocks,
+            lease_ms: rng.within(400..1200),
+            shrink_after_ms: rng.within(800..4000),
+            clients: rng.within(3..6) as usize,
+            think_ns: MS * rng.within(2..40),
+            fault_phase_ns: drawn_storm_ns,
+            drawn_fault_phase_ns: drawn_storm_ns,
+            coded: rng.percent(30),
+            damage_first: rng.percent(20),
+            temper: FaultMix::draw(rng),
+            tight_slots,
+            disk: DiskOptions {
+                device: rng.percent(20),
+                capacity_bytes: ring + ring / 16 + data + 2 * MIB,
+            },
+            format: FormatOptions {
+                segment_bytes: MIB as u32,
+                segments,
+                capacity_bytes: Some(data - MIB),
+            },
+            disk_store: DiskStoreOptions {
+                unapplied_bytes_max: MIB * rng.within(1..3),
+                payload_cache_bytes: (64 << 10) * rng.within(1..16),
+                map_cache_bytes: (64 << 10) * rng.within(1..4),
+                spare: spare::draw(rng),
+                slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
+            },
+            replace_after_ms: None,
+            disks: 1,
+            relays: false,
+            identified: false,
+            encrypted: None,
+        };
+        // A volume for each, or both on one; what is tight is so for both volumes together.
+        if shape.volumes > 1 && shape.tight_slots.is_none() && rng.percent(TWO_DISKS_PERCENT) {
+            shape.disks = 2;
+        }
+        if shape.tight_slots.is_none() && (shape.nodes > shape.replicas || shape.disks > 1) {
+            shape.replace_after_ms = Some(rng.within(200..2500));
+        }
+        shape
+    }
+
+    /// What others have of each disk at first.
+    pub(super) fn taken_bytes(&self) -> u64 {
+        let ring = u64::from(self.format.segments) * u64::from(self.format.segment_bytes);
+        // With the indexes of its segments.
+        let ring = ring + ring / 32;
+        let left = |slots| ring + (slots + 1) * holdfast_types::SLOT_BYTES as u64;
+        let tight = self.tight_slots.filter(|_| !self.disk.device);
+        tight.map_or(0, |slots| self.disk.capacity_bytes.saturating_sub(left(slots)))
+    }
+
+    fn trimmed(self, trim: &Trim) -> Self {
+        let until_ns = trim.until.map_or(u64::MAX, |until_ms| until_ms * MS);
+        Self {
+            volumes: Trim::limit(trim.volumes, self.volumes),
+            clients: Trim::limit(trim.clients, self.clients),
+            fault_phase_ns: self.fault_phase_ns.min(until_ns),
+            ..self
+        }
+    }
+}

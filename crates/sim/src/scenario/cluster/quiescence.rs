@@ -1,0 +1,519 @@
+//! A cluster's whole life: the storm, and what must be true when it is over.
+
+use super::{
+    SimEvent, World,
+    drive::ReplicaLocation,
+    lifecycle::ProcessEnd,
+    machine::{Machine, MachineState},
+    params::{MS, SECOND},
+};
+use crate::{
+    counters::Counts,
+    disk::{Faults, SimDisk},
+    invariants::{
+        Violation, i7_applied_is_committed, i9_no_silent_corruption, i10_bounded, liveness,
+    },
+    rng::SimRng,
+    scenario::pump::pump,
+};
+use holdfast_engine::core::StateName;
+use holdfast_io::Disk;
+use holdfast_meta::Command;
+use holdfast_replica::{DiskStore, Event, FsckOptions, ReadError, SlotDigest, Tag, fsck};
+use holdfast_types::{Generation, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
+use holdfast_wire::{Append, Fence, StreamSession};
+use std::collections::BTreeSet;
+
+/// When nothing goes wrong any more, every volume is served and every set is whole within
+/// this time: leases, a few attempts to reach each member, a set change for each.
+const QUIESCENCE_NS: u64 = 40 * SECOND;
+/// Everything is answered and told within this time when no client asks any more.
+const QUIET_NS: u64 = 15 * SECOND;
+/// Clients go on for so long after that.
+const AFTERWARDS_NS: u64 = 500 * MS;
+/// Turns of a run that ends.
+const TURNS_MAX: u64 = 20_000_000;
+
+impl World {
+    /// Runs the whole life of the cluster.
+    pub(super) fn live(&mut self) -> Result<(), Violation> {
+        let storm_ns = self.shape.fault_phase_ns;
+        self.run_until(storm_ns, |_| false)?;
+        self.check_clients()?;
+        self.clear_up()?;
+        self.serve_on_full_disks()?;
+        let end_ns = self.now_ns() + QUIESCENCE_NS;
+        let whole = self.run_until(end_ns, Self::is_healthy)?;
+        if !whole {
+            return Err(liveness::overdue(&self.what_is_missing()));
+        }
+        let end_ns = self.now_ns() + AFTERWARDS_NS;
+        self.run_until(end_ns, |_| false)?;
+        let end_ns = self.now_ns() + QUIET_NS;
+        if !self.run_until(end_ns, |world| world.stop_clients() && world.is_level())? {
+            return Err(liveness::overdue(&self.what_is_missing()));
+        }
+        // What was logged last becomes durable everywhere.
+        let end_ns = self.now_ns() + AFTERWARDS_NS;
+        self.run_until(end_ns, |_| false)?;
+        // A set that nobody could help may have found a way since: then that is to end.
+        let end_ns = self.now_ns() + QUIESCENCE_NS;
+        let settled = |world: &mut Self| {
+            let mut volumes = 0..world.volumes.len();
+            world.is_level()
+                && world.is_at_rest()
+                && volumes.all(|index| world.lacks(index).is_none() && !world.is_misplaced(index))
+        };
+        if !self.run_until(end_ns, settled)? {
+            return Err(liveness::overdue(&self.what_is_missing()));
+        }
+        self.check_clients()
+    }
+
+    /// What happened, with what only the disks have counted.
+    pub(super) fn totals(&mut self) -> Counts {
+        for drive in self.machines.iter().flat_map(|machine| &machine.drives) {
+            let disk = drive.disk.counts();
+            self.counters.io_errors += disk.io_errors;
+            self.counters.no_space += disk.no_space;
+            self.counters.astray += disk.astray;
+        }
+        self.counters.simulated_ms += self.now_ns() / MS;
+        self.counters
+    }
+
+    /// Lets things happen until `reached`, or until `end_ns`; whether it was reached.
+    pub(super) fn run_until(
+        &mut self,
+        end_ns: u64,
+        mut reached: impl FnMut(&mut Self) -> bool,
+    ) -> Result<bool, Violation> {
+        let mut looked_ns = self.now_ns();
+        while self.now_ns() < end_ns {
+            self.step()?;
+            if let Some(violation) = self.garbled.take() {
+                return Err(violation);
+            }
+            // Looking costs; a few times a second will do.
+            if self.now_ns() > looked_ns + 20 * MS {
+                looked_ns = self.now_ns();
+                if reached(self) {
+                    return Ok(true);
+                }
+            }
+            if self.turns > TURNS_MAX {
+                return Err(i10_bounded::stalled("turns without end"));
+            }
+        }
+        Ok(false)
+    }
+
+    /// The next thing that happens.
+    fn step(&mut self) -> Result<(), Violation> {
+        let due_ns = self.sched.due_ns();
+        if let Some((at_ns, end)) = self.net.due()
+            && due_ns.is_none_or(|due_ns| at_ns < due_ns)
+        {
+            self.sched.advance_to(at_ns);
+            self.trace.at(at_ns);
+            return self.deliver(end);
+        }
+        let Some(what) = self.sched.take_next() else {
+            return Err(i10_bounded::stalled("nothing happens any more"));
+        };
+        self.trace.at(self.now_ns());
+        match what {
+            SimEvent::Turn(node, which) => self.turn(node, which)?,
+            SimEvent::Resume(node, life) => self.resume(node, life),
+            SimEvent::Start(node, life) => {
+                if self.machines[node].life == life {
+                    self.start(node)?;
+                }
+            }
+            SimEvent::Ask(question) => self.question_arrives(question),
+            SimEvent::Answer(node, life, id, answer) => self.answer_arrives(node, life, id, answer),
+            SimEvent::View(node) => self.view_arrives(node),
+            SimEvent::Client(index, plan) => self.client_acts(index, plan),
+            SimEvent::Fault(planned) => self.strike(planned),
+            SimEvent::Aimed { node, life, seed } => self.strike_aimed(node, life, seed),
+            SimEvent::Desert(desert) => self.desert(desert),
+            SimEvent::Forget(desert) => self.forget(desert),
+            SimEvent::Damage { lagging, seed } => self.damage_now(lagging, seed),
+            SimEvent::Scrub(index) => self.scrub(index)?,
+            SimEvent::Look => self.run_repair_controllers(),
+            SimEvent::EndOutage(mend) => self.end_outage(mend),
+            SimEvent::Return => self.metadata_returns(),
+            SimEvent::Restart { node, life, seed } => self.restart(node, life, seed),
+        }
+        Ok(())
+    }
+
+    /// Nothing goes wrong from here on.
+    fn clear_up(&mut self) -> Result<(), Violation> {
+        self.trace.note(&[90], || "CALM".to_owned());
+        self.storming = false;
+        self.metadata.set_away(false);
+        self.end_all_outages();
+        for node in 0..self.machines.len() {
+            for drive in &mut self.machines[node].drives {
+                drive.disk.set_faults(Faults::NONE);
+                drive.disk.aim_at_nothing();
+            }
+            if self.has_failed(node) {
+                let rng = &mut SimRng::new(self.machines[node].rng.bits());
+                self.end(node, ProcessEnd::Kill, rng);
+            }
+            match self.machines[node].state {
+                MachineState::Down => self.start(node)?,
+                MachineState::Paused => {
+                    let life = self.machines[node].life;
+                    self.resume(node, life);
+                }
+                MachineState::Up => {}
+            }
+        }
+        let up = self.machines.iter().position(|machine| machine.state == MachineState::Up);
+        for index in 0..self.volumes.len() {
+            // An operator who had detached it attaches it again, and where a node is.
+            let home = self.volumes[index].home;
+            if let (MachineState::Down, Some(up)) = (self.machines[home].state, up) {
+                self.volumes[index].home = up;
+            }
+            let node = self.machines[self.volumes[index].home].id;
+            let volume = self.volumes[index].id;
+            let relays: Vec<_> = self.metadata.catalogue().relays(volume).collect();
+            self.command(&Command::Attach { volume, node, read_only: false });
+            // That ended them, and clients are to be served through them, too.
+            for node in relays {
+                self.command(&Command::Relay { volume, node, relays: true });
+            }
+        }
+        self.spread();
+        Ok(())
+    }
+
+    /// Where others have taken most of the disks, each volume is served before they give it
+    /// back: what an engine has sequenced has room on a quorum, whoever continues its log.
+    fn serve_on_full_disks(&mut self) -> Result<(), Violation> {
+        let hurt = self.machines.iter().any(Machine::is_hurt);
+        let mut drives = self.machines.iter().flat_map(|machine| &machine.drives);
+        if !hurt && drives.any(|drive| drive.disk.taken() > 0) {
+            let end_ns = self.now_ns() + QUIESCENCE_NS;
+            let all = |world: &mut Self| {
+                let mut volumes = 0..world.volumes.len();
+                volumes.all(|index| world.is_served(index) || world.is_beyond_help(index))
+            };
+            if !self.run_until(end_ns, all)? {
+                let missing = self.what_is_missing();
+                return Err(liveness::overdue(&format!("with full disks: {missing}")));
+            }
+        }
+        for drive in self.machines.iter_mut().flat_map(|machine| &mut machine.drives) {
+            drive.disk.set_taken(0);
+        }
+        Ok(())
+    }
+
+    /// Where the engine stands that a volume has where it is attached.
+    fn engine_state(&self, index: usize) -> Option<StateName> {
+        let volume = &self.volumes[index];
+        let core = &self.machines[volume.home].process.as_ref()?.core;
+        Some(core.engine(core.attached_volume_of(volume.id)?)?.state())
+    }
+
+    fn is_served(&self, index: usize) -> bool {
+        self.engine_state(index) == Some(StateName::Serving)
+    }
+
+    /// Every volume is served where it is attached, every set has its members, and
+    /// every client is served.
+    fn is_healthy(&mut self) -> bool {
+        (0..self.volumes.len()).all(|index| self.lacks(index).is_none())
+            && self.clients_are_served()
+    }
+
+    /// What is left of a volume's set cannot be made whole again without a person who says what
+    /// is lost: all that count are on such nodes or have a damaged log, so that others cannot
+    /// get from them what is missing; or those that count with a sound log are no commit quorum,
+    /// and `min_replicas` forbids to take out one that is away; or what is left of a smaller
+    /// set cannot become as large as `min_replicas` wants it for writes.
+    pub(super) fn is_beyond_help(&self, index: usize) -> bool {
+        let Some(truth) = self.metadata.catalogue().volume(self.volumes[index].id) else {
+            return false;
+        };
+        let site_of =
+            |member: &holdfast_meta::ReplicaMember| self.site_of(member.node, member.disk);
+        let sites: Vec<ReplicaLocation> = truth.set.members.iter().filter_map(site_of).collect();
+        let damaged = |site: &ReplicaLocation| self.drive_at(*site).damaged;
+        let lost = |site: &ReplicaLocation| damaged(site) || self.machines[site.0].is_ruined();
+        let (sound, all) = (sites.iter().filter(|site| !lost(site)).count(), sites.len());
+        let commits = |all: usize| 2 * sound > all;
+        let least = usize::from(truth.min_replicas);
+        let starts_over = |site: &ReplicaLocation| {
+            damaged(site) && self.machines[site.0].state == MachineState::Up
+        };
+        let shrinks = (all > least || sites.iter().any(starts_over)) && commits(all - 1);
+        let hurt = |site: &ReplicaLocation| self.is_excused(*site) || damaged(site);
+        let able = self.volumes[index].replicas.keys().filter(|site| !self.is_excused(**site));
+        let able: BTreeSet<usize> = able.map(|(node, _)| *node).collect();
+        let short = all.max(able.len()) / 2 < least / 2;
+        sites.iter().all(hurt) || !(commits(all) || shrinks) || short
+    }
+
+    /// What a volume lacks.
+    fn lacks(&self, index: usize) -> Option<String> {
+        let volume = &self.volumes[index];
+        let truth = self.metadata.catalogue().volume(volume.id)?;
+        if self.is_beyond_help(index) {
+            return None;
+        }
+        if !self.is_served(index) {
+            let state = self.engine_state(index);
+            return Some(format!("{} is not served on node {}: {state:?}", volume.id, volume.home));
+        }
+        let counts = |site: &ReplicaLocation| {
+            let id = self.machines[site.0].id;
+            truth.set.members.iter().any(|member| member.node == id)
+        };
+        let missing = |site: &&ReplicaLocation| !counts(site) && !self.is_excused(**site);
+        let missing: Vec<&ReplicaLocation> = volume.replicas.keys().filter(missing).collect();
+        if !missing.is_empty() {
+            return Some(format!("the set of {} lacks nodes {missing:?}", volume.id));
+        }
+        let able = self.machines.iter().filter(|machine| !machine.is_hurt()).count();
+        let (members, wanted) = (truth.set.members.len(), usize::from(truth.replicas));
+        let heals = self.shape.replace_after_ms.is_some() && members < wanted.min(able);
+        heals.then(|| format!("the set of {} has {members} members", volume.id))
+    }
+
+    /// Every replica holds all that is committed, and knows it.
+    fn is_level(&mut self) -> bool {
+        (0..self.volumes.len()).all(|index| self.lags(index).is_none())
+    }
+
+    fn lags(&self, index: usize) -> Option<String> {
+        let volume = &self.volumes[index];
+        if self.is_beyond_help(index) {
+            return None;
+        }
+        let committed = volume.reference_log.committed().lsn;
+        for ((node, _), replica) in
+            volume.replicas.iter().filter(|(site, _)| !self.is_excused(**site))
+        {
+            let Some(process) = &self.machines[*node].process else {
+                return Some(format!("node {node} is down"));
+            };
+            let (_, report) = process.replica(volume.id, *replica)?;
+            if report.last_lsn != committed || report.commit_lsn != committed {
+                return Some(format!(
+                    "node {node} holds LSN {}, knows of {}, committed is {committed}",
+                    report.last_lsn, report.commit_lsn
+                ));
+            }
+        }
+        None
+    }
+
+    fn what_is_missing(&self) -> String {
+        let volumes = 0..self.volumes.len();
+        let mut missing: Vec<String> =
+            volumes.filter_map(|index| self.lacks(index).or_else(|| self.lags(index))).collect();
+        let misplaced = (0..self.volumes.len()).filter(|index| self.is_misplaced(*index));
+        missing.extend(
+            misplaced
+                .map(|index| format!("{} is not where its rules want it", self.volumes[index].id)),
+        );
+        if missing.is_empty() && !self.is_at_rest() {
+            missing.push("repair controllers do not come to rest".to_owned());
+        }
+        match missing.is_empty() {
+            true => "a client is not served, or not answered".to_owned(),
+            false => missing.join("; "),
+        }
+    }
+
+    /// All replicas are identical at one LSN: as they are, applied and checkpointed, and
+    /// after a crash.
+    pub(super) fn check_replicas(&mut self) -> Result<(), Violation> {
+        for node in 0..self.machines.len() {
+            let Some(process) = self.machines[node].process.take() else { continue };
+            for (place, mut disk_store) in process.core.into_disk_stores() {
+                let drive = &mut self.machines[node].drives[place.0];
+                let mut disk = std::mem::replace(&mut drive.disk, blank());
+                let result = self.check_disk((node, place.0), &mut disk_store, &mut disk);
+                self.machines[node].drives[place.0].disk = disk;
+                result?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_disk(
+        &mut self,
+        (node, at): (usize, usize),
+        disk_store: &mut DiskStore,
+        disk: &mut SimDisk,
+    ) -> Result<(), Violation> {
+        if disk_store.failure().is_some() {
+            return Ok(());
+        }
+        self.check_digests((node, at), "as it is", disk_store, disk)?;
+        if self.machines[node].drives[at].harmed {
+            return Ok(());
+        }
+        // Nobody has found out what the log lacks, and nobody will.
+        disk.make_good("wal");
+        let mut crashed = disk.power_cut(node as u64);
+        let options = self.shape.disk_store.clone();
+        let reopened = DiskStore::open(&mut crashed, self.pool.clone(), options.clone());
+        match reopened {
+            Ok((mut disk_store, _)) => {
+                self.introduce(&mut disk_store, &mut crashed)?;
+                self.check_digests((node, at), "reopened", &mut disk_store, &mut crashed)?;
+            }
+            Err(error) => {
+                return Err(crate::invariants::i5_nothing_acknowledged_is_lost::check_opens(
+                    &error,
+                ));
+            }
+        }
+        disk_store.drain();
+        let at_rest = |disk_store: &DiskStore, disk: &SimDisk, _: &mut Vec<Event>| {
+            disk_store.is_drained() && disk.in_flight() == 0
+        };
+        pump(disk_store, disk, "a drained disk store", at_rest)?;
+        self.check_digests((node, at), "drained", disk_store, disk)?;
+        // Space may be on its way back meanwhile.
+        pump(disk_store, disk, "a drained disk store", at_rest)?;
+        let options = FsckOptions { deep: true, ..FsckOptions::default() };
+        match fsck(disk, &options) {
+            Ok(report) => i7_applied_is_committed::check_store(&report.faults)?,
+            Err(error) => i7_applied_is_committed::check_store(&[error])?,
+        }
+        self.counters.checked += 1;
+        Ok(())
+    }
+
+    /// A replica that has just been opened does not know what is committed. An engine tells
+    /// it, behind its last record.
+    fn introduce(&self, disk_store: &mut DiskStore, disk: &mut SimDisk) -> Result<(), Violation> {
+        for report in disk_store.volumes() {
+            let Some(index) = self.volume_of(report.volume) else { continue };
+            let volume = &self.volumes[index];
+            let (epoch, committed) = (report.promised.next(), volume.reference_log.committed());
+            let node = self.machines[volume.home].id;
+            let fence = Fence {
+                volume: volume.id,
+                history: report.history,
+                epoch,
+                node,
+                encrypted: report.encrypted,
+            };
+            disk_store.fence(Tag(1), &fence);
+            pump(disk_store, disk, "a promise", |_, _, events| {
+                events.iter().any(|event| matches!(event, Event::Promised { .. }))
+            })?;
+            disk_store.append(Append {
+                volume: volume.id,
+                history: report.history,
+                epoch,
+                generation: Generation::new(1),
+                session: StreamSession(1),
+                prev_epoch: committed.epoch,
+                prev_lsn: committed.lsn,
+                records: Vec::new(),
+                commit_lsn: committed.lsn,
+            });
+            pump(disk_store, disk, "an answer to an empty append", |_, _, events| {
+                let answers =
+                    |event: &Event| matches!(event, Event::Ack(_) | Event::Refused { .. });
+                events.iter().any(answers)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn check_digests(
+        &mut self,
+        (node, at): (usize, usize),
+        how: &str,
+        disk_store: &mut DiskStore,
+        disk: &mut SimDisk,
+    ) -> Result<(), Violation> {
+        for index in 0..self.volumes.len() {
+            let volume = &self.volumes[index];
+            if !volume.replicas.contains_key(&(node, at)) {
+                continue;
+            }
+            let expected = digest_of(volume.reference_log.blocks());
+            let committed = volume.reference_log.committed().lsn;
+            let excused = self.is_excused((node, at)) || self.is_beyond_help(index);
+            let level = disk_store.volume_report(volume.id).map(|report| report.last_lsn);
+            if excused && level != Some(committed) {
+                continue;
+            }
+            let found = digest(disk_store, disk, volume.id, committed, expected.1)?;
+            let what = format!("{} on node {node}, {how}, at LSN {committed}", volume.id);
+            match found {
+                Ok(found) if excused => {
+                    i9_no_silent_corruption::check_digest(&what, &expected.0, &found)?;
+                }
+                Ok(found) => i7_applied_is_committed::check_digest(&what, &expected.0, &found)?,
+                Err(_) if excused => self.counters.damage_answered += 1,
+                Err(error @ ReadError::Corrupt { .. }) if self.counters.blocks_rotted > 0 => {
+                    return Err(liveness::overdue(&format!("{what}, after a scrub: {error}")));
+                }
+                Err(error) => return Err(i7_applied_is_committed::not_comparable(&what, &error)),
+            }
+            self.counters.digests += 1;
+        }
+        Ok(())
+    }
+}
+
+fn blank() -> SimDisk {
+    let options = crate::disk::DiskOptions { device: false, capacity_bytes: 0 };
+    SimDisk::new(0, options, crate::trace::Trace::default())
+}
+
+/// What a replica is to hold, and how many slots that is of.
+fn digest_of(blocks: &[Option<u32>]) -> (Vec<SlotDigest>, u64) {
+    let mut digests = Vec::new();
+    for (slot, blocks) in blocks.chunks(SLOT_BLOCKS).enumerate() {
+        let mut digest =
+            SlotDigest { slot: SlotNo::new(slot as u64), mask: 0, crcs: [0; SLOT_BLOCKS] };
+        for (index, crc) in blocks.iter().enumerate() {
+            let Some(crc) = crc else { continue };
+            digest.mask |= 1 << index;
+            digest.crcs[index] = *crc;
+        }
+        if digest.mask != 0 {
+            digests.push(digest);
+        }
+    }
+    (digests, blocks.len().div_ceil(SLOT_BLOCKS) as u64)
+}
+
+/// Asks a disk store what it holds, outside of simulated time.
+fn digest(
+    disk_store: &mut DiskStore,
+    disk: &mut SimDisk,
+    volume: VolumeId,
+    at: Lsn,
+    slots: u64,
+) -> Result<Result<Vec<SlotDigest>, ReadError>, Violation> {
+    let tag = Tag(u64::MAX >> 1);
+    disk_store.digest(tag, volume, at, SlotNo::new(0), slots);
+    let mut found = None;
+    pump(disk_store, disk, "a digest", |_, _, events| {
+        for event in events.drain(..) {
+            if let Event::Digest { tag: answered, result } = event
+                && answered == tag
+            {
+                found = Some(result);
+            }
+        }
+        found.is_some()
+    })?;
+    found.ok_or_else(|| i10_bounded::stalled("a digest"))
+}

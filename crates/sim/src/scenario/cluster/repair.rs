@@ -1,0 +1,241 @@
+//! The metadata group's repair controller, which builds replicas anew that are gone. Two of them are at work, and
+//! each may decide on what was true some time ago.
+
+use super::{
+    SimEvent, World,
+    checker::ReplicaPromises,
+    machine::{Machine, MachineState},
+    params::MS,
+    placement::PlacementState,
+};
+use crate::rng::SimRng;
+use holdfast_engine::core::{LinkState, StateName};
+use holdfast_meta::{
+    Catalogue, Command, FillLimits, SchedulingState,
+    repair_controller::{ObservedState, RepairPolicy, plan},
+};
+use holdfast_types::{NodeId, ReplicaId};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    rc::Rc,
+};
+
+/// Between two looks.
+const LOOK_NS: std::ops::Range<u64> = 200 * MS..600 * MS;
+/// Looks that may be decided on.
+const NEWS_MAX: usize = 4;
+/// How often a node is to be emptied, or not any more, among a hundred looks.
+const DRAIN_PERCENT: u32 = 8;
+/// The same for a disk; more often, since few clusters have several disks per node.
+const DISK_DRAIN_PERCENT: u32 = 30;
+/// What each disk has left, as far as the repair controller is told.
+const FREE_BYTES: u64 = 1 << 40;
+
+/// What repair controllers know.
+#[derive(Default)]
+pub(super) struct RepairState {
+    news: VecDeque<(Rc<Catalogue>, ObservedState)>,
+    /// Since when a replica has not been seen.
+    missing_ns: BTreeMap<ReplicaId, u64>,
+    /// The same of a node.
+    silent_ns: BTreeMap<NodeId, u64>,
+    looks: u64,
+    /// Looks in a row that led to no command.
+    quiet: u32,
+    pub(super) placement: PlacementState,
+}
+
+impl World {
+    /// The next look is due after a while.
+    pub(super) fn look_later(&mut self) {
+        self.repair.looks += 1;
+        let in_ns =
+            SimRng::nth(self.shape.drawn_fault_phase_ns, "look", self.repair.looks as usize)
+                .within(LOOK_NS);
+        self.sched.after(in_ns, SimEvent::Look);
+    }
+
+    /// What they know is of another metadata group.
+    pub(super) fn forget_news(&mut self) {
+        self.repair.news.clear();
+    }
+
+    /// Both repair controllers look and act.
+    pub(super) fn run_repair_controllers(&mut self) {
+        self.look_later();
+        let Some(replace_after_ms) = self.shape.replace_after_ms else { return };
+        let sight = self.observed_state();
+        self.back_up();
+        self.repair.news.push_front((Rc::clone(self.metadata.catalogue()), sight));
+        self.repair.news.truncate(NEWS_MAX);
+        if self.metadata.is_away() {
+            return;
+        }
+        let mut rng =
+            SimRng::nth(self.shape.drawn_fault_phase_ns, "care", self.repair.looks as usize);
+        self.drain_one(&mut rng);
+        self.drain_disk();
+        self.change_placement(&mut rng);
+        let rules = RepairPolicy {
+            replace_after_ms,
+            rebuilds_max: 2,
+            take_over_after_ms: replace_after_ms,
+            fill_limits: FillLimits::default(),
+            balance: true,
+        };
+        self.repair.quiet += 1;
+        for _ in 0..2 {
+            let at = rng.within(0..self.repair.news.len() as u64) as usize;
+            let (catalogue, sight) = self.repair.news[at].clone();
+            let id = || ReplicaId::from_u128(u128::from(rng.bits()) << 64 | 5);
+            for command in plan(&catalogue, &sight, rules, id) {
+                self.repair.quiet = 0;
+                if self.command(&command) {
+                    self.note_repair_command(&command);
+                }
+            }
+        }
+    }
+
+    /// Nothing is left to do for repair controllers, also by what they knew some time ago.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let is_hurt = self.machines.iter().any(|machine| machine.is_hurt());
+        self.shape.replace_after_ms.is_none() || is_hurt || self.repair.quiet > 2 * NEWS_MAX as u32
+    }
+
+    /// An operator has a node emptied now and then, and takes that back.
+    fn drain_one(&mut self, rng: &mut SimRng) {
+        let nodes = self.machines.len();
+        let drained = (0..nodes).find(|node| {
+            self.metadata.catalogue().scheduling_state(self.machines[*node].id)
+                == SchedulingState::Draining
+        });
+        let (node, duty) = match drained {
+            Some(node) if !self.storming || rng.percent(DRAIN_PERCENT) => {
+                (node, SchedulingState::Full)
+            }
+            None if self.storming && nodes > self.shape.replicas && rng.percent(DRAIN_PERCENT) => {
+                self.counters.drains += 1;
+                (rng.within(0..nodes as u64) as usize, SchedulingState::Draining)
+            }
+            _ => return,
+        };
+        self.command(&Command::SetSchedulingState { node: self.machines[node].id, state: duty });
+    }
+
+    /// An operator drains a disk of a node that has several now and then, and cancels that.
+    fn drain_disk(&mut self) {
+        let rng =
+            &mut SimRng::nth(self.shape.drawn_fault_phase_ns, "drain", self.repair.looks as usize);
+        let catalogue = self.metadata.catalogue();
+        let drained = catalogue.disks().map(|disk| disk.id).find(|id| catalogue.is_draining(*id));
+        let (disk, draining) = match drained {
+            Some(disk) if !self.storming || rng.percent(DISK_DRAIN_PERCENT) => (disk, false),
+            None if self.storming && self.shape.disks > 1 && rng.percent(DISK_DRAIN_PERCENT) => {
+                let (node, at) = (self.any_node(rng), rng.within(0..self.shape.disks as u64));
+                (self.drive_at((node, at as usize)).id, true)
+            }
+            _ => return,
+        };
+        self.command(&Command::DrainDisk { disk, draining });
+    }
+
+    fn observed_state(&mut self) -> ObservedState {
+        let mut sight = ObservedState { disk_moves: true, ..ObservedState::default() };
+        let now_ns = self.now_ns();
+        let mut held = BTreeSet::new();
+        for machine in self.machines.iter().filter(|machine| machine.state == MachineState::Up) {
+            let Some(process) = &machine.process else { continue };
+            let works =
+                process.core.disk_stores().filter(|(_, disk_store)| disk_store.failure().is_none());
+            sight.disks.extend(works.map(|(_, disk_store)| (disk_store.disk_id(), FREE_BYTES)));
+            let replicas =
+                process.core.disk_stores().flat_map(|(_, disk_store)| disk_store.volumes());
+            held.extend(replicas.map(|report| report.replica));
+            for post in process.posts.values() {
+                let level =
+                    process.core.attached_volume_of(post.volume).and_then(|attached_volume| {
+                        let engine = process.core.engine(attached_volume)?;
+                        let commit = engine.commit_lsn();
+                        let level = engine.status().filter(|member| {
+                            member.link == LinkState::Streaming && member.matched >= commit
+                        });
+                        let replicas = level.filter_map(|member| {
+                            process.core.member(attached_volume, member.member)
+                        });
+                        let replicas = replicas.map(|spec| spec.replica).collect();
+                        (engine.state() == StateName::Serving).then_some(replicas)
+                    });
+                sight.served.extend(level.map(|level| (post.volume, level)));
+            }
+        }
+        let mut still = BTreeMap::new();
+        for copy in self.metadata.catalogue().volumes().flat_map(|volume| volume.set.all()) {
+            let works = sight.disks.contains_key(&copy.disk);
+            if works && (!copy.ready || held.contains(&copy.replica)) {
+                continue;
+            }
+            let since = self.repair.missing_ns.get(&copy.replica).copied().unwrap_or(now_ns);
+            still.insert(copy.replica, since);
+            let missing_ms = (now_ns - since) / MS;
+            sight.missing_ms.insert(copy.replica, missing_ms);
+            let failed = self.node_of(copy.node).is_some_and(|node| self.has_failed(node));
+            if failed || works && missing_ms >= self.shape.replace_after_ms.unwrap_or(u64::MAX) {
+                sight.lost.insert(copy.replica);
+            }
+        }
+        self.repair.missing_ns = still;
+        if self.shape.relays {
+            sight.silent_ms = self.silent_ms();
+        }
+        self.tell_spaces(&mut sight);
+        sight
+    }
+
+    /// For how long nodes have been down or paused.
+    fn silent_ms(&mut self) -> BTreeMap<NodeId, u64> {
+        let now_ns = self.now_ns();
+        let silent = self.machines.iter().filter(|machine| machine.state != MachineState::Up);
+        let since = |machine: &Machine| {
+            let since_ns = self.repair.silent_ns.get(&machine.id).copied().unwrap_or(now_ns);
+            (machine.id, since_ns)
+        };
+        self.repair.silent_ns = silent.map(since).collect();
+        let for_ms = |(node, since_ns): (&NodeId, &u64)| (*node, (now_ns - since_ns) / MS);
+        self.repair.silent_ns.iter().map(for_ms).collect()
+    }
+
+    /// What the simulation knows of a volume follows its replicas.
+    fn note_repair_command(&mut self, command: &Command) {
+        match command {
+            Command::AddReplica { volume, member, .. }
+            | Command::MoveWithinNode { volume, member, .. } => {
+                let (Some(index), Some(site)) =
+                    (self.volume_of(*volume), self.site_of(member.node, member.disk))
+                else {
+                    return;
+                };
+                self.counters.replicas_added += 1;
+                self.counters.moves_within_nodes +=
+                    u64::from(matches!(command, Command::MoveWithinNode { .. }));
+                let volume = &mut self.volumes[index];
+                volume.replicas.insert(site, member.replica);
+                volume.held.insert(site, ReplicaPromises::default());
+            }
+            Command::DropReplica { volume, replica, .. } => {
+                let Some(index) = self.volume_of(*volume) else { return };
+                self.counters.replicas_dropped += 1;
+                let volume = &mut self.volumes[index];
+                volume.replicas.retain(|_, held| held != replica);
+                volume.held.retain(|site, _| volume.replicas.contains_key(site));
+            }
+            Command::MoveReplica { .. } => self.counters.replicas_moved += 1,
+            Command::HandOver { volume, .. } => {
+                if let Some(volume) = self.metadata.catalogue().volume(*volume).cloned() {
+                    self.engine_moved(&volume);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! What the simulator does for a shard: disks at once, everything else when the turn is over,
+//! as the runtime's streams send what gathered; and it holds what it sees against the invariants.
+
+use super::{
+    World,
+    machine::{InboundConn, PowerCutTrigger, Process},
+    packet::Packet,
+    params::MS,
+};
+use crate::{
+    invariants::{
+        Violation, i7_applied_is_committed, i9_no_silent_corruption, i10_bounded,
+        i12_only_ciphertext,
+    },
+    net::{ConnId as NetConn, EndId},
+    scenario::observe::Observer,
+};
+use holdfast_engine::{
+    core::{EngineCommand, EngineCore, EngineEvent as ToEngine, MemberId, StopReason},
+    shard::{AttachedVolumeNo, DiskIndex, MemberSpec, ShardCore, ShardIo, ShardObserver},
+};
+use holdfast_io::{Disk, DiskError, IoQueue, Op};
+use holdfast_replica::{ConnId, DiskStore, Event, PullId, ReadError, Tag};
+use holdfast_types::{BlockNo, Generation, ReplicaId, VolumeId};
+use holdfast_wire::{
+    FromReplica, Record, ToReplica,
+    catchup::{CatchUpRequest, CatchUpResponse, CatchUpSource},
+};
+use std::collections::BTreeMap;
+
+/// A checkpoint takes about so long, from its first write to the superblock.
+const CHECKPOINT_NS: std::ops::Range<u64> = 1..1500 * MS / 1000;
+/// Most writes of the log take longer than this.
+const LOG_WRITE_NS: std::ops::Range<u64> = 1..100 * MS / 1000;
+
+/// What a shard wants done when its turn is over.
+enum DeferredIo {
+    SendToMember(AttachedVolumeNo, MemberId, ToReplica),
+    Cut(AttachedVolumeNo, MemberId, String),
+    /// On a connection that this node took.
+    Send(ConnId, Packet),
+    Close(ConnId, String),
+    Connect(PullId, VolumeId, CatchUpSource),
+    Ask(PullId, CatchUpRequest),
+    HangUp(PullId),
+    ProposeSet(AttachedVolumeNo, Generation, Vec<ReplicaId>),
+    Dropped(AttachedVolumeNo, MemberId),
+    Stopped(AttachedVolumeNo, StopReason),
+    Called(Tag, Event),
+}
+
+/// The simulator's implementation of the shard's I/O trait, which also checks invariants.
+pub(super) struct SimShardIo<'a> {
+    world: &'a mut World,
+    node: usize,
+    observers: &'a mut [Observer],
+    inward: &'a BTreeMap<NetConn, InboundConn>,
+    wishes: Vec<DeferredIo>,
+    /// The first invariant violation observed.
+    violation: Option<Violation>,
+}
+
+impl World {
+    /// Has a process's shard do something, and carries out what it wants.
+    pub(super) fn with_core<T>(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        what: impl FnOnce(&mut ShardCore, &mut SimShardIo<'_>) -> T,
+    ) -> Result<T, Violation> {
+        let Process { core, observers, inward, .. } = process;
+        let (wishes, violation) = (Vec::new(), None);
+        let mut hands = SimShardIo { world: self, node, observers, inward, wishes, violation };
+        let done = what(core, &mut hands);
+        let SimShardIo { wishes, violation, .. } = hands;
+        if let Some(violation) = violation {
+            return Err(violation);
+        }
+        for wish in wishes {
+            self.fulfil(node, process, wish);
+        }
+        Ok(done)
+    }
+
+    fn fulfil(&mut self, node: usize, process: &mut Process, wish: DeferredIo) {
+        match wish {
+            DeferredIo::SendToMember(attached_volume, member, message) => {
+                // Without a connection the engine hears of it.
+                if let Some(conn) = process.conn_to(attached_volume, member) {
+                    let is_read = matches!(message, ToReplica::Read { .. });
+                    self.counters.remote_reads += u64::from(is_read);
+                    self.send(EndId { conn, dialled: true }, Packet::ToReplica(message));
+                }
+            }
+            DeferredIo::Cut(attached_volume, member, why) => {
+                if let Some(conn) = process.conn_to(attached_volume, member) {
+                    self.close(EndId { conn, dialled: true });
+                    self.outward_gone(node, process, conn, &why);
+                }
+            }
+            DeferredIo::Send(conn, packet) => {
+                self.send(EndId { conn: NetConn(conn.0), dialled: false }, packet);
+            }
+            DeferredIo::Close(conn, reason) => {
+                self.trace
+                    .note(&[53, conn.0], || format!("{node}: server closes {}: {reason}", conn.0));
+                process.inward.remove(&NetConn(conn.0));
+                self.close(EndId { conn: NetConn(conn.0), dialled: false });
+            }
+            DeferredIo::Connect(pull, volume, source) => {
+                self.dial_source(node, process, pull, volume, source);
+            }
+            DeferredIo::Ask(pull, question) => {
+                if let Some(conn) = Self::conn_of(process, pull) {
+                    self.send(EndId { conn, dialled: true }, Packet::Question(question));
+                }
+            }
+            DeferredIo::HangUp(pull) => {
+                if let Some(conn) = Self::conn_of(process, pull) {
+                    process.outward.remove(&conn);
+                    self.close(EndId { conn, dialled: true });
+                }
+            }
+            DeferredIo::ProposeSet(attached_volume, generation, members) => {
+                self.propose_set(node, process, attached_volume, generation, members);
+            }
+            DeferredIo::Dropped(attached_volume, member) => {
+                self.hang_up_on(process, attached_volume, member)
+            }
+            DeferredIo::Stopped(attached_volume, reason) => {
+                process.stopped.push((attached_volume, reason))
+            }
+            DeferredIo::Called(tag, Event::VolumeChanged { result, .. }) => {
+                self.created(node, process, tag, &result);
+            }
+            DeferredIo::Called(tag, Event::Digest { result, .. }) => {
+                self.digested(node, tag, result)
+            }
+            DeferredIo::Called(..) => {}
+        }
+    }
+}
+
+impl SimShardIo<'_> {
+    fn check(&mut self, result: Result<(), Violation>) {
+        if let Err(violation) = result {
+            self.violation.get_or_insert(violation);
+        }
+    }
+}
+
+impl ShardObserver for SimShardIo<'_> {
+    fn on_disk_store_event(&mut self, place: DiskIndex, disk_store: &DiskStore, event: &Event) {
+        self.world.note_disk_store_event(self.node, event);
+        let seen = self.world.watch_event(self.node, place.0, disk_store, event);
+        self.check(seen);
+    }
+
+    fn on_engine_event(&mut self, engine: &EngineCore, event: &ToEngine) {
+        self.world.note_engine_event(self.node, engine, event);
+        self.world.watch_requests(self.node, engine, event);
+    }
+
+    fn on_engine_commands(&mut self, engine: &EngineCore, commands: &[EngineCommand]) {
+        self.world.note_engine_commands(self.node, engine, commands);
+        let seen = self.world.watch_commands(self.node, engine, commands);
+        self.check(seen);
+    }
+}
+
+impl ShardIo for SimShardIo<'_> {
+    fn submit(&mut self, place: DiskIndex, queue: &mut IoQueue) {
+        let World { machines, counters: counts, shape, .. } = &mut *self.world;
+        let machine = &mut machines[self.node];
+        let (disk, observer) = (&mut machine.drives[place.0].disk, &mut self.observers[place.0]);
+        let mut observed = IoQueue::new();
+        for (token, op) in queue.drain() {
+            observer.submitted(disk, token, &op, counts);
+            if let (Some(_), Op::Write { bufs, .. }) = (shape.encrypted, &op)
+                && let Err(violation) = i12_only_ciphertext::check_hidden("a disk", bufs)
+            {
+                self.violation.get_or_insert(violation);
+            }
+            observed.push(token, op);
+        }
+        disk.submit(&mut observed);
+        let aimed = match machine.aim {
+            Some((PowerCutTrigger::Checkpoint, seed)) if observer.in_checkpoint() => {
+                Some((seed, CHECKPOINT_NS))
+            }
+            Some((PowerCutTrigger::LogWrite, seed)) if observer.in_log_write() => {
+                Some((seed, LOG_WRITE_NS))
+            }
+            _ => None,
+        };
+        let order = i7_applied_is_committed::check_order(disk.misuse());
+        let bound = i10_bounded::check_in_flight(disk.in_flight());
+        self.check(order.and(bound));
+        if let Some((seed, within_ns)) = aimed {
+            self.world.aimed(self.node, seed, within_ns);
+        }
+    }
+
+    fn free_space(&mut self, place: DiskIndex) -> Option<u64> {
+        self.world.machines[self.node].drives[place.0].disk.free_space()
+    }
+
+    fn send_to_member(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        member: MemberId,
+        message: ToReplica,
+    ) -> Option<Vec<Record>> {
+        self.wishes.push(DeferredIo::SendToMember(attached_volume, member, message));
+        None
+    }
+
+    fn close_member_stream(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        member: MemberId,
+        why: String,
+    ) {
+        self.wishes.push(DeferredIo::Cut(attached_volume, member, why));
+    }
+
+    fn send_to_engine(&mut self, conn: ConnId, message: FromReplica) {
+        if let Some(InboundConn::Stream(replica)) = self.inward.get(&NetConn(conn.0)) {
+            let seen = self.world.watch_answer(*replica, &message);
+            self.check(seen);
+        }
+        self.wishes.push(DeferredIo::Send(conn, Packet::FromReplica(message)));
+    }
+
+    fn send_catch_up_answer(&mut self, conn: ConnId, answer: CatchUpResponse) {
+        self.wishes.push(DeferredIo::Send(conn, Packet::Answer(answer)));
+    }
+
+    fn close(&mut self, conn: ConnId, reason: String) {
+        self.wishes.push(DeferredIo::Close(conn, reason));
+    }
+
+    fn recycle(&mut self, _conn: ConnId, _records: Vec<Record>) {}
+
+    fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource) {
+        self.wishes.push(DeferredIo::Connect(pull, volume, source));
+    }
+
+    fn send_to_source(&mut self, pull: PullId, question: CatchUpRequest) {
+        self.wishes.push(DeferredIo::Ask(pull, question));
+    }
+
+    fn disconnect_source(&mut self, pull: PullId) {
+        self.wishes.push(DeferredIo::HangUp(pull));
+    }
+
+    fn propose_set(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        generation: Generation,
+        members: Vec<ReplicaId>,
+    ) {
+        self.wishes.push(DeferredIo::ProposeSet(attached_volume, generation, members));
+    }
+
+    fn dropped(&mut self, attached_volume: AttachedVolumeNo, member: MemberId) {
+        self.wishes.push(DeferredIo::Dropped(attached_volume, member));
+    }
+
+    fn repairing(&mut self, _attached_volume: AttachedVolumeNo, _block: BlockNo) {
+        self.world.counters.blocks_mended += 1;
+    }
+
+    fn forged(&mut self, _volume: VolumeId, _member: Option<MemberSpec>, block: BlockNo) {
+        self.check(i9_no_silent_corruption::check_accused(block, false));
+    }
+
+    fn serving(&mut self, _attached_volume: AttachedVolumeNo, engine: &EngineCore) {
+        let (node, epoch) = (self.node, engine.epoch());
+        self.world.counters.served += 1;
+        self.world.trace.note(&[42, node as u64, epoch.get()], || {
+            format!("{node}: engine {epoch} SERVES {}", engine.volume())
+        });
+    }
+
+    fn resized(&mut self, _attached_volume: AttachedVolumeNo) {
+        self.world.counters.resizes += 1;
+    }
+
+    fn stopped(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        engine: &EngineCore,
+        reason: StopReason,
+    ) {
+        let (node, epoch) = (self.node, engine.epoch());
+        self.world.trace.note(&[43, node as u64, epoch.get()], || {
+            format!("{node}: engine {epoch} STOPS: {reason}")
+        });
+        self.wishes.push(DeferredIo::Stopped(attached_volume, reason));
+    }
+
+    fn call_completed(&mut self, tag: Tag, answer: Event) {
+        self.wishes.push(DeferredIo::Called(tag, answer));
+    }
+
+    /// Seen as the disk store said it.
+    fn disk_failed(&mut self, _place: DiskIndex, _error: &DiskError) {}
+
+    fn read_failed(&mut self, _place: DiskIndex, _volume: VolumeId, _error: &ReadError) {}
+}

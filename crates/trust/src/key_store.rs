@@ -1,0 +1,172 @@
+//! A node's private keys, and the latest [`TrustStore`] that it has seen: all that it needs to reach the others.
+
+use crate::{
+    Authority, ClientFiles, Fingerprint, PrivateKey, TrustError, TrustStore, TrustStoreChange,
+    certificate,
+};
+use holdfast_types::{NodeId, codec};
+use rustls::{
+    crypto::aws_lc_rs::sign::any_ecdsa_type, pki_types::PrivateKeyDer, sign::CertifiedKey,
+};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+/// Begins the stored form, and ends with its version. SHA-256 of the body follows, then the body.
+const MAGIC: &[u8] = b"HFkeys\0\x01";
+/// Several times what the roll of the largest cluster takes.
+const BYTES_MAX: usize = 1 << 20;
+
+/// A node's key store: its private keys and the latest trust store (`TrustStore`) that it has seen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyStore {
+    trust_store: TrustStore,
+    own: PrivateKey,
+    /// Its own of the next generation.
+    next: Option<PrivateKey>,
+    authorities: Vec<PrivateKey>,
+}
+
+impl KeyStore {
+    /// With a key that nobody knows yet.
+    ///
+    /// # Errors
+    /// No key can be made; so with all that makes keys or certificates here.
+    pub fn generate() -> Result<Self, TrustError> {
+        let own = PrivateKey::generate()?;
+        Ok(Self { trust_store: TrustStore::default(), own, next: None, authorities: Vec::new() })
+    }
+
+    /// That of the only node of a cluster whose keys are lost.
+    pub fn recreate(lost: &TrustStore, me: NodeId) -> Result<Self, TrustError> {
+        let (own, authority) = (PrivateKey::generate()?, PrivateKey::generate()?);
+        let roll =
+            TrustStore::recreate(lost, Authority::new(&authority, None)?, me, own.fingerprint());
+        Ok(Self { trust_store: roll, own, next: None, authorities: vec![authority] })
+    }
+
+    /// The roll.
+    #[must_use]
+    pub fn trust_store(&self) -> &TrustStore {
+        &self.trust_store
+    }
+
+    /// Goes by this roll. The keys of a generation that is over are forgotten.
+    pub fn follow(&mut self, me: NodeId, roll: &TrustStore) {
+        if let Some(next) = self.next.take_if(|next| roll.key(me) == Some(next.fingerprint())) {
+            self.own = next;
+            let current = roll.authority().map(|authority| authority.key);
+            self.authorities.retain(|key| current == Some(key.fingerprint()));
+        }
+        self.trust_store = roll.clone();
+    }
+
+    /// Whether it has what a node of a secure cluster needs.
+    #[must_use]
+    pub fn is_enrolled(&self, me: NodeId) -> bool {
+        self.trust_store.key(me) == Some(self.own.fingerprint()) && self.authority().is_ok()
+    }
+
+    /// Makes another key if its own is listed for another node: that is who this one was before it lost its id.
+    pub fn replace_conflicting_key(&mut self, me: NodeId) -> Result<(), TrustError> {
+        if self.trust_store.owner(self.own.fingerprint()).is_some_and(|owner| owner != me) {
+            (self.own, self.next) = (PrivateKey::generate()?, None);
+        }
+        Ok(())
+    }
+
+    /// Its key of the next generation, which is made if there is none.
+    pub fn next_key(&mut self) -> Result<Fingerprint, TrustError> {
+        let key = self.next.take().map_or_else(PrivateKey::generate, Ok)?;
+        Ok(self.next.insert(key).fingerprint())
+    }
+
+    /// Makes the next authority. The key store is to be durable before the change is proposed.
+    pub fn renew(&mut self, me: NodeId) -> Result<TrustStoreChange, TrustError> {
+        let key = PrivateKey::generate()?;
+        let before = self.trust_store.is_secure().then(|| self.authority()).transpose()?;
+        let authority = Authority::new(&key, before.map(|(_, key)| key))?;
+        self.authorities.push(key);
+        Ok(TrustStoreChange::Renew { from: self.trust_store.generation(), authority, maker: me })
+    }
+
+    /// The private key of an authority, if it is here.
+    #[must_use]
+    pub fn key_of(&self, authority: &Authority) -> Option<&PrivateKey> {
+        self.authorities.iter().find(|key| key.fingerprint() == authority.key)
+    }
+
+    /// What another node of the cluster needs of them.
+    #[must_use]
+    pub fn shared_keys(&self) -> Vec<PrivateKey> {
+        self.trust_store
+            .authorities()
+            .filter_map(|authority| self.key_of(authority))
+            .cloned()
+            .collect()
+    }
+
+    /// Keeps those of another node's [`Self::shared_keys`] that the roll names.
+    pub fn take_keys(&mut self, keys: Vec<PrivateKey>) {
+        for key in keys {
+            let lacks = |it: &Authority| it.key == key.fingerprint() && self.key_of(it).is_none();
+            if self.trust_store.authorities().any(lacks) {
+                self.authorities.push(key);
+            }
+        }
+    }
+
+    fn authority(&self) -> Result<(&Authority, &PrivateKey), TrustError> {
+        let held = self.trust_store.authority().and_then(|it| Some((it, self.key_of(it)?)));
+        held.ok_or_else(|| {
+            TrustError::new("this node does not have the key of the cluster's authority")
+        })
+    }
+
+    /// What this node shows for the next hours. Without an authority it signs that itself, which is good for asking to
+    /// be let in, and for being told why not.
+    pub fn certify(&self, hosts: &[String], now_s: u64) -> Result<CertifiedKey, TrustError> {
+        let (key, authority) = match &self.next {
+            Some(next)
+                if self.trust_store.presents_next_keys() || !self.trust_store.is_secure() =>
+            {
+                (next, self.trust_store.next_authority())
+            }
+            _ => (&self.own, self.trust_store.authority()),
+        };
+        let by = authority.and_then(|authority| self.key_of(authority)).unwrap_or(key);
+        let mut chain = vec![certificate::for_node(key, by, hosts, now_s)?];
+        let above = self.trust_store.authorities().skip_while(|it| it.key != by.fingerprint());
+        chain.extend(above.map(|authority| authority.bridge.clone().into()));
+        let der = Zeroizing::new(PrivateKeyDer::Pkcs8(Vec::from(key.clone()).into()));
+        let signs = any_ecdsa_type(&der).map_err(|error| TrustError(error.to_string()))?;
+        Ok(CertifiedKey::new(chain, signs))
+    }
+
+    /// Key and certificate for a client. They are good for nothing without a grant.
+    pub fn certify_client(
+        &self,
+        name: &str,
+        now_s: u64,
+        until_s: u64,
+    ) -> Result<ClientFiles, TrustError> {
+        certificate::for_client(name, self.authority()?, now_s, until_s)
+    }
+
+    /// As it is stored.
+    #[must_use]
+    pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
+        let body = Zeroizing::new(codec::encode(self));
+        Zeroizing::new([MAGIC, &Fingerprint::of(&body).0, &body].concat())
+    }
+
+    /// Reads one.
+    ///
+    /// # Errors
+    /// It is damaged, or of a later release.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, TrustError> {
+        let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
+        let whole = parts.filter(|(sum, body)| Fingerprint::of(body) == Fingerprint(**sum));
+        let key_store = whole.and_then(|(_, body)| codec::decode::<_, BYTES_MAX>(body).ok());
+        key_store.ok_or_else(|| TrustError::new("it is damaged, or was written by a later release"))
+    }
+}

@@ -1,0 +1,61 @@
+//! Limits the tokens that an address may try.
+
+use crate::Fingerprint;
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv6Addr},
+};
+
+/// So many tries of an address may fail within [`FAILURES_SPAN_S`].
+pub const FAILURES_MAX: u32 = 10;
+/// From the first of them on.
+pub const FAILURES_SPAN_S: u64 = 60;
+/// Addresses that are remembered; the one that was seen longest ago makes room.
+const ADDRESSES_MAX: usize = 4096;
+/// Good tokens that are remembered of each.
+const GOOD_MAX: usize = 16;
+
+/// Rate-limits token attempts per address. A token that was accepted from an address remains usable
+/// from it, because many clients may share one address.
+#[derive(Debug, Default)]
+pub struct TokenRateLimiter(BTreeMap<IpAddr, AddressAttempts>);
+
+#[derive(Debug, Default)]
+struct AddressAttempts {
+    seen_s: u64,
+    first_failed_s: u64,
+    failed: u32,
+    good: Vec<Fingerprint>,
+}
+
+impl TokenRateLimiter {
+    /// Counts a try, with the token if that is good. False: the address has had too many, and is not to learn which it was.
+    pub fn count(&mut self, from: IpAddr, good: Option<Fingerprint>, now_s: u64) -> bool {
+        let from = match from.to_canonical() {
+            // Whoever has one address of a /64 has them all.
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+            ip => ip,
+        };
+        if self.0.len() >= ADDRESSES_MAX
+            && !self.0.contains_key(&from)
+            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, known)| known.seen_s)
+        {
+            self.0.remove(&oldest);
+        }
+        let known = self.0.entry(from).or_default();
+        known.seen_s = now_s;
+        if known.failed == 0 || now_s.abs_diff(known.first_failed_s) >= FAILURES_SPAN_S {
+            (known.first_failed_s, known.failed) = (now_s, 0);
+        }
+        match good {
+            Some(token) if known.good.contains(&token) => {}
+            _ if known.failed >= FAILURES_MAX => return false,
+            Some(token) => {
+                known.good.insert(0, token);
+                known.good.truncate(GOOD_MAX);
+            }
+            None => known.failed += 1,
+        }
+        true
+    }
+}

@@ -1,0 +1,144 @@
+//! Detects members that are persistently slow.
+//!
+//! Commits do not wait for a slow member, so it goes unnoticed until another member fails and every
+//! write depends on it. It is therefore demoted to a learner, like an absent member. It still
+//! receives every record, and is promoted again once it has kept up for the same length of time.
+//!
+//! Lateness is measured relative to the quorum, so no member counts as slow when all of them are.
+
+use super::{LinkState, MemberSet, Members};
+use holdfast_types::Lsn;
+use std::time::{Duration, Instant};
+
+/// An acknowledgement is late if it trails the commit by `shrink_after` divided by this.
+const LATE_PART: u32 = 10;
+/// A member becomes slow after being late without interruption for this multiple of `shrink_after`.
+/// It recovers after the same time without being late.
+const LONG_TIMES: u32 = 6;
+
+/// Tracks how far a member's acknowledgements trail the quorum.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LagTracker {
+    /// A commit LSN that the member has not acknowledged yet, and the time of that commit.
+    awaited: Option<(Lsn, Instant)>,
+    /// The total lateness since the member was last on time.
+    late_for: Duration,
+    last_late: Option<Instant>,
+    is_slow: bool,
+}
+
+impl LagTracker {
+    pub(super) fn is_slow(self) -> bool {
+        self.is_slow
+    }
+
+    /// Abandons the current measurement, because the stream has ended.
+    pub(super) fn interrupted(&mut self) {
+        self.awaited = None;
+    }
+
+    /// Starts a measurement if the member's `matched` LSN is behind the new `commit` LSN.
+    fn committed(&mut self, matched: Lsn, commit: Lsn, now: Instant) {
+        if self.awaited.is_none() && matched < commit {
+            self.awaited = Some((commit, now));
+        }
+    }
+
+    /// Updates the measurement and the slow flag.
+    fn update(&mut self, matched: Lsn, now: Instant, shrink_after: Duration) {
+        let long = shrink_after * LONG_TIMES;
+        if let Some((lsn, since)) = self.awaited {
+            let (confirmed, waited) = (matched >= lsn, now.saturating_duration_since(since));
+            let is_late = waited >= shrink_after / LATE_PART;
+            if is_late {
+                self.last_late = Some(now);
+                self.is_slow |= self.late_for + waited >= long;
+            }
+            if confirmed {
+                self.awaited = None;
+                self.late_for = if is_late { self.late_for + waited } else { Duration::ZERO };
+            }
+        }
+        self.is_slow &= self.last_late.is_some_and(|at| now.saturating_duration_since(at) < long);
+    }
+}
+
+impl Members {
+    /// Starts measurements for the members that have not acknowledged the new commit LSN.
+    pub(super) fn start_lag_measurements(&mut self, commit: Lsn, now: Option<Instant>) {
+        let Some(now) = now else { return };
+        for member in self.iter_mut().filter(|member| member.is(LinkState::Streaming)) {
+            member.lag_tracker.committed(member.matched, commit, now);
+        }
+    }
+
+    /// Updates the slow flag of every streaming member.
+    pub(super) fn update_slow_flags(&mut self, now: Instant, shrink_after: Duration) {
+        for member in self.iter_mut().filter(|member| member.is(LinkState::Streaming)) {
+            member.lag_tracker.update(member.matched, now, shrink_after);
+        }
+    }
+
+    /// Returns the members that are streaming and not slow.
+    pub(super) fn responsive_members(&self) -> MemberSet {
+        self.which(|member| member.is(LinkState::Streaming) && !member.lag_tracker.is_slow())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHRINK_AFTER: Duration = Duration::from_secs(5);
+
+    /// A member that confirms each record `late_ms` after the quorum, for `ms` from `at_ms` on.
+    fn run(pace: &mut LagTracker, from: Instant, at_ms: &mut u64, late_ms: u64, ms: u64) {
+        for at in (*at_ms..*at_ms + ms).step_by(10) {
+            let matched = Lsn::new(10_000 + at - late_ms);
+            let (commit, now) = (Lsn::new(10_000 + at), from + Duration::from_millis(at));
+            pace.update(matched, now, SHRINK_AFTER);
+            pace.committed(matched, commit, now);
+        }
+        *at_ms += ms;
+    }
+
+    #[test]
+    fn slow_is_who_is_late_for_long_and_until_in_time_for_as_long() {
+        let (mut pace, from, mut at) = (LagTracker::default(), Instant::now(), 0);
+        run(&mut pace, from, &mut at, 400, 60_000);
+        assert!(!pace.is_slow(), "late by less than a tenth");
+        run(&mut pace, from, &mut at, 700, 25_000);
+        assert!(!pace.is_slow(), "not for long");
+        run(&mut pace, from, &mut at, 100, 1_000);
+        run(&mut pace, from, &mut at, 700, 25_000);
+        assert!(!pace.is_slow(), "not without a break");
+        run(&mut pace, from, &mut at, 700, 10_000);
+        assert!(pace.is_slow());
+        run(&mut pace, from, &mut at, 100, 25_000);
+        assert!(pace.is_slow());
+        run(&mut pace, from, &mut at, 100, 10_000);
+        assert!(!pace.is_slow());
+    }
+
+    #[test]
+    fn one_that_stands_still_is_late_before_it_answers() {
+        let (mut pace, from) = (LagTracker::default(), Instant::now());
+        pace.committed(Lsn::new(1), Lsn::new(2), from);
+        for second in 0..40 {
+            pace.update(Lsn::new(1), from + Duration::from_secs(second), SHRINK_AFTER);
+        }
+        assert!(pace.is_slow());
+    }
+
+    /// Two late answers in a minute are not slowness for half of one.
+    #[test]
+    fn rare_records_take_longer_to_judge_by() {
+        let (mut pace, from) = (LagTracker::default(), Instant::now());
+        for minute in 1..=10 {
+            let now = from + Duration::from_secs(60 * minute);
+            pace.committed(Lsn::new(minute - 1), Lsn::new(minute), now);
+            pace.update(Lsn::new(minute), now + Duration::from_millis(700), SHRINK_AFTER);
+        }
+        assert!(!pace.is_slow());
+    }
+}

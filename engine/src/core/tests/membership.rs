@@ -1,0 +1,126 @@
+//! Members come and go while the engine serves.
+
+use super::rig::{PLENTY, Rig, SHRINK_AFTER};
+use crate::core::{Colocated, EngineEvent, MemberId, MemberSet, MembershipUpdate, ReplicaTarget};
+use holdfast_types::{Generation, NodeId};
+
+fn set(members: &[u8]) -> MemberSet {
+    members.iter().copied().map(MemberId).collect()
+}
+
+/// The catalogue's news: members that are new, that are none any more, that are to leave.
+fn news(rig: &mut Rig, generation: u64, joined: &[u8], dropped: &[u8], leaving: &[u8]) {
+    rig.core.handle(EngineEvent::MembershipUpdate(MembershipUpdate {
+        generation: Generation::new(generation),
+        joined: joined.iter().map(|id| (MemberId(*id), false)).collect(),
+        dropped: set(dropped),
+        target: ReplicaTarget {
+            replicas: 3,
+            min_replicas: 1,
+            leaving: set(leaving),
+            colocated: Colocated::default(),
+        },
+    }));
+}
+
+/// Member 3 joins, has everything, and can take more.
+fn join(rig: &mut Rig) -> Vec<String> {
+    rig.up(3);
+    rig.lease(3, super::rig::LONG_MS);
+    rig.turn();
+    rig.promise(3, &[(4, 1), (5, 11)], 11);
+    rig.credits(3, PLENTY);
+    rig.turn()
+}
+
+#[test]
+fn a_new_member_receives_and_counts_when_another_is_missing() {
+    let mut rig = Rig::serving(3);
+    news(&mut rig, 2, &[3], &[], &[]);
+    let said = join(&mut rig);
+    assert_eq!(said, ["append 3 after 5/11 commit 11: "], "three are enough");
+    rig.member_down(2);
+    rig.tick(SHRINK_AFTER);
+    assert_eq!(rig.turn(), ["propose 0 1 after generation 2"], "the news moved the generation");
+    rig.decided(3, &[0, 1], true);
+    assert_eq!(rig.turn(), ["propose 0 1 3 after generation 3"]);
+}
+
+#[test]
+fn one_that_is_to_leave_stays_until_another_is_in_its_place() {
+    let mut rig = Rig::serving(3);
+    news(&mut rig, 1, &[], &[], &[1]);
+    rig.tick(SHRINK_AFTER);
+    assert_eq!(rig.turn(), [""; 0], "there are no others");
+    news(&mut rig, 2, &[3], &[], &[1]);
+    let said = join(&mut rig);
+    assert_eq!(said, ["append 3 after 5/11 commit 11: ", "propose 0 1 2 3 after generation 2"]);
+    rig.decided(3, &[0, 1, 2, 3], true);
+    assert_eq!(rig.turn(), ["propose 0 2 3 after generation 3"]);
+    rig.decided(4, &[0, 2, 3], true);
+    assert_eq!(rig.turn(), [""; 0], "it comes in no more");
+    news(&mut rig, 5, &[], &[1], &[]);
+    assert_eq!(rig.turn(), ["dropped 1"]);
+    // Its name is free for another one.
+    news(&mut rig, 6, &[1], &[], &[]);
+    rig.up(1);
+    assert_eq!(rig.turn(), ["fence 1 epoch 5"]);
+}
+
+#[test]
+fn a_learner_swaps_with_the_member_on_its_node_and_never_votes_beside_it() {
+    let nodes = [(0, 0), (1, 1), (2, 2), (3, 1)];
+    let nodes = nodes.into_iter().map(|(id, node)| (MemberId(id), NodeId::from_u128(node)));
+    let colocated = Colocated::of(nodes);
+    let news = |rig: &mut Rig, joined: &[(MemberId, bool)], leaving: &[u8]| {
+        let aim = ReplicaTarget { replicas: 3, min_replicas: 3, leaving: set(leaving), colocated };
+        let (generation, joined) = (Generation::new(2), joined.to_vec());
+        rig.core.handle(EngineEvent::MembershipUpdate(MembershipUpdate {
+            generation,
+            joined,
+            dropped: set(&[]),
+            target: aim,
+        }));
+    };
+    let mut rig = Rig::serving(3);
+    news(&mut rig, &[(MemberId(3), false)], &[2]);
+    assert_eq!(join(&mut rig), ["append 3 after 5/11 commit 11: "], "its node has a vote");
+    news(&mut rig, &[], &[1]);
+    assert_eq!(rig.turn(), ["propose 0 2 3 after generation 2"]);
+    rig.decided(3, &[0, 2, 3], true);
+    assert_eq!(rig.turn(), [""; 0]);
+}
+
+#[test]
+fn a_member_is_forgotten_when_no_set_names_it_any_more() {
+    let mut rig = Rig::serving(3);
+    rig.member_down(2);
+    rig.tick(SHRINK_AFTER);
+    assert_eq!(rig.turn(), ["propose 0 1 after generation 1"]);
+    // The answer is on its way, and was overtaken by what came of it.
+    news(&mut rig, 3, &[], &[2], &[]);
+    assert_eq!(rig.turn(), [""; 0]);
+    rig.decided(2, &[0, 1], true);
+    assert_eq!(rig.turn(), ["dropped 2"]);
+}
+
+#[test]
+fn a_set_with_more_members_than_are_wanted_lets_the_farthest_go() {
+    let mut rig = Rig::serving(3);
+    rig.core.handle(EngineEvent::MembershipUpdate(MembershipUpdate {
+        generation: Generation::new(1),
+        joined: Vec::new(),
+        dropped: MemberSet::EMPTY,
+        target: ReplicaTarget {
+            replicas: 1,
+            min_replicas: 1,
+            leaving: MemberSet::EMPTY,
+            colocated: Colocated::default(),
+        },
+    }));
+    assert_eq!(rig.turn(), ["propose 0 1 after generation 1"]);
+    rig.decided(2, &[0, 1], true);
+    assert_eq!(rig.turn(), ["propose 0 after generation 2"]);
+    rig.decided(3, &[0], true);
+    assert_eq!(rig.turn(), [""; 0]);
+}

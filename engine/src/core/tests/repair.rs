@@ -1,0 +1,44 @@
+//! A bad copy of a block is written anew from a good one.
+
+use super::rig::Rig;
+use crate::core::EngineEvent;
+use holdfast_block::Op;
+use holdfast_replica::ReadError;
+use holdfast_types::BlockNo;
+
+#[test]
+fn what_a_read_finds_damaged_is_written_anew_in_its_place_among_the_writes() {
+    let mut rig = Rig::serving(3);
+    rig.request(1, 1, Op::Read { offset: 5 * 4096, len: 4096 });
+    assert_eq!(rig.turn(), ["read 0 5+1 at 11"]);
+    rig.read_fails(ReadError::Corrupt { block: 5 });
+    assert_eq!(rig.turn(), ["read 1 5+1 at 11"]);
+    rig.read_done(1, 7);
+    assert_eq!(rig.turn(), ["reply 1 1 4096 bytes 7*4096", "mends 5", "read 0 5+1 at 11"]);
+    // The copy on the first member is as bad for the repair.
+    rig.read_fails(ReadError::Corrupt { block: 5 });
+    assert_eq!(rig.turn(), ["read 1 5+1 at 11"], "which is not repaired once more");
+    // A client writes the block meanwhile: that comes second.
+    rig.write(2, 5 * 4096, 4096, 9);
+    assert_eq!(rig.turn(), [""; 0]);
+    rig.read_done(1, 7);
+    rig.turn();
+    let written: Vec<u8> = rig.records.iter().map(super::rig::first_byte).collect();
+    assert_eq!(written[..1], [7], "what the good copy had");
+    rig.ack(0, 12);
+    rig.ack(1, 12);
+    rig.turn();
+    assert_eq!(rig.records.last().map(super::rig::first_byte), Some(9));
+}
+
+#[test]
+fn with_no_good_copy_it_is_tried_once_and_nobody_is_told() {
+    let mut rig = Rig::serving(1);
+    rig.core.handle(EngineEvent::Damaged { block: BlockNo::new(3) });
+    assert_eq!(rig.turn(), ["mends 3", "read 0 3+1 at 11"]);
+    rig.read_fails(ReadError::Corrupt { block: 3 });
+    assert_eq!(rig.turn(), [""; 0]);
+    assert!(rig.core.is_idle());
+    rig.core.handle(EngineEvent::Damaged { block: BlockNo::new(u64::MAX) });
+    assert_eq!(rig.turn(), [""; 0], "beyond the end there is nothing to write");
+}

@@ -1,0 +1,96 @@
+//! Decides whether a shard busy-polls after a turn instead of sleeping (ADR 0036).
+//!
+//! Sleeping and waking takes about as long as a turn, and one request incurs that several times. A
+//! busy shard therefore polls briefly. It does not poll when idle. It also backs off when the CPU
+//! is contended, because the scheduler favours a thread that wakes from sleep over one that yields.
+
+use std::time::{Duration, Instant};
+
+/// The number of consecutive closely spaced turns after which a shard counts as busy.
+const BUSY_TURNS: u32 = 8;
+/// The maximum gap between turns that counts as closely spaced.
+const BUSY_GAP: Duration = Duration::from_micros(500);
+/// A yield that takes longer than this has lost a time slice to another thread.
+const CROWDED: Duration = Duration::from_micros(600);
+/// Each lost time slice adds this multiple of its length to the backoff, which bounds the fraction
+/// of time lost.
+const SUSPEND_FACTOR: u32 = 100;
+/// The maximum backoff for one lost time slice, since the whole process may have been stopped.
+const SUSPEND_MAX: Duration = Duration::from_millis(500);
+/// The backoff that may accumulate before polling stops. Every machine runs other work
+/// occasionally.
+const FORGIVEN: Duration = Duration::from_secs(2);
+
+/// The busy-poll policy of one shard.
+#[derive(Debug)]
+pub(super) struct BusyPoll {
+    length: Duration,
+    turned: Instant,
+    looked: Instant,
+    rapid_turns: u32,
+    /// The time at which the accumulated backoff ends.
+    suspended_until: Instant,
+}
+
+impl BusyPoll {
+    /// Creates a policy that polls for `length` at a time. Zero disables polling.
+    pub(super) fn new(length: Duration, now: Instant) -> Self {
+        Self { length, turned: now, looked: now, rapid_turns: 0, suspended_until: now }
+    }
+
+    /// Records the end of a turn. Returns whether to start polling.
+    pub(super) fn should_start(&mut self, now: Instant) -> bool {
+        let is_brisk = now - self.turned < BUSY_GAP;
+        self.rapid_turns = if is_brisk { BUSY_TURNS.min(self.rapid_turns + 1) } else { 0 };
+        (self.turned, self.looked) = (now, now);
+        !self.length.is_zero()
+            && self.rapid_turns == BUSY_TURNS
+            && self.suspended_until <= now + FORGIVEN
+    }
+
+    /// Records the return from a yield. Returns whether to keep polling.
+    pub(super) fn should_continue(&mut self, now: Instant) -> bool {
+        let away = now - std::mem::replace(&mut self.looked, now);
+        if away > CROWDED {
+            self.suspended_until =
+                self.suspended_until.max(now) + SUSPEND_MAX.min(away * SUSPEND_FACTOR);
+        }
+        away <= CROWDED && now - self.turned < self.length
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const US: Duration = Duration::from_micros(1);
+
+    /// The share of `turns` turns' time that is spent awake in vain. A look takes `look`, and news come `gap` after the last.
+    fn share_awake(length: Duration, turns: u32, gap: Duration, look: Duration) -> f64 {
+        let start = Instant::now();
+        let (mut busy_poll, mut now, mut awake) =
+            (BusyPoll::new(length, start), start, Duration::ZERO);
+        for _ in 0..turns {
+            now += gap;
+            let mut looks = busy_poll.should_start(now);
+            while looks {
+                (now, awake) = (now + look, awake + look);
+                looks = busy_poll.should_continue(now);
+            }
+        }
+        awake.div_duration_f64(now - start)
+    }
+
+    #[test]
+    fn only_a_busy_shard_stays_awake_and_no_longer_than_it_may() {
+        assert!((0.24..0.25).contains(&share_awake(50 * US, 1000, 150 * US, US)));
+        assert!(share_awake(50 * US, 1000, 1000 * US, US) <= 0.0);
+        assert!(share_awake(Duration::ZERO, 1000, 150 * US, US) <= 0.0);
+    }
+
+    #[test]
+    fn on_a_crowded_processor_it_seldom_tries() {
+        let lost = share_awake(50 * US, 1_000_000, 100 * US, 3000 * US);
+        assert!((0.005..0.011).contains(&lost), "{lost}");
+    }
+}

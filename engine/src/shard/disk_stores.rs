@@ -1,0 +1,138 @@
+//! Routes disk store events to the local engines and to the control plane.
+
+use super::{
+    DiskIndex, ShardIo, TurnTime, attached_volume::AttachedVolume,
+    attached_volumes::AttachedVolumes, commands::call_of,
+};
+use crate::core::{EngineEvent, MemberId, OpTag};
+use holdfast_replica::{self as replica, ReadError, ReplicaServer, Tag};
+use holdfast_types::{NodeId, VolumeId};
+use holdfast_wire::Refusal;
+
+impl AttachedVolumes {
+    /// Routes an event that the replica server did not consume.
+    pub(super) fn route_disk_store_event(
+        &mut self,
+        place: DiskIndex,
+        event: replica::Event,
+        (server, node): (&ReplicaServer, NodeId),
+        now: TurnTime,
+        outlet: &mut impl ShardIo,
+    ) {
+        use replica::Event as From;
+        match event {
+            From::Ack(ack) => {
+                self.to_engine_of(place, ack.volume, |member| EngineEvent::Ack { member, ack })
+            }
+            From::Refused { volume, session, refusal } => {
+                self.to_engine_of(place, volume, |member| EngineEvent::Refused {
+                    member,
+                    session,
+                    refusal,
+                });
+            }
+            From::Promised { tag, mut result } => {
+                if let Ok(promise) = &mut result {
+                    let (volume, epoch) = (promise.volume, promise.epoch);
+                    promise.lease_owed_ms = server.owed_ms(volume, epoch, node, now.boot_ms);
+                }
+                self.to_caller(place, tag, |_, member, _| EngineEvent::Promised { member, result });
+            }
+            From::Truncated { tag, result } => {
+                self.to_caller(place, tag, |_, member, _| EngineEvent::Truncated {
+                    member,
+                    result,
+                });
+            }
+            From::Read { tag, result } => {
+                self.to_caller(place, tag, |attached_volume, member, tag| {
+                    report(place, attached_volume, result.as_ref().err(), outlet);
+                    EngineEvent::ReadDone { member, tag, result }
+                })
+            }
+            From::Status { tag, result } => {
+                self.to_caller(place, tag, |attached_volume, member, tag| {
+                    report(place, attached_volume, result.as_ref().err(), outlet);
+                    EngineEvent::StatusDone { member, tag, result }
+                })
+            }
+            From::Reserved { tag, granted } => {
+                self.to_caller(place, tag, |_, member, tag| EngineEvent::Reserved {
+                    member,
+                    tag,
+                    granted,
+                });
+            }
+            From::VolumeChanged { tag, .. } | From::Digest { tag, .. } => {
+                outlet.call_completed(tag, event)
+            }
+            From::CreditsGrew => self
+                .at(place)
+                .for_each(|(attached_volume, _)| attached_volume.request_queue.schedule()),
+            From::DiskFailed(error) => {
+                outlet.disk_failed(place, &error);
+                for (attached_volume, member) in self.at(place) {
+                    let refusal = Refusal::DiskFailed;
+                    attached_volume
+                        .request_queue
+                        .queue_event(EngineEvent::MemberLost { member, refusal });
+                }
+            }
+            // Only the server asks for these.
+            From::SourceOpened { .. }
+            | From::SourceSlots { .. }
+            | From::SourceRecords { .. }
+            | From::Filled { .. }
+            | From::FillDone { .. }
+            | From::SettledAll { .. } => {}
+        }
+    }
+
+    /// Queues an event from the local member for a volume's engine.
+    pub(super) fn to_engine_of(
+        &self,
+        place: DiskIndex,
+        volume: VolumeId,
+        event: impl FnOnce(MemberId) -> EngineEvent,
+    ) {
+        if let Some(attached_volume) = self.of(volume)
+            && let Some(member) = attached_volume.member_at(place)
+        {
+            attached_volume.request_queue.queue_event(event(member));
+        }
+    }
+
+    /// Queues an event for the engine that issued the call `tag`.
+    fn to_caller(
+        &self,
+        place: DiskIndex,
+        tag: Tag,
+        event: impl FnOnce(&AttachedVolume, MemberId, OpTag) -> EngineEvent,
+    ) {
+        let (no, call) = call_of(tag);
+        if let Some(attached_volume) = self.get(no)
+            && let Some(member) = attached_volume.member_at(place)
+        {
+            attached_volume.request_queue.queue_event(event(attached_volume, member, call));
+        }
+    }
+
+    /// Returns the volumes with a replica on the disk at `place`, each with that replica's member.
+    fn at(&self, place: DiskIndex) -> impl Iterator<Item = (&AttachedVolume, MemberId)> {
+        self.iter().filter_map(move |attached_volume| {
+            Some((attached_volume, attached_volume.member_at(place)?))
+        })
+    }
+}
+
+/// Reports a read that failed on a disk. A refusal is reported only if it stops the engine.
+fn report(
+    place: DiskIndex,
+    attached_volume: &AttachedVolume,
+    error: Option<&ReadError>,
+    outlet: &mut impl ShardIo,
+) {
+    if let Some(error) = error.filter(|error| !matches!(error, ReadError::Refused(_))) {
+        outlet.read_failed(place, attached_volume.request_queue.volume(), error);
+    }
+}

@@ -1,0 +1,267 @@
+//! The request queue of an attached volume (`RequestQueue`), which sits between the frontends and the
+//! engine. It implements `BlockDevice`, tracks sessions and their generations, and holds requests
+//! and other events until the engine's next turn.
+
+use super::{
+    run_queue::{AttachedVolumeNo, RunQueue},
+    turn::PendingWork,
+};
+use crate::core::{EngineEvent, REQUEST_BYTES_MAX};
+use holdfast_block::{
+    BlockDevice, BlockError, Completion, Geometry, Op, Reply, Request, Session, SessionGenerations,
+    SessionId,
+};
+use holdfast_types::{BLOCK_BYTES, IdMap, VolumeId};
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    rc::Rc,
+};
+
+/// The sessions from which the queue accepts requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum QueueAccess {
+    Everybody,
+    /// Only existing sessions. The engine has stopped, and its last replies are being delivered.
+    NobodyNew,
+    Nobody,
+}
+
+/// The request queue of an attached volume. Pass it to a frontend as `Rc<dyn BlockDevice>`.
+pub struct RequestQueue {
+    volume: VolumeId,
+    attached_volume: AttachedVolumeNo,
+    logical_block_bytes: u32,
+    read_only: bool,
+    /// Committed size.
+    blocks: Cell<u64>,
+    /// See [`BlockDevice::discards`].
+    discards: Cell<u64>,
+    access: Cell<QueueAccess>,
+    sessions: RefCell<IdMap<SessionId, Rc<Session>>>,
+    last_session: Cell<u64>,
+    generations: RefCell<SessionGenerations>,
+    /// Events that the engine has not processed, in arrival order. The queue is bounded by the
+    /// sessions' requests in flight plus one read from each member's stream.
+    inbox: RefCell<VecDeque<EngineEvent>>,
+    run_queue: Rc<RunQueue>,
+    /// The kind of work for which the volume is on the run queue.
+    scheduled: Cell<PendingWork>,
+    /// The volume was idle at the last check, and its engine has not run since.
+    is_idle: Cell<bool>,
+}
+
+impl RequestQueue {
+    pub(super) fn new(
+        volume: VolumeId,
+        attached_volume: AttachedVolumeNo,
+        (blocks, logical_block_bytes): (u64, u32),
+        read_only: bool,
+        run_queue: Rc<RunQueue>,
+    ) -> Self {
+        Self {
+            volume,
+            attached_volume,
+            logical_block_bytes,
+            read_only,
+            blocks: Cell::new(blocks),
+            discards: Cell::new(0),
+            access: Cell::new(QueueAccess::Everybody),
+            sessions: RefCell::default(),
+            last_session: Cell::new(0),
+            generations: RefCell::default(),
+            inbox: RefCell::default(),
+            run_queue,
+            scheduled: Cell::default(),
+            is_idle: Cell::new(false),
+        }
+    }
+
+    /// Returns the volume's identifier.
+    #[must_use]
+    pub fn volume(&self) -> VolumeId {
+        self.volume
+    }
+
+    /// Returns the volume's index within its shard.
+    #[must_use]
+    pub fn attached_volume(&self) -> AttachedVolumeNo {
+        self.attached_volume
+    }
+
+    /// Returns the committed size in blocks.
+    #[must_use]
+    pub fn blocks(&self) -> u64 {
+        self.blocks.get()
+    }
+
+    /// Open sessions.
+    #[must_use]
+    pub fn sessions(&self) -> usize {
+        self.sessions.borrow().values().filter(|session| !session.is_closed()).count()
+    }
+
+    /// Returns the number of events queued for the engine's next turn.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.inbox.borrow().len()
+    }
+
+    /// Returns whether the volume was idle at the last check and its engine has not run since.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.is_idle.get()
+    }
+
+    pub(super) fn set_idle(&self) {
+        self.is_idle.set(true);
+    }
+
+    /// Records the committed size in blocks.
+    pub(super) fn resized(&self, blocks: u64) {
+        self.blocks.set(blocks);
+    }
+
+    /// Records the number of committed discard records.
+    pub(super) fn discarded(&self, records: u64) {
+        self.discards.set(records);
+    }
+
+    /// Queues an event for the engine and schedules the volume.
+    pub(super) fn queue_event(&self, event: EngineEvent) {
+        // With no writes in flight, a flush changes nothing and can take the read fast path.
+        self.schedule_for(match &event {
+            EngineEvent::Request {
+                request: Request { op: Op::Read { .. } | Op::Flush, .. },
+                ..
+            }
+            | EngineEvent::ReadDone { result: Ok(_), .. } => PendingWork::Reads,
+            _ => PendingWork::More,
+        });
+        self.inbox.borrow_mut().push_back(event);
+    }
+
+    /// Puts the volume on the shard's run queue.
+    pub(super) fn schedule(&self) {
+        self.schedule_for(PendingWork::More);
+    }
+
+    fn schedule_for(&self, what: PendingWork) {
+        if self.scheduled.replace(self.scheduled.get().max(what)) == PendingWork::Nothing {
+            self.run_queue.add(self.attached_volume);
+        }
+    }
+
+    /// Marks the volume as taken off the run queue, and returns the kind of work it was queued for.
+    pub(super) fn mark_unscheduled(&self) -> PendingWork {
+        // Cleared here and not when the volume is queued, because a tick may come in between.
+        self.is_idle.set(false);
+        self.scheduled.take()
+    }
+
+    /// Returns whether a session has ended without the engine having been told.
+    pub(super) fn has_unreported_close(&self) -> bool {
+        self.sessions.borrow().values().any(is_gone)
+    }
+
+    /// Passes the queued events to `tell`. Closed sessions are reported first, so that none of
+    /// their requests is sequenced after those of a newer session.
+    pub(super) fn drain_events(&self, mut tell: impl FnMut(EngineEvent)) {
+        self.sessions.borrow_mut().retain(|id, session| {
+            let gone = is_gone(session);
+            if gone {
+                tell(EngineEvent::SessionClosed { session: *id });
+            }
+            !gone
+        });
+        loop {
+            let Some(event) = self.inbox.borrow_mut().pop_front() else { return };
+            if let EngineEvent::Request { session, .. } = &event
+                && !self.sessions.borrow().contains_key(session)
+            {
+                continue;
+            }
+            tell(event);
+        }
+    }
+
+    /// Delivers a reply. A request that fails because the engine is stopping gets none. Its session
+    /// is closed once the requests in flight are answered, and the client then reconnects to
+    /// wherever the volume is served.
+    pub(super) fn reply(&self, session: SessionId, tag: u64, result: Result<Reply, BlockError>) {
+        if matches!(result, Err(BlockError::Stopped)) {
+            return;
+        }
+        if let Some(session) = self.sessions.borrow().get(&session) {
+            session.complete(Completion { tag, result });
+        }
+    }
+
+    /// Closes all sessions without answering their requests in flight.
+    pub(super) fn close_sessions(&self) {
+        for (_, session) in self.sessions.borrow_mut().drain() {
+            session.close();
+        }
+    }
+
+    /// Refuses new sessions, because the engine has stopped.
+    pub(super) fn stop(&self) {
+        if self.access.get() == QueueAccess::Everybody {
+            self.access.set(QueueAccess::NobodyNew);
+        }
+    }
+
+    /// Closes all sessions and drops queued events, because the engine is being removed.
+    pub(super) fn retire(&self) {
+        self.access.set(QueueAccess::Nobody);
+        self.close_sessions();
+        self.inbox.borrow_mut().clear();
+    }
+}
+
+/// Returns whether the session is closed or its frontend has dropped it.
+fn is_gone(session: &Rc<Session>) -> bool {
+    session.is_closed() || Rc::strong_count(session) == 1
+}
+
+impl BlockDevice for RequestQueue {
+    fn geometry(&self) -> Geometry {
+        Geometry {
+            size_bytes: self.blocks.get() * BLOCK_BYTES as u64,
+            logical_block_bytes: self.logical_block_bytes,
+            preferred_block_bytes: BLOCK_BYTES as u32,
+            max_request_bytes: REQUEST_BYTES_MAX,
+            read_only: self.read_only,
+        }
+    }
+
+    fn discards(&self) -> Option<u64> {
+        Some(self.discards.get())
+    }
+
+    fn open(&self) -> Rc<Session> {
+        let id = SessionId(self.last_session.get() + 1);
+        self.last_session.set(id.0);
+        let session = Rc::new(Session::new(id));
+        match self.access.get() {
+            QueueAccess::Everybody => {
+                self.sessions.borrow_mut().insert(id, session.clone());
+            }
+            QueueAccess::NobodyNew | QueueAccess::Nobody => session.close(),
+        }
+        session
+    }
+
+    fn submit(&self, session: &Rc<Session>, request: Request) {
+        if self.access.get() == QueueAccess::Nobody {
+            session.close();
+            return;
+        }
+        if let Op::Identify(identity) = request.op
+            && let Err(error) = self.generations.borrow_mut().admit(identity, session)
+        {
+            return session.complete(Completion { tag: request.tag, result: Err(error) });
+        }
+        self.queue_event(EngineEvent::Request { session: session.id(), request });
+    }
+}

@@ -1,0 +1,108 @@
+//! Text requests after the login (RFC 7143, §11.10, §11.11): above all, which targets there are.
+
+use super::{
+    Target,
+    pdu::{NO_TAG, PduHeader, at, flag, response},
+    text::{MalformedText, TEXT_BYTES_MAX, TextPairs, pairs},
+};
+
+/// Names the rest of an answer that does not fit into one unit.
+const MORE_TAG: u32 = 1;
+
+/// One side of such a talk.
+#[derive(Debug, Default)]
+pub(super) struct TextExchange {
+    /// Text whose end is still to come.
+    heard: Vec<u8>,
+    /// An answer that has not been said to the end.
+    rest: TextPairs,
+}
+
+impl TextExchange {
+    /// Takes a request with its text. `answer` is asked for each pair; what it says goes back in units with
+    /// at most `most` bytes. The response has no numbers yet.
+    ///
+    /// # Errors
+    /// What came is no text.
+    pub(super) fn handle_request(
+        &mut self,
+        header: &PduHeader,
+        data: &[u8],
+        most: usize,
+        mut answer: impl FnMut(&str, &str, &mut TextPairs),
+    ) -> Result<(PduHeader, Vec<u8>), MalformedText> {
+        if header.u32(at::SECOND_TAG) == NO_TAG {
+            // Whatever was begun before is over.
+            self.rest = TextPairs::default();
+        }
+        self.heard.extend_from_slice(data);
+        if self.heard.len() > TEXT_BYTES_MAX {
+            return Err(MalformedText("the text request is too long"));
+        }
+        if !header.has(flag::CONTINUE) {
+            let heard = std::mem::take(&mut self.heard);
+            for (key, value) in pairs(&heard)? {
+                answer(key, value, &mut self.rest);
+            }
+        }
+        let said = self.rest.take(most);
+        let goes_on = !self.rest.is_empty() || header.has(flag::CONTINUE);
+        let (flags, tag) = match (goes_on, self.rest.is_empty()) {
+            (false, _) => (flag::FINAL, NO_TAG),
+            (true, false) => (flag::CONTINUE, MORE_TAG),
+            (true, true) => (0, MORE_TAG),
+        };
+        let header = PduHeader::new(response::TEXT, flags)
+            .with(at::LUN, header.array::<8>(at::LUN))
+            .with_u32(at::TASK_TAG, header.task_tag())
+            .with_u32(at::SECOND_TAG, tag)
+            .with_data_bytes(said.len());
+        Ok((header, said))
+    }
+}
+
+/// Answers `SendTargets` (appendix C): one target with where it is, or all.
+pub(super) fn send_targets<'a>(targets: impl Iterator<Item = &'a Target>, said: &mut TextPairs) {
+    for target in targets {
+        said.push("TargetName", &target.name);
+        for portal in &target.portals {
+            said.push("TargetAddress", &format!("{},{}", portal.address, portal.group));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::iscsi::{Portal, pdu::request};
+
+    #[test]
+    fn a_long_list_comes_in_parts() {
+        let portal = |group| Portal { address: format!("10.0.0.{group}:3260"), group };
+        let target = |name: &str| Target { name: name.into(), portals: vec![portal(1), portal(2)] };
+        let all: Vec<Target> = (0..9).map(|i| target(&format!("iqn.x:{i}"))).collect();
+        let mut whole = TextPairs::default();
+        send_targets(all.iter(), &mut whole);
+        let mut talk = TextExchange::default();
+        let mut heard = Vec::new();
+        let mut tag = NO_TAG;
+        let mut asked = &b"SendTargets=All\0"[..];
+        loop {
+            let header = PduHeader::new(request::TEXT, flag::FINAL).with_u32(at::SECOND_TAG, tag);
+            let answer = |key: &str, _: &str, said: &mut TextPairs| {
+                assert_eq!(key, "SendTargets");
+                send_targets(all.iter(), said);
+            };
+            let (header, part) = talk.handle_request(&header, asked, 100, answer).unwrap();
+            assert!(part.len() <= 100 && header.data_bytes() == part.len());
+            heard.extend(part);
+            tag = header.u32(at::SECOND_TAG);
+            assert_eq!(header.has(flag::FINAL), tag == NO_TAG);
+            if tag == NO_TAG {
+                break;
+            }
+            asked = b"";
+        }
+        assert_eq!(heard, whole.bytes());
+    }
+}

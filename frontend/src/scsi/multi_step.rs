@@ -1,0 +1,332 @@
+//! Commands that take several requests of the device, one after the other: what it has answered in,
+//! the next request out.
+
+use super::{
+    cdb::{Blocks, ByteCheck, WriteSameFlags},
+    inquiry::UNMAP_RANGES_MAX,
+    mapped::StatusQuery,
+    sense::Sense,
+};
+use holdfast_block::{BlockError, Extent, Op, Payload, Reply, Segments};
+use holdfast_io::{Buf, BufPool};
+use holdfast_types::BLOCK_BYTES;
+use std::collections::VecDeque;
+
+/// Bytes that a WRITE SAME covers at most: what a slow disk writes within a second. Larger ranges are
+/// freed by UNMAP.
+pub(super) const SAME_BYTES_MAX: u32 = 16 << 20;
+/// Bytes that are read or written at a time where nobody waits for each of them.
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
+/// How often an ORWRITE reads anew because somebody else has written in between.
+const OR_ATTEMPTS_MAX: u32 = 100;
+
+/// How a command goes on.
+#[derive(Debug)]
+pub(super) enum WorkStep {
+    /// The device is asked for this.
+    Ask(Op),
+    /// The command succeeded.
+    Done,
+    /// With parameter data.
+    Status(StatusQuery, Vec<Extent>),
+    /// Not at all.
+    Fail(Sense),
+    /// As the device said.
+    Broken(BlockError),
+}
+
+/// A command under way.
+pub(super) enum MultiStepCommand {
+    Verify(Verify),
+    WriteAndVerify(Payload, Verify),
+    Same(SameWrite),
+    Unmap(VecDeque<(u64, u64)>),
+    OrWrite(OrWrite),
+    Status(StatusQuery),
+}
+
+/// Reads blocks, and compares them with what was sent.
+pub(super) struct Verify {
+    /// The next byte, and the first behind the last.
+    at: u64,
+    end: u64,
+    /// Bytes that were compared.
+    compared: u64,
+    with: Segments,
+    /// It is a single block that every one is compared with.
+    repeats: bool,
+}
+
+/// Writes the same block again and again.
+pub(super) struct SameWrite {
+    at: u64,
+    end: u64,
+    /// `None` if it is all zeroes.
+    block: Option<Buf>,
+    unmap: bool,
+    pool: BufPool,
+}
+
+/// Sets bits: reads, and writes if nobody has written meanwhile.
+pub(super) struct OrWrite {
+    at: u64,
+    bits: Segments,
+    attempts: u32,
+    pool: BufPool,
+}
+
+/// Bytes of the volume, and the size of its logical blocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BlockSpan {
+    pub(super) blocks: Blocks,
+    pub(super) block_bytes: u64,
+}
+
+impl BlockSpan {
+    pub(super) fn offset(&self) -> u64 {
+        self.blocks.lba * self.block_bytes
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.blocks.count * self.block_bytes
+    }
+
+    fn end(&self) -> u64 {
+        self.offset() + self.len()
+    }
+}
+
+impl Verify {
+    fn new(place: BlockSpan, with: Segments, repeats: bool) -> Self {
+        Self { at: place.offset(), end: place.end(), compared: 0, with, repeats }
+    }
+
+    fn read(&self) -> WorkStep {
+        match (self.end - self.at).min(CHUNK_BYTES) {
+            0 => WorkStep::Done,
+            len => WorkStep::Ask(Op::Read { offset: self.at, len: len as u32 }),
+        }
+    }
+
+    /// The next blocks are there.
+    fn compare(&mut self, there: &Segments) -> WorkStep {
+        let sent: usize = self.with.iter().map(|piece| piece.len()).sum();
+        for piece in there {
+            let mut found = &piece[..];
+            while !found.is_empty() && sent > 0 {
+                let place = if self.repeats { self.compared % sent as u64 } else { self.compared };
+                let wanted = from(&self.with, place as usize);
+                let both = found.len().min(wanted.len());
+                if found[..both] != wanted[..both] {
+                    let same = found.iter().zip(wanted).take_while(|(a, b)| a == b).count();
+                    return WorkStep::Fail(Sense::miscompare(place as u32 + same as u32));
+                }
+                self.compared += both as u64;
+                found = &found[both..];
+            }
+            self.at += piece.len() as u64;
+        }
+        self.read()
+    }
+}
+
+/// The bytes from `skip` on that lie together. There is at least one.
+fn from(segments: &Segments, mut skip: usize) -> &[u8] {
+    for piece in segments {
+        if skip < piece.len() {
+            return &piece[skip..];
+        }
+        skip -= piece.len();
+    }
+    unreachable!("the device returned more than it was asked for")
+}
+
+impl SameWrite {
+    fn write(&mut self) -> WorkStep {
+        let (offset, left) = (self.at, self.end - self.at);
+        if left == 0 {
+            return WorkStep::Done;
+        }
+        let Some(block) = &self.block else {
+            self.at = self.end;
+            let keep_allocated = !self.unmap;
+            return WorkStep::Ask(Op::WriteZeroes { offset, len: left, keep_allocated });
+        };
+        let len = left.min(CHUNK_BYTES);
+        let mut data = Payload::alloc(&self.pool, offset, len as usize);
+        // Pieces end at multiples of the block's size.
+        for copy in data.parts_mut().flat_map(|part| part.chunks_exact_mut(block.len())) {
+            copy.copy_from_slice(block);
+        }
+        self.at += len;
+        WorkStep::Ask(Op::Write { offset, data })
+    }
+}
+
+impl OrWrite {
+    fn read(&self) -> WorkStep {
+        let len = self.bits.iter().map(|piece| piece.len()).sum::<usize>() as u32;
+        WorkStep::Ask(Op::Read { offset: self.at, len })
+    }
+
+    fn set(&self, there: Segments) -> WorkStep {
+        let len = there.iter().map(|piece| piece.len()).sum();
+        let mut data = Payload::alloc(&self.pool, self.at, len);
+        let old = there.iter().flat_map(|piece| piece.iter());
+        let set = self.bits.iter().flat_map(|piece| piece.iter());
+        let new = data.parts_mut().flat_map(|part| part.iter_mut());
+        new.zip(old.zip(set)).for_each(|(new, (old, set))| *new = old | set);
+        WorkStep::Ask(Op::CompareAndWrite { offset: self.at, compare: there, data })
+    }
+}
+
+impl MultiStepCommand {
+    pub(super) fn verify(place: BlockSpan, check: ByteCheck, data: Option<Payload>) -> Self {
+        let with = data.map(Payload::into_segments).unwrap_or_default();
+        Self::Verify(Verify::new(place, with, check == ByteCheck::One))
+    }
+
+    pub(super) fn write_and_verify(
+        place: BlockSpan,
+        check: ByteCheck,
+        mut data: Payload,
+        pool: &BufPool,
+    ) -> Self {
+        let mut with = Segments::new();
+        if check == ByteCheck::All {
+            // The device keeps what it writes, and what is compared must not come from there.
+            for part in data.parts_mut().filter(|part| !part.is_empty()) {
+                with.push(copied(pool, part));
+            }
+        }
+        Self::WriteAndVerify(data, Verify::new(place, with, false))
+    }
+
+    pub(super) fn same(
+        place: BlockSpan,
+        same: WriteSameFlags,
+        data: Option<Payload>,
+        pool: &BufPool,
+    ) -> Self {
+        let block = data.and_then(|data| data.into_segments().into_iter().next());
+        Self::Same(SameWrite {
+            at: place.offset(),
+            end: place.end(),
+            // What is unmapped reads as zeroes. Initiators that ask for that send zeroes, and the conformance
+            // suite wants them also if they do not.
+            block: block.filter(|block| !same.unmap && block.iter().any(|byte| *byte != 0)),
+            unmap: same.unmap,
+            pool: pool.clone(),
+        })
+    }
+
+    pub(super) fn or_write(place: BlockSpan, data: Payload, pool: &BufPool) -> Self {
+        let (at, bits) = (place.offset(), data.into_segments());
+        Self::OrWrite(OrWrite { at, bits, attempts: 0, pool: pool.clone() })
+    }
+
+    /// The parameter list of an UNMAP (SBC-3, 5.28), for a volume of so many blocks.
+    pub(super) fn unmap(list: &[u8], blocks: u64, block_bytes: u64) -> Result<Self, Sense> {
+        /// Bytes before the descriptors, and of each of them.
+        const HEADER: usize = 8;
+        const DESCRIPTOR: usize = 16;
+        if list.is_empty() {
+            return Ok(Self::Unmap(VecDeque::new()));
+        }
+        let Some((header, rest)) = list.split_at_checked(HEADER) else {
+            return Err(Sense::LIST_LENGTH);
+        };
+        let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
+        let descriptors = rest[..length.min(rest.len())].chunks_exact(DESCRIPTOR);
+        if descriptors.len() > UNMAP_RANGES_MAX as usize {
+            return Err(Sense::list(2));
+        }
+        let mut ranges = Vec::new();
+        for descriptor in descriptors {
+            let lba = u64::from_be_bytes(super::cdb::field(descriptor, 0));
+            let count = u64::from(u32::from_be_bytes(super::cdb::field(descriptor, 8)));
+            let end = lba.checked_add(count).filter(|end| *end <= blocks);
+            let end = end.ok_or(Sense::LBA_OUT_OF_RANGE)?;
+            if count > 0 {
+                ranges.push((lba * block_bytes, end * block_bytes));
+            }
+        }
+        // Neighbours together, so that blocks of the store become free as a whole.
+        ranges.sort_unstable();
+        let mut joined: VecDeque<(u64, u64)> = VecDeque::new();
+        for (start, end) in ranges {
+            match joined.back_mut() {
+                Some(last) if start <= last.1 => last.1 = last.1.max(end),
+                _ => joined.push_back((start, end)),
+            }
+        }
+        Ok(Self::Unmap(joined))
+    }
+
+    /// What is asked first.
+    pub(super) fn begin(&mut self, place: BlockSpan) -> WorkStep {
+        match self {
+            Self::Verify(verify) => verify.read(),
+            Self::WriteAndVerify(data, _) => {
+                let none = Payload { pieces: Default::default(), lead: 0, len: 0 };
+                let data = std::mem::replace(data, none);
+                WorkStep::Ask(Op::Write { offset: place.offset(), data })
+            }
+            Self::Same(same) => same.write(),
+            Self::Unmap(ranges) => unmap_next(ranges),
+            Self::OrWrite(or) => or.read(),
+            Self::Status(StatusQuery { asked, .. }) => WorkStep::Ask(Op::Status {
+                offset: asked.start,
+                len: asked.end - asked.start,
+                one: false,
+            }),
+        }
+    }
+
+    /// What comes after the device's answer to the last request.
+    pub(super) fn advance(&mut self, result: Result<Reply, BlockError>) -> WorkStep {
+        let reply = match (&mut *self, result) {
+            (Self::OrWrite(or), Err(BlockError::Miscompare { .. } | BlockError::Uncertain)) => {
+                or.attempts += 1;
+                return match or.attempts < OR_ATTEMPTS_MAX {
+                    true => or.read(),
+                    false => WorkStep::Fail(Sense::CLEARED_BY_SERVER),
+                };
+            }
+            (_, Err(error)) => return WorkStep::Broken(error),
+            (_, Ok(reply)) => reply,
+        };
+        match (self, reply) {
+            (Self::Verify(verify) | Self::WriteAndVerify(_, verify), Reply::Data(data)) => {
+                verify.compare(&data)
+            }
+            (Self::WriteAndVerify(_, verify), _) => verify.read(),
+            (Self::Same(same), _) => same.write(),
+            (Self::Unmap(ranges), _) => unmap_next(ranges),
+            (Self::OrWrite(or), Reply::Data(data)) => or.set(data),
+            (Self::Status(look), Reply::Status(extents)) => WorkStep::Status(look.clone(), extents),
+            (Self::OrWrite(_) | Self::Status(_) | Self::Verify(_), _) => WorkStep::Done,
+        }
+    }
+}
+
+/// A buffer with these bytes.
+pub(super) fn copied(pool: &BufPool, bytes: &[u8]) -> Buf {
+    // Buffers hold whole blocks.
+    let mut copy = pool.alloc(bytes.len());
+    copy[..bytes.len()].copy_from_slice(bytes);
+    copy.freeze().slice(0..bytes.len())
+}
+
+/// The bytes of the next range become zeroes, also those of blocks that it covers in part: so says `LBPRZ`.
+fn unmap_next(ranges: &mut VecDeque<(u64, u64)>) -> WorkStep {
+    match ranges.pop_front() {
+        Some((offset, end)) => {
+            let len = end - offset;
+            WorkStep::Ask(Op::WriteZeroes { offset, len, keep_allocated: false })
+        }
+        None => WorkStep::Done,
+    }
+}
+
+const _: () = assert!(CHUNK_BYTES.is_multiple_of(BLOCK_BYTES as u64));

@@ -1,0 +1,241 @@
+//! What a command needs: rights, a medium, blocks that exist, data from the initiator.
+
+use super::{
+    ExpectedTransfer,
+    cdb::{Blocks, ByteCheck, Cdb},
+    inquiry::COMPARE_BLOCKS_MAX,
+    multi_step::{CHUNK_BYTES, SAME_BYTES_MAX},
+    nexus::TRANSFER_BYTES_MAX,
+    sense::Sense,
+};
+use holdfast_block::Geometry;
+
+/// What reservations of others may forbid (SPC-4, table 67; SBC-3, table 13).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequiredAccess {
+    /// Nothing forbids it.
+    None,
+    /// To read, and to learn what matters only to those who may.
+    Read,
+    /// To write, and to change how others are served.
+    Write,
+}
+
+impl Cdb {
+    /// What has to be allowed.
+    pub(super) fn right(&self) -> RequiredAccess {
+        match self {
+            Self::TestUnitReady
+            | Self::RequestSense { .. }
+            | Self::Inquiry { .. }
+            | Self::ReportLuns { .. }
+            | Self::Reserve
+            | Self::Release
+            | Self::StartStop { load: None | Some(true) }
+            | Self::PreventRemoval(false)
+            | Self::ReadCapacity10
+            | Self::ReadCapacity16 { .. }
+            | Self::TargetPortGroups { .. }
+            | Self::ReserveIn { .. }
+            | Self::ReserveOut { .. } => RequiredAccess::None,
+            Self::ModeSense { .. }
+            | Self::LbaStatus { .. }
+            | Self::ReadDefects { .. }
+            | Self::Read(_)
+            | Self::Verify(..)
+            | Self::PreFetch(_)
+            | Self::SupportedOpcodes { .. }
+            | Self::SupportedFunctions { .. } => RequiredAccess::Read,
+            Self::ModeSelect { .. }
+            | Self::StartStop { load: Some(false) }
+            | Self::PreventRemoval(true)
+            | Self::Write(_)
+            | Self::WriteAndVerify(..)
+            | Self::OrWrite(_)
+            | Self::CompareAndWrite(_)
+            | Self::WriteSame(..)
+            | Self::Unmap { .. }
+            | Self::SynchronizeCache(_) => RequiredAccess::Write,
+        }
+    }
+
+    /// Whether it works on the medium.
+    pub(super) fn needs_medium(&self) -> bool {
+        !matches!(
+            self,
+            Self::RequestSense { .. }
+                | Self::Inquiry { .. }
+                | Self::ReportLuns { .. }
+                | Self::ModeSense { .. }
+                | Self::ModeSelect { .. }
+                | Self::Reserve
+                | Self::Release
+                | Self::StartStop { .. }
+                | Self::PreventRemoval(_)
+                | Self::TargetPortGroups { .. }
+                | Self::ReserveIn { .. }
+                | Self::ReserveOut { .. }
+                | Self::SupportedOpcodes { .. }
+                | Self::SupportedFunctions { .. }
+        )
+    }
+
+    /// Whether it may change what the volume holds.
+    pub(super) fn writes(&self) -> bool {
+        matches!(
+            self,
+            Self::Write(_)
+                | Self::WriteAndVerify(..)
+                | Self::OrWrite(_)
+                | Self::CompareAndWrite(_)
+                | Self::WriteSame(..)
+                | Self::Unmap { .. }
+        )
+    }
+
+    /// The blocks that it names.
+    fn blocks(&self) -> Option<Blocks> {
+        match self {
+            Self::Read(blocks)
+            | Self::Write(blocks)
+            | Self::WriteAndVerify(blocks, _)
+            | Self::Verify(blocks, _)
+            | Self::OrWrite(blocks)
+            | Self::CompareAndWrite(blocks)
+            | Self::WriteSame(blocks, _)
+            | Self::PreFetch(blocks)
+            | Self::SynchronizeCache(blocks) => Some(*blocks),
+            Self::LbaStatus { lba, .. } => Some(Blocks { lba: *lba, count: 1 }),
+            _ => None,
+        }
+    }
+}
+
+/// The data of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CommandNeeds {
+    /// The command, without the blocks for which the initiator has no data.
+    pub(super) cdb: Cdb,
+    /// Bytes that it would move if the initiator expected them, where that is known before it runs.
+    pub(super) full: u32,
+    /// Bytes that it wants from the initiator.
+    pub(super) wants: u32,
+    /// The volume's byte that the first one is for.
+    pub(super) offset: u64,
+    /// Bytes of memory that it takes, these included.
+    pub(super) holds: usize,
+}
+
+/// A command that cannot run, and the bytes that it would have moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RejectedCommand {
+    pub(super) sense: Sense,
+    pub(super) full: u32,
+}
+
+impl From<Sense> for RejectedCommand {
+    fn from(sense: Sense) -> Self {
+        Self { sense, full: 0 }
+    }
+}
+
+/// Compares a command with the volume, and with what the initiator expects.
+pub(super) fn demand(
+    cdb: Cdb,
+    expected: ExpectedTransfer,
+    geometry: &Geometry,
+) -> Result<CommandNeeds, RejectedCommand> {
+    let block = u64::from(geometry.logical_block_bytes);
+    let room = expected.out_bytes();
+    let mut demand = CommandNeeds { cdb, full: 0, wants: 0, offset: 0, holds: 0 };
+    let length_field = |cdb: &Cdb| match cdb {
+        Cdb::CompareAndWrite(_) => Sense::cdb(13),
+        _ => Sense::cdb(7),
+    };
+    if let Some(Blocks { lba, count }) = cdb.blocks() {
+        let all = geometry.size_bytes / block;
+        if lba.checked_add(count).is_none_or(|end| end > all) {
+            return Err(Sense::LBA_OUT_OF_RANGE.into());
+        }
+        demand.offset = lba * block;
+        let most = match cdb {
+            Cdb::CompareAndWrite(_) => u64::from(COMPARE_BLOCKS_MAX) * block,
+            // Zero blocks are those up to the end (SBC-3, 6.6.3: `WSNZ`).
+            Cdb::WriteSame(_, same) => {
+                let count = if count == 0 { all - lba } else { count };
+                demand.cdb = Cdb::WriteSame(Blocks { lba, count }, same);
+                if count * block > u64::from(SAME_BYTES_MAX) {
+                    return Err(length_field(&cdb).into());
+                }
+                u64::MAX
+            }
+            Cdb::PreFetch(_) | Cdb::SynchronizeCache(_) => u64::MAX,
+            _ => u64::from(TRANSFER_BYTES_MAX.min(geometry.max_request_bytes)),
+        };
+        if count * block > most {
+            return Err(length_field(&cdb).into());
+        }
+    }
+    match cdb {
+        Cdb::Read(blocks) => {
+            demand.full = (blocks.count * block) as u32;
+            demand.holds = demand.full as usize;
+        }
+        Cdb::Write(blocks)
+        | Cdb::WriteAndVerify(blocks, _)
+        | Cdb::Verify(blocks, ByteCheck::All)
+        | Cdb::OrWrite(blocks) => {
+            demand.full = (blocks.count * block) as u32;
+            demand.wants = demand.full.min(room);
+            if !u64::from(demand.wants).is_multiple_of(block) {
+                return Err(RejectedCommand { sense: Sense::INFORMATION_UNIT, full: demand.full });
+            }
+            let fewer = Blocks { count: u64::from(demand.wants) / block, ..blocks };
+            demand.cdb = match cdb {
+                Cdb::Write(_) => Cdb::Write(fewer),
+                Cdb::WriteAndVerify(_, check) => Cdb::WriteAndVerify(fewer, check),
+                Cdb::Verify(_, check) => Cdb::Verify(fewer, check),
+                _ => Cdb::OrWrite(fewer),
+            };
+        }
+        Cdb::CompareAndWrite(blocks) => demand
+            .takes_exactly(2 * blocks.count * block, room)
+            // Of more blocks than the field can say, it says too few.
+            .map_err(|misfit| RejectedCommand { sense: length_field(&cdb), ..misfit })?,
+        Cdb::WriteSame(_, same) if same.no_data => {}
+        Cdb::WriteSame(..) => demand.takes_exactly(block, room)?,
+        Cdb::Verify(blocks, ByteCheck::One) if blocks.count > 0 => {
+            demand.takes_exactly(block, room)?
+        }
+        Cdb::Unmap { list } | Cdb::ModeSelect { list, .. } | Cdb::ReserveOut { list, .. } => {
+            demand.full = list;
+            demand.wants = list;
+            if list > room {
+                return Err(RejectedCommand { sense: Sense::INFORMATION_UNIT, full: list });
+            }
+        }
+        _ => {}
+    }
+    let works = match cdb {
+        Cdb::Verify(..) | Cdb::WriteSame(..) => CHUNK_BYTES as usize,
+        // The data, and what is read of the medium.
+        Cdb::WriteAndVerify(..) => demand.wants as usize + CHUNK_BYTES as usize,
+        Cdb::OrWrite(_) => 2 * demand.wants as usize,
+        Cdb::CompareAndWrite(_) => demand.wants as usize,
+        _ => 0,
+    };
+    demand.holds += demand.wants as usize + works;
+    Ok(demand)
+}
+
+impl CommandNeeds {
+    /// Less or more data than it takes is a mistake.
+    fn takes_exactly(&mut self, bytes: u64, room: u32) -> Result<(), RejectedCommand> {
+        self.full = bytes as u32;
+        if self.full != room {
+            return Err(RejectedCommand { sense: Sense::INFORMATION_UNIT, full: self.full });
+        }
+        self.wants = self.full;
+        Ok(())
+    }
+}

@@ -1,0 +1,181 @@
+//! The sources beside the first: each shows a part of the slots of a long pass.
+//!
+//! Every one of them has applied at least what the first had when the pass began, so what all have
+//! shown together is exact as of there. When the first goes, another takes its place, and the pass goes on.
+
+use super::{
+    CONNECT_MS, CatchUpState, Puller, PullerAction, QUESTION_MS, SourceConnId,
+    slot_transfer::{PendingSlots, fault_of},
+};
+use holdfast_types::{
+    Lsn,
+    mutant::{self, Mutant},
+};
+use holdfast_wire::catchup::{CatchUpRequest, CatchUpResponse};
+
+/// Sources that one pass is fetched from at once. Each has an answer of up to 4 MiB on its way.
+const SOURCES_AT_ONCE: usize = 3;
+
+/// One of them.
+#[derive(Debug)]
+pub(super) struct ExtraSource {
+    lane: SourceConnId,
+    /// Which of the sources.
+    source: usize,
+    stage: ExtraSourceStage,
+    deadline_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ExtraSourceStage {
+    Connecting,
+    /// It applies what the first source has applied.
+    Opening,
+    /// It can be asked.
+    Ready,
+    Asked,
+}
+
+impl Puller {
+    /// Connects to others, if the pass is worth it.
+    pub(super) fn recruit(&mut self, now_ms: u64) {
+        if self.recruited || !self.walk.is_long() {
+            return;
+        }
+        self.recruited = true;
+        let others = (0..self.job.catch_up.sources.len())
+            .filter(|at| *at != self.source && !self.barred.contains(at))
+            .take(SOURCES_AT_ONCE - 1);
+        for source in others.collect::<Vec<_>>() {
+            let lane = self.new_lane();
+            let deadline_ms = Some(now_ms + CONNECT_MS);
+            self.others.push(ExtraSource {
+                lane,
+                source,
+                stage: ExtraSourceStage::Connecting,
+                deadline_ms,
+            });
+            self.out.push(PullerAction::Connect(lane, self.job.catch_up.sources[source]));
+        }
+    }
+
+    fn other(&mut self, lane: SourceConnId) -> Option<&mut ExtraSource> {
+        self.others.iter_mut().find(|other| other.lane == lane)
+    }
+
+    /// Asks another source.
+    fn ask_other(
+        &mut self,
+        lane: SourceConnId,
+        stage: ExtraSourceStage,
+        question: CatchUpRequest,
+        now_ms: u64,
+    ) {
+        if let Some(other) = self.other(lane) {
+            (other.stage, other.deadline_ms) = (stage, Some(now_ms + QUESTION_MS));
+            self.out.push(PullerAction::Ask(lane, question));
+        }
+    }
+
+    pub(super) fn other_up(&mut self, lane: SourceConnId, now_ms: u64) {
+        let Some(opened) = &self.opened else { return };
+        // Even if its log reaches back to this replica's last record.
+        let (above, mut settle) = (Lsn::ZERO, opened.applied);
+        if mutant::active(Mutant::OtherSourceBehind) {
+            settle = Lsn::ZERO;
+        }
+        self.ask_other(
+            lane,
+            ExtraSourceStage::Opening,
+            CatchUpRequest::Open { above, settle },
+            now_ms,
+        );
+    }
+
+    pub(super) fn other_answers(
+        &mut self,
+        lane: SourceConnId,
+        answer: CatchUpResponse,
+        now_ms: u64,
+    ) {
+        let applied = self.opened.as_ref().map(|opened| opened.applied);
+        let Some(other) = self.other(lane) else { return };
+        other.deadline_ms = None;
+        let (stage, source) =
+            (std::mem::replace(&mut other.stage, ExtraSourceStage::Ready), other.source);
+        match (stage, answer) {
+            (ExtraSourceStage::Opening, CatchUpResponse::Opened(opened))
+                if Some(opened.applied) >= applied || mutant::active(Mutant::OtherSourceBehind) => {
+            }
+            (ExtraSourceStage::Asked, CatchUpResponse::Slots { slots, next, applied })
+                if self
+                    .walk
+                    .next(lane)
+                    .is_some_and(|from| fault_of(&slots, next, from).is_none()) =>
+            {
+                self.take_slots(PendingSlots { by: lane, source, slots, applied }, next, now_ms);
+            }
+            _ => {
+                self.out.push(PullerAction::Hangup(lane));
+                self.lose_other(lane, now_ms);
+            }
+        }
+        self.employ(now_ms);
+    }
+
+    /// What it had yet to show is for those that are left.
+    pub(super) fn lose_other(&mut self, lane: SourceConnId, now_ms: u64) {
+        self.others.retain(|other| other.lane != lane);
+        self.walk.lost(lane);
+        self.employ(now_ms);
+    }
+
+    pub(super) fn tick_others(&mut self, now_ms: u64) {
+        let due = |other: &&ExtraSource| other.deadline_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        for lane in self.others.iter().filter(due).map(|other| other.lane).collect::<Vec<_>>() {
+            self.out.push(PullerAction::Hangup(lane));
+            self.lose_other(lane, now_ms);
+        }
+    }
+
+    /// Has every source that has nothing to do show slots.
+    pub(super) fn employ(&mut self, now_ms: u64) {
+        if self.state != CatchUpState::Filling {
+            return;
+        }
+        if self.connected
+            && !self.asked
+            && !self.holds(self.lane)
+            && let Some(question) = self.slots_question(self.lane)
+        {
+            self.ask(question, now_ms);
+        }
+        let ready = self.others.iter().filter(|other| other.stage == ExtraSourceStage::Ready);
+        for lane in ready.map(|other| other.lane).collect::<Vec<_>>() {
+            if !self.holds(lane)
+                && let Some(question) = self.slots_question(lane)
+            {
+                self.ask_other(lane, ExtraSourceStage::Asked, question, now_ms);
+            }
+        }
+    }
+
+    /// The first source has gone: whether another goes on in its place.
+    pub(super) fn promote(&mut self, now_ms: u64) -> bool {
+        let is_open = |other: &ExtraSource| {
+            matches!(other.stage, ExtraSourceStage::Ready | ExtraSourceStage::Asked)
+        };
+        let Some(at) = self.others.iter().position(is_open) else { return false };
+        let ExtraSource { lane, source, stage, deadline_ms } = self.others.swap_remove(at);
+        self.walk.lost(self.lane);
+        (self.lane, self.source, self.connected) = (lane, source, true);
+        (self.asked, self.deadline_ms) = (stage == ExtraSourceStage::Asked, deadline_ms);
+        self.employ(now_ms);
+        true
+    }
+
+    /// The others are not needed any more.
+    pub(super) fn disband(&mut self) {
+        self.out.extend(self.others.drain(..).map(|other| PullerAction::Hangup(other.lane)));
+    }
+}

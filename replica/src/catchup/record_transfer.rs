@@ -1,0 +1,121 @@
+//! What a replica lacks comes record by record.
+
+use super::{CatchUpState, DiskStoreCall, EMPTY_ANSWERS_MAX, Puller, PullerAction};
+use holdfast_types::{Epoch, Lsn};
+use holdfast_wire::{
+    Append, Credits, Record,
+    catchup::{CatchUpError, CatchUpRequest},
+};
+
+impl Puller {
+    pub(super) fn ask_records(&mut self, now_ms: u64) {
+        if self.state != CatchUpState::Recording {
+            self.step(CatchUpState::Recording);
+        }
+        self.ask(CatchUpRequest::Records { from: self.last.next() }, now_ms);
+    }
+
+    pub(super) fn take_records(
+        &mut self,
+        records: Vec<Record>,
+        prev_epoch: Epoch,
+        commit: Lsn,
+        now_ms: u64,
+    ) {
+        let Some(end) = records.last() else {
+            if prev_epoch > Epoch::ZERO {
+                // What is here may have been committed since; if it is what the source
+                // has there, which may follow a newer engine than this replica.
+                (self.prev_epoch, self.commit) = (prev_epoch, commit);
+                self.append(Vec::new());
+            }
+            if commit <= self.last {
+                return self.finish();
+            }
+            self.empty_answers += 1;
+            if self.empty_answers > EMPTY_ANSWERS_MAX {
+                return self.fail_source("it reports more records but returns none", now_ms);
+            }
+            // There are some, but the log begins above them by now.
+            return self.open(now_ms);
+        };
+        self.empty_answers = 0;
+        let in_order = (self.last.get() + 1..).zip(&records).all(|(lsn, r)| r.lsn.get() == lsn);
+        let epochs = records.iter().map(|record| record.epoch);
+        let ascending = epochs.clone().zip(epochs.skip(1)).all(|(a, b)| a <= b)
+            && records[0].epoch >= prev_epoch
+            && end.epoch <= self.job.catch_up.epoch;
+        if !in_order || !ascending {
+            return self.fail_source("its records are out of order", now_ms);
+        }
+        self.progress.records += records.len() as u64;
+        self.records = records.into();
+        (self.prev_epoch, self.commit) = (prev_epoch, commit);
+    }
+
+    /// Hands records on, as many as `credits` allow. Called whenever credits may have grown.
+    pub(crate) fn offer(&mut self, mut credits: Credits, now_ms: u64) {
+        if self.state != CatchUpState::Recording || self.records.is_empty() || self.calls > 0 {
+            return;
+        }
+        let mut batch = Vec::new();
+        while let Some(record) = self.records.front() {
+            let cost = Credits::of(&record.op);
+            if cost.wal_bytes > credits.wal_bytes {
+                break;
+            }
+            let slots = if std::mem::take(&mut self.reserved) { 0 } else { cost.slots };
+            if slots > credits.slots {
+                if let Some(range) = record.range() {
+                    self.call(DiskStoreCall::Reserve(range));
+                }
+                break;
+            }
+            credits.wal_bytes -= cost.wal_bytes;
+            credits.slots -= slots;
+            batch.extend(self.records.pop_front());
+        }
+        if !batch.is_empty() {
+            self.append(batch);
+        }
+        if self.records.is_empty() {
+            self.ask_records(now_ms);
+        } else if self.calls == 0 && self.last >= self.job.catch_up.settle {
+            // Room may come only when more is committed, for which the engine may have to
+            // count this replica in; and it kept what is above.
+            self.records.clear();
+            self.finish();
+        }
+    }
+
+    pub(super) fn append(&mut self, records: Vec<Record>) {
+        let (prev_lsn, prev_epoch) = (self.last, self.prev_epoch);
+        if let Some(end) = records.last() {
+            (self.last, self.prev_epoch) = (end.lsn, end.epoch);
+        }
+        let append = Append {
+            volume: self.job.volume,
+            history: self.job.history,
+            epoch: self.job.catch_up.epoch,
+            generation: self.job.generation,
+            session: self.job.catch_up.session,
+            prev_epoch,
+            prev_lsn,
+            records,
+            // No further than these: see `Answer::Records`.
+            commit_lsn: self.commit.min(self.last),
+        };
+        self.out.push(PullerAction::DiskStore(DiskStoreCall::Append(append)));
+    }
+
+    /// There is space for the record that comes next, or none.
+    pub(crate) fn reserved(&mut self, granted: bool, now_ms: u64) {
+        if !self.returned(now_ms) {
+            return;
+        }
+        self.reserved = granted;
+        if !granted {
+            self.end(Err(CatchUpError::Full));
+        }
+    }
+}

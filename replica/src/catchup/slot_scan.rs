@@ -1,0 +1,164 @@
+//! Which source shows which slots of a volume.
+
+use super::SourceConnId;
+use holdfast_types::SlotNo;
+use holdfast_wire::catchup::SlotCopy;
+
+/// A pass is shared out when so many answers have not ended it: others would have to apply their whole
+/// logs for the little that is left.
+pub(super) const ANSWERS_ALONE: u32 = 4;
+
+/// A pass over a volume's slots. Each that has yet to be shown is in one stretch.
+#[derive(Debug, Default)]
+pub(super) struct SlotScan {
+    stretches: Vec<ScanRange>,
+    /// Slots of the volume. What it has beyond is in the last stretch.
+    of: u64,
+    /// Slots that one answer went through, at most.
+    stride: u64,
+    answers: u32,
+}
+
+/// Slots that one source shows in order.
+#[derive(Debug)]
+struct ScanRange {
+    /// `None`: it has gone, and somebody else has to.
+    by: Option<SourceConnId>,
+    next: SlotNo,
+    end: SlotNo,
+}
+
+impl ScanRange {
+    fn left(&self, of: u64) -> u64 {
+        self.end.get().min(of).saturating_sub(self.next.get())
+    }
+}
+
+impl SlotScan {
+    pub(super) fn new(of: u64) -> Self {
+        let all = ScanRange { by: None, next: SlotNo::new(0), end: SlotNo::new(u64::MAX) };
+        Self { stretches: vec![all], of, stride: 1, answers: 0 }
+    }
+
+    /// Where a source goes on: in its own stretch, in one that was left behind, or with half of the longest.
+    pub(super) fn next(&mut self, lane: SourceConnId) -> Option<SlotNo> {
+        let of = |by| move |stretch: &&mut ScanRange| stretch.by == by;
+        if let Some(own) = self.stretches.iter_mut().find(of(Some(lane))) {
+            return Some(own.next);
+        }
+        if let Some(left) = self.stretches.iter_mut().find(of(None)) {
+            left.by = Some(lane);
+            return Some(left.next);
+        }
+        let longest = self.stretches.iter_mut().max_by_key(|stretch| stretch.left(self.of))?;
+        let left = longest.left(self.of);
+        // What is being asked for now is not asked for twice.
+        if left < 2 * self.stride {
+            return None;
+        }
+        let middle = SlotNo::new(longest.next.get() + left / 2);
+        let end = std::mem::replace(&mut longest.end, middle);
+        self.stretches.push(ScanRange { by: Some(lane), next: middle, end });
+        Some(middle)
+    }
+
+    /// A source has shown these, and goes on at `next`. Those that another shows are taken away.
+    pub(super) fn came(
+        &mut self,
+        lane: SourceConnId,
+        slots: &mut Vec<SlotCopy>,
+        next: Option<SlotNo>,
+    ) {
+        self.answers += 1;
+        let Some(at) = self.stretches.iter().position(|stretch| stretch.by == Some(lane)) else {
+            unreachable!("only who has a stretch is asked")
+        };
+        let own = &mut self.stretches[at];
+        slots.truncate(slots.partition_point(|slot| slot.slot < own.end));
+        match next.filter(|next| *next < own.end) {
+            Some(next) => {
+                self.stride = self.stride.max(next.get() - own.next.get());
+                own.next = next;
+            }
+            None => drop(self.stretches.swap_remove(at)),
+        }
+    }
+
+    /// A source shows nothing any more.
+    pub(super) fn lost(&mut self, lane: SourceConnId) {
+        let own = self.stretches.iter_mut().filter(|stretch| stretch.by == Some(lane));
+        own.for_each(|stretch| stretch.by = None);
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.stretches.is_empty()
+    }
+
+    /// Whether there is enough left for several sources.
+    pub(super) fn is_long(&self) -> bool {
+        self.answers >= ANSWERS_ALONE && self.left() >= 2 * self.stride
+    }
+
+    /// Slots that have been shown, or that nothing is known of.
+    pub(super) fn passed(&self) -> u64 {
+        self.of - self.left()
+    }
+
+    fn left(&self) -> u64 {
+        self.stretches.iter().map(|stretch| stretch.left(self.of)).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_types::Lsn;
+    use holdfast_wire::BlockCrcs;
+    use std::collections::BTreeSet;
+
+    fn copy(slot: u64) -> SlotCopy {
+        let (mask, crcs, data) = (0, BlockCrcs::new(), smallvec::SmallVec::new());
+        SlotCopy { slot: SlotNo::new(slot), lsn: Lsn::new(1), mask, crcs, data }
+    }
+
+    /// Sources come, answer at different speeds and go, and every slot is shown once.
+    #[test]
+    fn every_slot_is_shown_once_whoever_comes_and_goes() {
+        for seed in 0..500_u64 {
+            let mut state = seed;
+            let mut below = |most: u64| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                (state >> 33) % most
+            };
+            let of = 1 + below(300);
+            let has: Vec<u64> = (0..of + 3).filter(|_| below(3) > 0).collect();
+            let mut walk = SlotScan::new(of);
+            let mut asked: Vec<(SourceConnId, SlotNo)> = Vec::new();
+            let (mut shown, mut lanes) = (BTreeSet::new(), 0);
+            while !walk.is_done() {
+                if asked.is_empty() || asked.len() < 4 && below(5) == 0 {
+                    lanes += 1;
+                    let lane = SourceConnId(lanes);
+                    asked.extend(walk.next(lane).map(|from| (lane, from)));
+                    continue;
+                }
+                let (lane, from) = asked.swap_remove(below(asked.len() as u64) as usize);
+                if below(10) == 0 {
+                    walk.lost(lane);
+                    continue;
+                }
+                let left = has.iter().copied().filter(|slot| *slot >= from.get());
+                let next = left.clone().nth(1 + below(6) as usize).map(SlotNo::new);
+                let until = next.map_or(u64::MAX, SlotNo::get);
+                let mut slots: Vec<SlotCopy> =
+                    left.take_while(|slot| *slot < until).map(copy).collect();
+                walk.came(lane, &mut slots, next);
+                for slot in slots {
+                    assert!(shown.insert(slot.slot.get()), "seed {seed}: {:?} twice", slot.slot);
+                }
+                asked.extend(walk.next(lane).map(|from| (lane, from)));
+            }
+            assert!(shown.into_iter().eq(has), "seed {seed}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! What a replica lacks comes slot by slot.
+
+use super::{CatchUpState, DiskStoreCall, Puller, SourceConnId, slot_scan::SlotScan};
+use crate::disk_store::{FillError, ReadError};
+use holdfast_types::{
+    Lsn, SLOT_BLOCKS, SlotNo,
+    mutant::{self, Mutant},
+};
+use holdfast_wire::{
+    Refusal,
+    catchup::{CatchUpError, CatchUpRequest, SlotCopy},
+};
+
+/// An answer that waits until the disk store has taken the one before.
+#[derive(Debug)]
+pub(super) struct PendingSlots {
+    pub(super) by: SourceConnId,
+    /// Which of the sources.
+    pub(super) source: usize,
+    pub(super) slots: Vec<SlotCopy>,
+    pub(super) applied: Lsn,
+}
+
+impl Puller {
+    /// The replica has applied all it has.
+    pub(crate) fn settled_all(&mut self, result: Result<Lsn, Refusal>, now_ms: u64) {
+        if !self.returned(now_ms) {
+            return;
+        }
+        self.deadline_ms = None;
+        match result {
+            Ok(last) if last == self.last => {
+                self.above = last;
+                let blocks = self.opened.as_ref().map_or(0, |opened| opened.blocks);
+                self.walk = SlotScan::new(blocks.div_ceil(SLOT_BLOCKS as u64));
+                self.recruited = false;
+                self.step(CatchUpState::Filling);
+                self.employ(now_ms);
+            }
+            Ok(last) => {
+                let cause = format!("the log ends at {last}, expected {}", self.last);
+                self.fail_source(&cause, now_ms);
+            }
+            // Another call took this one's place; there will be another time.
+            Err(Refusal::Full) => self.fail_source("the replica is busy", now_ms),
+            Err(refusal) => self.end(Err(refusal.into())),
+        }
+    }
+
+    /// What a source is to show next, if there is anything.
+    pub(super) fn slots_question(&mut self, lane: SourceConnId) -> Option<CatchUpRequest> {
+        let mut above = self.above;
+        if mutant::active(Mutant::CatchUpOffByOne) {
+            above = above.next();
+        }
+        if mutant::active(Mutant::DeltaBaseTooHigh) {
+            above = above.max(self.job.catch_up.settle);
+        }
+        Some(CatchUpRequest::Slots { from: self.walk.next(lane)?, above })
+    }
+
+    /// Whether an answer of this source waits for the disk store.
+    pub(super) fn holds(&self, lane: SourceConnId) -> bool {
+        self.held.iter().any(|held| held.by == lane)
+    }
+
+    /// Slots from the first source.
+    pub(super) fn slots_came(
+        &mut self,
+        slots: Vec<SlotCopy>,
+        next: Option<SlotNo>,
+        applied: Lsn,
+        now_ms: u64,
+    ) {
+        let from = self.walk.next(self.lane);
+        if let Some(fault) = from.and_then(|from| fault_of(&slots, next, from)) {
+            return self.fail_source(fault, now_ms);
+        }
+        self.take_slots(
+            PendingSlots { by: self.lane, source: self.source, slots, applied },
+            next,
+            now_ms,
+        );
+    }
+
+    pub(super) fn take_slots(&mut self, mut came: PendingSlots, next: Option<SlotNo>, now_ms: u64) {
+        self.walk.came(came.by, &mut came.slots, next);
+        self.progress.slots_came(&came.slots, self.walk.passed());
+        self.held.push_back(came);
+        self.recruit(now_ms);
+        self.fill(now_ms);
+    }
+
+    /// Hands on what came, and asks for more meanwhile: one answer is with the disk store, and one of each source
+    /// on its way or waiting.
+    fn fill(&mut self, now_ms: u64) {
+        if self.calls > 0 {
+            return;
+        }
+        let early = self.walk.is_done() && mutant::active(Mutant::JumpBeforeComplete);
+        if let Some(held) = self.held.pop_front().filter(|_| !early) {
+            let PendingSlots { source, slots, applied, .. } = held;
+            self.filling_from = source;
+            self.call(DiskStoreCall::Fill(slots, applied));
+            self.employ(now_ms);
+        } else if self.walk.is_done() {
+            let Some(opened) = self.opened.clone() else { unreachable!("a pass has a beginning") };
+            self.step(CatchUpState::Jumping);
+            self.call(DiskStoreCall::FillDone(opened));
+        }
+    }
+
+    /// The replica has what it was given, or not.
+    pub(crate) fn filled(&mut self, result: Result<(), FillError>, now_ms: u64) {
+        if !self.returned(now_ms) {
+            return;
+        }
+        match result {
+            Ok(()) => self.fill(now_ms),
+            Err(error) => self.fill_failed(error, now_ms),
+        }
+    }
+
+    /// The replica's log goes on where the source stood, durably.
+    pub(crate) fn fill_done(&mut self, result: Result<(), FillError>, now_ms: u64) {
+        // Whatever became of the source meanwhile, that is gained.
+        if let (Ok(()), Some(opened)) = (&result, &self.opened) {
+            self.progress.pass_ends();
+            self.source_passes = 0;
+            self.last = opened.applied;
+            self.durable = self.durable.max(Some(opened.applied));
+        }
+        if !self.returned(now_ms) {
+            return;
+        }
+        match result {
+            Ok(()) => self.ask_records(now_ms),
+            Err(error) => self.fill_failed(error, now_ms),
+        }
+    }
+
+    fn fill_failed(&mut self, error: FillError, now_ms: u64) {
+        // What was not taken has been gone through, so nobody goes on with this pass.
+        self.disband();
+        if matches!(error, FillError::Malformed(_)) && self.filling_from != self.source {
+            self.barred.push(self.filling_from);
+        }
+        match error {
+            FillError::Full => self.end(Err(CatchUpError::Full)),
+            FillError::Malformed(cause) => self.fail_source(cause, now_ms),
+            FillError::Refused(refusal @ (Refusal::Full | Refusal::Mismatch { .. })) => {
+                self.fail_source(&refusal.to_string(), now_ms);
+            }
+            FillError::Refused(refusal) | FillError::Map(ReadError::Refused(refusal)) => {
+                self.end(Err(refusal.into()));
+            }
+            // Its own maps are gone: it can be neither filled nor read.
+            FillError::Map(_) => self.end(Err(Refusal::DiskFailed.into())),
+        }
+    }
+}
+
+/// What is wrong with the slots that a source has sent, asked for those from `from` on.
+/// The disk store looks at each one closely.
+pub(super) fn fault_of(
+    slots: &[SlotCopy],
+    next: Option<SlotNo>,
+    from: SlotNo,
+) -> Option<&'static str> {
+    let numbers = slots.iter().map(|slot| slot.slot);
+    let ascending = numbers.clone().zip(numbers.skip(1)).all(|(a, b)| a < b);
+    let begins = slots.first().is_none_or(|first| first.slot >= from);
+    let goes_on =
+        next.is_none_or(|next| next > from && slots.last().is_none_or(|last| last.slot < next));
+    let sound = ascending && begins && goes_on;
+    (!sound).then_some("its slots are out of order")
+}

@@ -1,0 +1,11 @@
+//! Apply passes, which move committed records from the WAL to their slots.
+
+pub(crate) mod batch;
+pub(crate) mod carry_forward;
+pub(crate) mod commit_note;
+pub(crate) mod hold;
+pub(crate) mod log_migration;
+pub(crate) mod pace;
+pub(crate) mod pass;
+pub(crate) mod reclaim;
+pub(crate) mod slot;

@@ -1,0 +1,223 @@
+//! Carry-forward. Records below an apply pass's cut that cannot be applied yet are logged again, so
+//! that one stalled volume never pins the WAL.
+//!
+//! A copy replaces its original once it is durable. Until then, reads and recovery use the
+//! original. Payload that is no longer cached is first read back from the WAL.
+
+use crate::disk_store::{
+    apply::log_migration::LogMigration,
+    clock::TickClock,
+    health::ApplyFailure,
+    output::OutputQueues,
+    record::{LogOp, record_crcs, record_meta},
+    replica::{VolIx, is_logged_upto},
+    replicas::ReplicaTable,
+    slab::Slab,
+    token::{IoPurpose, token},
+    write::journal::Journal,
+    write::wal_queue::PendingWalEntry,
+};
+use holdfast_io::{Buf, DiskError, Op, OpResult};
+use holdfast_types::{
+    BLOCK_BYTES, Lsn, block_crc,
+    mutant::{self, Mutant},
+};
+use holdfast_wal::{AppendError, Entry, EntryId};
+
+/// Maximum number of payloads being read back at once (4 MiB).
+const CARRY_READS_MAX: usize = 16;
+/// Copies leave a segment divided by this value free for promises and epoch starts. With those,
+/// even a ring filled with copies by repeated crashes can be settled and emptied. With 64 MiB
+/// segments, that is room for 2048 frames.
+const KEPT_FOR_EPOCHS_DIVISOR: u64 = 8;
+
+/// The progress of carry-forward in the current pass.
+#[derive(Debug, Default)]
+pub(crate) struct CarryForward {
+    /// The volume being scanned. `lsn` is the last record examined in it.
+    volume: u32,
+    lsn: Lsn,
+    tasks: Slab<CarryTask>,
+    /// Tasks whose payload has been read back.
+    ready: Vec<u32>,
+}
+
+#[derive(Debug)]
+struct CarryTask {
+    volume: VolIx,
+    lsn: Lsn,
+    of: EntryId,
+    payload: Option<Buf>,
+}
+
+/// The reason that carry-forward is paused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CarryStall {
+    /// It waits for the disk.
+    Waits,
+    /// The log has no room for a copy.
+    Full,
+}
+
+impl CarryForward {
+    pub(crate) fn begin(&mut self) {
+        (self.volume, self.lsn) = (0, Lsn::ZERO);
+    }
+}
+
+/// Carries records forward.
+pub(crate) struct CarryForwarder<'a> {
+    pub(crate) carry: &'a mut CarryForward,
+    pub(crate) journal: &'a mut Journal,
+    pub(crate) log_migration: &'a mut LogMigration,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) clock: &'a TickClock,
+    /// The last entry below the cut.
+    pub(crate) upto: EntryId,
+}
+
+impl CarryForwarder<'_> {
+    /// Logs copies and starts the reads that they need. Returns `Ok` when nothing is left to carry.
+    pub(crate) fn carry_more(&mut self) -> Result<(), CarryStall> {
+        while let Some(number) = self.carry.ready.pop() {
+            let Some(task) = self.carry.tasks.get_mut(number) else { continue };
+            let (at, lsn, of, payload) = (task.volume, task.lsn, task.of, task.payload.clone());
+            if let Err(stuck) = self.log_copy(at, lsn, of, payload) {
+                self.carry.ready.push(number);
+                return Err(stuck);
+            }
+            self.carry.tasks.remove(number);
+        }
+        while self.replicas.has_had(VolIx(self.carry.volume)) {
+            let at = VolIx(self.carry.volume);
+            let Some((lsn, of)) = self.next_to_carry(at) else {
+                self.carry.volume += 1;
+                self.carry.lsn = Lsn::ZERO;
+                continue;
+            };
+            // What cannot be applied yet keeps the log where it is.
+            if !mutant::active(Mutant::LogLeftUnapplied) {
+                self.log_migration.stay(self.clock.now_ms());
+            }
+            self.carry_one(at, lsn, of)?;
+            self.carry.lsn = lsn;
+        }
+        if self.carry.tasks.is_empty() { Ok(()) } else { Err(CarryStall::Waits) }
+    }
+
+    fn next_to_carry(&self, at: VolIx) -> Option<(Lsn, EntryId)> {
+        let volume = self.replicas.get(at).filter(|volume| volume.deleted.is_none())?;
+        if mutant::active(Mutant::CarrySkipped) {
+            return None;
+        }
+        let mut lsn = self.carry.lsn.max(volume.log.applied());
+        loop {
+            lsn = lsn.next();
+            let record = volume.log.record(lsn)?;
+            if let Some(logged) = record.logged
+                && is_logged_upto(record, self.upto)
+            {
+                return Some((lsn, logged.entry));
+            }
+        }
+    }
+
+    /// Starts to carry a record.
+    fn carry_one(&mut self, at: VolIx, lsn: Lsn, of: EntryId) -> Result<(), CarryStall> {
+        let Some(record) = self.replicas.get(at).and_then(|volume| volume.log.record(lsn)) else {
+            return Ok(());
+        };
+        match &record.op {
+            LogOp::Write { payload: Some(payload), .. } => {
+                let payload = Some(payload.clone());
+                self.log_copy(at, lsn, of, payload)
+            }
+            LogOp::Write { range, payload: None, .. } => {
+                let Some(payload_at) = record.logged.and_then(|logged| logged.payload_at) else {
+                    unreachable!("payload leaves memory when it is durable")
+                };
+                if self.carry.tasks.len() >= CARRY_READS_MAX {
+                    return Err(CarryStall::Waits);
+                }
+                let ring = self.journal.wal.ring();
+                let (file, offset) = (ring.file, ring.offset(payload_at));
+                let buf = self.out.pool.alloc(range.bytes() as usize);
+                let task = CarryTask { volume: at, lsn, of, payload: None };
+                let task = self.carry.tasks.insert(task);
+                self.out.ops.push(token(IoPurpose::Carry, task, 0), Op::Read { file, offset, buf });
+                Ok(())
+            }
+            _ => self.log_copy(at, lsn, of, None),
+        }
+    }
+
+    pub(crate) fn carry_read(
+        &mut self,
+        number: u32,
+        result: Result<OpResult, DiskError>,
+    ) -> Result<(), ApplyFailure> {
+        let read = match result? {
+            OpResult::Read(buf) => buf.freeze(),
+            other => unreachable!("a read ended as {other:?}"),
+        };
+        let Some(task) = self.carry.tasks.get_mut(number) else {
+            unreachable!("a read without a task ended")
+        };
+        let record = self
+            .replicas
+            .get(task.volume)
+            .and_then(|volume| volume.log.record(task.lsn))
+            .filter(|record| record.logged.is_some_and(|logged| logged.entry == task.of));
+        if let Some(record) = record {
+            let crcs = record_crcs(record);
+            let bytes = crcs.len() * BLOCK_BYTES;
+            let bad = read[..bytes]
+                .chunks_exact(BLOCK_BYTES)
+                .zip(crcs)
+                .position(|(block, crc)| block_crc(block) != *crc);
+            if let Some(bad) = bad {
+                let payload_at = record.logged.and_then(|logged| logged.payload_at);
+                let at = payload_at.map_or(0, |at| self.journal.wal.ring().offset(at));
+                return Err(ApplyFailure::Payload(at + (bad * BLOCK_BYTES) as u64));
+            }
+            task.payload = Some(read.slice(0..bytes));
+        }
+        self.carry.ready.push(number);
+        Ok(())
+    }
+
+    /// Logs a copy. A record that has gone meanwhile needs none.
+    fn log_copy(
+        &mut self,
+        at: VolIx,
+        lsn: Lsn,
+        of: EntryId,
+        payload: Option<Buf>,
+    ) -> Result<(), CarryStall> {
+        let Some(volume) = self.replicas.get(at) else { return Ok(()) };
+        // Behind its deletion a record would come back without those before it.
+        if volume.deleted.is_some() {
+            return Ok(());
+        }
+        let Some(record) = volume.log.record(lsn) else { return Ok(()) };
+        if record.logged.is_none_or(|logged| logged.entry != of) {
+            return Ok(());
+        }
+        let committed = volume.log.settled();
+        let meta = record_meta(volume.replica, lsn, committed, record, true);
+        let bytes = Entry::ring_bytes(payload.as_ref().map_or(0, |payload| payload.len()) as u64);
+        let Journal { wal, wal_queue: intake, .. } = self.journal;
+        let kept = wal.ring().config.segment() / KEPT_FOR_EPOCHS_DIVISOR;
+        if wal.free_reserved_bytes() < bytes + kept {
+            return Err(CarryStall::Full);
+        }
+        let copy = PendingWalEntry::Carried { volume: at, lsn, of, payload_at: None, committed };
+        // Data in fresh slots is durable since the original is.
+        match intake.log_for_apply_pass(wal, &meta, record_crcs(record), payload, copy) {
+            Ok(_) => Ok(()),
+            Err(AppendError::Full) => Err(CarryStall::Full),
+            Err(AppendError::Failed | AppendError::Damaged) => Err(CarryStall::Waits),
+        }
+    }
+}

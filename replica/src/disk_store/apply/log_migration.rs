@@ -1,0 +1,381 @@
+//! Resizes the WAL, or moves it to another disk, while the disk store keeps serving.
+//!
+//! A ring cannot be resized while it holds frames, so a second ring is prepared alongside it. The
+//! new ring is filled with zeroes, because each write to an unwritten extent would cost a file
+//! system journal update.
+//!
+//! ```text
+//! Waiting ─► Allocating ─► Zeroing ─► Syncing ─► Ready ◄─► Leaving ─► old ring discarded
+//! ```
+//!
+//! *Ready* becomes *Leaving* when little is unapplied, or after a timeout. Nothing more is logged
+//! then. An apply pass applies everything, and its checkpoint starts the WAL in the new, empty
+//! ring. If a record cannot be applied yet, the state returns to *Ready*.
+//!
+//! Until both superblocks refer to the new ring, the old WAL is intact and the new ring's contents
+//! are ignored. After that, the old ring is no longer needed.
+
+use crate::disk_store::{
+    DiskStoreError, WantedLog,
+    apply::pass::ApplyPass,
+    clock::TickClock,
+    control::PendingControlOps,
+    health::DiskStoreHealth,
+    output::OutputQueues,
+    read::requests::ClientQueries,
+    rebuild::tasks::PeerTasks,
+    replica::Replica,
+    replicas::ReplicaTable,
+    token::{IoPurpose, token},
+    write::journal::Journal,
+};
+use crate::store::{LogInfo, SlotStore};
+use holdfast_io::{Buf, Disk, DiskError, DiskErrorKind, FileId, Op, OpResult, Token};
+use holdfast_types::{
+    DiskId,
+    mutant::{self, Mutant},
+};
+use holdfast_wal::{RecoveryStart, Ring, RingConfig};
+
+/// Size of each zeroing write. The writes are durable, so no other flush waits for more than this.
+/// They run back to back on an idle disk, and once per tick on a busy one.
+const ZEROES_BYTES: u64 = 256 << 10;
+/// The delay before preparation starts, which leaves a newly opened disk to more urgent work.
+const BEGIN_AFTER_MS: u64 = 3000;
+/// The WAL moves once at most this much is unapplied, because new writes stall while it is applied.
+const LEAVE_UNAPPLIED_MAX: u64 = 8 << 20;
+/// After this long, the WAL moves regardless of how much is unapplied.
+const LEAVE_ANYWAY_MS: u64 = 30_000;
+/// The delay before a failed move is retried.
+const RETRY_MS: u64 = 5000;
+/// The longest that a move waits for a record that cannot be applied.
+const LEAVING_MS_MAX: u64 = 500;
+
+/// The state of a pending move to a new ring, if there is one.
+#[derive(Debug, Default)]
+pub(crate) struct LogMigration {
+    target: Option<TargetRing>,
+    /// Operations that have not ended.
+    in_flight: u32,
+}
+
+/// The ring that the log moves to.
+#[derive(Debug)]
+struct TargetRing {
+    ring: Ring,
+    /// The result of [`Disk::flushes`] for the new ring, which may be on another device.
+    flushes: bool,
+    /// Whether to wait until the current ring has been filled once.
+    once_used: bool,
+    stage: MigrationStage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MigrationStage {
+    /// Nothing has started. The value is the time of the first tick.
+    Waiting(Option<u64>),
+    /// The ring's space is being allocated.
+    Allocating,
+    Zeroing {
+        /// Bytes whose writes were begun.
+        begun: u64,
+        /// A tick has passed since the last.
+        may_write: bool,
+    },
+    Syncing,
+    Ready {
+        since_ms: u64,
+        not_before_ms: u64,
+    },
+    Leaving {
+        since_ms: u64,
+    },
+}
+
+/// What an operation was for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MigrationOp {
+    Allocate = 1,
+    Zero = 2,
+    Sync = 3,
+    Reclaim = 4,
+}
+
+impl LogMigration {
+    /// Whether no operation is under way.
+    pub(crate) fn rests(&self) -> bool {
+        self.in_flight == 0
+    }
+
+    pub(crate) fn shape(
+        &mut self,
+        disk: &mut dyn Disk,
+        wanted: &WantedLog,
+        used: &Ring,
+        store: &mut SlotStore,
+        out: &mut OutputQueues,
+    ) -> Result<(), DiskStoreError> {
+        let WantedLog { segment_bytes, segments, apart, once_used } = *wanted;
+        let config = RingConfig { segment_bytes, segments }.validate();
+        let config = config.map_err(|error| DiskStoreError::Options(error.to_string()))?;
+        // What an earlier move left, or one that was given up.
+        for (file, bytes) in store.spare_logs(disk) {
+            self.reclaim(file, 0, bytes, out);
+        }
+        if used.config == config && used.indexed && store.log_is_apart() == apart {
+            return Ok(());
+        }
+        let ring = store.other_ring(disk, config, apart)?;
+        self.target = ring.map(|ring| TargetRing {
+            ring,
+            flushes: disk.flushes(ring.file),
+            once_used,
+            stage: MigrationStage::Waiting(None),
+        });
+        Ok(())
+    }
+
+    /// Returns the bytes prepared so far and the total size of the new ring.
+    pub(crate) fn progress(&self) -> Option<(u64, u64)> {
+        let new = self.target.as_ref()?;
+        if new.once_used && matches!(new.stage, MigrationStage::Waiting(_)) {
+            return None;
+        }
+        let done = match new.stage {
+            MigrationStage::Waiting(_) | MigrationStage::Allocating => 0,
+            MigrationStage::Zeroing { begun, .. } => begun,
+            MigrationStage::Syncing
+            | MigrationStage::Ready { .. }
+            | MigrationStage::Leaving { .. } => new.ring.bytes(),
+        };
+        Some((done, new.ring.bytes()))
+    }
+
+    /// Whether logging is paused because the WAL is about to switch rings.
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(self.target, Some(TargetRing { stage: MigrationStage::Leaving { .. }, .. }))
+    }
+
+    /// Whether an apply pass should run to reduce the backlog so that the WAL can move.
+    pub(crate) fn is_move_due(&self, replicas: &ReplicaTable) -> bool {
+        matches!(self.target, Some(TargetRing { stage: MigrationStage::Ready { .. }, .. }))
+            && replicas.totals().settled > LEAVE_UNAPPLIED_MAX / 2
+    }
+
+    /// Whether the final apply pass can start, which requires every logged record to be durable and
+    /// known to be committed.
+    pub(crate) fn may_leave(&self, replicas: &ReplicaTable, journal: &Journal) -> bool {
+        let can_go = |volume: &Replica| {
+            let first = volume.log.record(volume.log.appliable().next());
+            first.is_none_or(|record| record.logged.is_none())
+        };
+        self.is_leaving()
+            && journal.wal_queue.under_way() == 0
+            && journal.wal.is_idle()
+            && (replicas.iter().all(can_go) || mutant::active(Mutant::LogLeftUnapplied))
+    }
+
+    /// Starts the initial delay, or allows the next zeroing write.
+    pub(crate) fn tick(&mut self, now_ms: u64) {
+        match self.target.as_mut().map(|target| &mut target.stage) {
+            Some(MigrationStage::Waiting(since_ms)) => {
+                since_ms.get_or_insert(now_ms);
+            }
+            Some(MigrationStage::Zeroing { may_write, .. }) => *may_write = true,
+            _ => {}
+        }
+    }
+
+    /// Postpones the move and resumes logging in the current ring.
+    pub(crate) fn stay(&mut self, now_ms: u64) {
+        if let Some(TargetRing { stage, .. }) = &mut self.target
+            && let MigrationStage::Leaving { since_ms } = *stage
+        {
+            *stage = MigrationStage::Ready { since_ms, not_before_ms: now_ms + RETRY_MS };
+        }
+    }
+
+    /// Handles a completed operation. Any error is a disk failure that the caller must handle.
+    pub(crate) fn step_done(
+        &mut self,
+        step: u32,
+        result: Result<OpResult, DiskError>,
+        now_ms: u64,
+        out: &mut OutputQueues,
+    ) -> Result<(), DiskError> {
+        let is = |wanted: MigrationOp| step == wanted as u32;
+        self.in_flight -= 1;
+        match (result, &mut self.target) {
+            // The old log's space; its length stays.
+            (Err(error), _) if is(MigrationOp::Reclaim) => {
+                tracing::debug!(%error, "cannot release the space of an unused log");
+            }
+            (Err(error), new) if error.kind == DiskErrorKind::NoSpace => {
+                tracing::warn!(%error, "not enough free space for a log of the requested size");
+                if let Some(TargetRing { ring, .. }) = new.take() {
+                    self.reclaim_ring(&ring, out);
+                }
+            }
+            (Err(error), _) => return Err(error),
+            (Ok(OpResult::Written(bufs)), _) => out.keep_bufs(bufs),
+            (Ok(_), None) => {}
+            (Ok(_), Some(TargetRing { stage, .. })) if is(MigrationOp::Allocate) => {
+                *stage = MigrationStage::Zeroing { begun: 0, may_write: true };
+            }
+            (Ok(_), Some(TargetRing { stage, .. })) if is(MigrationOp::Sync) => {
+                *stage = MigrationStage::Ready { since_ms: now_ms, not_before_ms: now_ms };
+            }
+            (Ok(_), Some(_)) => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the new ring and its start for the last checkpoint of a pass, or `None` if the WAL
+    /// is not moving now.
+    pub(crate) fn next_log(
+        &mut self,
+        old: &Ring,
+        replicas: &ReplicaTable,
+        now_ms: u64,
+        out: &mut OutputQueues,
+    ) -> Option<LogInfo> {
+        if !self.is_leaving() {
+            return None;
+        }
+        let is_empty = |volume: &Replica| {
+            let first = volume.log.records().next();
+            first.is_none_or(|(_, record)| record.logged.is_none())
+        };
+        let is_empty = replicas.iter().all(is_empty);
+        if !is_empty && !mutant::active(Mutant::LogLeftUnapplied) {
+            self.stay(now_ms);
+            return None;
+        }
+        let ring = self.target.as_ref()?.ring;
+        if mutant::active(Mutant::HalfConverted) && !old.indexed {
+            self.reclaim_ring(old, out);
+        }
+        Some(LogInfo { ring, start: ring.first() })
+    }
+
+    /// Switches to the new ring after both superblocks refer to it, and discards the old one.
+    pub(crate) fn enter(
+        &mut self,
+        journal: &mut Journal,
+        start: &RecoveryStart,
+        disk: DiskId,
+        out: &mut OutputQueues,
+    ) {
+        let Some(TargetRing { ring, flushes, .. }) = self.target.take() else { return };
+        let old = *journal.wal.ring();
+        journal.move_to(ring, start, flushes);
+        self.reclaim_ring(&old, out);
+        let mib = ring.config.ring_bytes() >> 20;
+        tracing::info!(%disk, mib, "the write-ahead log was resized");
+    }
+
+    fn reclaim_ring(&mut self, ring: &Ring, out: &mut OutputQueues) {
+        self.reclaim(ring.file, ring.base, ring.bytes(), out);
+    }
+
+    fn reclaim(&mut self, file: FileId, offset: u64, len: u64, out: &mut OutputQueues) {
+        self.in_flight += 1;
+        out.ops.push(step_token(MigrationOp::Reclaim), Op::Discard { file, offset, len });
+    }
+}
+
+/// Prepares the new ring and decides when to leave the old one.
+pub(crate) struct LogMover<'a> {
+    pub(crate) log_migration: &'a mut LogMigration,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) journal: &'a Journal,
+    pub(crate) controls: &'a PendingControlOps,
+    pub(crate) readers: &'a ClientQueries,
+    pub(crate) peers: &'a PeerTasks,
+    pub(crate) clock: &'a TickClock,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl LogMover<'_> {
+    /// Takes the steps that can be taken now.
+    pub(crate) fn turn_new_log(&mut self) {
+        if self.health.has_failed() {
+            return;
+        }
+        if self.apply_pass.is_draining() {
+            // Whoever stops does not wait for this.
+            if self.apply_pass.is_idle() {
+                self.log_migration.stay(self.clock.now_ms());
+            }
+            return;
+        }
+        let (now_ms, quiet) =
+            (self.clock.now_ms(), self.clock.is_quiet() && self.readers.reads.is_empty());
+        let may_leave = !self.health.is_damaged()
+            && self.apply_pass.is_idle()
+            && self.controls.resets.is_empty()
+            && !self.peers.is_fetching();
+        let unapplied = self.replicas.totals().unapplied;
+        let was_full =
+            self.journal.wal.cut().position.get() >= self.journal.wal.ring().config.ring_bytes();
+        let LogMigration { target: Some(target), in_flight } = &mut *self.log_migration else {
+            return;
+        };
+        let TargetRing { ring, once_used, stage, .. } = target;
+        match stage {
+            MigrationStage::Waiting(since_ms) => {
+                let waited = since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+                if waited >= BEGIN_AFTER_MS && *in_flight == 0 && (was_full || !*once_used) {
+                    *stage = MigrationStage::Allocating;
+                    let op = Op::Allocate { file: ring.file, offset: ring.base, len: ring.bytes() };
+                    self.out.ops.push(step_token(MigrationOp::Allocate), op);
+                    *in_flight += 1;
+                }
+            }
+            MigrationStage::Allocating => {}
+            MigrationStage::Zeroing { begun, may_write } => {
+                if *begun < ring.bytes() && *in_flight == 0 && (quiet || *may_write) {
+                    *may_write = false;
+                    let len = (ring.bytes() - *begun).min(ZEROES_BYTES);
+                    let mut bufs = self.out.bufs();
+                    bufs.push(Buf::zeroes(len as usize));
+                    let (file, offset) = (ring.file, ring.base + *begun);
+                    let op = Op::Write { file, offset, bufs, durable: true };
+                    self.out.ops.push(step_token(MigrationOp::Zero), op);
+                    *begun += len;
+                    *in_flight += 1;
+                }
+                if *begun == ring.bytes() && *in_flight == 0 {
+                    *stage = MigrationStage::Syncing;
+                    *in_flight += 1;
+                    self.out.ops.push(step_token(MigrationOp::Sync), Op::Sync { file: ring.file });
+                }
+            }
+            MigrationStage::Syncing => {}
+            MigrationStage::Ready { since_ms, not_before_ms } => {
+                let waited = now_ms.saturating_sub(*since_ms) >= LEAVE_ANYWAY_MS;
+                let is_due = unapplied <= LEAVE_UNAPPLIED_MAX || waited;
+                if may_leave && is_due && now_ms >= *not_before_ms {
+                    *stage = MigrationStage::Leaving { since_ms: now_ms };
+                }
+            }
+            MigrationStage::Leaving { since_ms } => {
+                if now_ms.saturating_sub(*since_ms) > LEAVING_MS_MAX && self.apply_pass.is_idle() {
+                    self.log_migration.stay(self.clock.now_ms());
+                }
+            }
+        }
+    }
+}
+
+fn step_token(step: MigrationOp) -> Token {
+    token(IoPurpose::NewLog, 0, step as u32)
+}
+
+/// Whether a token belongs to an operation of this module.
+pub(crate) fn is_for_new_log(token: Token) -> bool {
+    let steps = [MigrationOp::Allocate, MigrationOp::Zero, MigrationOp::Sync, MigrationOp::Reclaim];
+    steps.into_iter().any(|step| token == step_token(step))
+}

@@ -1,0 +1,176 @@
+//! Decides when an apply pass starts and how fast it runs. It applies as few slots at a time as
+//! will keep up with the WAL, because WAL writes queue behind them in the device (ADR 0037).
+//!
+//! The rate follows the *debt*: the fraction of the WAL that would be in use if each slot's space
+//! were freed as soon as it is applied. Actual usage rises during a pass and drops at its end, so a
+//! rate based on it would oscillate, whereas debt is steady under a steady load. A pass starts with
+//! all debt below its cut and ends with as much again above it, so debt must stay below one half.
+
+use crate::disk_store::{
+    apply::log_migration::LogMigration,
+    apply::pass::{ApplyPass, ApplyPhase},
+    clock::TickClock,
+    control::PendingControlOps,
+    health::DiskStoreHealth,
+    rebuild::tasks::PeerTasks,
+    replicas::ReplicaTable,
+    storage::Storage,
+    write::journal::Journal,
+};
+use std::ops::RangeInclusive;
+
+/// A pass starts when settled records reach a third of the unapplied limit, or a third of the ring
+/// is used. Until then, the WAL acts as the disk's write-back cache.
+const APPLY_AT_DIVISOR: u64 = 3;
+/// A pass also starts when an eighth of all slots (clamped to 8 to 128 MiB) have been filled as
+/// fresh slots. They barely count against the unapplied limit, but only a pass frees the slots that
+/// they replace. Reusing those avoids the file system's first-write cost and keeps the data file
+/// small.
+const APPLY_AT_FRESH_SLOTS: RangeInclusive<u64> = 128..=2048;
+const APPLY_AT_FRESH_DIVISOR: u64 = 8;
+/// Ring usage triggers a pass only if over a quarter of the ring is below the cut. Carried records
+/// take space again, and a pass that frees little is not worth its syncs.
+const RING_GAIN_DIVISOR: u64 = 4;
+
+/// Maximum number of slots applied concurrently, which is deep enough for any device.
+pub(crate) const APPLY_IN_FLIGHT_MAX: usize = 64;
+/// Number of slots applied concurrently when there is no urgency. Each one delays the flush that
+/// completes a WAL write.
+const APPLY_IN_FLIGHT_BACKGROUND: usize = 4;
+/// The range of debt over which concurrency rises from its minimum to its maximum.
+const URGENT_DEBT: RangeInclusive<f64> = 1.0 / APPLY_AT_DIVISOR as f64..=0.47;
+/// The same ramp for actual WAL usage, regardless of debt.
+const URGENT_TAKEN: RangeInclusive<f64> = 0.85..=0.95;
+/// The same ramp for [`ApplyPacer::fresh_passes_due`], because replaced slots stay allocated until a pass
+/// ends.
+const URGENT_FRESH: RangeInclusive<f64> = 4.0..=12.0;
+/// Below this WAL usage, a pass that started while the disk was quiet pauses until it is quiet
+/// again.
+const PAUSED_TAKEN: f64 = 0.25;
+/// Maximum number of slots started per turn. A slot without data to write is applied synchronously
+/// in a few microseconds, and all other work on the thread waits for the turn to end.
+pub(crate) const APPLY_IN_TURN_MAX: usize = 128;
+
+/// Decides when an apply pass starts and how many slots it applies at a time.
+pub(crate) struct ApplyPacer<'a> {
+    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) journal: &'a Journal,
+    pub(crate) storage: &'a Storage,
+    pub(crate) log_migration: &'a LogMigration,
+    pub(crate) controls: &'a PendingControlOps,
+    pub(crate) peers: &'a PeerTasks,
+    pub(crate) clock: &'a TickClock,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl ApplyPacer<'_> {
+    pub(crate) fn is_apply_pass_wanted(&self) -> bool {
+        let may_leave_log = self.log_migration.may_leave(self.replicas, self.journal);
+        if self.log_migration.is_leaving() && !may_leave_log {
+            return false;
+        }
+        let ring = self.journal.wal.ring().config.ring_bytes();
+        let logged = self.journal.wal.cut().position.since(self.apply_pass.start().position);
+        let limits = self.journal.limits();
+        let short_of_ring = self.journal.ring_used() > limits.ring_capacity / APPLY_AT_DIVISOR
+            && logged > ring / RING_GAIN_DIVISOR;
+        let freeing = self.storage.store.deferred_slots() > 0
+            || self.storage.space.holds()
+            // A removal frees as it goes, and ends with a checkpoint.
+            || self.storage.store.is_removing();
+        let much = self.replicas.totals().settled >= limits.unapplied_max / APPLY_AT_DIVISOR
+            || self.fresh_passes_due() > 0;
+        may_leave_log
+            || (much || self.log_migration.is_move_due(self.replicas))
+                && self.replicas.has_appliable()
+            || short_of_ring
+            || self.journal.wal_queue.is_blocked() && self.journal.wal_queue.entries_since_cut() > 0
+            || self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit()
+            || self.is_space_awaited() && (freeing || self.replicas.has_appliable())
+            || self.is_apply_pass_awaited()
+            || self.controls.replica_labels.are_due(self.clock.now_ms())
+            || (self.apply_pass.is_draining() || self.clock.is_idle()) && self.has_work()
+    }
+
+    /// Whether an apply pass would have anything to apply, persist or free.
+    pub(crate) fn has_work(&self) -> bool {
+        let logged = self.journal.wal_queue.entries_since_cut() > 0
+            || self.replicas.has_appliable()
+            || self.storage.space.holds()
+            || self.peers.fills.are_unsaved()
+            || self.controls.replica_labels.are_unsaved();
+        // A damaged log is not applied.
+        logged && !self.health.is_damaged()
+            || self.storage.store.deferred_slots() > 0
+            || self.storage.store.is_removing()
+    }
+
+    /// Returns how many passes' worth of fresh slots have accumulated since the last completed
+    /// pass.
+    fn fresh_passes_due(&self) -> u64 {
+        let (least, most) = (*APPLY_AT_FRESH_SLOTS.start(), *APPLY_AT_FRESH_SLOTS.end());
+        let each = (self.storage.store.slots() / APPLY_AT_FRESH_DIVISOR).clamp(least, most);
+        (self.apply_pass.below().fresh_slots + self.journal.fresh.slots_since_cut()) / each
+    }
+
+    /// Returns WAL usage and debt, each as a fraction of the tighter of the two limits.
+    fn taken_and_debt(&self) -> (f64, f64) {
+        let part = |settled: f64, used: f64| {
+            let of_ring = used / self.journal.limits().ring_capacity.max(1) as f64;
+            of_ring.max(settled / self.journal.limits().unapplied_max.max(1) as f64)
+        };
+        let (settled, used) =
+            (self.replicas.totals().settled as f64, self.journal.ring_used() as f64);
+        let (below, given_out) =
+            (self.apply_pass.below(), self.apply_pass.batch.charge_given_out());
+        let done = ((below.applied as f64 + given_out) / below.charge.max(1) as f64).min(1.0);
+        (part(settled, used), part(settled - given_out, used - done * below.ring_bytes as f64))
+    }
+
+    /// How many slots to apply at a time.
+    pub(crate) fn apply_at_a_time(&self) -> usize {
+        let is_waited_for = self.apply_pass.is_draining()
+            || self.journal.wal_queue.is_blocked()
+            || self.is_space_awaited()
+            || self.is_apply_pass_awaited();
+        if self.clock.is_quiet() || is_waited_for {
+            return APPLY_IN_FLIGHT_MAX;
+        }
+        let ((taken, debt), fresh) = (self.taken_and_debt(), self.fresh_passes_due());
+        if taken < PAUSED_TAKEN && fresh == 0 {
+            return 0;
+        }
+        let urgency = [(debt, URGENT_DEBT), (taken, URGENT_TAKEN), (fresh as f64, URGENT_FRESH)]
+            .into_iter()
+            .map(|(value, span)| (value - span.start()) / (span.end() - span.start()))
+            .fold(0.0, f64::max)
+            .min(1.0);
+        let more = (APPLY_IN_FLIGHT_MAX - APPLY_IN_FLIGHT_BACKGROUND) as f64 * urgency;
+        APPLY_IN_FLIGHT_BACKGROUND + more as usize
+    }
+
+    /// Whether the pass can make progress without waiting for I/O.
+    pub(crate) fn wants_turn(&self) -> bool {
+        !self.health.has_failed()
+            && self.apply_pass.holds_volumes()
+            && self.apply_pass.tasks.is_empty()
+            && (self.apply_pass.phase() == ApplyPhase::Choosing
+                || self.apply_pass.batch.is_given_out()
+                || self.apply_at_a_time() > 0)
+    }
+
+    /// Whether any caller is waiting for space that a pass may free.
+    fn is_space_awaited(&self) -> bool {
+        self.storage.is_space_wanted() || self.peers.fills.is_short()
+    }
+
+    /// Whether any caller is waiting for a pass to complete.
+    fn is_apply_pass_awaited(&self) -> bool {
+        self.peers.jumps.is_due()
+            || !self.controls.resets.is_empty()
+            || self.peers.awaited.is_due(self.replicas)
+            || self.log_migration.is_leaving()
+            || self.log_migration.is_move_due(self.replicas)
+    }
+}

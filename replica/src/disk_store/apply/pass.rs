@@ -1,0 +1,392 @@
+//! Apply passes (`ApplyPass`). A pass writes settled records to the slot store and moves the recovery
+//! start point forward, so that WAL segments can be recycled.
+//!
+//! ```text
+//! Idle ─► Marking ─► Choosing ─► Applying ─► Carrying ─► Barrier ─► Checkpoint ─► Idle
+//!            ▲                          (last piece only)               │
+//!            └───────────────────────── more pieces ────────────────────┘
+//! ```
+//!
+//! A pass begins by *cutting* the WAL: it takes the current head as the next recovery start point.
+//! - *Marking* waits until the WAL records that everything below the cut was durable, and which of
+//!   it is committed (`note`). Recovery then cannot mistake the loss of a record that was applied
+//!   in place for a torn tail.
+//! - *Choosing* selects the records to apply next (`piece`).
+//! - *Applying* updates their data and map records.
+//! - *Carrying* logs again the records below the cut that cannot be applied yet.
+//! - *Barrier* waits until everything logged so far is durable.
+//! - *Checkpoint* persists the maps and data, and then both superblocks.
+//!
+//! The durable steps are ordered: the mark frame and commit notes; the carried entries; the data
+//! and map pages, with one sync; superblock A; superblock B. Only then are WAL segments recycled
+//! and freed slots reused.
+//!
+//! A pass is applied in *pieces* to keep the dirty map pages within the store's limit. Each piece
+//! is a prefix of each volume's log and ends with a checkpoint. All but the last leave the recovery
+//! start point unchanged and only raise its mark. Replay then skips records at or below the applied
+//! LSN, and does not verify fresh slots below the mark, so reusing those slots is safe.
+
+use crate::disk_store::{
+    apply::batch::{ApplyBatch, is_begun},
+    apply::carry_forward::CarryForward,
+    apply::commit_note::{cut_known, note_commits, start_known},
+    apply::slot::SlotTask,
+    control::PendingControlOps,
+    log::VolumeLog,
+    rebuild::tasks::PeerTasks,
+    recovery::rejoin::drop_logs,
+    replica::Replica,
+    replicas::ReplicaTable,
+    slab::Slab,
+    storage::Storage,
+    write::journal::Journal,
+};
+use crate::store::LogInfo;
+use holdfast_types::mutant::{self, Mutant};
+use holdfast_wal::{EntryId, RecoveryStart, Wal};
+
+/// The phase of an apply pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ApplyPhase {
+    Idle,
+    Marking,
+    Choosing,
+    Applying,
+    Carrying,
+    /// Waits for this entry to be durable.
+    Barrier(EntryId),
+    Checkpoint,
+}
+
+/// Accounting for the WAL entries below the current pass's cut.
+#[derive(Debug, Default)]
+pub(crate) struct BelowCut {
+    pub(crate) ring_bytes: u64,
+    /// The charge of the settled records against the unapplied limit.
+    pub(crate) charge: u64,
+    /// The part of `charge` whose records have been applied and removed from the log.
+    pub(crate) applied: u64,
+    pub(crate) fresh_slots: u64,
+}
+
+/// The state of the current apply pass. Only this file changes its phase.
+#[derive(Debug)]
+pub(crate) struct ApplyPass {
+    phase: ApplyPhase,
+    cut: RecoveryStart,
+    /// The last entry below the cut.
+    upto: EntryId,
+    /// The last commit note, which is above the cut.
+    noted: EntryId,
+    pub(crate) batch: ApplyBatch,
+    pub(crate) tasks: Slab<SlotTask>,
+    pub(crate) carry: CarryForward,
+    /// The recovery start point that the running checkpoint will store.
+    stores: RecoveryStart,
+    /// The recovery start point in the durable superblock.
+    start: RecoveryStart,
+    /// Number of entries between the previous cut and this one.
+    entries_at_cut: u64,
+    below: BelowCut,
+    /// Whether this pass ends by abandoning a damaged WAL.
+    abandons_log: bool,
+    draining: bool,
+}
+
+impl ApplyPass {
+    pub(crate) fn new(start: RecoveryStart) -> Self {
+        Self {
+            phase: ApplyPhase::Idle,
+            cut: start,
+            upto: EntryId::ZERO,
+            noted: EntryId::ZERO,
+            batch: ApplyBatch::default(),
+            tasks: Slab::default(),
+            carry: CarryForward::default(),
+            stores: start,
+            start,
+            entries_at_cut: 0,
+            below: BelowCut::default(),
+
+            abandons_log: false,
+            draining: false,
+        }
+    }
+
+    /// Whether replicas must not be removed, because their slots are being chosen, written or
+    /// pinned.
+    pub(crate) fn holds_volumes(&self) -> bool {
+        matches!(self.phase, ApplyPhase::Choosing | ApplyPhase::Applying)
+    }
+
+    /// Whether replicas whose deletion is durable may be removed now.
+    pub(crate) fn may_reap(&self) -> bool {
+        // Behind the barrier nothing may change that the checkpoint says: a
+        // deletion that is logged now may not be durable when it begins.
+        !self.holds_volumes() && !matches!(self.phase, ApplyPhase::Barrier(_))
+    }
+
+    pub(crate) fn phase(&self) -> ApplyPhase {
+        self.phase
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.phase == ApplyPhase::Idle
+    }
+
+    /// Whether a pass is running or there are settled records for the next one.
+    pub(crate) fn is_under_way(&self, replicas: &ReplicaTable) -> bool {
+        replicas.totals().settled > 0 || !self.is_idle()
+    }
+
+    /// Returns the last entry below the cut.
+    pub(crate) fn upto(&self) -> EntryId {
+        self.upto
+    }
+
+    /// Returns the recovery start point in the durable superblock.
+    pub(crate) fn start(&self) -> &RecoveryStart {
+        &self.start
+    }
+
+    pub(crate) fn below(&self) -> &BelowCut {
+        &self.below
+    }
+
+    /// Whether passes run back to back until nothing is left to apply.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining
+    }
+
+    pub(crate) fn set_draining(&mut self, draining: bool) {
+        self.draining = draining;
+    }
+
+    /// Moves on to choosing a piece once a recorded mark covers the cut and the commit notes are
+    /// durable.
+    pub(crate) fn await_mark(&mut self, wal: &Wal) {
+        // All that a damaged log has lies below a mark.
+        if self.abandons_log
+            || wal.recorded_mark() >= self.cut.position && wal.durable() >= self.noted
+        {
+            self.choose_batch();
+        }
+    }
+
+    fn choose_batch(&mut self) {
+        self.batch.clear();
+        self.phase = ApplyPhase::Choosing;
+    }
+
+    /// Continues choosing the piece, and moves on to applying it when the choice is complete.
+    pub(crate) fn choose_more(&mut self, replicas: &mut ReplicaTable, storage: &mut Storage) {
+        if self.batch.choose_more(self.upto, replicas, storage) {
+            self.phase = ApplyPhase::Applying;
+        }
+    }
+
+    /// Ends the piece if all its slots are applied. Returns whether the barrier comes next. The
+    /// last piece is normally followed by carry-forward instead.
+    #[must_use]
+    pub(crate) fn end_batch(&mut self, replicas: &mut ReplicaTable) -> bool {
+        let is_applied = self.batch.is_given_out() && self.tasks.is_empty();
+        if !is_applied || !self.batch.leave_logs(replicas, &mut self.below.applied) {
+            return false;
+        }
+        if self.batch.is_last() && !self.abandons_log {
+            self.carry.begin();
+            self.phase = ApplyPhase::Carrying;
+            return false;
+        }
+        true
+    }
+
+    /// Records that both superblocks are durable.
+    pub(crate) fn checkpoint_done(&mut self) {
+        assert_eq!(self.phase, ApplyPhase::Checkpoint, "a checkpoint nobody began");
+        self.start = self.stores;
+        self.phase = ApplyPhase::Idle;
+    }
+
+    /// After a checkpoint of a damaged WAL, returns whether the WAL now starts above the damage. If
+    /// more pieces are needed first, this starts the next one.
+    #[must_use]
+    pub(crate) fn leaves_damage(&mut self) -> bool {
+        if !self.abandons_log {
+            return false;
+        }
+        if !self.batch.is_last() {
+            self.phase = ApplyPhase::Marking;
+            return false;
+        }
+        (self.abandons_log, self.entries_at_cut) = (false, 0);
+        true
+    }
+}
+
+/// Cuts the WAL at the start of a pass, and recycles the space below the cut at its end.
+pub(crate) struct WalCutter<'a> {
+    pub(crate) apply_pass: &'a mut ApplyPass,
+    pub(crate) journal: &'a mut Journal,
+    pub(crate) replicas: &'a mut ReplicaTable,
+}
+
+impl WalCutter<'_> {
+    pub(crate) fn cut_here(&mut self) {
+        self.apply_pass.cut = self.journal.wal.cut();
+        self.apply_pass.below = BelowCut {
+            ring_bytes: self.journal.ring_used(),
+            charge: self.replicas.totals().settled,
+            applied: 0,
+            fresh_slots: self.apply_pass.below.fresh_slots + self.journal.fresh.cut(),
+        };
+        self.apply_pass.upto = self.journal.wal_queue.framed_upto();
+        self.apply_pass.entries_at_cut = self.journal.wal_queue.entries_below_cut();
+        self.apply_pass.phase = ApplyPhase::Marking;
+        if self.journal.wal.recorded_mark() < self.apply_pass.cut.position {
+            self.journal.wal.request_mark(self.apply_pass.cut.position);
+        }
+        cut_known(self.replicas);
+        self.note(|_| true);
+    }
+
+    /// Begins the pass that abandons a damaged WAL. The cut is above everything in the ring.
+    pub(crate) fn cut_damaged(&mut self) {
+        self.apply_pass.cut = self.journal.wal.beyond();
+        self.apply_pass.upto = self.journal.wal_queue.framed_upto();
+        self.apply_pass.entries_at_cut = self.journal.wal_queue.entries_since_cut();
+        cut_known(self.replicas);
+        self.apply_pass.abandons_log = true;
+        self.apply_pass.phase = ApplyPhase::Marking;
+    }
+
+    /// Logs commit notes for the volumes that `worth` selects, and returns whether it logged any.
+    fn note(&mut self, worth: impl Fn(&VolumeLog) -> bool) -> bool {
+        let before = self.apply_pass.noted;
+        self.apply_pass.noted = note_commits(self.replicas, self.journal, worth).unwrap_or(before);
+        self.apply_pass.noted > before
+    }
+
+    /// Handles a full WAL during carry-forward by applying the records that have settled in the
+    /// meantime, so that they need not be carried.
+    pub(crate) fn apply_instead(&mut self) {
+        let upto = self.apply_pass.upto;
+        let more = self
+            .replicas
+            .numbered()
+            .any(|(_, Replica { log, .. })| is_begun(log, log.appliable().min(log.known()), upto));
+        if more {
+            self.apply_pass.choose_batch();
+        } else if self.note(|log| is_begun(log, log.appliable(), upto)) {
+            self.apply_pass.phase = ApplyPhase::Marking;
+        } else if self.replicas.end_holds() {
+            // What is held back must not fill the log for all: better no comparison.
+            self.apply_instead();
+        } else if self.replicas.has_appliable() {
+            // What was settled has been carried above the cut already: a later
+            // cut takes it in, and the copies need not go a second time.
+            self.cut_here();
+        }
+    }
+
+    /// Follows up on a piece's durable checkpoint. After the last piece, the WAL starts at the cut
+    /// and earlier segments are recycled. Otherwise the next piece begins.
+    pub(crate) fn recycle(&mut self) {
+        self.journal.wal.note_recorded(&self.apply_pass.start);
+        if self.apply_pass.batch.is_last() {
+            self.apply_pass.below = BelowCut::default();
+            start_known(self.replicas);
+            self.journal.wal.recycle(self.apply_pass.start.position);
+            self.journal.wal_queue.forget_entries(self.apply_pass.entries_at_cut);
+        } else {
+            // The cut stays; its mark is there, so the next piece follows at once.
+            self.apply_pass.phase = ApplyPhase::Marking;
+        }
+    }
+}
+
+/// Stages the replicas' state in the store and starts checkpoints.
+pub(crate) struct Checkpointer<'a> {
+    pub(crate) apply_pass: &'a mut ApplyPass,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) replicas: &'a mut ReplicaTable,
+    pub(crate) controls: &'a mut PendingControlOps,
+    pub(crate) peers: &'a mut PeerTasks,
+    pub(crate) journal: &'a Journal,
+}
+
+impl Checkpointer<'_> {
+    /// Enters the barrier. Everything that the checkpoint records must first be durable in the WAL.
+    pub(crate) fn enter_barrier(&mut self) {
+        if self.apply_pass.abandons_log && self.apply_pass.batch.is_last() {
+            drop_logs(self.replicas, self.apply_pass.upto, &mut self.storage.space);
+        }
+        self.sync_states();
+        self.apply_pass.phase = ApplyPhase::Barrier(self.journal.wal_queue.last_under_way());
+    }
+
+    /// Copies each replica's current state into the store.
+    fn sync_states(&mut self) {
+        self.controls.replica_labels.saved();
+        for volume in self.replicas.iter() {
+            let log = &volume.log;
+            let Some(state) = self.storage.store.volume(volume.id) else { continue };
+            if state.applied == log.applied()
+                && state.promised == log.promised()
+                && state.fetched == volume.fetched
+                && state.suspect == volume.suspect
+                && state.map_lost == volume.map_lost
+                && state.history == volume.history
+                && state.replica_label == volume.replica_label
+            {
+                continue;
+            }
+            let Some(state) = self.storage.store.volume_mut(volume.id) else { continue };
+            state.applied = log.applied();
+            state.applied_epoch = log.applied_epoch();
+            if !mutant::active(Mutant::PromiseNotInCheckpoint) {
+                state.promised = log.promised();
+            }
+            state.fetched = volume.fetched;
+            state.suspect = volume.suspect;
+            state.map_lost = volume.map_lost;
+            state.history = volume.history;
+            state.replica_label = volume.replica_label.clone();
+            state.epochs.clear();
+            state.epochs.extend(log.applied_epochs());
+        }
+        self.peers.jumps.stage(self.replicas, &mut self.storage.store);
+        if self.apply_pass.batch.is_last() {
+            self.controls.resets.stage(self.replicas, &mut self.storage.store);
+        }
+    }
+
+    /// Starts the checkpoint after the barrier. `next` is the WAL that replaces the current one, if
+    /// any.
+    pub(crate) fn begin_checkpoint(&mut self, next: Option<LogInfo>) {
+        let mut log = LogInfo { ring: *self.journal.wal.ring(), start: self.apply_pass.start };
+        if self.apply_pass.batch.is_last() {
+            log.start = self.apply_pass.cut;
+            self.storage.space.release_held(&mut self.storage.store, self.apply_pass.upto);
+        }
+        log.start.mark = log.start.mark.max(self.journal.wal.durable_mark());
+        self.peers.fills.saved();
+        self.begin(next.unwrap_or(log));
+    }
+
+    /// Starts a checkpoint that leaves a damaged WAL unchanged. It only persists control operations
+    /// and continues pending removals.
+    pub(crate) fn begin_damaged(&mut self) {
+        if self.controls.await_checkpoint() || self.storage.store.is_removing() {
+            self.sync_states();
+            self.begin(LogInfo { ring: *self.journal.wal.ring(), start: self.apply_pass.start });
+        }
+    }
+
+    fn begin(&mut self, log: LogInfo) {
+        self.apply_pass.stores = log.start;
+        self.apply_pass.phase = ApplyPhase::Checkpoint;
+        self.controls.checkpoint_begins();
+        self.storage.store.begin_checkpoint(log);
+    }
+}

@@ -1,0 +1,137 @@
+//! Accounting for unapplied records, and the in-memory cache of their payload.
+
+use super::{
+    record::{LogOp, LogRecord},
+    replica::{VolIx, carry_charge, is_logged},
+    replicas::ReplicasByIndex,
+};
+use holdfast_io::Buf;
+use holdfast_types::Lsn;
+use holdfast_wal::EntryId;
+use std::collections::VecDeque;
+
+/// Length that the list of evictable payloads must reach before it is first swept.
+const CACHE_SWEEP_MIN: usize = 4096;
+
+/// Payload of unapplied records in memory.
+#[derive(Debug)]
+pub(super) struct PayloadCache {
+    /// Durable, and so evictable, payloads, oldest first. Some entries may be stale.
+    droppable: VecDeque<(VolIx, Lsn, EntryId)>,
+    sweep_at: usize,
+    bytes_max: u64,
+}
+
+/// Sums over all unapplied records, in bytes.
+#[derive(Debug, Default)]
+pub(super) struct UnappliedTotals {
+    /// The total charge against the unapplied limit.
+    pub(super) unapplied: u64,
+    /// Number of volumes with unapplied records.
+    pub(super) active: u64,
+    /// The part of it that is settled.
+    pub(super) settled: u64,
+    /// WAL space that carrying the unsettled ones forward may take.
+    pub(super) carry: u64,
+    /// The part that waits to go into the WAL.
+    pub(super) outgoing: u64,
+    /// Payload in memory.
+    pub(super) cached: u64,
+}
+
+/// One volume's part of [`UnappliedTotals`].
+#[derive(Debug, Default)]
+pub(super) struct VolumeTotals {
+    pub(super) unapplied: u64,
+    pub(super) settled: u64,
+}
+
+impl UnappliedTotals {
+    /// Accounts for a new, unsettled record, and returns its charge.
+    pub(super) fn add(&mut self, share: &mut VolumeTotals, op: &LogOp) -> u64 {
+        if let LogOp::Write { payload: Some(payload), .. } = op {
+            self.cached += payload.len() as u64;
+        }
+        let charge = op.charge();
+        self.unapplied += charge;
+        self.active += u64::from(share.unapplied == 0);
+        share.unapplied += charge;
+        charge
+    }
+
+    /// Records of this charge are settled.
+    pub(super) fn settle(&mut self, share: &mut VolumeTotals, charge: u64) {
+        self.settled += charge;
+        share.settled += charge;
+    }
+
+    /// Removes the charge of a record that leaves the log.
+    pub(super) fn remove(&mut self, share: &mut VolumeTotals, record: &LogRecord, settled: bool) {
+        let charge = record.op.charge();
+        self.unapplied -= charge;
+        share.unapplied -= charge;
+        self.active -= u64::from(share.unapplied == 0);
+        if settled {
+            self.settled -= charge;
+            share.settled -= charge;
+        } else if is_logged(record) {
+            self.carry -= carry_charge(record);
+        }
+        if let LogOp::Write { payload: Some(payload), .. } = &record.op {
+            self.cached -= payload.len() as u64;
+        }
+    }
+}
+
+impl PayloadCache {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self { droppable: VecDeque::new(), sweep_at: CACHE_SWEEP_MIN, bytes_max }
+    }
+
+    /// Makes a record's payload evictable, because it is durable in `entry` and can be read back.
+    pub(super) fn note_durable(&mut self, at: VolIx, lsn: Lsn, entry: EntryId, op: &LogOp) {
+        if let LogOp::Write { payload: Some(_), .. } = op {
+            self.droppable.push_back((at, lsn, entry));
+        }
+    }
+
+    /// Drops payload that can be read back from the WAL, oldest first, until the
+    /// rest fits the cache.
+    pub(super) fn trim(&mut self, all: &mut ReplicasByIndex, counts: &mut UnappliedTotals) {
+        while counts.cached > self.bytes_max {
+            let Some((at, lsn, entry)) = self.droppable.pop_front() else { break };
+            if let Some(payload) = cached_payload(all, at, lsn, entry) {
+                let bytes = payload.take().map_or(0, |payload| payload.len() as u64);
+                counts.cached -= bytes;
+            }
+        }
+        // Most of what was applied leaves from the front; what a stuck volume
+        // holds back is swept when the list has doubled.
+        while let Some((at, lsn, entry)) = self.droppable.front().copied()
+            && cached_payload(all, at, lsn, entry).is_none()
+        {
+            self.droppable.pop_front();
+        }
+        if self.droppable.len() > self.sweep_at {
+            self.droppable
+                .retain(|(at, lsn, entry)| cached_payload(all, *at, *lsn, *entry).is_some());
+            self.sweep_at = (2 * self.droppable.len()).max(CACHE_SWEEP_MIN);
+        }
+    }
+}
+
+fn cached_payload(
+    all: &mut ReplicasByIndex,
+    at: VolIx,
+    lsn: Lsn,
+    entry: EntryId,
+) -> Option<&mut Option<Buf>> {
+    let record = all.get_mut(at)?.log.record_mut(lsn)?;
+    if record.logged?.entry != entry {
+        return None;
+    }
+    match &mut record.op {
+        LogOp::Write { payload, .. } if payload.is_some() => Some(payload),
+        _ => None,
+    }
+}

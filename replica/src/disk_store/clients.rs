@@ -1,0 +1,27 @@
+//! Detects client activity on the disk. Catch-up traffic yields to clients: it is then split into
+//! small transfers with pauses, because a client request may have to wait for each transfer.
+
+/// Counts client reads and writes between ticks.
+#[derive(Debug, Default)]
+pub(super) struct ClientActivity {
+    calls: u64,
+    /// The value of `calls` at the last tick.
+    seen: u64,
+    are_there: bool,
+}
+
+impl ClientActivity {
+    pub(super) fn call(&mut self) {
+        self.calls += 1;
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.are_there = self.calls != self.seen;
+        self.seen = self.calls;
+    }
+
+    /// Whether any client read or wrote between the last two ticks.
+    pub(super) fn are_there(&self) -> bool {
+        self.are_there
+    }
+}

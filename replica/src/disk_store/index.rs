@@ -1,0 +1,378 @@
+//! The index of unapplied records by slot. Each slot has a chain of nodes, newest first. A node
+//! records only which blocks of the slot a record covers. The location of the data is stored once,
+//! in the record.
+//!
+//! Each node also has a skip link to the first older node that it does not fully cover. A block
+//! that is rewritten many times between apply passes builds a long chain, and the link lets a
+//! lookup for a neighbouring block skip it.
+//!
+//! Nodes live in a slab shared by all volumes on the disk, so appending and applying reuse nodes
+//! instead of allocating them.
+
+use holdfast_types::{BlockMask, IdMap, Lsn, SlotNo};
+
+const NIL: u32 = u32::MAX;
+
+/// What a record does to a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SlotEffect {
+    /// Stores blocks whose payload is in the log.
+    Write,
+    /// Stores blocks in a fresh slot, which has to be freed when nothing needs it.
+    Fresh,
+    /// Empties blocks.
+    Discard,
+}
+
+impl SlotEffect {
+    /// Whether it stores data.
+    fn stores_data(self) -> bool {
+        matches!(self, Self::Write | Self::Fresh)
+    }
+}
+
+/// One record's part in one slot.
+#[derive(Clone, Copy, Debug)]
+struct IndexNode {
+    lsn: Lsn,
+    next: u32,
+    /// Like `next`, but skips older records that this one fully overwrites.
+    uncovered: u32,
+    mask: BlockMask,
+    does: SlotEffect,
+}
+
+/// The slab that nodes live in.
+#[derive(Debug)]
+pub(super) struct IndexNodes {
+    slab: Vec<IndexNode>,
+    free: u32,
+    used: usize,
+}
+
+impl Default for IndexNodes {
+    fn default() -> Self {
+        Self { slab: Vec::new(), free: NIL, used: 0 }
+    }
+}
+
+impl IndexNodes {
+    /// Nodes in use.
+    #[cfg(test)]
+    pub(super) fn used(&self) -> usize {
+        self.used
+    }
+
+    fn take(&mut self, node: IndexNode) -> u32 {
+        self.used += 1;
+        if self.free == NIL {
+            let at = self.slab.len() as u32;
+            assert!(at < NIL, "the charge per node bounds the slab");
+            self.slab.push(node);
+            return at;
+        }
+        let at = self.free;
+        self.free = self.slab[at as usize].next;
+        self.slab[at as usize] = node;
+        at
+    }
+
+    /// Returns the first node from `at` onward that a newer node with `mask` does not cover. A
+    /// discard covers nothing, because the slot's fate depends on whether data was stored below it.
+    /// A fresh slot is never covered, because it must be found in order to be freed.
+    fn uncovered(&self, mut at: u32, mask: BlockMask, does: SlotEffect) -> u32 {
+        while at != NIL && does.stores_data() {
+            let below = &self.slab[at as usize];
+            if below.does == SlotEffect::Fresh || below.mask & !mask != 0 {
+                break;
+            }
+            // What this one covers, the newer one does too.
+            at = below.uncovered;
+        }
+        at
+    }
+
+    fn give(&mut self, at: u32) -> IndexNode {
+        let node = self.slab[at as usize];
+        self.slab[at as usize].next = self.free;
+        self.free = at;
+        self.used -= 1;
+        node
+    }
+}
+
+/// What the index keeps of one slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlotEntry {
+    head: u32,
+    /// Cached from the head node, so that adding the next record avoids a CPU cache miss.
+    newest_lsn: Lsn,
+    newest_mask: BlockMask,
+    /// Unapplied records that store data in the slot.
+    pub(super) writes: u32,
+    /// Writes that were granted space ahead of their append.
+    pub(super) grants: u32,
+    /// Whether a free physical slot is reserved for this slot.
+    pub(super) reserved: bool,
+}
+
+impl SlotEntry {
+    const EMPTY: Self = Self {
+        head: NIL,
+        newest_lsn: Lsn::ZERO,
+        newest_mask: 0,
+        writes: 0,
+        grants: 0,
+        reserved: false,
+    };
+
+    fn set_head(&mut self, nodes: &IndexNodes, head: u32) {
+        let node = (head != NIL).then(|| &nodes.slab[head as usize]);
+        self.head = head;
+        (self.newest_lsn, self.newest_mask) =
+            node.map_or((Lsn::ZERO, 0), |node| (node.lsn, node.mask));
+    }
+
+    /// Whether an unapplied write or a granted append may need a physical slot.
+    pub(super) fn wants_space(&self) -> bool {
+        self.writes > 0 || self.grants > 0
+    }
+}
+
+/// Unapplied records of one volume, by slot.
+#[derive(Debug, Default)]
+pub(super) struct SlotIndex {
+    slots: IdMap<SlotNo, SlotEntry>,
+}
+
+impl SlotIndex {
+    /// Returns the entry for a slot, creating it if necessary.
+    pub(super) fn entry(&mut self, slot: SlotNo) -> &mut SlotEntry {
+        self.slots.entry(slot).or_insert(SlotEntry::EMPTY)
+    }
+
+    /// The entry of a slot.
+    pub(super) fn get(&self, slot: SlotNo) -> Option<&SlotEntry> {
+        self.slots.get(&slot)
+    }
+
+    /// The entry of a slot, to be changed.
+    pub(super) fn get_mut(&mut self, slot: SlotNo) -> Option<&mut SlotEntry> {
+        self.slots.get_mut(&slot)
+    }
+
+    /// Every slot that has an entry.
+    pub(super) fn slots(&self) -> impl Iterator<Item = (SlotNo, &SlotEntry)> {
+        self.slots.iter().map(|(slot, entry)| (*slot, entry))
+    }
+
+    /// Adds a record as the slot's newest.
+    ///
+    /// # Panics
+    /// If the slot has a newer one.
+    pub(super) fn push(
+        &mut self,
+        nodes: &mut IndexNodes,
+        slot: SlotNo,
+        lsn: Lsn,
+        mask: BlockMask,
+        does: SlotEffect,
+    ) -> &mut SlotEntry {
+        let entry = self.slots.entry(slot).or_insert(SlotEntry::EMPTY);
+        let next = entry.head;
+        assert!(entry.newest_lsn < lsn, "records are indexed in LSN order");
+        let is_covered = entry.newest_mask & !mask == 0;
+        let uncovered = if is_covered { nodes.uncovered(next, mask, does) } else { next };
+        let head = nodes.take(IndexNode { lsn, next, uncovered, mask, does });
+        entry.set_head(nodes, head);
+        entry.writes += u32::from(does.stores_data());
+        entry
+    }
+
+    /// Removes the newest record of a slot during truncation. That record must be `lsn`.
+    pub(super) fn pop_newest(
+        &mut self,
+        nodes: &mut IndexNodes,
+        slot: SlotNo,
+        lsn: Lsn,
+    ) -> &mut SlotEntry {
+        let Some(entry) = self.slots.get_mut(&slot) else {
+            unreachable!("an unapplied record is in the index")
+        };
+        let node = nodes.give(entry.head);
+        assert_eq!(node.lsn, lsn, "the newest record of a slot is truncated first");
+        entry.set_head(nodes, node.next);
+        entry.writes -= u32::from(node.does.stores_data());
+        entry
+    }
+
+    /// Takes every record at or below `upto` out of the slot's chain.
+    pub(super) fn remove_upto(
+        &mut self,
+        nodes: &mut IndexNodes,
+        slot: SlotNo,
+        upto: Lsn,
+    ) -> &mut SlotEntry {
+        let Some(entry) = self.slots.get_mut(&slot) else {
+            unreachable!("a slot that is applied is in the index")
+        };
+        let mut last_kept = NIL;
+        let mut at = entry.head;
+        while at != NIL && nodes.slab[at as usize].lsn > upto {
+            let uncovered = nodes.slab[at as usize].uncovered;
+            if uncovered != NIL && nodes.slab[uncovered as usize].lsn <= upto {
+                nodes.slab[at as usize].uncovered = NIL;
+            }
+            last_kept = at;
+            at = nodes.slab[at as usize].next;
+        }
+        match last_kept {
+            NIL => entry.set_head(nodes, NIL),
+            kept => nodes.slab[kept as usize].next = NIL,
+        }
+        while at != NIL {
+            let node = nodes.give(at);
+            entry.writes -= u32::from(node.does.stores_data());
+            at = node.next;
+        }
+        entry
+    }
+
+    /// Forgets a slot that has neither records nor grants.
+    pub(super) fn forget_if_empty(&mut self, slot: SlotNo) {
+        if self.slots.get(&slot).is_some_and(|e| e.head == NIL && e.grants == 0) {
+            self.slots.remove(&slot);
+        }
+    }
+
+    /// Empties the index and returns all its nodes to the slab.
+    pub(super) fn clear(&mut self, nodes: &mut IndexNodes) {
+        for (_, entry) in self.slots.drain() {
+            let mut at = entry.head;
+            while at != NIL {
+                at = nodes.give(at).next;
+            }
+        }
+    }
+
+    /// Iterates over a slot's records at or below `seen`, newest first, yielding each LSN and block
+    /// mask. Writes that a newer write fully covers are skipped.
+    pub(super) fn chain<'a>(&self, nodes: &'a IndexNodes, slot: SlotNo, seen: Lsn) -> Chain<'a> {
+        Chain { nodes, seen, at: self.slots.get(&slot).map_or(NIL, |entry| entry.head) }
+    }
+}
+
+/// Walks a chain.
+pub(super) struct Chain<'a> {
+    nodes: &'a IndexNodes,
+    seen: Lsn,
+    at: u32,
+}
+
+impl Iterator for Chain<'_> {
+    type Item = (Lsn, BlockMask);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.at != NIL {
+            let node = &self.nodes.slab[self.at as usize];
+            if node.lsn <= self.seen {
+                self.at = node.uncovered;
+                return Some((node.lsn, node.mask));
+            }
+            self.at = node.next;
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lsns_at(index: &SlotIndex, nodes: &IndexNodes, slot: u64, seen: u64) -> Vec<u64> {
+        let chain = index.chain(nodes, SlotNo::new(slot), Lsn::new(seen));
+        chain.map(|(lsn, _)| lsn.get()).collect()
+    }
+
+    fn lsns(index: &SlotIndex, nodes: &IndexNodes, slot: u64) -> Vec<u64> {
+        lsns_at(index, nodes, slot, u64::MAX)
+    }
+
+    #[test]
+    fn a_chain_is_newest_first_and_loses_what_is_applied() {
+        let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
+        let slot = SlotNo::new(9);
+        for n in 1..=5 {
+            let does = if n == 2 { SlotEffect::Discard } else { SlotEffect::Write };
+            index.push(&mut nodes, slot, Lsn::new(n), 1 << n, does);
+        }
+        assert_eq!(lsns(&index, &nodes, 9), [5, 4, 3, 2, 1]);
+        assert_eq!(lsns_at(&index, &nodes, 9, 3), [3, 2, 1]);
+        assert_eq!(index.entry(slot).writes, 4);
+        index.remove_upto(&mut nodes, slot, Lsn::new(3));
+        assert_eq!(lsns(&index, &nodes, 9), [5, 4]);
+        assert_eq!(index.entry(slot).writes, 2);
+        index.forget_if_empty(slot);
+        assert!(index.get(slot).is_some());
+        index.remove_upto(&mut nodes, slot, Lsn::new(9));
+        assert_eq!((nodes.used(), index.entry(slot).writes), (0, 0));
+        index.forget_if_empty(slot);
+        assert!(index.get(slot).is_none());
+    }
+
+    #[test]
+    fn what_a_newer_write_covers_is_not_walked_over() {
+        let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
+        let slot = SlotNo::new(3);
+        let mut push = |nodes: &mut IndexNodes, n, mask, does| {
+            index.push(nodes, slot, Lsn::new(n), mask, does);
+        };
+        push(&mut nodes, 1, 0b100, SlotEffect::Write);
+        for n in 2..=900 {
+            push(&mut nodes, n, 0b001, SlotEffect::Write);
+        }
+        push(&mut nodes, 901, 0b001, SlotEffect::Fresh);
+        push(&mut nodes, 902, 0b011, SlotEffect::Write);
+        push(&mut nodes, 903, 0b011, SlotEffect::Discard);
+        push(&mut nodes, 904, 0b001, SlotEffect::Write);
+        assert_eq!(lsns(&index, &nodes, 3), [904, 903, 902, 901, 1]);
+        assert_eq!(lsns_at(&index, &nodes, 3, 500), [500, 1], "as of any time");
+        index.remove_upto(&mut nodes, slot, Lsn::new(1));
+        assert_eq!(lsns_at(&index, &nodes, 3, 500), [500], "and never to what is gone");
+        index.remove_upto(&mut nodes, slot, Lsn::new(901));
+        index.push(&mut nodes, SlotNo::new(4), Lsn::new(1), 1, SlotEffect::Write);
+        assert_eq!(lsns(&index, &nodes, 3), [904, 903, 902]);
+    }
+
+    #[test]
+    fn truncation_takes_the_newest_and_nodes_are_used_again() {
+        let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
+        let slot = SlotNo::new(0);
+        index.push(&mut nodes, slot, Lsn::new(1), 1, SlotEffect::Write);
+        index.push(&mut nodes, slot, Lsn::new(2), 1, SlotEffect::Write);
+        index.pop_newest(&mut nodes, slot, Lsn::new(2));
+        assert_eq!(lsns(&index, &nodes, 0), [1]);
+        index.push(&mut nodes, slot, Lsn::new(2), 1, SlotEffect::Write);
+        assert_eq!(nodes.slab.len(), 2, "the freed node was taken again");
+        index.clear(&mut nodes);
+        assert_eq!(nodes.used(), 0);
+    }
+
+    #[test]
+    #[should_panic(expected = "LSN order")]
+    fn an_older_record_cannot_be_pushed_over_a_newer() {
+        let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
+        index.push(&mut nodes, SlotNo::new(0), Lsn::new(2), 1, SlotEffect::Write);
+        index.push(&mut nodes, SlotNo::new(0), Lsn::new(1), 1, SlotEffect::Write);
+    }
+
+    #[test]
+    fn an_entry_with_a_grant_stays() {
+        let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
+        let slot = SlotNo::new(4);
+        index.entry(slot).grants = 1;
+        index.forget_if_empty(slot);
+        assert!(index.get(slot).is_some_and(SlotEntry::wants_space));
+        index.clear(&mut nodes);
+    }
+}

@@ -1,0 +1,469 @@
+//! A replica's in-memory log: the records above the applied LSN, their state, and the rules for
+//! changing it.
+//!
+//! Several watermarks divide the log. Every change preserves
+//! `applied ≤ floor ≤ known ≤ settled ≤ last` and `floor ≤ durable ≤ last`.
+//! - *applied*: written to the map and the data area. Records up to here have left this log.
+//! - *floor*: being applied. Reads see at least this LSN (see `read.rs`).
+//! - *held*: an optional temporary cap on applying, even for settled records.
+//! - *known*: the commit LSN that recovery would learn from the WAL or the store. Nothing above it
+//!   is applied. Otherwise a crash during apply could leave blocks newer than anything the replica
+//!   can prove committed, which it could not serve to its peers.
+//! - *settled*: at or below both the commit LSN and the last LSN that an engine matched in the
+//!   current epoch, so the local record is the committed one. Only settled records are ever applied
+//!   (invariant I7).
+//! - *durable*: on stable storage.
+//! - *last*: the newest record held.
+//!
+//! Changes go through [`VolumeLog::step`], which asserts this order.
+
+use super::{
+    record::{LogOp, LogRecord},
+    recovery::history::is_of,
+    write::admit::is_well_formed,
+};
+use holdfast_types::{
+    Epoch, EpochSpan, HistoryId, Lsn,
+    mutant::{self, Mutant},
+};
+use holdfast_wire::{Append, Refusal, StreamSession};
+use std::collections::VecDeque;
+
+/// The replication stream on which appends arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct AppendStream {
+    pub(super) session: StreamSession,
+    /// The highest LSN at which this log is known to match the engine's.
+    pub(super) matched: Lsn,
+}
+
+/// A change of the log.
+#[derive(Debug)]
+pub(super) enum LogTransition {
+    /// The current stream matched the log up to this LSN.
+    Match(StreamSession, Lsn),
+    /// Appends the next record.
+    Push(LogRecord),
+    /// An engine reported this commit LSN.
+    Commit(Lsn),
+    /// All up to here is on stable storage.
+    Durable(Lsn),
+    /// A durable WAL entry records that the log is committed up to `committed`.
+    Known { committed: Lsn, above_cut: bool },
+    /// The WAL was cut. Commit LSNs recorded below the cut count only until the next
+    /// [`LogTransition::Start`].
+    Cut,
+    /// The recovery start point has moved to the cut.
+    Start,
+    /// All up to here is being applied.
+    Floor(Lsn),
+    /// All up to here is in map and data.
+    Applied(Lsn),
+    /// Completes a truncation to this LSN. The caller has removed the records with
+    /// [`VolumeLog::pop`].
+    Truncate(Lsn),
+    /// Engines of lower epochs are rejected from now on.
+    Promise(Epoch),
+    /// The log continues under a new history, and accepts engines from this epoch onward.
+    Begin(Epoch),
+    /// Sets or clears a cap on the applied LSN.
+    Hold(Option<Lsn>),
+    /// The store has fetched everything committed up to an LSN from another replica. The log, which
+    /// must be empty, continues from there.
+    Jump(Jump),
+}
+
+/// The state from which the log continues after [`LogTransition::Jump`].
+#[derive(Debug)]
+pub(super) struct Jump {
+    pub(super) applied: Lsn,
+    pub(super) applied_epoch: Epoch,
+    pub(super) epochs: Vec<EpochSpan>,
+    pub(super) blocks: u64,
+}
+
+/// The log of one volume.
+#[derive(Debug)]
+pub(super) struct VolumeLog {
+    applied: Lsn,
+    applied_epoch: Epoch,
+    floor: Lsn,
+    held: Option<Lsn>,
+    known: Lsn,
+    /// Like `known`, but counting only WAL entries above the cut.
+    known_above_cut: Lsn,
+    settled: Lsn,
+    commit: Lsn,
+    durable: Lsn,
+    promised: Epoch,
+    epochs: Vec<EpochSpan>,
+    stream: Option<AppendStream>,
+    records: VecDeque<LogRecord>,
+    /// Size at the last record.
+    blocks: u64,
+    applied_blocks: u64,
+}
+
+/// The result of validating an [`Append`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Accepted {
+    /// Number of leading records that the log already holds.
+    pub(super) known: usize,
+    /// Its last LSN.
+    pub(super) last: Lsn,
+}
+
+impl VolumeLog {
+    /// The log of a store that has applied up to `applied`.
+    pub(super) fn new(
+        applied: Lsn,
+        applied_epoch: Epoch,
+        promised: Epoch,
+        epochs: Vec<EpochSpan>,
+        blocks: u64,
+    ) -> Self {
+        Self {
+            applied,
+            applied_epoch,
+            floor: applied,
+            held: None,
+            known: applied,
+            known_above_cut: applied,
+            settled: applied,
+            commit: applied,
+            durable: applied,
+            promised,
+            epochs,
+            stream: None,
+            records: VecDeque::new(),
+            blocks,
+            applied_blocks: blocks,
+        }
+    }
+
+    pub(super) fn applied(&self) -> Lsn {
+        self.applied
+    }
+
+    pub(super) fn applied_epoch(&self) -> Epoch {
+        self.applied_epoch
+    }
+
+    pub(super) fn floor(&self) -> Lsn {
+        self.floor
+    }
+
+    pub(super) fn settled(&self) -> Lsn {
+        self.settled
+    }
+
+    /// The greatest commit LSN heard of.
+    pub(super) fn commit(&self) -> Lsn {
+        self.commit
+    }
+
+    pub(super) fn durable(&self) -> Lsn {
+        self.durable
+    }
+
+    pub(super) fn promised(&self) -> Epoch {
+        self.promised
+    }
+
+    pub(super) fn epochs(&self) -> &[EpochSpan] {
+        &self.epochs
+    }
+
+    /// Returns the epochs that contain applied records.
+    pub(super) fn applied_epochs(&self) -> impl Iterator<Item = EpochSpan> + '_ {
+        self.epochs.iter().filter(|span| span.first <= self.applied).copied()
+    }
+
+    pub(super) fn stream(&self) -> Option<AppendStream> {
+        self.stream
+    }
+
+    /// Size in blocks, as of the last record.
+    pub(super) fn blocks(&self) -> u64 {
+        self.blocks
+    }
+
+    /// Size in blocks, as of the record at `lsn`, which is not below the applied one.
+    pub(super) fn blocks_at(&self, lsn: Lsn) -> u64 {
+        let held = lsn.get().saturating_sub(self.applied.get()) as usize;
+        let resized = self.records.iter().take(held).rev().find_map(|record| match record.op {
+            LogOp::Resize { blocks } => Some(blocks),
+            _ => None,
+        });
+        resized.unwrap_or(self.applied_blocks)
+    }
+
+    pub(super) fn last(&self) -> Lsn {
+        Lsn::new(self.applied.get() + self.records.len() as u64)
+    }
+
+    pub(super) fn last_epoch(&self) -> Epoch {
+        self.records.back().map_or(self.applied_epoch, |record| record.epoch)
+    }
+
+    /// Returns the highest LSN that is both settled and durable.
+    pub(super) fn firm(&self) -> Lsn {
+        self.settled.min(self.durable)
+    }
+
+    /// Returns the highest LSN that may be sent to a lagging replica. This includes unsettled
+    /// durable records that match the log of this replica's current engine. After a total power
+    /// loss, the best log may end with records that are not known to be committed, and they must
+    /// reach a quorum before the new epoch's first record can.
+    ///
+    /// A requester that still follows an older engine may receive records that are not in that
+    /// engine's log, and be counted for them. That is safe: this replica follows the newer engine
+    /// only after a quorum has promised to it. That quorum excludes the requester and intersects
+    /// every commit quorum of the older engine.
+    pub(super) fn followed(&self) -> Lsn {
+        let matched = self.stream.map_or(Lsn::ZERO, |stream| stream.matched);
+        self.firm().max(matched.min(self.durable))
+    }
+
+    /// Returns the highest LSN that is settled, durable and not blocked by a hold.
+    pub(super) fn appliable(&self) -> Lsn {
+        self.held.map_or(self.firm(), |held| self.firm().min(held))
+    }
+
+    /// Returns the commit LSN that recovery would learn after a crash.
+    pub(super) fn known(&self) -> Lsn {
+        if mutant::active(Mutant::AppliesAheadOfLog) { self.settled } else { self.known }
+    }
+
+    /// Returns the cap on the applied LSN, if a hold is in place.
+    pub(super) fn held(&self) -> Option<Lsn> {
+        self.held
+    }
+
+    /// Returns the highest LSN at which reads can be served.
+    pub(super) fn readable(&self) -> Lsn {
+        let matched = self.stream.map_or(Lsn::ZERO, |stream| stream.matched);
+        self.settled.max(matched.min(self.last()))
+    }
+
+    pub(super) fn record(&self, lsn: Lsn) -> Option<&LogRecord> {
+        let at = lsn.get().checked_sub(self.applied.get() + 1)?;
+        self.records.get(at as usize)
+    }
+
+    pub(super) fn record_mut(&mut self, lsn: Lsn) -> Option<&mut LogRecord> {
+        let at = lsn.get().checked_sub(self.applied.get() + 1)?;
+        self.records.get_mut(at as usize)
+    }
+
+    /// The unapplied records with their LSNs.
+    pub(super) fn records(&self) -> impl Iterator<Item = (Lsn, &LogRecord)> {
+        let first = self.applied.get() + 1;
+        self.records.iter().enumerate().map(move |(i, record)| (Lsn::new(first + i as u64), record))
+    }
+
+    /// Epoch of the record at `lsn`; `None` when there is none, or it is too old
+    /// for the epoch history.
+    pub(super) fn epoch_at(&self, lsn: Lsn) -> Option<Epoch> {
+        if lsn == Lsn::ZERO {
+            return Some(Epoch::ZERO);
+        }
+        if lsn > self.last() {
+            return None;
+        }
+        match self.epochs.partition_point(|span| span.first <= lsn) {
+            0 => (lsn == self.applied).then_some(self.applied_epoch),
+            n => Some(self.epochs[n - 1].epoch),
+        }
+    }
+
+    pub(super) fn mismatch(&self) -> Refusal {
+        Refusal::Mismatch { last: self.last(), last_epoch: self.last_epoch() }
+    }
+
+    /// Validates a whole append without changing anything.
+    pub(super) fn accept(&self, held: HistoryId, append: &Append) -> Result<Accepted, Refusal> {
+        if !is_of(held, append.history) {
+            return Err(Refusal::History { held });
+        }
+        if append.epoch != self.promised {
+            return Err(Refusal::Fenced { promised: self.promised });
+        }
+        let stale = self.stream.is_some_and(|stream| append.session < stream.session);
+        let prev = self.epoch_at(append.prev_lsn);
+        let other_prev = prev != Some(append.prev_epoch);
+        if stale || prev.is_none() || other_prev && !mutant::active(Mutant::PrevEpochIgnored) {
+            return Err(self.mismatch());
+        }
+        let (mut lsn, mut epoch, mut known) = (append.prev_lsn, append.prev_epoch, 0);
+        let mut blocks = self.blocks;
+        for record in &append.records {
+            lsn = lsn.next();
+            let follows =
+                record.lsn == lsn && record.epoch >= epoch && record.epoch <= append.epoch;
+            // One that is here already was looked at when it came.
+            let is_known = lsn <= self.last();
+            let fits = match is_known {
+                true => self.epoch_at(lsn) == Some(record.epoch),
+                false => is_well_formed(record, &mut blocks),
+            };
+            if !follows || !fits {
+                return Err(self.mismatch());
+            }
+            epoch = record.epoch;
+            known += usize::from(is_known);
+        }
+        Ok(Accepted { known, last: lsn })
+    }
+
+    /// Whether the log may be truncated to `last` for the engine of `epoch`.
+    pub(super) fn accept_truncate(&self, epoch: Epoch, last: Lsn) -> Result<(), Refusal> {
+        if epoch != self.promised {
+            return Err(Refusal::Fenced { promised: self.promised });
+        }
+        // What is settled was committed: no engine that recovered rightly asks to drop it.
+        if last < self.settled { Err(self.mismatch()) } else { Ok(()) }
+    }
+
+    /// Removes the newest record, in preparation for [`LogTransition::Truncate`].
+    pub(super) fn pop(&mut self) -> Option<(Lsn, LogRecord)> {
+        let lsn = self.last();
+        self.records.pop_back().map(|record| (lsn, record))
+    }
+
+    /// Removes the oldest record, in preparation for [`LogTransition::Applied`].
+    pub(super) fn pop_applied(&mut self) -> Option<(Lsn, LogRecord)> {
+        let record = self.records.pop_front()?;
+        self.applied = self.applied.next();
+        self.applied_epoch = record.epoch;
+        if let LogOp::Resize { blocks } = record.op {
+            self.applied_blocks = blocks;
+        }
+        Some((self.applied, record))
+    }
+
+    /// Applies a state change and checks the order of the watermarks.
+    ///
+    /// # Panics
+    /// If the step violates that order. The caller must first validate it with [`Self::accept`],
+    /// [`Self::accept_truncate`] or the watermarks.
+    pub(super) fn step(&mut self, step: LogTransition) {
+        match step {
+            LogTransition::Match(session, lsn) => {
+                assert!(lsn <= self.last(), "matched records are held");
+                let matched = self.stream.map_or(lsn, |stream| stream.matched.max(lsn));
+                self.stream = Some(AppendStream { session, matched });
+                self.settle();
+            }
+            LogTransition::Push(record) => {
+                assert!(record.epoch >= self.last_epoch(), "epochs never go back");
+                if self.epochs.last().is_none_or(|span| span.epoch < record.epoch) {
+                    let first = self.last().next();
+                    self.epochs.push(EpochSpan { epoch: record.epoch, first });
+                }
+                if let LogOp::Resize { blocks } = record.op {
+                    self.blocks = blocks;
+                }
+                self.records.push_back(record);
+            }
+            LogTransition::Commit(lsn) => {
+                self.commit = self.commit.max(lsn);
+                self.settle();
+            }
+            LogTransition::Durable(lsn) => {
+                assert!(lsn >= self.durable, "what is durable stays durable");
+                self.durable = lsn;
+            }
+            LogTransition::Known { committed, above_cut } => {
+                self.known = self.known.max(committed);
+                if above_cut {
+                    self.known_above_cut = self.known_above_cut.max(committed);
+                }
+            }
+            LogTransition::Cut => self.known_above_cut = self.applied,
+            LogTransition::Start => self.known = self.known_above_cut.max(self.applied),
+            LogTransition::Floor(lsn) => {
+                assert!(lsn >= self.floor && lsn <= self.appliable(), "only settled is applied");
+                self.floor = lsn;
+            }
+            LogTransition::Applied(lsn) => {
+                assert!(lsn == self.applied && lsn == self.floor, "a round is applied whole");
+                let keep = self.epochs.partition_point(|span| span.first <= lsn);
+                let excess = keep.saturating_sub(EPOCHS_KEPT);
+                self.epochs.drain(..excess);
+            }
+            LogTransition::Truncate(last) => {
+                assert!(last >= self.settled && last >= self.last(), "records were taken out");
+                self.durable = self.durable.min(last).min(self.last());
+                self.epochs.retain(|span| span.first <= last);
+                self.blocks = self.blocks_at(last);
+                if let Some(stream) = &mut self.stream {
+                    stream.matched = stream.matched.min(last);
+                }
+            }
+            LogTransition::Promise(epoch) => {
+                let back = mutant::active(Mutant::PromiseRegresses);
+                assert!(epoch >= self.promised || back, "promises never go back");
+                if epoch > self.promised || back {
+                    self.promised = epoch;
+                    self.stream = None;
+                }
+            }
+            LogTransition::Begin(epoch) => {
+                assert!(epoch >= self.promised, "promises never go back");
+                (self.promised, self.stream) = (epoch, None);
+                // What was committed above, and never came here, is not what comes now.
+                self.commit = self.commit.min(self.last());
+            }
+            LogTransition::Hold(held) => {
+                assert!(held.is_none_or(|held| held >= self.floor), "what is applied is applied");
+                self.held = held;
+            }
+            LogTransition::Jump(Jump { applied, applied_epoch, epochs, blocks }) => {
+                assert!(self.records.is_empty() && applied >= self.applied, "only forward");
+                // What a hold has kept readable is gone.
+                self.held = None;
+                (self.applied, self.applied_epoch) = (applied, applied_epoch);
+                (self.floor, self.durable, self.settled) = (applied, applied, applied);
+                (self.known, self.known_above_cut) = (applied, applied);
+                self.commit = self.commit.max(applied);
+                self.epochs = epochs;
+                (self.blocks, self.applied_blocks) = (blocks, blocks);
+            }
+        }
+        self.check();
+    }
+
+    /// Sets the watermarks after recovery. Every recovered record is durable, and the WAL recorded
+    /// that those up to `settled` are committed.
+    pub(super) fn recovered(&mut self, settled: Lsn) {
+        self.durable = self.last();
+        self.settled = self.settled.max(settled.min(self.last()));
+        self.commit = self.commit.max(self.settled);
+        self.known = self.settled;
+        self.check();
+    }
+
+    fn settle(&mut self) {
+        if let Some(stream) = self.stream {
+            let early = mutant::active(Mutant::ApplyBeforeCommit);
+            let commit = if early { self.last() } else { self.commit };
+            self.settled = self.settled.max(commit.min(stream.matched).min(self.last()));
+        }
+    }
+
+    fn check(&self) {
+        let last = self.last();
+        assert!(self.applied <= self.floor && self.floor <= self.settled, "{self:?}");
+        assert!(self.floor <= self.known() && self.known <= self.settled, "{self:?}");
+        assert!(self.floor <= self.durable && self.durable <= last, "{self:?}");
+        assert!(self.settled <= last, "{self:?}");
+    }
+}
+
+/// Number of applied epoch spans to retain, which is as many as a volume page of the store holds.
+pub(super) const EPOCHS_KEPT: usize = 160;
+
+#[cfg(test)]
+#[path = "log_tests.rs"]
+mod tests;

@@ -1,0 +1,9 @@
+//! The read path: block lookup, reads and allocation status.
+
+pub(crate) mod block_auth;
+pub(crate) mod blocks;
+pub(crate) mod find;
+pub(crate) mod requests;
+pub(crate) mod status;
+pub(crate) mod view;
+pub(crate) mod waiters;

@@ -1,0 +1,505 @@
+//! The replica's read path. A read returns the newest version of each block at or below its LSN.
+//!
+//! Each block is looked up first in the index, for the newest record at or below max(`at`, floor)
+//! that covers it, and then in the map. A block in neither reads as zeroes. The floor is the LSN
+//! that the current apply pass is applying. It is committed, and in-place writes destroy older
+//! versions, so no read is served below it.
+//!
+//! The lookup and the disk read are not atomic. In between, an apply pass may overwrite or free the
+//! slot, or a checkpoint may recycle the WAL segment. The data then fails the checksum from the
+//! lookup, so a mismatch triggers a new lookup and read. A block is reported as corrupt if it fails
+//! twice with the same location and checksum, or if the retries run out.
+
+use crate::disk_store::{
+    Event, ReadError, ReadSegments, Tag,
+    output::OutputQueues,
+    read::find::{BlockLocation, BlockLocator},
+    read::waiters::Waiter,
+    record::LogOp,
+    replica::VolIx,
+    replicas::ReplicaTable,
+    slab::Slab,
+    storage::Storage,
+    token::{IoPurpose, token},
+};
+use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
+use holdfast_types::{
+    BLOCK_BYTES, BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId,
+    block_crc,
+    mutant::{self, Mutant},
+};
+use holdfast_wal::Ring;
+use holdfast_wire::{BlockAuths, Refusal};
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+
+/// Maximum number of disk reads in flight per disk. Further reads queue in order. This is deep
+/// enough for any NVMe device and bounds the buffers in use.
+const READS_IN_FLIGHT_MAX: usize = 256;
+/// Maximum number of blocks in one disk read, which fills the arena's largest buffer.
+const READ_BLOCKS_MAX: u32 = 64;
+/// Maximum number of retries after data has moved. Each retry requires an apply pass or a
+/// checkpoint to finish during the read, so even a few are rare.
+const READ_RETRIES_MAX: u8 = 16;
+
+/// What a read returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadKind {
+    /// The data, with authentication metadata if the volume is encrypted.
+    Blocks,
+    Auth,
+}
+
+/// The state of one read in progress.
+#[derive(Debug)]
+struct ReadTask {
+    tag: Tag,
+    volume: VolIx,
+    epoch: Epoch,
+    at: Lsn,
+    range: BlockRange,
+    wanted: ReadKind,
+    /// Number of blocks looked up so far.
+    resolved: u64,
+    pieces: Vec<ReadRun>,
+    /// For blocks that come from the disk: the checksum of the payload.
+    crcs: Vec<u32>,
+    auth: BlockAuths,
+    /// Pieces queued or in flight.
+    waiting: u32,
+    retries: u8,
+    mismatches: Vec<ReadCrcMismatch>,
+    /// The mismatches of the previous attempt.
+    before: Vec<ReadCrcMismatch>,
+    error: Option<DiskError>,
+}
+
+/// A block that did not match its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ReadCrcMismatch {
+    /// The block's index within the range.
+    block: u32,
+    file: FileId,
+    offset: u64,
+    crc: u32,
+}
+
+/// A run of consecutive blocks with the same source.
+#[derive(Debug)]
+struct ReadRun {
+    /// The index of the first block within the range.
+    first: u32,
+    count: u32,
+    from: ReadSource,
+}
+
+#[derive(Debug)]
+enum ReadSource {
+    Zeroes,
+    /// The record's payload in memory, from this block of it on.
+    Memory {
+        lsn: Lsn,
+        block: u32,
+        data: Buf,
+    },
+    Disk {
+        file: FileId,
+        offset: u64,
+        data: Option<Buf>,
+    },
+}
+
+/// All reads in progress on one disk.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    tasks: Slab<Box<ReadTask>>,
+    /// Finished tasks, kept to reuse their allocations.
+    #[expect(clippy::vec_box, reason = "a task changes its place four times in a read")]
+    spare: Vec<Box<ReadTask>>,
+    /// Queued disk reads, as task number and piece index.
+    queue: VecDeque<(u32, u32)>,
+    in_flight: usize,
+}
+
+/// Maximum number of finished tasks kept for reuse.
+const SPARE_TASKS_MAX: usize = READS_IN_FLIGHT_MAX;
+
+impl Reads {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Returns the number of disk reads in flight.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+}
+
+impl ReplicaTable {
+    /// Checks that this replica can serve a read at LSN `at` for the engine of `epoch`.
+    pub(crate) fn may_read(&self, id: VolumeId, epoch: Epoch, at: Lsn) -> Result<VolIx, Refusal> {
+        let ix = self.serving(id)?;
+        let Some(volume) = self.get(ix) else { return Err(Refusal::Unknown) };
+        if volume.suspect {
+            return Err(Refusal::Suspect);
+        }
+        let promised = volume.log.promised();
+        if epoch < promised {
+            return Err(Refusal::Fenced { promised });
+        }
+        if !volume.is_exact_at(at) {
+            return Err(Refusal::Behind { wanted: volume.fetched });
+        }
+        // An epoch that was not promised here has matched nothing here.
+        let readable = if epoch == promised { volume.log.readable() } else { volume.log.settled() };
+        let lags = at > readable && !mutant::active(Mutant::LaggingRead);
+        if lags { Err(Refusal::Behind { wanted: at }) } else { Ok(ix) }
+    }
+}
+
+/// Answers reads.
+pub(crate) struct ReadHandler<'a> {
+    pub(crate) reads: &'a mut Reads,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) ring: &'a Ring,
+}
+
+impl ReadHandler<'_> {
+    fn finder(&mut self) -> BlockLocator<'_> {
+        BlockLocator { store: &mut self.storage.store, replicas: self.replicas, ring: self.ring }
+    }
+
+    pub(crate) fn take_read(
+        &mut self,
+        tag: Tag,
+        volume: VolumeId,
+        epoch: Epoch,
+        at: Lsn,
+        range: BlockRange,
+        wanted: ReadKind,
+    ) {
+        match self.replicas.may_read(volume, epoch, at) {
+            Err(refusal) => {
+                self.out.say(Event::Read { tag, result: Err(refusal.into()) });
+            }
+            Ok(volume) => {
+                let mut task =
+                    self.reads.spare.pop().unwrap_or_else(|| Box::new(ReadTask::empty()));
+                (task.tag, task.volume, task.epoch) = (tag, volume, epoch);
+                (task.at, task.range, task.wanted) = (at, range, wanted);
+                let task = self.reads.tasks.insert(task);
+                self.resolve_read(task);
+            }
+        }
+    }
+
+    /// Looks up the remaining blocks and starts the disk reads. Suspends if a map leaf must be
+    /// loaded.
+    pub(crate) fn resolve_read(&mut self, number: u32) {
+        let Some(mut task) = self.reads.tasks.lend(number) else { return };
+        let encrypted = self.replicas.get(task.volume).filter(|volume| volume.encrypted);
+        let stamps_at = encrypted.map(|volume| volume.seen(task.at));
+        if stamps_at.is_some() && task.resolved == 0 {
+            task.auth = BlockAuths::with_capacity(task.range.count as usize);
+        }
+        while task.resolved < task.range.count {
+            let block = BlockNo::new(task.range.start.get() + task.resolved);
+            let first = block.index_in_slot();
+            let count = (SLOT_BLOCKS - first).min((task.range.count - task.resolved) as usize);
+            let mask = (((1u32 << count) - 1) << first) as BlockMask;
+            let mut found = [BlockLocation::Zeroes; SLOT_BLOCKS];
+            match self.finder().find_blocks(task.volume, task.at, block.slot(), mask, &mut found) {
+                Err(Refusal::Unknown) => break,
+                Err(_) => {
+                    let waiter = Waiter::Read(number);
+                    self.storage.wait_for_leaf(self.replicas, task.volume, block.slot(), waiter);
+                    self.reads.tasks.put_back(number, task);
+                    return;
+                }
+                Ok(()) => {
+                    if let Some(seen) = stamps_at {
+                        let stamps = self.finder().find_auth(
+                            task.volume,
+                            (Lsn::ZERO, seen),
+                            block.slot(),
+                            mask,
+                        );
+                        task.auth.extend(stamps[first..first + count].iter().copied());
+                    }
+                    if task.wanted == ReadKind::Auth {
+                        task.resolved += count as u64;
+                        continue;
+                    }
+
+                    for found in &found[first..first + count] {
+                        self.add_block(&mut task, *found);
+                    }
+                }
+            }
+        }
+        for (i, piece) in task.pieces.iter().enumerate() {
+            if matches!(piece.from, ReadSource::Disk { data: None, .. }) {
+                task.waiting += 1;
+                self.reads.queue.push_back((number, i as u32));
+            }
+        }
+        let done = task.waiting == 0;
+        self.reads.tasks.put_back(number, task);
+        if done {
+            self.answer_read(number);
+        } else {
+            self.start_reads();
+        }
+    }
+
+    /// Adds the next block to a read, extending the previous piece if the block is contiguous with
+    /// it.
+    fn add_block(&self, task: &mut ReadTask, found: BlockLocation) {
+        let first = task.resolved as u32;
+        task.resolved += 1;
+        let last = task.pieces.last_mut();
+        let crc = if let BlockLocation::Disk(_, _, crc) = found { crc } else { 0 };
+        task.crcs.push(crc);
+        let from = match (found, last) {
+            (BlockLocation::Zeroes, Some(piece @ ReadRun { from: ReadSource::Zeroes, .. })) => {
+                piece.count += 1;
+                return;
+            }
+            (
+                BlockLocation::Disk(file, offset, _),
+                Some(ReadRun {
+                    count, from: ReadSource::Disk { file: f, offset: start, .. }, ..
+                }),
+            ) if file == *f
+                && offset == *start + u64::from(*count) * BLOCK_BYTES as u64
+                && *count < READ_BLOCKS_MAX =>
+            {
+                *count += 1;
+                return;
+            }
+            (BlockLocation::Zeroes, _) => ReadSource::Zeroes,
+            (BlockLocation::Disk(file, offset, _), _) => {
+                ReadSource::Disk { file, offset, data: None }
+            }
+            (BlockLocation::Record(lsn), last) => {
+                let record = self.replicas.get(task.volume).and_then(|v| v.log.record(lsn));
+                let Some((range, payload)) = record.and_then(|record| match &record.op {
+                    LogOp::Write { range, payload: Some(data), .. }
+                    | LogOp::Fresh { range, payload: Some(data), .. } => Some((range, data)),
+                    _ => None,
+                }) else {
+                    unreachable!("it was found in memory just now")
+                };
+                let block = (task.range.start.get() + u64::from(first) - range.start.get()) as u32;
+                if let Some(ReadRun {
+                    count,
+                    from: ReadSource::Memory { lsn: l, block: b, data },
+                    ..
+                }) = last
+                    && *l == lsn
+                    && *b + *count == block
+                {
+                    *count += 1;
+                    *data = blocks_of(payload, *b, *count);
+                    return;
+                }
+                ReadSource::Memory { lsn, block, data: blocks_of(payload, block, 1) }
+            }
+        };
+        task.pieces.push(ReadRun { first, count: 1, from });
+    }
+
+    /// Starts disk reads as far as the limit allows.
+    fn start_reads(&mut self) {
+        while self.reads.in_flight < READS_IN_FLIGHT_MAX {
+            let Some((number, at)) = self.reads.queue.pop_front() else { return };
+            let Some(task) = self.reads.tasks.get_mut(number) else { continue };
+            let Some(ReadRun { count, from: ReadSource::Disk { file, offset, .. }, .. }) =
+                task.pieces.get(at as usize)
+            else {
+                unreachable!("queued pieces are read from the disk")
+            };
+            let buf = self.out.pool.alloc(*count as usize * BLOCK_BYTES);
+            self.reads.in_flight += 1;
+            self.out.ops.push(
+                token(IoPurpose::Read, number, at),
+                Op::Read { file: *file, offset: *offset, buf },
+            );
+        }
+    }
+
+    pub(crate) fn read_done(&mut self, number: u32, at: u32, result: Result<OpResult, DiskError>) {
+        self.reads.in_flight -= 1;
+        let Some(task) = self.reads.tasks.get_mut(number) else {
+            unreachable!("a read without a task ended")
+        };
+        task.waiting -= 1;
+        match result {
+            Ok(OpResult::Read(buf)) => task.verify(at as usize, buf.freeze()),
+            Ok(other) => unreachable!("a read ended as {other:?}"),
+            Err(error) => task.error = Some(error),
+        }
+        let ended = task.waiting == 0;
+        if ended {
+            self.answer_read(number);
+        }
+        self.start_reads();
+    }
+
+    /// Replies once all disk reads have completed, or retries after a checksum mismatch.
+    fn answer_read(&mut self, number: u32) {
+        let Some(task) = self.reads.tasks.get_mut(number) else { return };
+        let (volume, epoch) = (task.volume, task.epoch);
+        if mutant::active(Mutant::ReusedSegmentRead) {
+            let ring = self.ring;
+            let log = ring.base..ring.base + ring.bytes();
+            task.mismatches.retain(|bad| bad.file != ring.file || !log.contains(&bad.offset));
+        }
+        let failed = task.error.is_some();
+        if !failed && !task.mismatches.is_empty() && self.look_again(number) {
+            return;
+        }
+        let promised = self.replicas.get(volume).map(|volume| volume.log.promised());
+        let Some(mut task) = self.reads.tasks.remove(number) else { return };
+        let result = match (promised, task.error.take()) {
+            (None, _) => Err(Refusal::Unknown.into()),
+            (Some(promised), _) if epoch < promised => Err(Refusal::Fenced { promised }.into()),
+            (Some(_), Some(error)) => Err(error.into()),
+            (Some(_), None) => match task.mismatches.first() {
+                Some(bad) => {
+                    let block = task.range.start.get() + u64::from(bad.block);
+                    Err(ReadError::Corrupt { block })
+                }
+                None => Ok(task.segments()),
+            },
+        };
+        self.out.say(Event::Read { tag: task.tag, result });
+        if self.reads.spare.len() < SPARE_TASKS_MAX {
+            task.clear();
+            self.reads.spare.push(task);
+        }
+    }
+
+    /// Retries a read after a mismatch. Returns `false` if the mismatch has repeated or no retries
+    /// remain.
+    fn look_again(&mut self, number: u32) -> bool {
+        let Some(task) = self.reads.tasks.get_mut(number) else { return false };
+        task.retries += 1;
+        if task.retries > READ_RETRIES_MAX || task.is_hopeless() {
+            return false;
+        }
+        std::mem::swap(&mut task.before, &mut task.mismatches);
+        task.mismatches.clear();
+        task.pieces.clear();
+        task.crcs.clear();
+        task.resolved = 0;
+        self.resolve_read(number);
+        true
+    }
+
+    /// Fails a read whose map leaf could not be loaded. An `error` of `None` means a corrupt leaf.
+    pub(crate) fn fail_read(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
+        let Some(task) = self.reads.tasks.get_mut(number) else { return };
+        match error {
+            Some(error) => task.error = Some(error),
+            None => {
+                let first = slot.first_block().get().max(task.range.start.get());
+                let block = (first - task.range.start.get()) as u32;
+                task.mismatches.push(ReadCrcMismatch { block, file: FileId(0), offset: 0, crc: 0 });
+                task.retries = READ_RETRIES_MAX;
+            }
+        }
+        self.answer_read(number);
+    }
+}
+
+impl ReadTask {
+    fn empty() -> Self {
+        Self {
+            tag: Tag(0),
+            volume: VolIx(0),
+            epoch: Epoch::ZERO,
+            at: Lsn::ZERO,
+            range: BlockRange::new(BlockNo::new(0), 0),
+            wanted: ReadKind::Blocks,
+            resolved: 0,
+            pieces: Vec::new(),
+            crcs: Vec::new(),
+            auth: BlockAuths::NONE,
+            waiting: 0,
+            retries: 0,
+            mismatches: Vec::new(),
+            before: Vec::new(),
+            error: None,
+        }
+    }
+
+    fn clear(&mut self) {
+        self.resolved = 0;
+        self.pieces.clear();
+        self.crcs.clear();
+        self.auth = BlockAuths::NONE;
+        self.waiting = 0;
+        self.retries = 0;
+        self.mismatches.clear();
+        self.before.clear();
+        self.error = None;
+    }
+
+    /// Whether a block failed verification twice with the same location and checksum.
+    fn is_hopeless(&self) -> bool {
+        self.mismatches.iter().any(|mismatch| self.before.contains(mismatch))
+    }
+
+    /// Stores the data read for a piece and verifies each block's checksum.
+    fn verify(&mut self, at: usize, read: Buf) {
+        let Self { pieces, crcs, mismatches, .. } = self;
+        let Some(ReadRun { first, count, from: ReadSource::Disk { file, offset, data } }) =
+            pieces.get_mut(at)
+        else {
+            unreachable!("only pieces on the disk are read")
+        };
+        for i in 0..*count {
+            let bytes = i as usize * BLOCK_BYTES;
+            let crc = crcs[(*first + i) as usize];
+            let differs = block_crc(&read[bytes..bytes + BLOCK_BYTES]) != crc;
+            if differs && !mutant::active(Mutant::ReadUnverified) {
+                mismatches.push(ReadCrcMismatch {
+                    block: *first + i,
+                    file: *file,
+                    offset: *offset + bytes as u64,
+                    crc,
+                });
+            }
+        }
+        *data = Some(read);
+    }
+
+    /// The data in address order.
+    fn segments(&mut self) -> ReadSegments {
+        let mut out = SmallVec::with_capacity(self.pieces.len());
+        for piece in self.pieces.drain(..) {
+            match piece.from {
+                ReadSource::Memory { data, .. } | ReadSource::Disk { data: Some(data), .. } => {
+                    out.push(data)
+                }
+                ReadSource::Disk { data: None, .. } => unreachable!("every piece was read"),
+                ReadSource::Zeroes => {
+                    let mut left = piece.count;
+                    while left > 0 {
+                        let count = left.min(READ_BLOCKS_MAX);
+                        out.push(Buf::zeroes(count as usize * BLOCK_BYTES));
+                        left -= count;
+                    }
+                }
+            }
+        }
+        ReadSegments { data: out, auth: std::mem::take(&mut self.auth) }
+    }
+}
+
+fn blocks_of(data: &Buf, first: u32, count: u32) -> Buf {
+    data.slice(first as usize * BLOCK_BYTES..(first + count) as usize * BLOCK_BYTES)
+}

@@ -1,0 +1,136 @@
+//! Allocation status: which blocks hold data, from the index and the maps.
+
+use crate::disk_store::{
+    Event, Extents, ReadError, Tag, output::OutputQueues, read::waiters::Waiter, replica::VolIx,
+    replicas::ReplicaTable, slab::Slab, storage::Storage,
+};
+use crate::store::MapLookup;
+use holdfast_io::DiskError;
+use holdfast_types::{BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
+use holdfast_wire::Refusal;
+
+/// Maximum number of extents in one reply, which bounds its memory for fragmented ranges. A longer
+/// reply is cut short, and the caller asks again for the rest.
+pub(crate) const EXTENTS_MAX: usize = 8192;
+
+/// An allocation query in progress.
+#[derive(Debug)]
+struct StatusTask {
+    tag: Tag,
+    volume: VolIx,
+    at: Lsn,
+    range: BlockRange,
+    /// Blocks of the range that are answered.
+    resolved: u64,
+    extents: Extents,
+}
+
+/// The queries that are waiting for a map leaf.
+#[derive(Debug, Default)]
+pub(crate) struct Statuses {
+    tasks: Slab<StatusTask>,
+}
+
+/// Answers allocation queries.
+pub(crate) struct StatusReader<'a> {
+    pub(crate) statuses: &'a mut Statuses,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) replicas: &'a ReplicaTable,
+}
+
+impl StatusReader<'_> {
+    pub(crate) fn take_status(
+        &mut self,
+        tag: Tag,
+        volume: VolumeId,
+        epoch: Epoch,
+        at: Lsn,
+        range: BlockRange,
+    ) {
+        match self.replicas.may_read(volume, epoch, at) {
+            Err(refusal) => self.out.say(Event::Status { tag, result: Err(refusal.into()) }),
+            Ok(volume) => {
+                let extents = Extents::new();
+                let task = StatusTask { tag, volume, at, range, resolved: 0, extents };
+                let task = self.statuses.tasks.insert(task);
+                self.resolve_status(task);
+            }
+        }
+    }
+
+    pub(crate) fn resolve_status(&mut self, number: u32) {
+        let Some(mut task) = self.statuses.tasks.remove(number) else { return };
+        while task.resolved < task.range.count && task.extents.len() < EXTENTS_MAX {
+            let block = BlockNo::new(task.range.start.get() + task.resolved);
+            let first = block.index_in_slot();
+            let count = (SLOT_BLOCKS - first).min((task.range.count - task.resolved) as usize);
+            let Some(held) = self.held_blocks(task.volume, task.at, block.slot()) else {
+                if self.replicas.get(task.volume).is_none() {
+                    let result = Err(Refusal::Unknown.into());
+                    self.out.say(Event::Status { tag: task.tag, result });
+                    return;
+                }
+                let at = task.volume;
+                // The place that was just emptied is the next to be filled.
+                let again = self.statuses.tasks.insert(task);
+                assert_eq!(again, number, "a task keeps its number");
+                return self.storage.wait_for_leaf(
+                    self.replicas,
+                    at,
+                    block.slot(),
+                    Waiter::Status(number),
+                );
+            };
+            for i in first..first + count {
+                add(&mut task.extents, held & (1 << i) != 0);
+            }
+            task.resolved += count as u64;
+        }
+        self.out.say(Event::Status { tag: task.tag, result: Ok(task.extents) });
+    }
+
+    /// The blocks of a slot that hold data; `None`: its map leaf is not in
+    /// memory, or the volume has gone.
+    fn held_blocks(&mut self, at: VolIx, lsn: Lsn, slot: SlotNo) -> Option<BlockMask> {
+        let volume = self.replicas.get(at)?;
+        let seen = lsn.max(volume.log.floor());
+        let (mut wanted, mut held) = (BlockMask::MAX, 0);
+        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
+            let take = wanted & covers;
+            if take == 0 {
+                continue;
+            }
+            wanted &= !take;
+            if volume.log.record(lsn).is_some_and(|record| record.op.stores_data()) {
+                held |= take;
+            }
+        }
+        if wanted == 0 {
+            return Some(held);
+        }
+        match self.storage.store.lookup(volume.id, slot) {
+            MapLookup::Miss => None,
+            MapLookup::Absent => Some(held),
+            MapLookup::Record(map) => Some(held | (map.mask & wanted)),
+        }
+    }
+
+    pub(crate) fn fail_status(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
+        let Some(task) = self.statuses.tasks.remove(number) else { return };
+        let gone = self.replicas.get(task.volume).is_none();
+        let error = match error {
+            Some(error) => error.into(),
+            None if gone => Refusal::Unknown.into(),
+            None => ReadError::Corrupt { block: slot.first_block().get() },
+        };
+        self.out.say(Event::Status { tag: task.tag, result: Err(error) });
+    }
+}
+
+fn add(extents: &mut Extents, held: bool) {
+    match extents.last_mut() {
+        Some((blocks, last)) if *last == held => *blocks += 1,
+        _ => extents.push((1, held)),
+    }
+}

@@ -1,0 +1,128 @@
+//! Resolves a slot as of a given LSN to the device location of each block, for catch-up and
+//! digests.
+
+use crate::disk_store::{
+    read::find::{BlockLocator, bits},
+    rebuild::copy::{CopyRun, add_block},
+    record::LogOp,
+    replica::VolIx,
+};
+use crate::store::{MapLookup, PhysSlot};
+use holdfast_io::FileId;
+use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, unbind_crc};
+use holdfast_wire::BlockAuths;
+
+/// A slot that will be handed out.
+#[derive(Debug)]
+pub(crate) struct SlotItem {
+    pub(crate) slot: SlotNo,
+    pub(crate) lsn: Lsn,
+    pub(crate) mask: BlockMask,
+    /// The authentication metadata of the present blocks.
+    pub(crate) auth: BlockAuths,
+}
+
+/// A slot as of some LSN.
+pub(crate) struct SlotView {
+    pub(crate) lsn: Lsn,
+    mask: BlockMask,
+    /// Place and checksum of each present block.
+    at: [(FileId, u64, u32); SLOT_BLOCKS],
+    auth: BlockAuths,
+}
+
+impl SlotView {
+    /// Converts the view to a reply item, and adds its blocks to the read list.
+    pub(crate) fn item(&self, slot: SlotNo, number: u32, runs: &mut Vec<CopyRun>) -> SlotItem {
+        for i in (0..SLOT_BLOCKS).filter(|i| self.mask & (1 << i) != 0) {
+            let (file, offset, crc) = self.at[i];
+            let block = slot.first_block().get() + i as u64;
+            add_block(runs, number, block, (file, offset), crc);
+        }
+        SlotItem { slot, lsn: self.lsn, mask: self.mask, auth: self.auth.clone() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.mask == 0
+    }
+}
+
+/// Why a slot cannot be viewed now.
+pub(crate) enum ViewError {
+    /// The map leaf is not in memory.
+    Miss,
+    /// The volume has gone.
+    Gone,
+}
+
+impl BlockLocator<'_> {
+    /// Locates each block of the slot as of `seen`, which must be durable and not below the floor.
+    pub(crate) fn view_slot(
+        &mut self,
+        at: VolIx,
+        seen: Lsn,
+        slot: SlotNo,
+    ) -> Result<Option<SlotView>, ViewError> {
+        let Some(volume) = self.replicas.get(at) else { return Err(ViewError::Gone) };
+        let map = match self.store.lookup(volume.id, slot) {
+            MapLookup::Miss => return Err(ViewError::Miss),
+            MapLookup::Absent => None,
+            MapLookup::Record(map) => Some(map),
+        };
+        let none = (FileId(0), 0, 0);
+        let mut view =
+            SlotView { lsn: Lsn::ZERO, mask: 0, at: [none; SLOT_BLOCKS], auth: BlockAuths::NONE };
+        let mut wanted = BlockMask::MAX;
+        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
+            // A fetched slot has what records at or below its LSN did.
+            if map.is_some_and(|map| lsn <= map.lsn) {
+                break;
+            }
+            view.lsn = view.lsn.max(lsn);
+            let take = wanted & covers;
+            wanted &= !take;
+            let Some(record) = volume.log.record(lsn) else {
+                unreachable!("the index names records of the log")
+            };
+            for i in (0..SLOT_BLOCKS).filter(|i| take & (1 << i) != 0) {
+                let block = slot.first_block().get() + i as u64;
+                view.at[i] = match &record.op {
+                    LogOp::Write { range, crcs, .. } => {
+                        let nth = (block - range.start.get()) as usize;
+                        let Some(at) = record.logged.and_then(|logged| logged.payload_at) else {
+                            unreachable!("what is durable has its place")
+                        };
+                        let ring = self.ring;
+                        (ring.file, ring.offset(at.plus((nth * BLOCK_BYTES) as u64)), crcs[nth])
+                    }
+                    LogOp::Fresh { range, crcs, slots, .. } => {
+                        let nth = (block - range.start.get()) as usize;
+                        let (file, base) = self.store.location(PhysSlot(slots[nth / SLOT_BLOCKS]));
+                        (file, base + (i * BLOCK_BYTES) as u64, crcs[nth])
+                    }
+                    LogOp::Discard { .. } => continue,
+                    LogOp::EpochStart | LogOp::Resize { .. } => {
+                        unreachable!("it covers no block")
+                    }
+                };
+                view.mask |= 1 << i;
+            }
+        }
+        if let Some(map) = map {
+            view.lsn = view.lsn.max(map.lsn);
+            for i in (0..SLOT_BLOCKS).filter(|i| map.mask & wanted & (1 << i) != 0) {
+                let Some(phys) = map.phys else { break };
+                let (file, base) = self.store.location(phys);
+                let block = BlockNo::new(slot.first_block().get() + i as u64);
+                let crc = unbind_crc(map.crcs[i], volume.id, block);
+                view.at[i] = (file, base + (i * BLOCK_BYTES) as u64, crc);
+                view.mask |= 1 << i;
+            }
+        }
+        if volume.encrypted {
+            let stamps = self.slot_auth(at, seen, slot);
+            view.auth = bits(view.mask).map(|i| stamps[i]).collect();
+        }
+        Ok((view.lsn > Lsn::ZERO).then_some(view))
+    }
+}

@@ -1,0 +1,10 @@
+//! The source and sink sides of catch-up, and the comparison of replicas.
+
+pub(crate) mod calls;
+pub(crate) mod copy;
+pub(crate) mod digest;
+pub(crate) mod fill;
+pub(crate) mod jump;
+pub(crate) mod source;
+pub(crate) mod tasks;
+pub(crate) mod waiters;

@@ -1,0 +1,125 @@
+//! The disk store's calls for catching up and comparing replicas.
+//!
+//! The replica that lacks records is the *sink*, and the one that has them is the *source*. These
+//! calls are the two ends of the protocol in `holdfast_wire::catchup`. The layer above the disk
+//! store decides which replica to ask, and in what order.
+
+use crate::disk_store::{DiskStore, ReadError, Tag};
+use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
+use holdfast_wire::{
+    Credits, Refusal,
+    catchup::{SlotCopy, SourceState},
+};
+
+/// Maximum number of slots in one [`DiskStore::digest`] (4 GiB of data). It bounds the reply (5 MiB)
+/// and the duration of the call.
+pub const DIGEST_SLOTS_MAX: u64 = 65536;
+
+/// Maximum duration of a hold. It is far longer than a comparison takes between two renewals.
+pub const HOLD_MS_MAX: u64 = 60_000;
+
+/// What a replica holds of a slot at some LSN, as read back from its device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotDigest {
+    /// The slot's address in the volume.
+    pub slot: SlotNo,
+    /// Blocks present.
+    pub mask: BlockMask,
+    /// The `block_crc` of each present block, mixed with any authentication metadata. Absent blocks
+    /// have zero.
+    pub crcs: [u32; SLOT_BLOCKS],
+}
+
+/// The reason that fetched slots could not be stored.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum FillError {
+    /// The replica refuses: it is gone, suspect, or has records that it has not
+    /// applied. [`Refusal::Full`]: too many calls are open at once.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The disk has no room for it.
+    #[error("the disk is full")]
+    Full,
+    /// The source's reply is invalid.
+    #[error("invalid reply from the catch-up source: {0}")]
+    Malformed(&'static str),
+    /// A page of the replica's own map cannot be read.
+    #[error("the replica's map cannot be read: {0}")]
+    Map(#[from] ReadError),
+}
+
+impl DiskStore {
+    /// On the source, reports this replica's state. If its log starts after `above + 1`, it first
+    /// applies everything up to `settle`. Otherwise the sink needs only records. Answered by
+    /// [`Event::SourceOpened`](crate::disk_store::Event::SourceOpened).
+    pub fn source_open(&mut self, tag: Tag, volume: VolumeId, above: Lsn, settle: Lsn) {
+        self.awaiter().take_source_open(tag, volume, above, settle);
+    }
+
+    /// On the source, reads one reply's worth of slots from `from` onward whose LSN exceeds
+    /// `above`, including discarded ones. Answered by
+    /// [`Event::SourceSlots`](crate::disk_store::Event::SourceSlots).
+    pub fn source_slots(&mut self, tag: Tag, volume: VolumeId, from: SlotNo, above: Lsn) {
+        self.copier().take_source_slots(tag, volume, from, above);
+    }
+
+    /// On the source, reads one reply's worth of records from `from` onward, or none if the log
+    /// does not contain `from`. It includes uncommitted records that match the current engine's
+    /// log. Answered by [`Event::SourceRecords`](crate::disk_store::Event::SourceRecords).
+    pub fn source_records(&mut self, tag: Tag, volume: VolumeId, from: Lsn) {
+        self.copier().take_source_records(tag, volume, from);
+    }
+
+    /// On the sink, stores slots from a source whose applied LSN was `applied`. Slots that are
+    /// already as new are skipped. The caller must have verified the data's checksums. Answered by
+    /// [`Event::Filled`](crate::disk_store::Event::Filled).
+    pub fn fill(&mut self, tag: Tag, volume: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
+        self.filler().take_fill(tag, volume, slots, applied);
+    }
+
+    /// On the sink, moves the log to `opened.applied` after all slots changed up to that LSN are
+    /// stored. [`Event::FillDone`](crate::disk_store::Event::FillDone) reports that this is durable.
+    pub fn fill_done(&mut self, tag: Tag, volume: VolumeId, opened: SourceState) {
+        self.filler().take_fill_done(tag, volume, opened);
+    }
+
+    /// On the sink, applies the whole log, waiting for unsettled records to settle. A second call
+    /// for the same volume replaces the first. Answered by
+    /// [`Event::SettledAll`](crate::disk_store::Event::SettledAll).
+    pub fn settle_all(&mut self, tag: Tag, volume: VolumeId) {
+        self.awaiter().take_settle_all(tag, volume);
+    }
+
+    /// Stops applying above the current settled LSN, and returns that LSN. Writes continue.
+    ///
+    /// The hold lasts until [`Self::release`] or until `until_ms` on the clock of [`Self::tick`],
+    /// but at most [`HOLD_MS_MAX`]. A second call only changes the deadline. The hold ends early if
+    /// it leaves the WAL or the volume without space, or if it blocks a catch-up.
+    pub fn hold(&mut self, volume: VolumeId, until_ms: u64) -> Result<Lsn, Refusal> {
+        let at = self.replicas.may_show(&self.health, volume)?;
+        self.replicas.hold(at, until_ms, self.clock.now_ms())
+    }
+
+    /// Ends a hold.
+    pub fn release(&mut self, volume: VolumeId) {
+        self.replicas.end_hold(volume);
+    }
+
+    /// Computes digests as of LSN `at` for `count` slots starting at `from`, up to
+    /// [`DIGEST_SLOTS_MAX`]. The data is read from the slots or the WAL on the device and verified
+    /// against the stored checksums. Empty slots are omitted. Answered by
+    /// [`Event::Digest`](crate::disk_store::Event::Digest).
+    pub fn digest(&mut self, tag: Tag, volume: VolumeId, at: Lsn, from: SlotNo, count: u64) {
+        self.copier().take_digest(tag, volume, at, from, count);
+    }
+
+    /// Returns [`Self::credits`] limited to this volume's share of the WAL, which keeps its
+    /// unsettled records below the space that remains for all volumes.
+    #[must_use]
+    pub fn credits_of(&self, volume: VolumeId) -> Credits {
+        match self.replicas.serving(volume) {
+            Ok(at) => self.creditor().credits_of_volume(at),
+            Err(_) => self.creditor().credits_now(),
+        }
+    }
+}

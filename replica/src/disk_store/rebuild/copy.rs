@@ -1,0 +1,343 @@
+//! Reads slots and records for catch-up and comparison. Every block read from the device is
+//! verified against its checksum before it is returned.
+//!
+//! As in `read.rs`, data may move between the lookup and the read, so a mismatch restarts the whole
+//! lookup. A block is reported as corrupt if it fails twice with the same location and checksum, or
+//! if the retries run out.
+
+use crate::disk_store::{
+    Event, ReadError, Tag,
+    clock::TickClock,
+    health::DiskStoreHealth,
+    output::OutputQueues,
+    read::find::BlockLocator,
+    read::waiters::Waiter,
+    rebuild::digest::DigestTask,
+    rebuild::source::{RecordsTask, SlotsTask},
+    replica::VolIx,
+    replicas::ReplicaTable,
+    slab::Slab,
+    storage::Storage,
+    token::{IoPurpose, token},
+};
+use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
+use holdfast_types::{BLOCK_BYTES, SlotNo, block_crc};
+use holdfast_wal::Ring;
+use holdfast_wire::{BlockCrcs, Refusal};
+use std::collections::VecDeque;
+
+/// Maximum payload of one reply. A single record may exceed it.
+pub(crate) const COPY_BYTES_MAX: usize = 4 << 20;
+/// Maximum slot data in one reply to a full rebuild while clients use the disk. A client request
+/// that queues behind it waits about as long as its own service time.
+pub const SLOTS_BYTES_BESIDE_CLIENTS: usize = 128 << 10;
+/// Maximum number of requests in progress, which bounds their payload to 64 MiB.
+const COPY_TASKS_MAX: usize = 16;
+/// Maximum number of their disk reads in flight, in addition to up to 256 client reads.
+const COPY_READS_MAX: usize = 16;
+/// Maximum number of retries after data has moved (see `read.rs`).
+const COPY_RETRIES_MAX: u8 = 16;
+
+/// A request that needs disk reads.
+#[derive(Debug)]
+struct CopyTask {
+    tag: Tag,
+    volume: VolIx,
+    what: CopyKind,
+    runs: Vec<CopyRun>,
+    /// Runs queued or in flight.
+    waiting: u32,
+    retries: u8,
+    /// The mismatches of the previous attempt.
+    before: Vec<CopyCrcMismatch>,
+    error: Option<ReadError>,
+}
+
+#[derive(Debug)]
+pub(crate) enum CopyKind {
+    Slots(SlotsTask),
+    Digest(DigestTask),
+    Records(RecordsTask),
+}
+
+/// Consecutive blocks of one item (a slot or a record) that are contiguous on disk.
+#[derive(Debug)]
+pub(crate) struct CopyRun {
+    /// Number of the item in the answer.
+    pub(crate) item: u32,
+    /// The first block.
+    block: u64,
+    file: FileId,
+    offset: u64,
+    pub(crate) crcs: BlockCrcs,
+    pub(crate) data: Option<Buf>,
+    bad: Option<CopyCrcMismatch>,
+}
+
+impl CopyRun {
+    fn new(item: u32, block: u64, (file, offset): (FileId, u64), crc: u32) -> Self {
+        let crcs = BlockCrcs::from_iter([crc]);
+        Self { item, block, file, offset, crcs, data: None, bad: None }
+    }
+
+    /// Extends the run with a block if it is next both in the volume and on the device.
+    fn continues(&mut self, item: u32, block: u64, place: (FileId, u64), crc: u32) -> bool {
+        let blocks = self.crcs.len() as u64;
+        let next = (self.file, self.offset + blocks * BLOCK_BYTES as u64);
+        let fits = self.item == item && self.block + blocks == block && next == place;
+        if fits {
+            self.crcs.push(crc);
+        }
+        fits
+    }
+}
+
+/// A block that did not match its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct CopyCrcMismatch {
+    block: u64,
+    file: FileId,
+    offset: u64,
+    crc: u32,
+}
+
+/// All catch-up and digest reads in progress on one disk.
+#[derive(Debug)]
+pub(crate) struct Copies {
+    tasks: Slab<CopyTask>,
+    /// Runs to be read: task and run.
+    queue: VecDeque<(u32, u32)>,
+    in_flight: usize,
+    /// Maximum slot data in one reply. A single slot may exceed it.
+    slots_bytes_max: usize,
+}
+
+impl Copies {
+    pub(crate) fn new(slots_bytes_max: usize) -> Self {
+        Self { tasks: Slab::default(), queue: VecDeque::new(), in_flight: 0, slots_bytes_max }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+}
+
+/// Adds a block to the read list, extending the last run if possible.
+pub(crate) fn add_block(
+    runs: &mut Vec<CopyRun>,
+    item: u32,
+    block: u64,
+    place: (FileId, u64),
+    crc: u32,
+) {
+    if !runs.last_mut().is_some_and(|last| last.continues(item, block, place, crc)) {
+        runs.push(CopyRun::new(item, block, place, crc));
+    }
+}
+
+/// Serves the requests that need disk reads. The lookups are in `source` and `digest`.
+pub(crate) struct Copier<'a> {
+    pub(crate) copies: &'a mut Copies,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) ring: &'a Ring,
+    pub(crate) clock: &'a TickClock,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl Copier<'_> {
+    pub(crate) fn finder(&mut self) -> BlockLocator<'_> {
+        BlockLocator { store: &mut self.storage.store, replicas: self.replicas, ring: self.ring }
+    }
+
+    /// Starts serving a request, or rejects it if too many are in progress.
+    pub(crate) fn start_copy(&mut self, tag: Tag, volume: VolIx, what: CopyKind) {
+        if self.copies.tasks.len() >= COPY_TASKS_MAX {
+            return self.out.say(what.answer_error(tag, Refusal::Full.into()));
+        }
+        let (runs, before) = (Vec::new(), Vec::new());
+        let task =
+            CopyTask { tag, volume, what, runs, waiting: 0, retries: 0, before, error: None };
+        let number = self.copies.tasks.insert(task);
+        self.resume_copy(number);
+    }
+
+    /// Looks up and reads the next blocks. Suspends if a map leaf must be loaded.
+    pub(crate) fn resume_copy(&mut self, number: u32) {
+        let Some(mut task) = self.copies.tasks.remove(number) else { return };
+        if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
+            return self.out.say(task.what.answer_error(task.tag, Refusal::Unknown.into()));
+        }
+        let (at, runs) = (task.volume, &mut task.runs);
+        let looked = match &mut task.what {
+            CopyKind::Slots(slots) => {
+                self.look_up_slots(at, slots, runs, self.copies.slots_bytes_max)
+            }
+            CopyKind::Digest(digest) => self.look_up_digest(at, digest, runs),
+            CopyKind::Records(records) => Ok(self.look_up_records(at, records, runs)),
+        };
+        let missing = match looked {
+            Ok(missing) => missing,
+            Err(error) => return self.out.say(task.what.answer_error(task.tag, error)),
+        };
+        task.waiting = if missing.is_none() { task.runs.len() as u32 } else { 0 };
+        let waiting = task.waiting;
+        // The place that was just emptied is the next to be filled.
+        let again = self.copies.tasks.insert(task);
+        assert_eq!(again, number, "a task keeps its number");
+        match missing {
+            Some(slot) => self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Copy(number)),
+            None if waiting == 0 => self.copy_is_read(number),
+            None => {
+                self.copies.queue.extend((0..waiting).map(|run| (number, run)));
+                self.start_copy_reads();
+            }
+        }
+    }
+
+    fn start_copy_reads(&mut self) {
+        while self.copies.in_flight < COPY_READS_MAX {
+            let Some((number, at)) = self.copies.queue.pop_front() else { return };
+            let task = self.copies.tasks.get_mut(number);
+            let Some(run) = task.and_then(|task| task.runs.get(at as usize)) else {
+                unreachable!("a task stays until its runs are read")
+            };
+            let (file, offset) = (run.file, run.offset);
+            let buf = self.out.pool.alloc(run.crcs.len() * BLOCK_BYTES);
+            self.copies.in_flight += 1;
+            self.out.ops.push(token(IoPurpose::Copy, number, at), Op::Read { file, offset, buf });
+        }
+    }
+
+    pub(crate) fn copy_read(&mut self, number: u32, at: u32, result: Result<OpResult, DiskError>) {
+        self.copies.in_flight -= 1;
+        let Some(task) = self.copies.tasks.get_mut(number) else {
+            unreachable!("a read without a task ended")
+        };
+        task.waiting -= 1;
+        match result {
+            Ok(OpResult::Read(buf)) => {
+                let is_digest = matches!(task.what, CopyKind::Digest(_));
+                task.runs[at as usize].verify(buf.freeze(), is_digest);
+            }
+            Ok(other) => unreachable!("a read ended as {other:?}"),
+            Err(error) => task.error = Some(error.into()),
+        }
+        let ended = task.waiting == 0;
+        if ended {
+            self.copy_is_read(number);
+        }
+        self.start_copy_reads();
+    }
+
+    /// After all reads have completed, replies, continues with the next batch, or retries a
+    /// mismatch.
+    fn copy_is_read(&mut self, number: u32) {
+        let Some(mut task) = self.copies.tasks.remove(number) else { return };
+        let bad: Vec<CopyCrcMismatch> = task.runs.iter().filter_map(|run| run.bad).collect();
+        if task.error.is_none() && !bad.is_empty() {
+            if self.gives_up_applied(&mut task) {
+                // What is left is asked for again.
+            } else if let Some(same) = bad.iter().find(|bad| task.before.contains(bad)) {
+                task.error = Some(ReadError::Corrupt { block: same.block });
+            } else if task.retries >= COPY_RETRIES_MAX {
+                task.error = Some(ReadError::Corrupt { block: bad[0].block });
+            }
+        }
+        if let Some(error) = task.error {
+            return self.out.say(task.what.answer_error(task.tag, error));
+        }
+        if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
+            return self.out.say(task.what.answer_error(task.tag, Refusal::Unknown.into()));
+        }
+        if bad.is_empty() {
+            (task.retries, task.before) = (0, Vec::new());
+            if let Some(event) = self.answer_copy(&mut task) {
+                return self.out.say(event);
+            }
+        } else {
+            task.retries += 1;
+            task.before = bad;
+            match &mut task.what {
+                CopyKind::Slots(slots) => slots.rewind(),
+                CopyKind::Digest(digest) => digest.rewind(),
+                CopyKind::Records(records) => records.rewind(),
+            }
+        }
+        task.runs.clear();
+        let again = self.copies.tasks.insert(task);
+        assert_eq!(again, number, "a task keeps its number");
+        self.resume_copy(number);
+    }
+
+    /// Handles a mismatch in a record that is applied or being applied, and so may have been
+    /// overwritten legitimately. Returns whether the reply was cut short before that record.
+    fn gives_up_applied(&self, task: &mut CopyTask) -> bool {
+        let Some(volume) = self.replicas.get(task.volume) else { return false };
+        let CopyKind::Records(records) = &mut task.what else { return false };
+        let bad = task.runs.iter().find(|run| run.bad.is_some());
+        bad.is_some_and(|bad| records.gives_up_applied(bad.item, volume.log.floor()))
+    }
+
+    fn answer_copy(&mut self, task: &mut CopyTask) -> Option<Event> {
+        let tag = task.tag;
+        let floor = self.replicas.get(task.volume)?.log.floor();
+        let runs = std::mem::take(&mut task.runs);
+        match &mut task.what {
+            CopyKind::Slots(slots) => {
+                let (copies, next) = slots.take_answer(runs);
+                Some(Event::SourceSlots { tag, result: Ok((copies, next, floor)) })
+            }
+            CopyKind::Records(records) => {
+                let settled = self.replicas.get(task.volume)?.log.settled();
+                let (records, prev_epoch) = records.take_answer(&self.out.pool, runs);
+                Some(Event::SourceRecords { tag, result: Ok((records, prev_epoch, settled)) })
+            }
+            CopyKind::Digest(digest) => {
+                digest.take_wave(&runs);
+                let slots = digest.take_answer()?;
+                Some(Event::Digest { tag, result: Ok(slots) })
+            }
+        }
+    }
+
+    /// Fails a request whose map leaf could not be loaded.
+    pub(crate) fn fail_copy(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
+        let Some(task) = self.copies.tasks.remove(number) else { return };
+        let gone = self.replicas.get(task.volume).is_none();
+        let error = match error {
+            Some(error) => error.into(),
+            None if gone => Refusal::Unknown.into(),
+            None => ReadError::Corrupt { block: slot.first_block().get() },
+        };
+        self.out.say(task.what.answer_error(task.tag, error));
+    }
+}
+
+impl CopyRun {
+    /// Verifies the data of a run. With `drop_data`, the data is discarded afterwards.
+    fn verify(&mut self, read: Buf, drop_data: bool) {
+        let blocks = read.chunks_exact(BLOCK_BYTES).zip(&self.crcs);
+        let bad = blocks.enumerate().find(|(_, (block, crc))| block_crc(block) != **crc);
+        self.bad = bad.map(|(i, (_, crc))| CopyCrcMismatch {
+            block: self.block + i as u64,
+            file: self.file,
+            offset: self.offset + (i * BLOCK_BYTES) as u64,
+            crc: *crc,
+        });
+        if !drop_data {
+            self.data = Some(read.slice(0..self.crcs.len() * BLOCK_BYTES));
+        }
+    }
+}
+
+impl CopyKind {
+    fn answer_error(&self, tag: Tag, error: ReadError) -> Event {
+        match self {
+            Self::Slots(_) => Event::SourceSlots { tag, result: Err(error) },
+            Self::Digest(_) => Event::Digest { tag, result: Err(error) },
+            Self::Records(_) => Event::SourceRecords { tag, result: Err(error) },
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Digests for comparing replicas: the checksums of a replica's contents at a given LSN, read back
+//! from the device. A hold (`hold`) keeps that state from being overwritten in the meantime.
+
+use crate::disk_store::{
+    Event, ReadError, Tag,
+    read::view::{SlotItem, ViewError},
+    rebuild::calls::{DIGEST_SLOTS_MAX, SlotDigest},
+    rebuild::copy::{COPY_BYTES_MAX, Copier, CopyKind, CopyRun},
+    rebuild::source::bytes_of,
+    replica::VolIx,
+};
+use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
+use holdfast_wire::Refusal;
+
+/// A digest request, processed in batches (*waves*) of slots.
+#[derive(Debug)]
+pub(crate) struct DigestTask {
+    at: Lsn,
+    /// Where the wave began.
+    from: u64,
+    next: u64,
+    end: u64,
+    /// Slots that the index names, ascending: the map may have no leaf for them.
+    indexed: Vec<SlotNo>,
+    items: Vec<SlotItem>,
+    found: Vec<SlotDigest>,
+}
+
+impl DigestTask {
+    pub(crate) fn rewind(&mut self) {
+        self.next = self.from;
+        self.items.clear();
+    }
+
+    /// Adds the digests of a batch that has been read and verified.
+    pub(crate) fn take_wave(&mut self, runs: &[CopyRun]) {
+        let mut read = runs.iter().flat_map(|run| run.crcs.iter().copied());
+        for SlotItem { slot, mask, auth: stamps, .. } in self.items.drain(..) {
+            let mut stamps = stamps.iter();
+            let mut crcs = [0; SLOT_BLOCKS];
+            for (i, crc) in crcs.iter_mut().enumerate().filter(|(i, _)| mask & (1 << i) != 0) {
+                let Some(found) = read.next() else { unreachable!("every block was read ({i})") };
+                *crc = stamps.next().map_or(found, |stamp| stamp.digest(found));
+            }
+            self.found.push(SlotDigest { slot, mask, crcs });
+        }
+        self.from = self.next;
+    }
+
+    /// Returns the result if the last batch has been processed.
+    pub(crate) fn take_answer(&mut self) -> Option<Vec<SlotDigest>> {
+        (self.next >= self.end).then(|| std::mem::take(&mut self.found))
+    }
+}
+
+impl Copier<'_> {
+    pub(crate) fn take_digest(
+        &mut self,
+        tag: Tag,
+        id: VolumeId,
+        at: Lsn,
+        from: SlotNo,
+        count: u64,
+    ) {
+        let volume = match self.replicas.may_show(self.health, id) {
+            Ok(volume) => volume,
+            Err(refusal) => {
+                return self.out.say(Event::Digest { tag, result: Err(refusal.into()) });
+            }
+        };
+        let from = from.get();
+        let end = from.saturating_add(count.min(DIGEST_SLOTS_MAX));
+        let index = self.replicas.get(volume).map(|volume| &volume.index);
+        let slots = index.into_iter().flat_map(|index| index.slots().map(|(slot, _)| slot));
+        let mut indexed: Vec<_> = slots.filter(|s| (from..end).contains(&s.get())).collect();
+        indexed.sort_unstable();
+        let (items, found) = (Vec::new(), Vec::new());
+        let task = DigestTask { at, from, next: from, end, indexed, items, found };
+        self.start_copy(tag, volume, CopyKind::Digest(task));
+    }
+
+    /// Looks up the next batch. Returns a slot if its map leaf must be loaded first.
+    pub(crate) fn look_up_digest(
+        &mut self,
+        at: VolIx,
+        task: &mut DigestTask,
+        runs: &mut Vec<CopyRun>,
+    ) -> Result<Option<SlotNo>, ReadError> {
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
+        let (id, log) = (volume.id, &volume.log);
+        if task.at < log.floor() {
+            return Err(ReadError::Overwritten { applied: log.floor() });
+        }
+        let behind = log.firm() < task.at || !volume.is_exact_at(task.at);
+        if behind {
+            return Err(Refusal::Behind { wanted: task.at.max(volume.fetched) }.into());
+        }
+        let mut bytes = bytes_of(runs);
+        while task.next < task.end {
+            let from = SlotNo::new(task.next);
+            if bytes + SLOT_BYTES > COPY_BYTES_MAX {
+                break;
+            }
+            let mapped = self.storage.store.next_leaf(id, from);
+            let nth = task.indexed.partition_point(|slot| *slot < from);
+            let next = mapped.into_iter().chain(task.indexed.get(nth).copied()).min();
+            let Some(slot) = next.filter(|slot| slot.get() < task.end) else {
+                task.next = task.end;
+                break;
+            };
+            task.next = slot.get();
+            match self.finder().view_slot(at, task.at, slot) {
+                Err(ViewError::Gone) => return Err(Refusal::Unknown.into()),
+                Err(ViewError::Miss) => return Ok(Some(slot)),
+                Ok(Some(view)) if !view.is_empty() => {
+                    let item = view.item(slot, task.items.len() as u32, runs);
+                    bytes += item.mask.count_ones() as usize * BLOCK_BYTES;
+                    task.items.push(item);
+                }
+                Ok(_) => {}
+            }
+            task.next += 1;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,452 @@
+//! The sink side of a catch-up, which stores the slots fetched from a source.
+//!
+//! Fetched slots bypass the WAL, so nothing is overwritten in place. Each slot's data is written to
+//! a *fresh* physical slot, and the map record is then switched to it. The next checkpoint makes
+//! the new slot durable and frees the old one. That checkpoint also stores the source's applied LSN
+//! (*fetched*), so after a crash the store knows how far ahead of its own log some slots may be.
+//!
+//! A slot that is already as new locally is skipped. A discarded slot gets a tombstone even if it
+//! was never written here, because this replica may later be the source for one that has data
+//! there.
+//!
+//! Fetched slots wait while a pass is applying or a checkpoint is running, because maps must not
+//! change then.
+
+use crate::disk_store::{
+    Event, ReadError, Tag,
+    apply::pass::{ApplyPass, ApplyPhase},
+    clock::TickClock,
+    health::DiskStoreHealth,
+    output::OutputQueues,
+    read::block_auth::SlotAuth,
+    read::find::bits,
+    read::waiters::Waiter,
+    rebuild::calls::FillError,
+    rebuild::jump::{Jumps, LSN_MAX},
+    replica::VolIx,
+    replicas::ReplicaTable,
+    slab::Slab,
+    storage::{RESERVE_CHECKPOINTS, Storage},
+    token::{IoPurpose, token},
+};
+use crate::store::{MAP_SLOTS_MAX, MapLookup, MapRecord, PhysSlot};
+use holdfast_io::{Buf, DiskError, Op};
+use holdfast_types::{
+    BLOCK_BYTES, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, VolumeId, bound_crc,
+    mutant::{self, Mutant},
+};
+use holdfast_wire::{BlockAuth, Refusal, catchup::SlotCopy};
+
+/// Maximum number of calls in progress. Each holds one reply from a source, up to 4 MiB.
+const FILLS_MAX: usize = 16;
+/// Maximum number of slots in one call. A source examines at most 4096 per reply.
+const FILL_SLOTS_MAX: usize = 8192;
+
+/// A call of [`DiskStore::fill`](crate::disk_store::DiskStore::fill).
+#[derive(Debug)]
+struct FillTask {
+    tag: Tag,
+    volume: VolIx,
+    /// The source's applied LSN.
+    applied: Lsn,
+    slots: Vec<SlotCopy>,
+    /// The plans made so far, for a prefix of `slots`.
+    plans: Vec<SlotFillPlan>,
+    /// Number of plans that have been applied to the map.
+    turned: usize,
+    /// Number of writes in flight. Planning and map updates pause until they complete.
+    writes: u32,
+    /// Waits for a map leaf.
+    on_leaf: bool,
+    /// Found no free slot.
+    is_short: bool,
+    /// Number of checkpoints since the task last made progress.
+    checkpoints: u8,
+    failed: Option<FillError>,
+}
+
+/// What to do with one fetched slot.
+#[derive(Clone, Copy, Debug)]
+enum SlotFillPlan {
+    /// The local slot is already as new.
+    Keep,
+    Tombstone,
+    Move(PhysSlot),
+}
+
+/// The calls in progress that store fetched slots.
+#[derive(Debug, Default)]
+pub(crate) struct Fills {
+    tasks: Slab<FillTask>,
+    /// A map has changed since the last checkpoint began.
+    unsaved: bool,
+}
+
+impl Fills {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Whether any call is waiting for free slots.
+    pub(crate) fn is_short(&self) -> bool {
+        self.tasks.find(|task| task.is_short).is_some()
+    }
+
+    /// Whether a call of this volume is open.
+    pub(crate) fn is_filling(&self, at: VolIx) -> bool {
+        self.tasks.find(|task| task.volume == at).is_some()
+    }
+
+    /// Whether a checkpoint would save what was fetched.
+    pub(crate) fn are_unsaved(&self) -> bool {
+        self.unsaved
+    }
+
+    /// Records that the checkpoint now starting includes all fetched slots.
+    pub(crate) fn saved(&mut self) {
+        self.unsaved = false;
+    }
+}
+
+/// Stores fetched slots, and completes the transfer (`jump`).
+pub(crate) struct FillHandler<'a> {
+    pub(crate) fills: &'a mut Fills,
+    pub(crate) jumps: &'a mut Jumps,
+    pub(crate) replicas: &'a mut ReplicaTable,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) clock: &'a mut TickClock,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl FillHandler<'_> {
+    pub(crate) fn take_fill(&mut self, tag: Tag, id: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
+        let taken = self.may_fill(id).and_then(|at| {
+            match slots
+                .iter()
+                .find_map(|slot| fault_of(slot, applied, self.replicas.is_encrypted(at)))
+            {
+                Some(fault) => Err(FillError::Malformed(fault)),
+                None if slots.len() > FILL_SLOTS_MAX => {
+                    Err(FillError::Malformed("more slots than fit in one reply"))
+                }
+                None if self.fills.tasks.len() >= FILLS_MAX => Err(Refusal::Full.into()),
+                None => Ok(at),
+            }
+        });
+        let volume = match taken {
+            Err(error) => {
+                return self.out.say(Event::Filled { tag, result: Err(error) });
+            }
+            Ok(volume) => volume,
+        };
+        let task = FillTask {
+            tag,
+            volume,
+            applied,
+            plans: Vec::with_capacity(slots.len()),
+            slots,
+            turned: 0,
+            writes: 0,
+            on_leaf: false,
+            is_short: false,
+            checkpoints: 0,
+            failed: None,
+        };
+        self.clock.note_activity();
+        let number = self.fills.tasks.insert(task);
+        self.advance_fill(number);
+    }
+
+    /// The replica of a volume, if it can be a sink.
+    pub(crate) fn may_fill(&self, id: VolumeId) -> Result<VolIx, FillError> {
+        let at = self.replicas.may_show(self.health, id)?;
+        if self.health.has_failed() {
+            return Err(Refusal::DiskFailed.into());
+        }
+        // What is fetched next would be newer than what the log is about to begin with.
+        if self.jumps.is_jumping(at) {
+            return Err(FillError::Malformed("more slots after the end of the transfer"));
+        }
+        Ok(at)
+    }
+
+    /// Advances every call that can make progress. `checkpointed` means that a checkpoint just
+    /// ended.
+    pub(crate) fn turn_fills(&mut self, checkpointed: bool) {
+        if self.fills.tasks.is_empty() {
+            return;
+        }
+        for number in 0..self.fills.tasks.index_limit() {
+            let Some(task) = self.fills.tasks.get_mut(number) else { continue };
+            task.checkpoints += u8::from(checkpointed);
+            if !task.on_leaf {
+                self.advance_fill(number);
+            }
+        }
+    }
+
+    pub(crate) fn resume_fill(&mut self, number: u32) {
+        if let Some(task) = self.fills.tasks.get_mut(number) {
+            task.on_leaf = false;
+            self.advance_fill(number);
+        }
+    }
+
+    /// Fails a call whose map leaf could not be loaded.
+    pub(crate) fn fail_fill(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
+        if let Some(task) = self.fills.tasks.get_mut(number) {
+            task.on_leaf = false;
+            let block = slot.first_block().get();
+            let error = error.map_or(ReadError::Corrupt { block }, ReadError::Disk);
+            task.failed = Some(error.into());
+            self.advance_fill(number);
+        }
+    }
+
+    /// Records that a write has completed. The caller has already handled any error.
+    pub(crate) fn fill_written(&mut self, number: u32) {
+        let Some(task) = self.fills.tasks.get_mut(number) else {
+            unreachable!("a write without a task ended")
+        };
+        task.writes -= 1;
+        self.advance_fill(number);
+    }
+
+    fn advance_fill(&mut self, number: u32) {
+        let Some(mut task) = self.fills.tasks.remove(number) else { return };
+        if task.failed.is_none() {
+            let gone = self.replicas.get(task.volume).is_none_or(|volume| volume.closing);
+            if gone {
+                task.failed = Some(Refusal::Unknown.into());
+            } else if self.health.has_failed() {
+                task.failed = Some(Refusal::DiskFailed.into());
+            }
+        }
+        let mut missing = None;
+        while task.failed.is_none() && task.writes == 0 && missing.is_none() {
+            let before = (task.plans.len(), task.turned);
+            missing = match task.turned == task.plans.len() {
+                true => self.allocate_slots(number, &mut task),
+                false => self.turn_slots(&mut task),
+            };
+            if before == (task.plans.len(), task.turned) {
+                break;
+            }
+            task.checkpoints = 0;
+        }
+        let done = task.failed.is_some() || task.turned == task.slots.len();
+        if done && task.writes == 0 {
+            return self.end_fill(task);
+        }
+        let at = task.volume;
+        task.on_leaf = missing.is_some();
+        // The place that was just emptied is the next to be filled.
+        let again = self.fills.tasks.insert(task);
+        assert_eq!(again, number, "a task keeps its number");
+        if let Some(slot) = missing {
+            self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Fill(number));
+        }
+    }
+
+    fn end_fill(&mut self, task: FillTask) {
+        // After a failure nothing is allocated any more, so nothing need be freed.
+        if !self.health.has_failed() {
+            for plan in &task.plans[task.turned..] {
+                if let SlotFillPlan::Move(place) = plan {
+                    self.storage.store.free_unused(*place);
+                }
+            }
+        }
+        let result = match task.failed {
+            Some(error) => Err(error),
+            None => Ok(()),
+        };
+        self.out.say(Event::Filled { tag: task.tag, result });
+    }
+
+    /// Allocates physical slots and starts writing to them. Returns a slot if its map leaf must be
+    /// loaded first.
+    fn allocate_slots(&mut self, number: u32, task: &mut FillTask) -> Option<SlotNo> {
+        task.is_short = false;
+        while let Some(copy) = task.slots.get(task.plans.len()) {
+            let volume = self.replicas.get(task.volume)?.id;
+            let here = match self.storage.store.lookup(volume, copy.slot) {
+                MapLookup::Miss => return Some(copy.slot),
+                MapLookup::Absent => None,
+                MapLookup::Record(map) => Some(map.lsn),
+            };
+            if here.is_some_and(|here| here >= copy.lsn) {
+                task.plans.push(SlotFillPlan::Keep);
+                continue;
+            }
+            // A tombstone too may need a map page of its own.
+            let has_space = self.storage.available() > 0 || here.is_some();
+            let plan = match copy.mask {
+                0 => has_space.then_some(SlotFillPlan::Tombstone),
+                _ if self.storage.available() > 0 => {
+                    self.storage.store.alloc_run(1).map(|run| SlotFillPlan::Move(run.start))
+                }
+                _ => None,
+            };
+            let Some(plan) = plan else {
+                // First those that have places: what they replace becomes free.
+                if task.turned == task.plans.len() {
+                    let applying = self.apply_pass.is_under_way(self.replicas);
+                    task.is_short =
+                        self.storage.may_free_space(self.health, applying, task.checkpoints);
+                    if !task.is_short {
+                        task.failed = Some(FillError::Full);
+                    }
+                }
+                return None;
+            };
+            if let SlotFillPlan::Move(place) = plan {
+                task.writes += self.write_copy(number, place, copy);
+            }
+            task.plans.push(plan);
+        }
+        None
+    }
+
+    /// Starts writing a slot's blocks, and returns the number of writes.
+    fn write_copy(&mut self, number: u32, place: PhysSlot, copy: &SlotCopy) -> u32 {
+        let (file, base) = self.storage.store.location(place);
+        let mut left = BufCursor { bufs: &copy.data, at: 0 };
+        let mut writes = 0;
+        let mut i = 0;
+        while i < SLOT_BLOCKS {
+            let blocks = (i..SLOT_BLOCKS).take_while(|i| copy.mask & (1 << i) != 0).count();
+            if blocks == 0 {
+                i += 1;
+                continue;
+            }
+            let bufs = left.take(blocks * BLOCK_BYTES);
+            let offset = base + (i * BLOCK_BYTES) as u64;
+            self.out.ops.push(
+                token(IoPurpose::Fill, number, 0),
+                Op::Write { file, offset, bufs, durable: false },
+            );
+            writes += 1;
+            i += blocks;
+        }
+        writes
+    }
+
+    /// Switches map records to the written slots, for as long as the map may be changed.
+    fn turn_slots(&mut self, task: &mut FillTask) -> Option<SlotNo> {
+        while let Some(plan) = task.plans.get(task.turned).copied() {
+            let copy = &task.slots[task.turned];
+            let phase = self.apply_pass.phase();
+            if matches!(phase, ApplyPhase::Applying | ApplyPhase::Checkpoint) {
+                return None;
+            }
+            if self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit() {
+                // A checkpoint that comes of it helps, unless there is no room for one page.
+                if task.checkpoints > RESERVE_CHECKPOINTS {
+                    task.failed = Some(FillError::Full);
+                }
+                return None;
+            }
+            let volume = self.replicas.get_mut(task.volume)?;
+            let place = match plan {
+                SlotFillPlan::Keep => {
+                    task.turned += 1;
+                    continue;
+                }
+                SlotFillPlan::Tombstone => None,
+                SlotFillPlan::Move(place) => Some(place),
+            };
+            let here = match self.storage.store.lookup(volume.id, copy.slot) {
+                MapLookup::Miss => return Some(copy.slot),
+                MapLookup::Absent => None,
+                MapLookup::Record(map) => Some(map),
+            };
+            task.turned += 1;
+            if here.is_some_and(|here| here.lsn >= copy.lsn) {
+                // What was applied meanwhile is as new.
+                if let Some(place) = place {
+                    self.storage.store.free_unused(place);
+                }
+                continue;
+            }
+            // In the same checkpoint as the slot, or one before.
+            volume.fetched = volume.fetched.max(task.applied);
+            if let Some(state) = self.storage.store.volume_mut(volume.id) {
+                state.fetched = volume.fetched;
+            }
+            let record = record_of(volume.id, copy, place);
+            self.storage.store.update(volume.id, copy.slot, Some(record));
+            if volume.encrypted && !mutant::active(Mutant::StampsNotFetched) {
+                self.storage.store.set_auth(volume.id, copy.slot, &auth_of(copy));
+            }
+            self.fills.unsaved = true;
+            let (at, slot) = (task.volume, copy.slot);
+            self.storage.space.settle(self.replicas, at, slot, place.is_some());
+        }
+        None
+    }
+}
+
+fn record_of(volume: VolumeId, copy: &SlotCopy, phys: Option<PhysSlot>) -> MapRecord {
+    let mut crcs = [0; SLOT_BLOCKS];
+    let present = (0..SLOT_BLOCKS).filter(|i| copy.mask & (1 << i) != 0);
+    for (i, crc) in present.zip(&copy.crcs) {
+        let block = BlockNo::new(copy.slot.first_block().get() + i as u64);
+        crcs[i] = bound_crc(*crc, volume, block);
+    }
+    MapRecord { phys, lsn: copy.lsn, mask: copy.mask, flags: 0, crcs }
+}
+
+fn auth_of(copy: &SlotCopy) -> SlotAuth {
+    let mut stamps = [BlockAuth::HOLE; SLOT_BLOCKS];
+    for (i, stamp) in bits(copy.mask).zip(copy.crcs.auth().iter()) {
+        stamps[i] = *stamp;
+    }
+    stamps
+}
+
+/// Validates a slot from a source, and describes the problem if there is one.
+fn fault_of(copy: &SlotCopy, applied: Lsn, encrypted: bool) -> Option<&'static str> {
+    let blocks = copy.mask.count_ones() as usize;
+    let bytes: usize = copy.data.iter().map(|data| data.len()).sum();
+    let whole = copy.data.iter().all(|data| data.len().is_multiple_of(BLOCK_BYTES));
+    let SlotCopy { slot, lsn, crcs, .. } = copy;
+    let faults = [
+        (slot.get() >= MAP_SLOTS_MAX, "a slot number beyond the maximum volume size"),
+        (applied > LSN_MAX, "an applied LSN beyond the maximum"),
+        (*lsn == Lsn::ZERO || *lsn > applied, "a slot that is newer than its source"),
+        (crcs.len() != blocks, "the number of checksums differs from the number of blocks"),
+        (!crcs.suit(encrypted), "block authentication metadata that does not match the volume"),
+        (
+            bytes != blocks * BLOCK_BYTES || !whole,
+            "the data does not match the blocks marked present",
+        ),
+    ];
+    faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
+}
+
+/// Takes data off the front of a list of buffers.
+struct BufCursor<'a> {
+    bufs: &'a [Buf],
+    /// Bytes of the first that are taken.
+    at: usize,
+}
+
+impl BufCursor<'_> {
+    fn take(&mut self, mut bytes: usize) -> Vec<Buf> {
+        let mut taken = Vec::new();
+        while bytes > 0
+            && let Some((first, rest)) = self.bufs.split_first()
+        {
+            let count = bytes.min(first.len() - self.at);
+            taken.push(first.slice(self.at..self.at + count));
+            (bytes, self.at) = (bytes - count, self.at + count);
+            if self.at == first.len() {
+                (self.bufs, self.at) = (rest, 0);
+            }
+        }
+        taken
+    }
+}

@@ -1,0 +1,178 @@
+//! Completes the slot transfer of a catch-up. Once every slot that the source changed up to some
+//! LSN is stored, the empty log *jumps* to that LSN.
+//!
+//! One checkpoint persists the slots, their map pages, and the new applied LSN with its epoch
+//! history and size. Only then does the in-memory log jump and accept later records. A record
+//! logged earlier would follow a gap after a crash, so the replica keeps its old position and
+//! rejects records until the checkpoint is durable.
+
+use crate::disk_store::{
+    Event, Tag,
+    health::DiskStoreHealth,
+    log::{EPOCHS_KEPT, Jump, LogTransition, VolumeLog},
+    output::OutputQueues,
+    rebuild::calls::FillError,
+    rebuild::fill::FillHandler,
+    replica::VolIx,
+    replicas::ReplicaTable,
+};
+use crate::store::{MAP_SLOTS_MAX, SlotStore};
+use holdfast_types::{Epoch, Lsn, SLOT_BLOCKS, VolumeId};
+use holdfast_wire::{Refusal, catchup::SourceState};
+
+/// Blocks that a map can hold.
+const BLOCKS_MAX: u64 = MAP_SLOTS_MAX * SLOT_BLOCKS as u64;
+/// An upper bound on valid LSNs, low enough that later ones cannot overflow.
+pub(crate) const LSN_MAX: Lsn = Lsn::new(u64::MAX / 2);
+
+/// A jump that is waiting for its checkpoint.
+#[derive(Debug)]
+struct PendingJump {
+    tag: Tag,
+    volume: VolIx,
+    to: SourceState,
+    /// Whether the jump is included in the checkpoint that is running or waiting at its barrier.
+    staged: bool,
+}
+
+/// The pending jumps of a disk.
+#[derive(Debug, Default)]
+pub(crate) struct Jumps {
+    pending: Vec<PendingJump>,
+}
+
+impl Jumps {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, tag: Tag, volume: VolIx, to: SourceState) {
+        self.pending.push(PendingJump { tag, volume, to, staged: false });
+    }
+
+    /// Whether the volume has a pending jump.
+    pub(crate) fn is_jumping(&self, at: VolIx) -> bool {
+        self.pending.iter().any(|jump| jump.volume == at)
+    }
+
+    /// Whether any jump needs a checkpoint.
+    pub(crate) fn is_due(&self) -> bool {
+        self.pending.iter().any(|jump| !jump.staged)
+    }
+
+    /// Stages the pending jumps in the store for the next checkpoint.
+    pub(crate) fn stage(&mut self, replicas: &ReplicaTable, store: &mut SlotStore) {
+        for jump in &mut self.pending {
+            let volume = replicas.get(jump.volume);
+            let Some(volume) = volume.filter(|volume| !volume.closing) else { continue };
+            let Some(state) = store.volume_mut(volume.id) else { continue };
+            let SourceState { applied, applied_epoch, blocks, .. } = jump.to;
+            (state.applied, state.applied_epoch) = (applied, applied_epoch);
+            state.blocks = state.blocks.max(blocks);
+            state.epochs.clone_from(&jump.to.epochs);
+            jump.staged = true;
+        }
+    }
+
+    /// Performs the staged jumps after their checkpoint has become durable.
+    pub(crate) fn finish(&mut self, replicas: &mut ReplicaTable, out: &mut OutputQueues) {
+        let (staged, rest) = self.pending.drain(..).partition(|jump| jump.staged);
+        self.pending = rest;
+        for PendingJump { tag, volume, to, .. } in staged {
+            let Some(volume) = replicas.get_mut(volume) else {
+                let result = Err(Refusal::Unknown.into());
+                out.say(Event::FillDone { tag, result });
+                continue;
+            };
+            let SourceState { applied, applied_epoch, mut epochs, blocks, .. } = to;
+            epochs.drain(..epochs.len().saturating_sub(EPOCHS_KEPT));
+            volume.log.step(LogTransition::Jump(Jump { applied, applied_epoch, epochs, blocks }));
+            out.say(Event::FillDone { tag, result: Ok(()) });
+        }
+    }
+
+    /// Rejects the jumps whose disk has failed or whose replica is gone.
+    pub(crate) fn refuse_hopeless(
+        &mut self,
+        replicas: &ReplicaTable,
+        health: &DiskStoreHealth,
+        out: &mut OutputQueues,
+    ) {
+        if health.has_failed() {
+            for jump in std::mem::take(&mut self.pending) {
+                let result = Err(Refusal::DiskFailed.into());
+                out.say(Event::FillDone { tag: jump.tag, result });
+            }
+        }
+        let gone = |jump: &PendingJump| replicas.get(jump.volume).is_none() && !jump.staged;
+        for jump in self.pending.extract_if(.., |jump| gone(jump)) {
+            let result = Err(Refusal::Unknown.into());
+            out.say(Event::FillDone { tag: jump.tag, result });
+        }
+    }
+}
+
+impl FillHandler<'_> {
+    pub(crate) fn take_fill_done(&mut self, tag: Tag, id: VolumeId, opened: SourceState) {
+        let result = match self.try_fill_done(id, &opened) {
+            Ok(Some(volume)) => {
+                self.clock.note_activity();
+                return self.jumps.add(tag, volume, opened);
+            }
+            Ok(None) => Ok(()),
+            Err(error) => Err(error),
+        };
+        self.out.say(Event::FillDone { tag, result });
+    }
+
+    /// Validates a jump. Returns `None` if the log has already reached that LSN.
+    fn try_fill_done(
+        &self,
+        id: VolumeId,
+        opened: &SourceState,
+    ) -> Result<Option<VolIx>, FillError> {
+        let at = self.may_fill(id)?;
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
+        let log = &volume.log;
+        if self.fills.is_filling(at) {
+            return Err(FillError::Malformed("the transfer ended before all slots were received"));
+        }
+        if log.last() != log.applied() {
+            return Err(log.mismatch().into());
+        }
+        if opened.applied <= log.applied() {
+            return Ok(None);
+        }
+        match fault_of(opened, log) {
+            Some(fault) => Err(FillError::Malformed(fault)),
+            None => Ok(Some(at)),
+        }
+    }
+}
+
+/// Validates the state that a source reported, and describes the problem if there is one.
+fn fault_of(opened: &SourceState, log: &VolumeLog) -> Option<&'static str> {
+    let SourceState { applied, applied_epoch, epochs, blocks, .. } = opened;
+    let ascending = epochs
+        .windows(2)
+        .all(|pair| pair[0].epoch < pair[1].epoch && pair[0].first < pair[1].first);
+    let ends =
+        epochs.last().is_none_or(|last| last.first <= *applied && last.epoch == *applied_epoch);
+    let begins = epochs.first().is_none_or(|first| first.first > Lsn::ZERO);
+    // Logs that share what is applied here share its epoch (I2).
+    let there = match epochs.partition_point(|span| span.first <= log.applied()) {
+        0 => None,
+        n => Some(epochs[n - 1].epoch),
+    };
+    let matches =
+        there.is_none_or(|there| log.applied() == Lsn::ZERO || there == log.applied_epoch());
+    let faults = [
+        (!ascending || !ends || !begins, "an epoch history out of order"),
+        (*applied_epoch == Epoch::ZERO, "records without an epoch"),
+        (!matches, "its epoch history differs from this replica's"),
+        (*blocks < log.blocks(), "its volume is smaller than this replica's"),
+        (*blocks > BLOCKS_MAX, "its volume exceeds the maximum size"),
+        (*applied > LSN_MAX, "an applied LSN beyond the maximum"),
+    ];
+    faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
+}

@@ -1,0 +1,291 @@
+//! The source side of a catch-up, which reads slots and records. `awaited` reports its state.
+//!
+//! Slots are served as of the *floor*, so records that a pass is applying count as applied. They
+//! are settled, and their slots may be partly overwritten, so their data comes from the WAL until
+//! the map is updated. Every slot served is therefore exact as of its LSN and contains only
+//! committed data (invariant I7).
+
+use crate::disk_store::{
+    Event, ReadError, Tag,
+    read::view::{SlotItem, ViewError},
+    rebuild::copy::{
+        COPY_BYTES_MAX, Copier, CopyKind, CopyRun, SLOTS_BYTES_BESIDE_CLIENTS, add_block,
+    },
+    record::LogOp,
+    replica::VolIx,
+};
+use crate::store::PhysSlot;
+use holdfast_io::{Buf, BufPool, FileId};
+use holdfast_types::{
+    BLOCK_BYTES, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId,
+};
+use holdfast_wire::{BlockCrcs, Record, RecordOp, Refusal, catchup::SlotCopy};
+use std::iter::Peekable;
+
+/// Maximum number of map records examined, or log records returned, per reply. It keeps a turn
+/// short.
+const LOOKED_MAX: usize = 4096;
+
+/// A request for slots.
+#[derive(Debug)]
+pub(crate) struct SlotsTask {
+    above: Lsn,
+    from: SlotNo,
+    /// The slot to resume from, or `None` at the end.
+    next: Option<SlotNo>,
+    looked: usize,
+    items: Vec<SlotItem>,
+}
+
+impl SlotsTask {
+    pub(crate) fn rewind(&mut self) {
+        self.next = Some(self.from);
+        self.looked = 0;
+        self.items.clear();
+    }
+
+    pub(crate) fn take_answer(&mut self, runs: Vec<CopyRun>) -> (Vec<SlotCopy>, Option<SlotNo>) {
+        let mut runs = runs.into_iter().peekable();
+        let copies = self.items.drain(..).zip(0..).map(|(item, number)| {
+            let SlotItem { slot, lsn, mask, auth: stamps } = item;
+            let mut copy = SlotCopy {
+                slot,
+                lsn,
+                mask,
+                crcs: BlockCrcs::new().with_auth(stamps),
+                data: smallvec::SmallVec::new(),
+            };
+            while let Some(run) = next_of(&mut runs, number) {
+                copy.crcs.extend(run.crcs.iter().copied());
+                copy.data.extend(run.data);
+            }
+            copy
+        });
+        (copies.collect(), self.next)
+    }
+}
+
+/// Bytes that are to be read.
+pub(crate) fn bytes_of(runs: &[CopyRun]) -> usize {
+    runs.iter().map(|run| run.crcs.len() * BLOCK_BYTES).sum()
+}
+
+/// The next run, if it belongs to this item.
+fn next_of(runs: &mut Peekable<impl Iterator<Item = CopyRun>>, item: u32) -> Option<CopyRun> {
+    runs.next_if(|run| run.item == item)
+}
+
+/// A request for records.
+#[derive(Debug)]
+pub(crate) struct RecordsTask {
+    from: Lsn,
+    /// Records from here on can no longer be read.
+    end: Option<Lsn>,
+    prev_epoch: Epoch,
+    items: Vec<RecordItem>,
+}
+
+#[derive(Debug)]
+struct RecordItem {
+    lsn: Lsn,
+    epoch: Epoch,
+    /// The operation, with empty data if that must be read from disk.
+    op: RecordOp,
+}
+
+impl RecordsTask {
+    pub(crate) fn rewind(&mut self) {
+        self.items.clear();
+    }
+
+    /// Whether the unreadable item `number` is applied or being applied. If so, the reply ends
+    /// before it.
+    pub(crate) fn gives_up_applied(&mut self, number: u32, floor: Lsn) -> bool {
+        let lsn = self.items[number as usize].lsn;
+        if lsn <= floor {
+            self.end = Some(lsn);
+        }
+        lsn <= floor
+    }
+
+    pub(crate) fn take_answer(
+        &mut self,
+        pool: &BufPool,
+        runs: Vec<CopyRun>,
+    ) -> (Vec<Record>, Epoch) {
+        let mut runs = runs.into_iter().peekable();
+        let records = self.items.drain(..).zip(0..).map(|(item, number)| {
+            let RecordItem { lsn, epoch, mut op } = item;
+            if let RecordOp::Write { range, data, .. } = &mut op
+                && data.is_empty()
+            {
+                *data = joined(pool, range.bytes() as usize, &mut runs, number);
+            }
+            Record { lsn, epoch, op }
+        });
+        (records.collect(), self.prev_epoch)
+    }
+}
+
+/// The data of an item in one buffer.
+fn joined(
+    pool: &BufPool,
+    bytes: usize,
+    runs: &mut Peekable<impl Iterator<Item = CopyRun>>,
+    item: u32,
+) -> Buf {
+    let first = next_of(runs, item).and_then(|run| run.data).unwrap_or_else(no_data);
+    if first.len() == bytes {
+        return first;
+    }
+    let mut all = pool.alloc(bytes);
+    all[..first.len()].copy_from_slice(&first);
+    let mut at = first.len();
+    while let Some(data) = next_of(runs, item).and_then(|run| run.data) {
+        all[at..at + data.len()].copy_from_slice(&data);
+        at += data.len();
+    }
+    assert_eq!(at, bytes, "every block of the record was read");
+    all.freeze()
+}
+
+impl Copier<'_> {
+    pub(crate) fn take_source_slots(&mut self, tag: Tag, id: VolumeId, from: SlotNo, above: Lsn) {
+        match self.replicas.may_show(self.health, id) {
+            Err(refusal) => {
+                self.out.say(Event::SourceSlots { tag, result: Err(refusal.into()) });
+            }
+            Ok(at) => {
+                let (next, items) = (Some(from), Vec::new());
+                let task = SlotsTask { above, from, next, looked: 0, items };
+                self.start_copy(tag, at, CopyKind::Slots(task));
+            }
+        }
+    }
+
+    /// Looks up the slots to send. Returns a slot if its map leaf must be loaded first.
+    pub(crate) fn look_up_slots(
+        &mut self,
+        at: VolIx,
+        slots: &mut SlotsTask,
+        runs: &mut Vec<CopyRun>,
+        bytes_max: usize,
+    ) -> Result<Option<SlotNo>, ReadError> {
+        let mut bytes = bytes_of(runs);
+        // A new replica has time; one that only lacks what was written meanwhile has to be faster than that.
+        let most = match slots.above {
+            Lsn::ZERO if self.clock.clients.are_there() => {
+                SLOTS_BYTES_BESIDE_CLIENTS.min(bytes_max)
+            }
+            _ => bytes_max,
+        };
+        while let Some(from) = slots.next {
+            let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
+            let (id, floor) = (volume.id, volume.log.floor());
+            if volume.fetched > volume.log.applied() {
+                return Err(Refusal::Behind { wanted: volume.fetched }.into());
+            }
+            slots.next = self.storage.store.next_leaf(id, from);
+            let Some(slot) = slots.next else { break };
+            if slots.looked >= LOOKED_MAX || bytes > 0 && bytes + SLOT_BYTES > most {
+                break;
+            }
+            match self.finder().view_slot(at, floor, slot) {
+                Err(ViewError::Gone) => return Err(Refusal::Unknown.into()),
+                Err(ViewError::Miss) => return Ok(Some(slot)),
+                Ok(Some(view)) if view.lsn > slots.above => {
+                    let item = view.item(slot, slots.items.len() as u32, runs);
+                    bytes += item.mask.count_ones() as usize * BLOCK_BYTES;
+                    slots.items.push(item);
+                }
+                Ok(_) => {}
+            }
+            slots.looked += 1;
+            slots.next = Some(SlotNo::new(slot.get() + 1));
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn take_source_records(&mut self, tag: Tag, id: VolumeId, from: Lsn) {
+        match self.replicas.may_show(self.health, id) {
+            Err(refusal) => {
+                self.out.say(Event::SourceRecords { tag, result: Err(refusal.into()) });
+            }
+            Ok(at) => {
+                let prev_epoch = Epoch::ZERO;
+                let task = RecordsTask { from, end: None, prev_epoch, items: Vec::new() };
+                self.start_copy(tag, at, CopyKind::Records(task));
+            }
+        }
+    }
+
+    /// Looks up records to hand out.
+    pub(crate) fn look_up_records(
+        &self,
+        at: VolIx,
+        records: &mut RecordsTask,
+        runs: &mut Vec<CopyRun>,
+    ) -> Option<SlotNo> {
+        let log = &self.replicas.get(at)?.log;
+        let mut lsn = records.from;
+        records.prev_epoch = log.epoch_at(lsn.prev()?)?;
+        let mut bytes = 0;
+        while lsn <= log.followed() && records.end.is_none_or(|end| lsn < end) {
+            let record = log.record(lsn)?;
+            let op = match &record.op {
+                LogOp::Write { range, crcs, payload }
+                | LogOp::Fresh { range, crcs, payload, .. } => {
+                    let (range, crcs) = (*range, crcs.clone());
+                    bytes += range.bytes() as usize;
+                    RecordOp::Write { range, data: payload.clone().unwrap_or_else(no_data), crcs }
+                }
+                LogOp::Discard { range } => RecordOp::Discard { range: *range },
+                LogOp::EpochStart => RecordOp::EpochStart,
+                LogOp::Resize { blocks } => RecordOp::Resize { blocks: *blocks },
+            };
+            let number = records.items.len();
+            if number >= LOOKED_MAX || number > 0 && bytes > COPY_BYTES_MAX {
+                break;
+            }
+            match &record.op {
+                LogOp::Write { range, crcs, payload: None } => {
+                    let Some(start) = record.logged.and_then(|logged| logged.payload_at) else {
+                        unreachable!("what is durable has its place")
+                    };
+                    let ring = self.ring;
+                    add_blocks(runs, number as u32, *range, crcs, |nth| {
+                        (ring.file, ring.offset(start.plus((nth * BLOCK_BYTES) as u64)))
+                    });
+                }
+                LogOp::Fresh { range, crcs, slots, payload: None, .. } => {
+                    add_blocks(runs, number as u32, *range, crcs, |nth| {
+                        let (slot, i) = (slots[nth / SLOT_BLOCKS], nth % SLOT_BLOCKS);
+                        let (file, base) = self.storage.store.location(PhysSlot(slot));
+                        (file, base + (i * BLOCK_BYTES) as u64)
+                    });
+                }
+                _ => {}
+            }
+            records.items.push(RecordItem { lsn, epoch: record.epoch, op });
+            lsn = lsn.next();
+        }
+        None
+    }
+}
+
+/// A placeholder for data that has yet to be read.
+fn no_data() -> Buf {
+    Buf::zeroes(0)
+}
+
+fn add_blocks(
+    runs: &mut Vec<CopyRun>,
+    item: u32,
+    range: BlockRange,
+    crcs: &[u32],
+    place: impl Fn(usize) -> (FileId, u64),
+) {
+    for (nth, crc) in crcs.iter().enumerate() {
+        add_block(runs, item, range.start.get() + nth as u64, place(nth), *crc);
+    }
+}

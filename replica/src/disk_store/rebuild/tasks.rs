@@ -1,0 +1,38 @@
+//! The state of catch-up and comparison work. The public calls are in `peer`.
+
+use crate::disk_store::{
+    rebuild::copy::Copies, rebuild::fill::Fills, rebuild::jump::Jumps,
+    rebuild::waiters::ApplyWaiters,
+};
+
+/// All catch-up and comparison work in progress on one disk.
+#[derive(Debug)]
+pub(crate) struct PeerTasks {
+    /// What is read for other replicas and for comparisons.
+    pub(crate) copies: Copies,
+    /// What was fetched from another replica.
+    pub(crate) fills: Fills,
+    pub(crate) jumps: Jumps,
+    pub(crate) awaited: ApplyWaiters,
+}
+
+impl PeerTasks {
+    pub(crate) fn new(slots_bytes_max: usize) -> Self {
+        Self {
+            copies: Copies::new(slots_bytes_max),
+            fills: Fills::default(),
+            jumps: Jumps::default(),
+            awaited: ApplyWaiters::default(),
+        }
+    }
+
+    /// Whether a local replica is storing fetched slots.
+    pub(crate) fn is_fetching(&self) -> bool {
+        !self.fills.is_empty() || !self.jumps.is_empty()
+    }
+
+    /// Whether a local replica is serving a catch-up or a digest.
+    pub(crate) fn is_showing(&self) -> bool {
+        !self.copies.is_empty() || self.awaited.has_sources()
+    }
+}

@@ -1,0 +1,187 @@
+//! Catch-up calls that wait for records to be applied. A source waits before it reports its state,
+//! and a sink waits before it fetches slots.
+
+use crate::disk_store::{
+    Event, Tag, clock::TickClock, health::DiskStoreHealth, output::OutputQueues, replica::VolIx,
+    replicas::ReplicaTable,
+};
+use holdfast_types::{Lsn, VolumeId};
+use holdfast_wire::{Refusal, catchup::SourceState};
+
+/// Maximum number of waiting source calls. The oldest is rejected first, since its requester may be
+/// gone.
+const OPENS_MAX: usize = 16;
+
+/// A source that applies before it answers.
+#[derive(Debug)]
+struct PendingSourceOpen {
+    tag: Tag,
+    volume: VolIx,
+    until: Lsn,
+}
+
+/// The catch-up calls that are waiting for an apply pass.
+#[derive(Debug, Default)]
+pub(crate) struct ApplyWaiters {
+    /// Sources that apply before they answer.
+    opens: Vec<PendingSourceOpen>,
+    /// Calls that wait until all that a log holds is applied.
+    settling: Vec<(Tag, VolIx)>,
+}
+
+impl ApplyWaiters {
+    pub(crate) fn has_sources(&self) -> bool {
+        !self.opens.is_empty()
+    }
+
+    /// Whether an apply pass could satisfy a waiting call now.
+    pub(crate) fn is_due(&self, replicas: &ReplicaTable) -> bool {
+        let settles = |(_, at): &(Tag, VolIx)| {
+            replicas.get(*at).is_some_and(|volume| {
+                let log = &volume.log;
+                log.appliable() == log.last() && log.applied() < log.last()
+            })
+        };
+        self.settling.iter().any(settles) || self.is_open_due(replicas)
+    }
+
+    /// Whether a source that waits can be answered by applying what there is.
+    fn is_open_due(&self, replicas: &ReplicaTable) -> bool {
+        self.opens.iter().any(|open| {
+            replicas.get(open.volume).is_some_and(|volume| volume.log.appliable() >= open.until)
+        })
+    }
+
+    /// Ends the holds that block what a catch-up is waiting for. The comparison that set the hold
+    /// is itself waiting for that catch-up.
+    pub(crate) fn end_holds(&self, replicas: &mut ReplicaTable) {
+        let sources = self.opens.iter().map(|open| (open.volume, Some(open.until)));
+        let sinks = self.settling.iter().map(|(_, at)| (*at, None));
+        for (at, until) in sources.chain(sinks) {
+            if let Some(volume) = replicas.get_mut(at)
+                && volume.log.held().is_some_and(|held| held < until.unwrap_or(volume.log.last()))
+            {
+                volume.end_hold();
+            }
+        }
+    }
+}
+
+/// Registers and answers the waiting calls.
+pub(crate) struct ApplyWaitHandler<'a> {
+    pub(crate) awaited: &'a mut ApplyWaiters,
+    pub(crate) clock: &'a mut TickClock,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl ApplyWaitHandler<'_> {
+    pub(crate) fn take_source_open(&mut self, tag: Tag, id: VolumeId, above: Lsn, settle: Lsn) {
+        if let Err(refusal) = self.try_source_open(tag, id, above, settle) {
+            self.out.say(Event::SourceOpened { tag, result: Err(refusal.into()) });
+        }
+    }
+
+    fn try_source_open(
+        &mut self,
+        tag: Tag,
+        id: VolumeId,
+        above: Lsn,
+        settle: Lsn,
+    ) -> Result<(), Refusal> {
+        let at = self.replicas.may_show(self.health, id)?;
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
+        // What was fetched here has to be exact before it is shown.
+        let until = settle.max(volume.fetched);
+        if volume.log.applied() <= above || volume.log.applied() >= until {
+            let event = self.opened(tag, at);
+            self.out.say(event);
+            return Ok(());
+        }
+        if volume.log.last() < until {
+            return Err(Refusal::Behind { wanted: until });
+        }
+        if self.health.has_failed() {
+            return Err(Refusal::DiskFailed);
+        }
+        if self.awaited.opens.len() >= OPENS_MAX {
+            let PendingSourceOpen { tag, .. } = self.awaited.opens.remove(0);
+            let result = Err(Refusal::Full.into());
+            self.out.say(Event::SourceOpened { tag, result });
+        }
+        self.awaited.opens.push(PendingSourceOpen { tag, volume: at, until });
+        Ok(())
+    }
+
+    fn opened(&self, tag: Tag, at: VolIx) -> Event {
+        let result = match self.replicas.get(at).filter(|volume| !volume.closing) {
+            None => Err(Refusal::Unknown.into()),
+            Some(volume) => Ok(SourceState {
+                applied: volume.log.applied(),
+                applied_epoch: volume.log.applied_epoch(),
+                epochs: volume.log.applied_epochs().collect(),
+                blocks: volume.log.blocks_at(volume.log.applied()),
+                commit: volume.log.settled(),
+            }),
+        };
+        Event::SourceOpened { tag, result }
+    }
+
+    pub(crate) fn take_settle_all(&mut self, tag: Tag, id: VolumeId) {
+        let at = match self.replicas.may_show(self.health, id) {
+            Ok(at) => at,
+            Err(refusal) => {
+                return self.out.say(Event::SettledAll { tag, result: Err(refusal) });
+            }
+        };
+        self.clock.note_activity();
+        if let Some(before) = self.awaited.settling.iter().position(|(_, volume)| *volume == at) {
+            let (tag, _) = self.awaited.settling.swap_remove(before);
+            self.out.say(Event::SettledAll { tag, result: Err(Refusal::Full) });
+        }
+        self.awaited.settling.push((tag, at));
+    }
+
+    /// Answers the calls whose records have been applied, or whose replica or disk is gone.
+    pub(crate) fn turn_applied(&mut self) {
+        self.turn_opens();
+        let mut at = 0;
+        while let Some((tag, volume)) = self.awaited.settling.get(at).copied() {
+            let log = self.replicas.get(volume).filter(|volume| !volume.closing).map(|v| &v.log);
+            let result = match log {
+                None => Err(Refusal::Unknown),
+                Some(log) if log.applied() == log.last() => Ok(log.applied()),
+                Some(_) if self.health.has_failed() => Err(Refusal::DiskFailed),
+                Some(_) => {
+                    at += 1;
+                    continue;
+                }
+            };
+            self.awaited.settling.swap_remove(at);
+            self.out.say(Event::SettledAll { tag, result });
+        }
+    }
+
+    /// Answers sources that have applied enough, or never will.
+    fn turn_opens(&mut self) {
+        let mut at = 0;
+        while let Some(open) = self.awaited.opens.get(at) {
+            let volume = self.replicas.get(open.volume).filter(|volume| !volume.closing);
+            let done = volume.is_none_or(|volume| volume.log.applied() >= open.until);
+            if !done && !self.health.has_failed() {
+                at += 1;
+                continue;
+            }
+            let PendingSourceOpen { tag, volume, .. } = self.awaited.opens.remove(at);
+            let event = match done {
+                true => self.opened(tag, volume),
+                false => {
+                    let result = Err(Refusal::DiskFailed.into());
+                    Event::SourceOpened { tag, result }
+                }
+            };
+            self.out.say(event);
+        }
+    }
+}

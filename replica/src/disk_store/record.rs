@@ -1,0 +1,162 @@
+//! An unapplied record: its operation, its location in the WAL, and its charge against the limits.
+
+use super::{
+    index::SlotEffect,
+    meta::{EntryBody, EntryMeta, FreshSlots, MetaOp},
+};
+use holdfast_io::Buf;
+use holdfast_types::{BlockRange, Epoch, Lsn, ReplicaId};
+use holdfast_wal::{Entry, EntryId, Position};
+use holdfast_wire::{BlockAuths, BlockCrcs, Credits, RecordOp};
+
+/// Where a record's entry lies in the WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct WalLocation {
+    /// The entry.
+    pub(super) entry: EntryId,
+    /// Its payload; `None` until its frame is formed.
+    pub(super) payload_at: Option<Position>,
+}
+
+/// A record that is not applied yet.
+#[derive(Debug)]
+pub(super) struct LogRecord {
+    pub(super) epoch: Epoch,
+    pub(super) op: LogOp,
+    /// `None` while it waits for room in the WAL.
+    pub(super) logged: Option<WalLocation>,
+}
+
+/// The operation of a record.
+#[derive(Debug)]
+pub(super) enum LogOp {
+    /// Stores blocks, payload in the WAL.
+    Write {
+        range: BlockRange,
+        crcs: BlockCrcs,
+        /// The cached payload. It must stay in memory until the entry is durable.
+        payload: Option<Buf>,
+    },
+    /// Stores slots, payload in slots of the data area.
+    Fresh {
+        range: BlockRange,
+        crcs: BlockCrcs,
+        slots: FreshSlots,
+        /// In memory until it is written.
+        payload: Option<Buf>,
+        /// The write, while it is in flight.
+        writing: Option<u32>,
+    },
+    Discard {
+        range: BlockRange,
+    },
+    EpochStart,
+    Resize {
+        blocks: u64,
+    },
+}
+
+impl LogOp {
+    /// The blocks that it changes.
+    pub(super) fn range(&self) -> Option<BlockRange> {
+        match self {
+            Self::Write { range, .. } | Self::Fresh { range, .. } | Self::Discard { range } => {
+                Some(*range)
+            }
+            Self::EpochStart | Self::Resize { .. } => None,
+        }
+    }
+
+    /// What it does to the slots that it touches.
+    pub(super) fn does(&self) -> Option<SlotEffect> {
+        match self {
+            Self::Write { .. } => Some(SlotEffect::Write),
+            Self::Fresh { .. } => Some(SlotEffect::Fresh),
+            Self::Discard { .. } => Some(SlotEffect::Discard),
+            Self::EpochStart | Self::Resize { .. } => None,
+        }
+    }
+
+    /// Whether it stores data (and may need a slot for it).
+    pub(super) fn stores_data(&self) -> bool {
+        matches!(self, Self::Write { .. } | Self::Fresh { .. })
+    }
+
+    /// Returns the worst-case ring space of the record, in a frame of its own.
+    pub(super) fn ring_bytes(&self) -> u64 {
+        let payload = match self {
+            Self::Write { range, .. } => range.bytes(),
+            Self::Fresh { .. } | Self::Discard { .. } | Self::EpochStart | Self::Resize { .. } => 0,
+        };
+        Entry::ring_bytes(payload)
+    }
+
+    /// Returns the record's charge against the unapplied limit.
+    pub(super) fn charge(&self) -> u64 {
+        match self {
+            Self::Write { range, .. } => charge_of(range.bytes(), 0),
+            Self::Discard { range } => charge_of(0, range.count),
+            Self::Fresh { .. } | Self::EpochStart | Self::Resize { .. } => charge_of(0, 0),
+        }
+    }
+}
+
+/// Computes a record's charge against the unapplied limit: its ring space or, for a discard, an
+/// amount that also covers the memory of its index nodes.
+fn charge_of(payload_bytes: u64, discarded: u64) -> u64 {
+    match discarded {
+        0 => Entry::ring_bytes(payload_bytes),
+        blocks => Credits::discard_wal_bytes(blocks),
+    }
+}
+
+/// Returns an upper bound on an incoming record's charge. A write to fresh slots is charged less.
+pub(super) fn charge_on_arrival(op: &RecordOp) -> u64 {
+    match op {
+        RecordOp::Write { range, .. } => charge_of(range.bytes(), 0),
+        RecordOp::Discard { range } => charge_of(0, range.count),
+        RecordOp::EpochStart | RecordOp::Resize { .. } => charge_of(0, 0),
+    }
+}
+
+/// Builds the WAL metadata for a record.
+pub(super) fn record_meta(
+    replica: ReplicaId,
+    lsn: Lsn,
+    settled: Lsn,
+    record: &LogRecord,
+    carried: bool,
+) -> EntryMeta {
+    let op = match &record.op {
+        LogOp::Write { range, .. } => MetaOp::Write { range: *range },
+        LogOp::Fresh { range, slots, .. } => MetaOp::Fresh { range: *range, slots: slots.clone() },
+        LogOp::Discard { range } => MetaOp::Discard { range: *range },
+        LogOp::EpochStart => MetaOp::EpochStart,
+        LogOp::Resize { blocks } => MetaOp::Resize { blocks: *blocks },
+    };
+    let stamps = match &record.op {
+        LogOp::Write { crcs, .. } | LogOp::Fresh { crcs, .. } => crcs.auth().clone(),
+        LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } => BlockAuths::NONE,
+    };
+    EntryMeta {
+        replica,
+        carried,
+        auth: stamps,
+        body: EntryBody::Record { lsn, epoch: record.epoch, committed: settled, op },
+    }
+}
+
+/// The block checksums of a record's data.
+pub(super) fn record_crcs(record: &LogRecord) -> &[u32] {
+    match &record.op {
+        LogOp::Write { crcs, .. } | LogOp::Fresh { crcs, .. } => crcs,
+        LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } => &[],
+    }
+}
+
+pub(super) fn record_payload(record: &LogRecord) -> Option<Buf> {
+    match &record.op {
+        LogOp::Write { payload, .. } => payload.clone(),
+        _ => None,
+    }
+}

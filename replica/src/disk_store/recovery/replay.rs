@@ -1,0 +1,294 @@
+//! Replays WAL entries on top of the store's checkpoint when a disk is opened.
+//!
+//! The store may be *newer* than the start of the WAL, because a checkpoint captures the state at
+//! the time it began while the WAL starts at the preceding cut. Replay is therefore idempotent:
+//! records at or below the applied LSN are skipped, promises only increase, a truncation drops what
+//! is above it at that point in the WAL, and creating an existing replica or deleting a missing one
+//! does nothing.
+
+use crate::disk_store::{
+    DiskStoreError, NewVolume,
+    control::blank_state,
+    meta::{EntryBody, EntryMeta, FreshSlots, MetaOp},
+    record::{LogOp, LogRecord, WalLocation},
+};
+use crate::store::{PhysSlot, SlotStore, VolumeState};
+use holdfast_io::{BufPool, Disk, DiskError, Op, OpResult};
+use holdfast_types::{BLOCK_BYTES, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, block_crc};
+use holdfast_wal::{EntryId, RecoveredEntry, Visitor};
+use holdfast_wire::{BlockAuths, BlockCrcs};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// The state of a replica during replay.
+#[derive(Debug)]
+pub(crate) struct FoundReplica {
+    pub(crate) state: VolumeState,
+    pub(crate) records: BTreeMap<Lsn, LogRecord>,
+    pub(crate) committed: Lsn,
+    /// Whether the replica was created in the WAL and is not yet in the store.
+    pub(crate) is_new: bool,
+    pub(crate) deleted: bool,
+}
+
+/// The WAL visitor that rebuilds the replicas' logs.
+pub(crate) struct Replay<'a> {
+    store: &'a SlotStore,
+    pool: BufPool,
+    replicas: HashMap<ReplicaId, FoundReplica>,
+    /// Replicas that entries refer to but that are neither in the store nor created in the WAL.
+    /// Unless a later entry deletes them, this indicates damage.
+    strangers: HashSet<ReplicaId>,
+    deleted: HashSet<ReplicaId>,
+    /// Fresh slots of records that are no longer in any log.
+    held: Vec<(EntryId, PhysSlot)>,
+    last_entry: EntryId,
+    /// A description of the first invalid entry.
+    fault: Option<String>,
+}
+
+/// What replay found.
+pub(crate) struct Replayed {
+    pub(crate) replicas: Vec<FoundReplica>,
+    pub(crate) held: Vec<(EntryId, PhysSlot)>,
+    pub(crate) last_entry: EntryId,
+}
+
+impl<'a> Replay<'a> {
+    pub(crate) fn new(store: &'a SlotStore, pool: BufPool) -> Self {
+        let replica = |state: &VolumeState| {
+            let replica = FoundReplica {
+                state: state.clone(),
+                records: BTreeMap::new(),
+                committed: state.applied,
+                is_new: false,
+                deleted: false,
+            };
+            (state.replica, replica)
+        };
+        Self {
+            replicas: store.volumes().map(replica).collect(),
+            store,
+            pool,
+            strangers: HashSet::new(),
+            deleted: HashSet::new(),
+            held: Vec::new(),
+            last_entry: EntryId::ZERO,
+            fault: None,
+        }
+    }
+
+    fn take(&mut self, entry: &RecoveredEntry<'_>) -> Result<(), String> {
+        let meta = EntryMeta::decode(entry.meta).map_err(|error| error.to_string())?;
+        let Some(replica) = self.replicas.get_mut(&meta.replica) else {
+            self.take_stranger(entry, meta);
+            return Ok(());
+        };
+        match meta.body {
+            EntryBody::Record { lsn, epoch, committed, op } => {
+                replica.committed = replica.committed.max(committed);
+                if lsn <= replica.state.applied {
+                    return Ok(());
+                }
+                let logged =
+                    Some(WalLocation { entry: entry.id, payload_at: Some(entry.payload_at) });
+                match replica.records.get_mut(&lsn) {
+                    Some(held) if held.epoch == epoch => held.logged = logged,
+                    Some(held) => {
+                        return Err(format!(
+                            "volume {} has two records {lsn}, of epochs {} and {epoch}",
+                            replica.state.volume, held.epoch
+                        ));
+                    }
+                    None => {
+                        let is_stamped = !meta.auth.is_empty();
+                        let op = log_op(op, entry, &meta.auth)?;
+                        if op.stores_data() && is_stamped != replica.state.encrypted {
+                            return Err(format!(
+                                "the encryption of record {lsn} does not match its volume"
+                            ));
+                        }
+                        replica.records.insert(lsn, LogRecord { epoch, op, logged });
+                    }
+                }
+            }
+            EntryBody::Promise { epoch } => {
+                replica.state.promised = replica.state.promised.max(epoch)
+            }
+            EntryBody::Truncate { epoch, last } => {
+                replica.state.promised = replica.state.promised.max(epoch);
+                let dropped = replica.records.split_off(&last.next());
+                self.hold_all(entry.id, dropped);
+            }
+            EntryBody::Note { committed } => replica.committed = replica.committed.max(committed),
+            EntryBody::Create { .. } => {}
+            EntryBody::History { epoch, history } => {
+                replica.state.promised = replica.state.promised.max(epoch);
+                replica.state.history = history;
+            }
+            EntryBody::Delete { .. } => {
+                replica.deleted = true;
+                let dropped = std::mem::take(&mut replica.records);
+                self.hold_all(entry.id, dropped);
+            }
+        }
+        Ok(())
+    }
+
+    fn take_stranger(&mut self, entry: &RecoveredEntry<'_>, meta: EntryMeta) {
+        match meta.body {
+            EntryBody::Create { volume, history, blocks, encrypted } => {
+                let replica = meta.replica;
+                let new = NewVolume { volume, replica, history, blocks, encrypted };
+                let found = FoundReplica {
+                    state: blank_state(&new),
+                    records: BTreeMap::new(),
+                    committed: Lsn::ZERO,
+                    is_new: true,
+                    deleted: false,
+                };
+                self.replicas.insert(replica, found);
+            }
+            EntryBody::Delete { .. } => {
+                self.deleted.insert(meta.replica);
+            }
+            EntryBody::Record { op, .. } => {
+                self.strangers.insert(meta.replica);
+                if let MetaOp::Fresh { slots, .. } = op {
+                    self.held.extend(slots.iter().map(|slot| (entry.id, PhysSlot(*slot))));
+                }
+            }
+            EntryBody::Promise { .. }
+            | EntryBody::Truncate { .. }
+            | EntryBody::Note { .. }
+            | EntryBody::History { .. } => {
+                self.strangers.insert(meta.replica);
+            }
+        }
+    }
+
+    fn hold_all(&mut self, entry: EntryId, records: BTreeMap<Lsn, LogRecord>) {
+        for record in records.into_values() {
+            if let LogOp::Fresh { slots, .. } = record.op {
+                self.held.extend(slots.iter().map(|slot| (entry, PhysSlot(*slot))));
+            }
+        }
+    }
+
+    pub(crate) fn finish(self, suspect: bool) -> Result<Replayed, DiskStoreError> {
+        if let Some(fault) = self.fault {
+            return Err(DiskStoreError::Damaged(fault));
+        }
+        // A log that was cut short by damage may lack the deletion.
+        if let Some(stranger) = self.strangers.difference(&self.deleted).next()
+            && !suspect
+        {
+            return Err(DiskStoreError::Damaged(format!(
+                "the log has entries of replica {stranger}, which is not on this disk"
+            )));
+        }
+        let mut replicas: Vec<_> = self.replicas.into_values().collect();
+        // In the same order at every start.
+        replicas.sort_by_key(|replica| replica.state.volume);
+        for replica in &mut replicas {
+            replica.state.suspect |= suspect;
+            let mut next = replica.state.applied.next();
+            let mut epoch = replica.state.applied_epoch;
+            // Where a truncation was lost, what it dropped would follow what the
+            // store has of a later epoch.
+            let gap = replica.records.iter().find(|(lsn, record)| {
+                let fits = **lsn == next && record.epoch >= epoch;
+                (next, epoch) = (next.next(), record.epoch);
+                !fits
+            });
+            if let Some((gap, _)) = gap {
+                let gap = *gap;
+                if !suspect {
+                    return Err(DiskStoreError::Damaged(format!(
+                        "the log of volume {} has a gap before record {gap}",
+                        replica.state.volume
+                    )));
+                }
+                replica.records.split_off(&gap);
+            }
+        }
+        Ok(Replayed { replicas, held: self.held, last_entry: self.last_entry })
+    }
+
+    /// Whether a record's fresh slots match its block checksums.
+    fn verify_fresh(
+        &self,
+        disk: &mut dyn Disk,
+        slots: &FreshSlots,
+        crcs: &[u32],
+    ) -> Result<bool, DiskError> {
+        for (slot, crcs) in slots.iter().zip(crcs.chunks(SLOT_BLOCKS)) {
+            // The growth that made it was lost, and with it what was written there.
+            if !self.store.has_slot(PhysSlot(*slot)) {
+                return Ok(false);
+            }
+            let (file, offset) = self.store.location(PhysSlot(*slot));
+            let buf = self.pool.alloc(SLOT_BYTES);
+            let read = match disk.run(Op::Read { file, offset, buf })? {
+                OpResult::Read(read) => read,
+                other => unreachable!("a read ended as {other:?}"),
+            };
+            let blocks = read.chunks_exact(BLOCK_BYTES);
+            if blocks.zip(crcs).any(|(block, crc)| block_crc(block) != *crc) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Visitor for Replay<'_> {
+    fn verify(
+        &mut self,
+        disk: &mut dyn Disk,
+        entry: &RecoveredEntry<'_>,
+    ) -> Result<bool, DiskError> {
+        let Ok(meta) = EntryMeta::decode(entry.meta) else { return Ok(true) };
+        match meta.body {
+            EntryBody::Record { op: MetaOp::Fresh { slots, .. }, .. } => {
+                self.verify_fresh(disk, &slots, entry.crcs)
+            }
+            _ => Ok(true),
+        }
+    }
+
+    fn entry(&mut self, entry: &RecoveredEntry<'_>) {
+        self.last_entry = entry.id;
+        if self.fault.is_none()
+            && let Err(fault) = self.take(entry)
+        {
+            self.fault = Some(format!("log entry at {}: {fault}", entry.frame));
+        }
+    }
+}
+
+fn log_op(op: MetaOp, entry: &RecoveredEntry<'_>, stamps: &BlockAuths) -> Result<LogOp, String> {
+    let crcs = || entry.crcs.iter().copied().collect::<BlockCrcs>().with_auth(stamps.clone());
+    let fits = |blocks: u64| {
+        if entry.crcs.len() as u64 == blocks {
+            Ok(())
+        } else {
+            Err(format!("{} checksums for {blocks} blocks", entry.crcs.len()))
+        }
+    };
+    Ok(match op {
+        MetaOp::Write { range } => {
+            fits(range.count)?;
+            if u64::from(entry.payload_bytes) != range.bytes() {
+                return Err(format!("{} bytes for {} blocks", entry.payload_bytes, range.count));
+            }
+            LogOp::Write { range, crcs: crcs(), payload: None }
+        }
+        MetaOp::Fresh { range, slots } => {
+            fits(range.count)?;
+            LogOp::Fresh { range, crcs: crcs(), slots, payload: None, writing: None }
+        }
+        MetaOp::Discard { range } => LogOp::Discard { range },
+        MetaOp::EpochStart => LogOp::EpochStart,
+        MetaOp::Resize { blocks } => LogOp::Resize { blocks },
+    })
+}

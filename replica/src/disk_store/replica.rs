@@ -1,0 +1,162 @@
+//! The in-memory state of one replica: its identity, its log and the log's index.
+
+use super::{
+    cache::VolumeTotals,
+    index::SlotIndex,
+    log::{LogTransition, VolumeLog},
+    record::LogRecord,
+};
+use holdfast_types::{
+    Epoch, HistoryId, Lsn, ReplicaId, VolumeId,
+    mutant::{self, Mutant},
+};
+use holdfast_wal::EntryId;
+use holdfast_wire::Ack;
+use std::sync::Arc;
+
+/// Identifies a replica while the disk is open. Numbers are never reused, so I/O that completes for
+/// a deleted replica finds nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct VolIx(pub(super) u32);
+
+/// The in-memory state of a replica.
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) id: VolumeId,
+    pub(super) replica: ReplicaId,
+    pub(super) history: HistoryId,
+    /// Whether its blocks have authentication metadata.
+    pub(super) encrypted: bool,
+    pub(super) log: VolumeLog,
+    pub(super) index: SlotIndex,
+    pub(super) suspect: bool,
+    /// Whether it was abandoned because of a damaged map page (see `lost_map`).
+    pub(super) map_lost: bool,
+    /// Whether its promised epoch is at least as high as any promise that it may have lost. This is
+    /// false only for a suspect replica that has not been given that bound (see `rejoin`).
+    pub(super) floored: bool,
+    /// The highest epoch that an engine was promised since the disk was opened.
+    pub(super) heard: Epoch,
+    /// Its creation is on stable storage.
+    pub(super) created: bool,
+    /// Whether it is being deleted and rejects all requests.
+    pub(super) closing: bool,
+    /// The WAL entry of its deletion, once that is logged.
+    pub(super) deleted: Option<EntryId>,
+    /// Slots fetched from a source may be as new as this LSN.
+    pub(super) fetched: Lsn,
+    /// The replica's label ([`super::DiskStore::set_replica_label`]).
+    pub(super) replica_label: Arc<[u8]>,
+    /// The charge of its unapplied records.
+    pub(super) share: VolumeTotals,
+    /// When its hold ends.
+    pub(super) held_until_ms: Option<u64>,
+    /// The last acknowledgement sent.
+    pub(super) acked: Option<Ack>,
+    /// Whether it is in the list of replicas to acknowledge.
+    pub(super) ack_due: bool,
+}
+
+impl Replica {
+    pub(super) fn new(
+        id: VolumeId,
+        replica: ReplicaId,
+        history: HistoryId,
+        log: VolumeLog,
+        created: bool,
+    ) -> Self {
+        Self {
+            id,
+            replica,
+            history,
+            encrypted: false,
+            log,
+            index: SlotIndex::default(),
+            suspect: false,
+            map_lost: false,
+            floored: true,
+            heard: Epoch::ZERO,
+            created,
+            closing: false,
+            deleted: None,
+            fetched: Lsn::ZERO,
+            replica_label: Arc::default(),
+            share: VolumeTotals::default(),
+            held_until_ms: None,
+            acked: None,
+            ack_due: false,
+        }
+    }
+
+    /// Whether the index and the map together give the right data at LSN `at`. They may not if a
+    /// fetched slot is newer than `at`, because the slot then contains later writes.
+    pub(super) fn is_exact_at(&self, at: Lsn) -> bool {
+        self.fetched <= at || self.fetched <= self.log.applied()
+    }
+
+    /// Returns the newest LSN that a read at `at` sees.
+    pub(super) fn seen(&self, at: Lsn) -> Lsn {
+        match mutant::active(Mutant::UncommittedRead) {
+            true => self.log.last(),
+            false => at.max(self.log.floor()),
+        }
+    }
+
+    pub(super) fn end_hold(&mut self) {
+        self.log.step(LogTransition::Hold(None));
+        self.held_until_ms = None;
+    }
+
+    pub(super) fn report(&self) -> super::VolumeReport {
+        super::VolumeReport {
+            volume: self.id,
+            replica: self.replica,
+            history: self.history,
+            blocks: self.log.blocks(),
+            encrypted: self.encrypted,
+            promised: self.log.promised(),
+            last_lsn: self.log.last(),
+            durable_lsn: self.log.durable(),
+            commit_lsn: self.log.commit().min(self.log.last()),
+            applied_lsn: self.log.applied(),
+            fetched_lsn: self.fetched,
+            epochs: self.log.epochs().to_vec(),
+            suspect: self.suspect,
+            map_lost: self.map_lost,
+            floored: self.floored,
+            heard: self.heard,
+            replica_label: self.replica_label.clone(),
+        }
+    }
+
+    /// Returns the next acknowledgement, unless it would repeat the last one.
+    pub(super) fn next_ack(&mut self) -> Option<Ack> {
+        let stream = self.log.stream()?;
+        let ack = Ack {
+            volume: self.id,
+            epoch: self.log.promised(),
+            session: stream.session,
+            durable_lsn: self.log.durable().min(stream.matched),
+        };
+        if self.acked == Some(ack) {
+            return None;
+        }
+        self.acked = Some(ack);
+        Some(ack)
+    }
+}
+
+/// The WAL space that a record takes again when it is carried forward.
+pub(super) fn carry_charge(record: &LogRecord) -> u64 {
+    record.op.ring_bytes()
+}
+
+/// A record that has been put into the WAL at least once.
+pub(super) fn is_logged(record: &LogRecord) -> bool {
+    record.logged.is_some()
+}
+
+/// Whether the record's entry, or the copy that replaced it, is at or below `upto`.
+pub(super) fn is_logged_upto(record: &LogRecord, upto: EntryId) -> bool {
+    record.logged.is_some_and(|logged| logged.entry <= upto)
+}

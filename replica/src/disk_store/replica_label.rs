@@ -1,0 +1,66 @@
+//! Replica labels (*replica labels*): opaque bytes that the node stores with a replica.
+//!
+//! A label has no WAL entry. The next checkpoint persists it, and one is scheduled soon. A crash
+//! before then restores the previous label, so it suits only data that can be written again.
+
+use super::{DiskStoreError, control::ControlHandler};
+use holdfast_types::{ReplicaId, VolumeId};
+use std::sync::Arc;
+
+pub use crate::store::REPLICA_LABEL_BYTES_MAX;
+
+/// How long a label waits before it forces a checkpoint, so that several labels can share one.
+const SOON_MS: u64 = 1000;
+
+/// Tracks how long a changed label has waited for a checkpoint.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaLabels {
+    since_ms: Option<u64>,
+}
+
+impl ReplicaLabels {
+    /// Something has changed that only a checkpoint stores.
+    pub(super) fn changed(&mut self, now_ms: u64) {
+        self.since_ms.get_or_insert(now_ms);
+    }
+
+    pub(super) fn are_unsaved(&self) -> bool {
+        self.since_ms.is_some()
+    }
+
+    /// Whether a replica label has waited for long enough.
+    pub(super) fn are_due(&self, now_ms: u64) -> bool {
+        self.since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= SOON_MS)
+    }
+
+    /// Records that the labels are staged for the next checkpoint.
+    pub(super) fn saved(&mut self) {
+        self.since_ms = None;
+    }
+}
+
+impl ControlHandler<'_> {
+    pub(super) fn take_replica_label(
+        &mut self,
+        volume: VolumeId,
+        replica: ReplicaId,
+        replica_label: Arc<[u8]>,
+    ) -> Result<(), DiskStoreError> {
+        if replica_label.len() > REPLICA_LABEL_BYTES_MAX {
+            let cause = format!(
+                "a memo has {} bytes, at most {REPLICA_LABEL_BYTES_MAX} fit",
+                replica_label.len()
+            );
+            return Err(DiskStoreError::Options(cause));
+        }
+        let at = self.copy_of(volume, replica)?;
+        let Some(held) = self.replicas.get_mut(at) else {
+            return Err(DiskStoreError::NoVolume(volume));
+        };
+        if held.replica_label != replica_label {
+            held.replica_label = replica_label;
+            self.controls.replica_labels.changed(self.clock.now_ms());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,398 @@
+//! The replicas of a disk, and the state that their unapplied records share: index nodes,
+//! accounting totals and the payload cache.
+//!
+//! Records enter and leave the logs only through this module, which keeps that state consistent
+//! with them.
+
+use super::{
+    Event,
+    cache::{PayloadCache, UnappliedTotals},
+    health::DiskStoreHealth,
+    index::{Chain, IndexNodes, SlotEffect, SlotIndex},
+    log::LogTransition,
+    output::OutputQueues,
+    record::{LogOp, LogRecord, WalLocation},
+    replica::{Replica, VolIx, carry_charge, is_logged},
+    storage::Storage,
+    write::journal::UnappliedLimits,
+    write::space::SlotReservations,
+};
+use holdfast_types::{IdMap, Lsn, SlotNo, VolumeId};
+use holdfast_wal::EntryId;
+use holdfast_wire::Refusal;
+
+/// Replicas by number; a number is never used again.
+#[derive(Debug, Default)]
+pub(super) struct ReplicasByIndex(Vec<Option<Replica>>);
+
+impl ReplicasByIndex {
+    pub(super) fn get_mut(&mut self, at: VolIx) -> Option<&mut Replica> {
+        self.0.get_mut(at.0 as usize)?.as_mut()
+    }
+}
+
+/// The table of a disk's replicas, with their shared index nodes, totals and payload cache.
+#[derive(Debug)]
+pub(super) struct ReplicaTable {
+    all: ReplicasByIndex,
+    by_id: IdMap<VolumeId, VolIx>,
+    nodes: IndexNodes,
+    totals: UnappliedTotals,
+    cache: PayloadCache,
+    /// The replicas that may need a new acknowledgement.
+    acks_due: Vec<VolIx>,
+}
+
+impl ReplicaTable {
+    pub(super) fn new(payload_cache_bytes: u64) -> Self {
+        Self {
+            all: ReplicasByIndex::default(),
+            by_id: IdMap::default(),
+            nodes: IndexNodes::default(),
+            totals: UnappliedTotals::default(),
+            cache: PayloadCache::new(payload_cache_bytes),
+            acks_due: Vec::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, volume: Replica) -> VolIx {
+        let at = VolIx(self.all.0.len() as u32);
+        self.by_id.insert(volume.id, at);
+        self.all.0.push(Some(volume));
+        at
+    }
+
+    pub(super) fn get(&self, at: VolIx) -> Option<&Replica> {
+        self.all.0.get(at.0 as usize)?.as_ref()
+    }
+
+    pub(super) fn get_mut(&mut self, at: VolIx) -> Option<&mut Replica> {
+        self.all.get_mut(at)
+    }
+
+    pub(super) fn number(&self, volume: VolumeId) -> Option<VolIx> {
+        self.by_id.get(&volume).copied()
+    }
+
+    /// The replica of `volume`, unless there is none or it is being deleted.
+    pub(super) fn serving(&self, volume: VolumeId) -> Result<VolIx, Refusal> {
+        let at = self.number(volume).ok_or(Refusal::Unknown)?;
+        self.get(at).filter(|volume| !volume.closing).map(|_| at).ok_or(Refusal::Unknown)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Replica> {
+        self.all.0.iter().flatten()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
+        self.all.0.iter_mut().flatten()
+    }
+
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (VolIx, &Replica)> {
+        let all = self.all.0.iter().enumerate();
+        all.filter_map(|(at, volume)| Some((VolIx(at as u32), volume.as_ref()?)))
+    }
+
+    /// Whether `at` has ever been assigned to a replica.
+    pub(super) fn has_had(&self, at: VolIx) -> bool {
+        (at.0 as usize) < self.all.0.len()
+    }
+
+    /// All numbers that were given out.
+    pub(super) fn numbers(&self) -> impl Iterator<Item = VolIx> + use<> {
+        (0..self.all.0.len() as u32).map(VolIx)
+    }
+
+    pub(super) fn is_encrypted(&self, at: VolIx) -> bool {
+        self.get(at).is_some_and(|volume| volume.encrypted)
+    }
+
+    /// Finds the replica of `volume`, if it may take part in a catch-up or a comparison.
+    pub(super) fn may_show(
+        &self,
+        health: &DiskStoreHealth,
+        volume: VolumeId,
+    ) -> Result<VolIx, Refusal> {
+        let at = self.serving(volume)?;
+        match self.get(at) {
+            Some(volume) if volume.suspect || health.is_damaged() => Err(Refusal::Suspect),
+            Some(volume) if !volume.created => Err(Refusal::Unknown),
+            _ => Ok(at),
+        }
+    }
+
+    pub(super) fn totals(&self) -> &UnappliedTotals {
+        &self.totals
+    }
+
+    /// Iterates over a replica's records for a slot at or below `seen`, newest first.
+    pub(super) fn chain(&self, volume: &Replica, slot: SlotNo, seen: Lsn) -> Chain<'_> {
+        volume.index.chain(&self.nodes, slot, seen)
+    }
+
+    #[cfg(test)]
+    pub(super) fn nodes_used(&self) -> usize {
+        self.nodes.used()
+    }
+
+    /// Whether anything can be applied.
+    pub(super) fn has_appliable(&self) -> bool {
+        self.totals.settled > 0
+            && self.iter().any(|volume| volume.log.appliable() > volume.log.applied())
+    }
+
+    /// Returns the WAL bytes left in the volume's share, or `None` if its share imposes no limit.
+    pub(super) fn share_left(&self, at: VolIx, limits: &UnappliedLimits) -> Option<u64> {
+        let volume = self.get(at)?;
+        let share = &volume.share;
+        let settled = if volume.log.held().is_some() { 0 } else { share.settled };
+        let stuck = share.unapplied - settled;
+        let left = limits.unapplied_max.saturating_sub(self.totals.unapplied);
+        (stuck > 0).then(|| left.saturating_sub(stuck) / 2)
+    }
+}
+
+/// The life cycle of a record in a log.
+impl ReplicaTable {
+    /// Adds a recovered replica and indexes its records. Returns the number of records.
+    pub(super) fn adopt(&mut self, mut volume: Replica, storage: &mut Storage) -> u64 {
+        let Replica { id, log, index, share, .. } = &mut volume;
+        let mut count = 0;
+        for (lsn, record) in log.records() {
+            let charge = self.totals.add(share, &record.op);
+            if lsn <= log.settled() {
+                self.totals.settle(share, charge);
+            } else {
+                self.totals.carry += carry_charge(record);
+            }
+            index_record(index, &mut self.nodes, storage, *id, lsn, &record.op);
+            count += 1;
+        }
+        self.add(volume);
+        count
+    }
+
+    /// Appends a record that is about to enter the outbox, and returns its charge.
+    pub(super) fn push(
+        &mut self,
+        at: VolIx,
+        lsn: Lsn,
+        record: LogRecord,
+        storage: &mut Storage,
+    ) -> u64 {
+        let Some(volume) = self.all.get_mut(at) else { unreachable!("it has accepted the record") };
+        let charge = self.totals.add(&mut volume.share, &record.op);
+        self.totals.outgoing += charge;
+        index_record(&mut volume.index, &mut self.nodes, storage, volume.id, lsn, &record.op);
+        volume.log.step(LogTransition::Push(record));
+        charge
+    }
+
+    /// A record of this charge has left the outbox.
+    pub(super) fn left_outbox(&mut self, charge: u64) {
+        self.totals.outgoing -= charge;
+    }
+
+    /// Reserves `carry` bytes for carrying forward an unsettled record that was just logged.
+    pub(super) fn logged_unsettled(&mut self, carry: u64) {
+        self.totals.carry += carry;
+    }
+
+    /// Accounts for the records settled since `before`, which no longer need carry-forward space.
+    /// If there were any, returns the previous value of `share_left`.
+    #[must_use]
+    pub(super) fn settled_since(
+        &mut self,
+        at: VolIx,
+        before: Lsn,
+        limits: &UnappliedLimits,
+    ) -> Option<u64> {
+        let volume = self.get(at)?;
+        let (mut charge, mut carry) = (0, 0);
+        let mut lsn = before;
+        while lsn < volume.log.settled() {
+            lsn = lsn.next();
+            if let Some(record) = volume.log.record(lsn) {
+                charge += record.op.charge();
+                if is_logged(record) {
+                    carry += carry_charge(record);
+                }
+            }
+        }
+        self.totals.carry -= carry;
+        if charge == 0 {
+            return None;
+        }
+        let left = self.share_left(at, limits);
+        self.totals.settle(&mut self.all.get_mut(at)?.share, charge);
+        left
+    }
+
+    /// Records the commit LSN from a WAL entry that has become durable.
+    pub(super) fn commit_durable(&mut self, at: VolIx, committed: Lsn, above_cut: bool) {
+        if let Some(volume) = self.get_mut(at) {
+            volume.log.step(LogTransition::Known { committed, above_cut });
+        }
+    }
+
+    pub(super) fn record_durable(&mut self, at: VolIx, lsn: Lsn, entry: EntryId) {
+        let Some(volume) = self.all.get_mut(at) else { return };
+        let Some(record) = volume.log.record(lsn) else { return };
+        // A record that was truncated may have been followed by another of its number.
+        if record.logged.is_none_or(|logged| logged.entry != entry) {
+            return;
+        }
+        self.cache.note_durable(at, lsn, entry, &record.op);
+        volume.log.step(LogTransition::Durable(lsn));
+        self.ack_later(at);
+    }
+
+    pub(super) fn carried_durable(&mut self, at: VolIx, lsn: Lsn, of: EntryId, copy: WalLocation) {
+        if let Some(volume) = self.all.get_mut(at)
+            && let Some(record) = volume.log.record_mut(lsn)
+            && record.logged.is_some_and(|logged| logged.entry == of)
+        {
+            record.logged = Some(copy);
+            self.cache.note_durable(at, lsn, copy.entry, &record.op);
+        }
+    }
+
+    pub(super) fn ack_later(&mut self, at: VolIx) {
+        if let Some(volume) = self.all.get_mut(at)
+            && !std::mem::replace(&mut volume.ack_due, true)
+        {
+            self.acks_due.push(at);
+        }
+    }
+
+    /// Emits one acknowledgement per volume for everything that became durable since the last one.
+    pub(super) fn say_acks(&mut self, out: &mut OutputQueues) {
+        while let Some(at) = self.acks_due.pop() {
+            if let Some(volume) = self.all.get_mut(at) {
+                volume.ack_due = false;
+                if !volume.closing
+                    && let Some(ack) = volume.next_ack()
+                {
+                    out.say(Event::Ack(ack));
+                }
+            }
+        }
+    }
+
+    /// Notifies the engines that are waiting for an acknowledgement that the disk has failed.
+    pub(super) fn refuse_streams(&self, out: &mut OutputQueues) {
+        for volume in self.iter().filter(|volume| !volume.closing) {
+            if let Some(stream) = volume.log.stream()
+                && volume.log.durable() < volume.log.last()
+            {
+                let (volume, session) = (volume.id, stream.session);
+                let refusal = Refusal::DiskFailed;
+                out.say(Event::Refused { volume, session, refusal });
+            }
+        }
+    }
+
+    /// Drops payload from memory until the rest fits the cache.
+    pub(super) fn trim_cache(&mut self) {
+        self.cache.trim(&mut self.all, &mut self.totals);
+    }
+
+    /// The records of a slot up to `target` are applied: the index forgets them.
+    pub(super) fn slot_applied(&mut self, at: VolIx, slot: SlotNo, target: Lsn) {
+        if let Some(volume) = self.all.get_mut(at) {
+            volume.index.remove_upto(&mut self.nodes, slot, target);
+        }
+    }
+
+    /// Removes applied records up to `target` from a log, within the budget `left`, and adds their
+    /// charge to `charge`. Returns whether it reached `target`.
+    pub(super) fn leave_log(
+        &mut self,
+        at: VolIx,
+        target: Lsn,
+        left: &mut usize,
+        charge: &mut u64,
+    ) -> bool {
+        let Some(volume) = self.all.get_mut(at) else {
+            unreachable!("no volume is forgotten while a piece is applied")
+        };
+        while volume.log.applied() < target {
+            if *left == 0 {
+                return false;
+            }
+            *left -= 1;
+            let Some((_, record)) = volume.log.pop_applied() else { break };
+            self.totals.remove(&mut volume.share, &record, true);
+            *charge += record.op.charge();
+        }
+        volume.log.step(LogTransition::Applied(target));
+        true
+    }
+
+    /// Drops the records above `last`. `entry` is the WAL entry that records the truncation.
+    pub(super) fn truncate_log(
+        &mut self,
+        at: VolIx,
+        last: Lsn,
+        entry: EntryId,
+        space: &mut SlotReservations,
+    ) {
+        let Some(volume) = self.all.get_mut(at) else { return };
+        while volume.log.last() > last {
+            let Some((lsn, record)) = volume.log.pop() else { break };
+            if let Some(range) = record.op.range() {
+                for (slot, _) in range.slots() {
+                    let left = volume.index.pop_newest(&mut self.nodes, slot, lsn);
+                    space.release_unwanted(left);
+                    volume.index.forget_if_empty(slot);
+                }
+            }
+            space.hold_fresh(entry, &record);
+            self.totals.remove(&mut volume.share, &record, false);
+        }
+        volume.log.step(LogTransition::Truncate(last));
+    }
+
+    /// Removes a replica whose deletion is durable, with all its records, and returns its volume
+    /// id.
+    pub(super) fn remove(&mut self, at: VolIx, space: &mut SlotReservations) -> Option<VolumeId> {
+        let mut volume = self.all.0.get_mut(at.0 as usize)?.take()?;
+        self.by_id.remove(&volume.id);
+        let Some(entry) = volume.deleted else { unreachable!("it was logged") };
+        let settled = volume.log.settled();
+        while let Some((lsn, record)) = volume.log.pop() {
+            space.hold_fresh(entry, &record);
+            self.totals.remove(&mut volume.share, &record, lsn <= settled);
+        }
+        space.release_all(&volume.index);
+        volume.index.clear(&mut self.nodes);
+        Some(volume.id)
+    }
+}
+
+/// Indexes a record and reserves the slots that applying it may need.
+fn index_record(
+    index: &mut SlotIndex,
+    nodes: &mut IndexNodes,
+    storage: &mut Storage,
+    id: VolumeId,
+    lsn: Lsn,
+    op: &LogOp,
+) {
+    let (Some(range), Some(does)) = (op.range(), op.does()) else { return };
+    for (slot, mask) in range.slots() {
+        let entry = index.push(nodes, slot, lsn, mask, does);
+        if does == SlotEffect::Discard {
+            continue;
+        }
+        entry.grants = entry.grants.saturating_sub(1);
+        if entry.reserved || does == SlotEffect::Fresh || entry.writes > 1 {
+            // What an earlier record needed is enough: one slot of the disk
+            // for one of the volume. A fresh write has its place already.
+            continue;
+        }
+        if !storage.is_mapped(id, slot) {
+            storage.space.reserve(entry);
+        }
+    }
+}

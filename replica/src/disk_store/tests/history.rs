@@ -1,0 +1,141 @@
+//! A volume goes on from one replica under another history.
+
+use super::rig::{Rig, Writer, history};
+use holdfast_types::{Epoch, HistoryId, VolumeId};
+use holdfast_wire::{RecordOp, Refusal};
+
+const VOLUME: VolumeId = VolumeId::from_u128(5);
+const NEXT: HistoryId = HistoryId::from_u128(78);
+
+/// An engine of epoch 1 has written two blocks, and knows the first to be committed.
+fn written(seed: u64) -> (Rig, Writer) {
+    let mut rig = Rig::new(seed);
+    rig.create(VOLUME, 4096);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    writer.write(&mut rig, 1, 1, 101);
+    writer.commit_all(&mut rig);
+    let last = writer.write(&mut rig, 2, 1, 102);
+    rig.acked(VOLUME, last);
+    (rig, writer)
+}
+
+fn begin(rig: &mut Rig, epoch: u64, history: HistoryId) -> Result<(), String> {
+    let (tag, replica) = (rig.tag(), rig.disk_store.volumes()[0].replica);
+    rig.disk_store.begin_history(tag, VOLUME, replica, Epoch::new(epoch), history);
+    rig.changed(tag)
+}
+
+/// An engine of the history in force finds all that the replica held.
+fn goes_on(rig: &mut Rig, epoch: u64) {
+    rig.history = NEXT;
+    let mut writer = Writer::attach(rig, VOLUME, epoch);
+    assert_eq!((writer.last, writer.last_epoch), (3, 1));
+    writer.append(rig, vec![RecordOp::EpochStart]);
+    writer.commit_all(rig);
+    assert_eq!(writer.read(rig, 1, 2), [101, 102]);
+}
+
+#[test]
+fn the_old_engine_is_refused_in_all_that_it_asks_and_the_new_one_finds_everything() {
+    let (mut rig, mut old) = written(1);
+    begin(&mut rig, 4, NEXT).unwrap();
+    old.write(&mut rig, 1, 1, 900);
+    let refused = rig.wait(|event| match event {
+        super::super::Event::Refused { refusal, .. } => Some(*refusal),
+        _ => None,
+    });
+    assert_eq!(refused, Refusal::History { held: NEXT });
+    let promised = Epoch::new(4);
+    assert_eq!(rig.truncate(VOLUME, 1, 2), Err(Refusal::Fenced { promised }));
+    assert!(rig.read(VOLUME, 1, 2, super::rig::range(1, 1)).is_err());
+    // However high its epoch is: it was not granted under this history.
+    assert_eq!(rig.fence(VOLUME, 9), Err(Refusal::History { held: NEXT }));
+    goes_on(&mut rig, 4);
+}
+
+#[test]
+fn what_was_decided_before_a_later_engine_came_is_void() {
+    let (mut rig, _) = written(2);
+    rig.fence(VOLUME, 5).unwrap();
+    assert!(begin(&mut rig, 4, NEXT).unwrap_err().contains("has promised epoch 5"));
+    assert_eq!(rig.disk_store.volumes()[0].history, history());
+    begin(&mut rig, 5, NEXT).unwrap();
+    // Said again, since the answer was lost.
+    begin(&mut rig, 5, NEXT).unwrap();
+    goes_on(&mut rig, 5);
+}
+
+/// It is there after a cut of power at any moment, once it was answered; and wherever the log was cut
+/// since, by checkpoints that knew of it.
+#[test]
+fn a_history_that_was_answered_outlives_power_cuts() {
+    let (mut cut, mut kept) = (0, 0);
+    for turns in 0..40 {
+        let (mut rig, _) = written(100 + turns);
+        let (tag, replica) = (rig.tag(), rig.disk_store.volumes()[0].replica);
+        rig.disk_store.begin_history(tag, VOLUME, replica, Epoch::new(3), NEXT);
+        if turns % 2 == 0 {
+            rig.disk_store.drain();
+        }
+        (0..turns / 4).for_each(|_| rig.turn());
+        let answered = rig.events.iter().any(
+            |event| matches!(event, super::super::Event::VolumeChanged { tag: t, .. } if *t == tag),
+        );
+        rig.crash();
+        let held = rig.disk_store.volumes()[0].clone();
+        let begun = held.history == NEXT;
+        assert!(begun || !answered, "lost after {turns}");
+        assert_eq!(begun, held.promised == Epoch::new(3), "one entry says both");
+        cut += u64::from(!begun);
+        kept += u64::from(answered);
+        if begun {
+            goes_on(&mut rig, 3);
+            rig.drain();
+            rig.crash();
+            assert_eq!(rig.disk_store.volumes()[0].history, NEXT, "in the checkpoint");
+        }
+    }
+    assert!(cut > 0 && kept > 0, "{cut} cut, {kept} kept");
+}
+
+#[test]
+fn a_replica_with_a_damaged_log_starts_over_first() {
+    let (mut rig, mut writer) = written(3);
+    for value in 3..9 {
+        writer.write(&mut rig, value, 1, 100 + value);
+        writer.commit_all(&mut rig);
+    }
+    rig.settle();
+    assert_eq!(rig.disk.damage("wal", |page| page[..8] == 106u64.to_le_bytes()), 1);
+    rig.disk.power_cut();
+    rig.reopen_suspect();
+    assert!(begin(&mut rig, 4, NEXT).unwrap_err().contains("damaged"));
+    rig.floor(VOLUME, 4);
+    let (tag, replica) = (rig.tag(), rig.disk_store.volumes()[0].replica);
+    rig.disk_store.abandon(tag, VOLUME, replica);
+    rig.changed(tag).unwrap();
+    begin(&mut rig, 4, NEXT).unwrap();
+    rig.history = NEXT;
+    let mut writer = Writer::attach(&mut rig, VOLUME, 4);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    writer.commit_all(&mut rig);
+    assert_eq!(writer.read(&mut rig, 1, 3), [101, 102, 103]);
+}
+
+#[test]
+fn what_the_old_engine_had_committed_elsewhere_is_not_what_comes_now() {
+    let (mut rig, old) = written(4);
+    // The others have it up to LSN 5, and this replica's log ends at 3.
+    Writer { commit: 5, ..old }.append(&mut rig, Vec::new());
+    begin(&mut rig, 4, NEXT).unwrap();
+    rig.history = NEXT;
+    let mut writer = Writer::attach(&mut rig, VOLUME, 4);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    let last = writer.write(&mut rig, 1, 1, 900);
+    rig.acked(VOLUME, last);
+    rig.settle();
+    let held = &rig.disk_store.volumes()[0];
+    assert!(held.commit_lsn.get() <= 3, "nobody has committed {}", held.commit_lsn);
+    assert!(held.applied_lsn.get() <= 3);
+}

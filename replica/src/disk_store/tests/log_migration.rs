@@ -1,0 +1,174 @@
+//! The log takes another shape while the disk is used.
+
+use super::{
+    super::WantedLog,
+    rig::{MIB, Rig, Writer, options},
+};
+use holdfast_types::VolumeId;
+use holdfast_wire::RecordOp;
+
+const VOLUME: VolumeId = VolumeId::from_u128(5);
+const SHAPE: (u32, u32) = (MIB as u32, 8);
+const WANTED: WantedLog =
+    WantedLog { segment_bytes: SHAPE.0, segments: SHAPE.1, apart: false, once_used: false };
+
+fn started(seed: u64) -> (Rig, Writer) {
+    let mut rig = Rig::with(seed, 512 * MIB, options());
+    rig.create(VOLUME, 4096);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    writer.commit_all(&mut rig);
+    (rig, writer)
+}
+
+fn ask(rig: &mut Rig) {
+    rig.disk_store.shape_log(&mut rig.disk, &WANTED).unwrap();
+}
+
+/// Turns until the log has moved, time passing; whether it did.
+fn moves(rig: &mut Rig, now_ms: &mut u64, mut between: impl FnMut(&mut Rig)) -> bool {
+    for _ in 0..6000 {
+        *now_ms += 10;
+        rig.disk_store.tick(*now_ms);
+        rig.turn();
+        between(rig);
+        if rig.disk_store.log_shape() == SHAPE {
+            return true;
+        }
+    }
+    false
+}
+
+#[test]
+fn a_log_moves_under_a_writer_and_nothing_is_lost() {
+    let (mut rig, mut writer) = started(1);
+    ask(&mut rig);
+    assert_eq!(rig.disk_store.new_log_progress().map(|(done, _)| done), Some(0));
+    let (mut now_ms, mut n) = (0, 0);
+    let moved = moves(&mut rig, &mut now_ms, |rig| {
+        n += 1;
+        writer.write(rig, n % 512, 1, n);
+        writer.commit_all(rig);
+    });
+    assert!(moved && rig.disk_store.new_log_progress().is_none());
+    assert!(n > 8, "it took several turns, and writes went on");
+    let newest = |block: u64| (1..=n).rev().find(|value| value % 512 == block).unwrap_or(0);
+    let expected: Vec<u64> = (0..64).map(newest).collect();
+    assert_eq!(writer.read(&mut rig, 0, 64), expected);
+    writer.write(&mut rig, 9, 1, 7000);
+    writer.commit_all(&mut rig);
+    rig.crash();
+    assert_eq!(rig.disk_store.log_shape(), SHAPE);
+    let writer = Writer::attach(&mut rig, VOLUME, 2);
+    assert_eq!(writer.last, n + 2, "every record is known");
+}
+
+#[test]
+fn what_is_not_known_to_be_committed_keeps_the_log_where_it_is() {
+    let (mut rig, mut writer) = started(2);
+    let last = writer.write(&mut rig, 3, 1, 33);
+    rig.acked(VOLUME, last);
+    ask(&mut rig);
+    let mut now_ms = 0;
+    assert!(!moves(&mut rig, &mut now_ms, |_| {}), "the record is only in the old one");
+    writer.write(&mut rig, 4, 1, 44);
+    writer.commit_all(&mut rig);
+    assert!(moves(&mut rig, &mut now_ms, |_| {}));
+    assert_eq!(writer.read(&mut rig, 3, 2), [33, 44]);
+}
+
+#[test]
+fn a_new_log_for_which_there_is_no_room_is_given_up_and_does_not_make_the_disk_full() {
+    let (mut rig, mut writer) = started(3);
+    ask(&mut rig);
+    let mut now_ms = 0;
+    let mut turn_until = |rig: &mut Rig, end: fn((u64, u64)) -> bool| {
+        for _ in 0..6000 {
+            if rig.disk_store.new_log_progress().is_none_or(end) {
+                return;
+            }
+            now_ms += 10;
+            rig.disk_store.tick(now_ms);
+            rig.turn();
+        }
+        panic!("it goes on for ever");
+    };
+    turn_until(&mut rig, |(done, _)| done > 0);
+    assert!(rig.disk_store.new_log_progress().is_some());
+    rig.disk.lacks_space = true;
+    turn_until(&mut rig, |_| false);
+    assert!(rig.disk_store.credits().slots > 0, "clients may write");
+    rig.disk.lacks_space = false;
+    writer.write(&mut rig, 3, 1, 33);
+    writer.commit_all(&mut rig);
+    assert_eq!(writer.read(&mut rig, 3, 1), [33]);
+    assert_ne!(rig.disk_store.log_shape(), SHAPE);
+}
+
+#[test]
+fn a_cut_of_power_at_any_moment_of_the_move_loses_nothing() {
+    let (mut before, mut after) = (0, 0);
+    for seed in 0..60 {
+        let (mut rig, mut writer) = started(seed);
+        for block in 0..200 {
+            writer.write(&mut rig, block, 1, 1000 * seed + block);
+            if block % 32 == 31 {
+                writer.commit_all(&mut rig);
+            }
+        }
+        writer.commit_all(&mut rig);
+        ask(&mut rig);
+        // First nothing happens, then the ring is written with zeroes; in between, the move.
+        for turn in 1..=40 + 2 * seed {
+            rig.disk_store.tick(turn * 100);
+            rig.turn();
+        }
+        rig.crash();
+        match rig.disk_store.log_shape() == SHAPE {
+            true => after += 1,
+            false => before += 1,
+        }
+        let mut writer = Writer::attach(&mut rig, VOLUME, 2);
+        assert_eq!(writer.last, 201, "seed {seed}");
+        writer.append(&mut rig, vec![RecordOp::EpochStart]);
+        writer.commit_all(&mut rig);
+        let expected: Vec<u64> = (0..200).map(|block| 1000 * seed + block).collect();
+        assert_eq!(writer.read(&mut rig, 0, 200), expected, "seed {seed}");
+    }
+    assert!(before > 5 && after > 5, "{before} before the move, {after} after");
+}
+
+#[test]
+fn a_log_goes_to_a_disk_of_its_own_and_comes_back() {
+    let (mut rig, mut writer) = started(4);
+    let (mut now_ms, mut value) = (0, 0);
+    for apart in [true, true, false] {
+        // To the other disk, to another size there, and back.
+        let segments = rig.disk_store.log_shape().1 + 4;
+        rig.disk_store.shape_log(&mut rig.disk, &WantedLog { segments, apart, ..WANTED }).unwrap();
+        for _ in 0..6000 {
+            now_ms += 10;
+            value += 1;
+            rig.disk_store.tick(now_ms);
+            rig.turn();
+            writer.write(&mut rig, value % 64, 1, value);
+            writer.commit_all(&mut rig);
+            if rig.disk_store.log_shape().1 == segments {
+                break;
+            }
+        }
+        assert_eq!(
+            (rig.disk_store.log_shape().1, rig.disk_store.log_is_apart()),
+            (segments, apart)
+        );
+        rig.crash();
+        assert_eq!(
+            (rig.disk_store.log_shape().1, rig.disk_store.log_is_apart()),
+            (segments, apart)
+        );
+        writer = Writer::attach(&mut rig, VOLUME, writer.last_epoch + 1);
+        writer.append(&mut rig, vec![RecordOp::EpochStart]);
+        writer.commit_all(&mut rig);
+        assert_eq!(writer.read(&mut rig, value % 64, 1), [value]);
+    }
+}

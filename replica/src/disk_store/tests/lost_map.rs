@@ -1,0 +1,72 @@
+//! A damaged page in a replica's map costs that replica, and not the disk.
+
+use super::rig::{Rig, Writer, range};
+use holdfast_types::VolumeId;
+use holdfast_wire::{RecordOp, Refusal};
+
+const VOLUME: VolumeId = VolumeId::from_u128(5);
+const OTHER: VolumeId = VolumeId::from_u128(6);
+
+/// Two volumes with a block each, in the maps.
+fn written(seed: u64) -> Rig {
+    let mut rig = Rig::new(seed);
+    for (volume, value) in [(VOLUME, 101), (OTHER, 201)] {
+        rig.create(volume, 4096);
+        let mut writer = Writer::attach(&mut rig, volume, 1);
+        writer.append(&mut rig, vec![RecordOp::EpochStart]);
+        writer.write(&mut rig, 1, 1, value);
+        writer.commit_all(&mut rig);
+    }
+    rig.drain();
+    rig
+}
+
+/// Whether a page is a leaf of that volume's map (docs/format/store.md).
+fn is_map_of(volume: VolumeId, page: &[u8]) -> bool {
+    page[..4] == *b"HFPG" && page[6..8] == [3, 0] && page[16..32] == volume.to_bytes()
+}
+
+#[test]
+fn a_write_under_a_damaged_page_gives_one_replica_up_and_the_disk_goes_on() {
+    let mut rig = written(1);
+    assert!(rig.disk.damage("data", |page| is_map_of(VOLUME, page)) > 0);
+    rig.disk.power_cut();
+    rig.open_again();
+    let mut writer = Writer::attach(&mut rig, VOLUME, 2);
+    assert!(rig.read(VOLUME, 2, writer.last, range(1, 1)).is_err(), "never answered from");
+    assert!(
+        !rig.disk_store.volume_report(VOLUME).unwrap().suspect,
+        "others may still need the rest"
+    );
+
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    writer.write(&mut rig, 2, 1, 102);
+    writer.commit_all(&mut rig);
+    rig.drain();
+    assert!(rig.disk_store.failure().is_none(), "{:?}", rig.disk_store.failure());
+    assert_eq!(rig.refused(), Refusal::Suspect, "its engine hears of it");
+    for _ in 0..2 {
+        let held = rig.disk_store.volume_report(VOLUME).unwrap();
+        assert!(held.suspect && held.map_lost);
+        // It does not start over.
+        let tag = rig.tag();
+        rig.disk_store.reset(tag, VOLUME, held.replica, holdfast_types::Epoch::new(2));
+        assert!(rig.changed(tag).is_err());
+        let other = Writer::attach(&mut rig, OTHER, 3);
+        assert_eq!(other.read(&mut rig, 1, 1), [201]);
+        // Its lost slots stay taken, which a check of the store says.
+        rig.disk.power_cut();
+        rig.open_again();
+    }
+
+    // Another one takes its place.
+    let (tag, replica) = (rig.tag(), rig.disk_store.volume_report(VOLUME).unwrap().replica);
+    rig.disk_store.abandon(tag, VOLUME, replica);
+    rig.changed(tag).unwrap();
+    let tag = rig.tag();
+    rig.disk_store.delete_volume(tag, VOLUME);
+    rig.changed(tag).unwrap();
+    rig.create(VOLUME, 4096);
+    rig.drain();
+    assert!(!rig.disk_store.volume_report(VOLUME).unwrap().map_lost);
+}

@@ -1,0 +1,20 @@
+//! Tests of the replica core as a whole.
+
+mod basics;
+mod catchup;
+mod compare;
+mod cuts;
+mod disk;
+mod failing;
+mod history;
+mod log_migration;
+mod lost_map;
+mod model;
+mod out_of_space;
+mod pace;
+mod pair;
+mod rejoin;
+mod replica_label;
+mod reuse;
+mod rig;
+mod short;

@@ -1,0 +1,143 @@
+//! How many slots a round applies at a time.
+
+use super::{
+    super::{
+        DiskStoreOptions,
+        apply::pace::{APPLY_IN_FLIGHT_MAX, APPLY_IN_TURN_MAX},
+        apply::pass::ApplyPhase,
+    },
+    rig::{MIB, Rig, Writer, options, range, write_op},
+};
+use holdfast_io::{BufPool, Disk as _};
+use holdfast_types::{Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS, VolumeId};
+use holdfast_wire::RecordOp;
+
+const VOLUME: VolumeId = VolumeId::from_u128(5);
+
+/// The most slots that were applied at a time in a round over `eighths` of the unapplied limit.
+fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
+    let mut rig = Rig::with(7, 128 * MIB, options());
+    rig.create(VOLUME, 1 << 16);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    let pool = BufPool::new(0);
+    let records = rig.disk_store.journal.limits().unapplied_max * eighths / 8 / 8192;
+    // So that no slot is new.
+    for start in (0..records).step_by(64) {
+        let ops = (start..records.min(start + 64)).map(|i| write_op(&pool, i * 16, 1, i));
+        writer.append(&mut rig, ops.collect());
+        writer.commit_all(&mut rig);
+        rig.drain();
+    }
+    for start in (0..records).step_by(64) {
+        let ops = (start..records.min(start + 64)).map(|i| write_op(&pool, i * 16, 1, i + 1));
+        writer.append(&mut rig, ops.collect());
+        writer.commit_all(&mut rig);
+    }
+    before(&mut rig);
+    let mut most = 0;
+    for _ in 0..10_000 {
+        rig.turn();
+        most = most.max(rig.disk_store.apply_pass.tasks.len());
+        if most > 0 && rig.disk_store.apply_pass.phase() == ApplyPhase::Idle {
+            return most;
+        }
+    }
+    panic!("no round ended; {most} slots were applied at a time");
+}
+
+#[test]
+fn a_round_hurries_as_room_gets_short() {
+    let calm = at_a_time(3, |_| {});
+    let urgent = at_a_time(7, |_| {});
+    assert!(calm < APPLY_IN_FLIGHT_MAX * 2 / 3, "{calm} at a time, with room left");
+    assert!(urgent > 2 * calm, "{urgent} at a time with hardly any left, {calm} with some");
+}
+
+#[test]
+fn a_round_hurries_when_nobody_writes_or_someone_waits() {
+    let quiet = |rig: &mut Rig| {
+        rig.disk_store.tick(1);
+        rig.disk_store.tick(2001);
+    };
+    assert_eq!(at_a_time(3, quiet), APPLY_IN_FLIGHT_MAX);
+    assert_eq!(at_a_time(3, |rig| rig.disk_store.drain()), APPLY_IN_FLIGHT_MAX);
+}
+
+/// A device that does so much in a step, and a writer who gets what rounds leave of it.
+#[test]
+fn a_writer_who_never_pauses_keeps_a_level_rate() {
+    const IN_STEP: u64 = 24;
+    const SLOTS: u64 = 8192;
+    let options =
+        DiskStoreOptions { unapplied_bytes_max: u64::MAX, map_cache_bytes: 16 * MIB, ..options() };
+    let mut rig = Rig::with_log(7, 1024 * MIB, 96, options);
+    rig.create(VOLUME, SLOTS * SLOT_BLOCKS as u64);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    let (pool, mut written) = (BufPool::new(0), 0);
+    let block = |nth| write_op(&pool, nth % SLOTS * SLOT_BLOCKS as u64, 1, nth);
+    // So that no slot is new.
+    for start in (0..SLOTS).step_by(64) {
+        writer.append(&mut rig, (start..start + 64).map(block).collect());
+        writer.commit_all(&mut rig);
+        rig.drain();
+    }
+    let mut step = || {
+        let count = IN_STEP.saturating_sub(rig.disk_store.apply_pass.tasks.len() as u64).max(1);
+        writer.append(&mut rig, (written..written + count).map(block).collect());
+        written += count;
+        rig.disk_store.advance_commit(VOLUME, Lsn::new(rig.acked_lsn(VOLUME)));
+        rig.turn_with_all_ended();
+        count
+    };
+    let rates: Vec<u64> = (0..30).map(|_| (0..100).map(|_| step()).sum()).collect();
+    let (least, most) = (rates[5..].iter().min().unwrap(), rates[5..].iter().max().unwrap());
+    assert!(most * 10 < least * 12 && most * 2 <= rates[0], "{rates:?}");
+}
+
+#[test]
+fn a_round_without_data_to_write_lets_others_have_their_turn() {
+    const DISCARDS: u64 = 4;
+    const SLOTS: u64 = 2 * APPLY_IN_TURN_MAX as u64;
+    let mut rig = Rig::with(7, 128 * MIB, options());
+    rig.create(VOLUME, DISCARDS * SLOTS * SLOT_BLOCKS as u64);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    let blocks = SLOTS * SLOT_BLOCKS as u64;
+    let discard = |n| RecordOp::Discard { range: range(n * blocks, blocks) };
+    writer.append(&mut rig, (0..DISCARDS).map(discard).collect());
+    writer.commit_all(&mut rig);
+    rig.disk_store.drain();
+    let mut turns = 0;
+    while !rig.disk_store.is_drained() {
+        rig.turn();
+        turns += u64::from(rig.disk_store.wants_turn());
+        assert!(
+            rig.disk_store.wants_turn() || rig.disk.in_flight() > 0 || rig.disk_store.is_drained()
+        );
+    }
+    assert!(turns >= DISCARDS, "{turns} turns");
+}
+
+#[test]
+fn whole_slots_that_are_overwritten_again_and_again_take_the_room_of_the_old() {
+    const RECORDS: u64 = 256;
+    let mut rig = Rig::with(7, 1024 * MIB, options());
+    // No round is due for the log's sake.
+    rig.disk_store.journal.limits_mut().unapplied_max = 1024 * MIB;
+    rig.create(VOLUME, RECORDS * RECORD_BLOCKS_MAX as u64);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    let mut sizes = Vec::new();
+    for _ in 0..8 {
+        for record in 0..RECORDS {
+            let blocks = RECORD_BLOCKS_MAX as u64;
+            writer.write(&mut rig, record * blocks, blocks, record);
+            writer.commit_all(&mut rig);
+            rig.turn();
+        }
+        sizes.push(rig.disk_store.storage.store.slots());
+    }
+    assert_eq!(sizes[1], sizes[7], "the data file grows: {sizes:?} slots");
+}

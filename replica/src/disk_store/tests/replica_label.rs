@@ -1,0 +1,58 @@
+//! What whoever runs the disk has kept with a replica, and what a stopped disk says.
+
+use super::rig::{Rig, Writer, history};
+use crate::{REPLICA_LABEL_BYTES_MAX, inventory::left_on};
+use holdfast_types::{Epoch, Lsn, VolumeId};
+use holdfast_wire::RecordOp;
+
+const VOLUME: VolumeId = VolumeId::from_u128(5);
+const OTHER: VolumeId = VolumeId::from_u128(6);
+
+#[test]
+fn a_replica_label_is_on_disk_within_seconds_although_nobody_writes() {
+    let mut rig = Rig::new(1);
+    rig.create(VOLUME, 4096);
+    rig.drain();
+    let replica = rig.disk_store.volumes()[0].replica;
+    let longest = vec![7; REPLICA_LABEL_BYTES_MAX];
+    rig.disk_store.set_replica_label(VOLUME, replica, longest.clone().into()).unwrap();
+    assert!(
+        rig.disk_store
+            .set_replica_label(VOLUME, replica, vec![7; REPLICA_LABEL_BYTES_MAX + 1].into())
+            .is_err()
+    );
+    assert!(rig.disk_store.set_replica_label(OTHER, replica, longest.clone().into()).is_err());
+    for now_ms in [100, 1200] {
+        rig.disk_store.tick(now_ms);
+        rig.settle();
+    }
+    rig.crash();
+    assert_eq!(*rig.disk_store.volumes()[0].replica_label, *longest);
+}
+
+#[test]
+fn a_stopped_disk_says_what_its_log_has_come_to() {
+    let mut rig = Rig::new(2);
+    for volume in [VOLUME, OTHER] {
+        rig.create(volume, 4096);
+    }
+    let replica =
+        rig.disk_store.volumes().iter().find(|held| held.volume == VOLUME).unwrap().replica;
+    rig.disk_store.set_replica_label(VOLUME, replica, [1, 2, 3][..].into()).unwrap();
+    rig.drain();
+    let mut writer = Writer::attach(&mut rig, VOLUME, 3);
+    writer.append(&mut rig, vec![RecordOp::EpochStart]);
+    let last = writer.write(&mut rig, 1, 1, 101);
+    rig.acked(VOLUME, last);
+    let tag = rig.tag();
+    rig.disk_store.delete_volume(tag, OTHER);
+    rig.changed(tag).unwrap();
+    rig.disk.power_cut();
+    let left = left_on(&mut rig.disk).unwrap();
+    assert_eq!(left.disk, rig.disk_store.disk_id());
+    let [only] = &left.replicas[..] else { panic!("{left:?}") };
+    assert_eq!((only.volume, only.replica, only.history), (VOLUME, replica, history()));
+    assert_eq!((only.promised, only.last_epoch), (Epoch::new(3), Epoch::new(3)));
+    assert_eq!((only.last, only.blocks, only.doubtful), (Lsn::new(last), 4096, false));
+    assert_eq!(*only.replica_label, [1, 2, 3]);
+}

@@ -1,0 +1,121 @@
+//! Writes that find no space where there should have been some.
+
+use super::rig::{MIB, Rig, Writer, range};
+use holdfast_types::VolumeId;
+
+const VOLUME: VolumeId = VolumeId::from_u128(5);
+
+fn start() -> (Rig, Writer) {
+    let mut rig = Rig::new(9);
+    rig.create(VOLUME, 4096);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    writer.write(&mut rig, 0, 40, 1);
+    writer.commit_all(&mut rig);
+    (rig, writer)
+}
+
+fn later(rig: &mut Rig, now_ms: &mut u64) {
+    *now_ms += 600;
+    rig.disk_store.tick(*now_ms);
+    rig.settle();
+}
+
+#[test]
+fn what_the_log_finds_no_space_for_is_durable_when_there_is_some() {
+    let (mut rig, mut writer) = start();
+    let mut now_ms = 1000;
+    rig.disk.lacks_space = true;
+    let before = rig.acked_lsn(VOLUME);
+    for i in 0..10 {
+        writer.write(&mut rig, 100 + i, 1, 500 + i);
+        later(&mut rig, &mut now_ms);
+    }
+    assert!(rig.disk_store.failure().is_none(), "{:?}", rig.disk_store.failure());
+    assert!(rig.disk_store.lacks_space().is_some());
+    assert_eq!(rig.acked_lsn(VOLUME), before, "nothing is acknowledged that is not durable");
+    assert_eq!(writer.read(&mut rig, 0, 2), [1, 2], "reads go on");
+    // Not even what has its place.
+    assert_eq!(rig.disk_store.credits().slots, 0);
+    assert!(!rig.reserve(VOLUME, range(0, 1)).1);
+    rig.disk.lacks_space = false;
+    later(&mut rig, &mut now_ms);
+    rig.acked(VOLUME, writer.last);
+    assert!(rig.disk_store.credits().slots > 0);
+    assert!(rig.reserve(VOLUME, range(0, 1)).1);
+    now_ms += 10_000;
+    later(&mut rig, &mut now_ms);
+    assert!(rig.disk_store.lacks_space().is_none());
+    writer.commit_all(&mut rig);
+    rig.crash();
+    let mut writer = Writer::attach(&mut rig, VOLUME, 2);
+    writer.commit_all(&mut rig);
+    assert_eq!(writer.read(&mut rig, 100, 10), (500..510).collect::<Vec<_>>());
+}
+
+/// Fresh slots, data that is applied, map pages and superblocks: whatever is under way.
+#[test]
+fn rounds_and_checkpoints_go_on_when_there_is_space_again() {
+    let (mut rig, mut writer) = start();
+    let mut now_ms = 1000;
+    for round in 0..60 {
+        writer.write(&mut rig, 16 * (round % 7), 16, 1000 * round);
+        writer.write(&mut rig, 200 + round, 1, round);
+        writer.commit_all(&mut rig);
+        rig.disk_store.drain();
+        // Some of it is under way, differently far each time.
+        for _ in 0..round {
+            rig.turn();
+        }
+        rig.disk.lacks_space = true;
+        rig.settle();
+        later(&mut rig, &mut now_ms);
+        if round % 3 == 0 {
+            rig.disk.lacks_space = false;
+            rig.crash();
+            let attached = Writer::attach(&mut rig, VOLUME, 2 + round);
+            writer = attached;
+            writer.commit_all(&mut rig);
+        }
+        rig.disk.lacks_space = false;
+        later(&mut rig, &mut now_ms);
+        rig.drain();
+        assert!(rig.disk_store.failure().is_none(), "{:?}", rig.disk_store.failure());
+        assert_eq!(writer.read(&mut rig, 16 * (round % 7), 1), [1000 * round]);
+        assert_eq!(writer.read(&mut rig, 200 + round, 1), [round]);
+    }
+    rig.reopen();
+}
+
+/// The disk fails while writes wait: they end with it, and nothing waits for ever.
+#[test]
+fn held_writes_end_when_the_disk_fails() {
+    let (mut rig, mut writer) = start();
+    rig.disk.lacks_space = true;
+    writer.write(&mut rig, 100, 1, 7);
+    rig.settle();
+    rig.disk.lacks_space = false;
+    rig.disk.fail_write = Some("wal");
+    let mut now_ms = 1000;
+    later(&mut rig, &mut now_ms);
+    assert!(rig.disk_store.failure().is_some());
+    rig.settle();
+    assert!(!rig.disk_store.health.full.holds());
+}
+
+/// Where overwriting takes space, promises end before space does. Discards pass.
+#[test]
+fn nothing_is_promised_when_there_is_little_room_to_copy_to() {
+    let (mut rig, mut writer) = start();
+    rig.disk_store.set_free_space(Some(1000 * MIB));
+    let slots = rig.disk_store.credits().slots;
+    assert!(slots > 0);
+    rig.disk_store.set_free_space(Some(8 * MIB));
+    assert_eq!(rig.disk_store.credits().slots, 0);
+    assert!(!rig.reserve(VOLUME, range(0, 1)).1);
+    writer.discard(&mut rig, 0, 16);
+    writer.commit_all(&mut rig);
+    rig.drain();
+    rig.disk_store.set_free_space(Some(1000 * MIB));
+    assert!(rig.disk_store.credits().slots >= slots);
+    assert!(rig.reserve(VOLUME, range(0, 1)).1);
+}

@@ -1,0 +1,57 @@
+//! Encodes the purpose of the disk store's own I/O operations in their tokens.
+
+use holdfast_io::Token;
+
+/// The top byte of the tokens of the disk store's own operations.
+pub(super) const TOKEN_OWNER: u8 = 0x48;
+
+/// The purpose of an operation, stored in the token's second-highest byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IoPurpose {
+    /// A client read, identified by task and piece.
+    Read = 1,
+    /// A write to fresh slots.
+    Fresh = 2,
+    /// A WAL read for applying, identified by slot task and run of blocks.
+    ApplyRead = 3,
+    /// A write of applied data, identified by slot task.
+    ApplyWrite = 4,
+    /// A WAL read for carry-forward.
+    Carry = 5,
+    /// A catch-up or digest read, identified by task and run of blocks.
+    Copy = 6,
+    /// A write of a fetched slot, identified by task.
+    Fill = 7,
+    /// A step in preparing a new WAL ring or discarding an old one.
+    NewLog = 8,
+}
+
+const NUMBER_BITS: u32 = 24;
+
+pub(super) fn token(kind: IoPurpose, number: u32, part: u32) -> Token {
+    assert!(number >> NUMBER_BITS == 0 && part >> NUMBER_BITS == 0, "{number}, {part}");
+    let kind = u64::from(TOKEN_OWNER) << 56 | (kind as u64) << (2 * NUMBER_BITS);
+    Token(kind | u64::from(number) << NUMBER_BITS | u64::from(part))
+}
+
+/// Decodes the kind, number and part that [`token`] encoded.
+pub(super) fn parts_of(token: Token) -> (IoPurpose, u32, u32) {
+    let kind = match (token.0 >> (2 * NUMBER_BITS)) as u8 {
+        1 => IoPurpose::Read,
+        2 => IoPurpose::Fresh,
+        3 => IoPurpose::ApplyRead,
+        4 => IoPurpose::ApplyWrite,
+        5 => IoPurpose::Carry,
+        6 => IoPurpose::Copy,
+        7 => IoPurpose::Fill,
+        8 => IoPurpose::NewLog,
+        kind => unreachable!("a token of kind {kind}"),
+    };
+    let mask = (1 << NUMBER_BITS) - 1;
+    (kind, (token.0 >> NUMBER_BITS & mask) as u32, (token.0 & mask) as u32)
+}
+
+/// Whether a token of any owner belongs to the disk store and has this kind.
+pub(super) fn is_for(kind: IoPurpose, any: Token) -> bool {
+    any.0 >> (2 * NUMBER_BITS) == token(kind, 0, 0).0 >> (2 * NUMBER_BITS)
+}

@@ -1,0 +1,375 @@
+//! The disk store's event dispatch. This module decides which handlers run, and in what order, on
+//! an I/O completion, at the end of a turn (one iteration of the shard's loop), and on a timer
+//! tick. It also passes results from one handler to the next.
+
+use super::{
+    DiskStore, Event,
+    apply::carry_forward::CarryStall,
+    apply::pass::ApplyPhase,
+    control::{ControlKind, ControlOp},
+    health::{ApplyFailure, bad_payload},
+    read::waiters::{LeafWait, Waiter},
+    token::{IoPurpose, TOKEN_OWNER, is_for, parts_of},
+};
+use crate::store::{self, LeafNo, StoreEvent};
+use holdfast_io::{Completion, DiskError, IoQueue, OpResult};
+use holdfast_types::VolumeId;
+use holdfast_wal::EntryId;
+
+impl DiskStore {
+    /// Handles a completed disk operation.
+    pub fn complete(&mut self, mut completion: Completion) {
+        if completion.result.is_err() || self.health.full.holds() {
+            let (has_failed, now_ms) = (self.health.has_failed(), self.clock.now_ms());
+            match self.health.full.hold_unwritten(completion, has_failed, now_ms) {
+                Some(ended) => completion = ended,
+                None => return,
+            }
+        }
+        match (completion.token.0 >> 56) as u8 {
+            holdfast_wal::TOKEN_OWNER => {
+                self.journal.wal.complete(completion);
+                if let Some(error) = self.journal.wal.failure().cloned() {
+                    self.fail(error);
+                }
+                self.durable_advanced();
+            }
+            store::TOKEN_OWNER => self.store_completion(completion),
+            TOKEN_OWNER => self.own_completion(completion),
+            owner => unreachable!("a completion of owner {owner:#x}"),
+        }
+    }
+
+    /// Whether `completion` is a successful disk read for [`Self::read`].
+    #[must_use]
+    pub fn ends_read(completion: &Completion) -> bool {
+        is_for(IoPurpose::Read, completion.token) && completion.result.is_ok()
+    }
+
+    /// Ends a turn: batches the appended records into frames and queues every disk operation that
+    /// can start. Call `drain_events` afterwards.
+    pub fn flush(&mut self, queue: &mut IoQueue) {
+        self.logger().empty_outbox();
+        self.reserver().retry_reserves(false);
+        self.filler().turn_fills(false);
+        self.log_mover().turn_new_log();
+        self.turn_give_back();
+        self.peers.awaited.end_holds(&mut self.replicas);
+        self.advance_apply_pass();
+        self.awaiter().turn_applied();
+        self.peers.jumps.refuse_hopeless(&self.replicas, &self.health, &mut self.out);
+        self.replicas.trim_cache();
+        self.flush_journal(queue);
+        self.storage.store.flush(queue);
+        self.out.flush(queue);
+        self.flush_held(queue);
+        let credits = self.creditor().credits_now();
+        self.storage.space.compare_credits(credits, &mut self.out);
+    }
+
+    /// A cheaper [`Self::flush`] for turns in which only reads started or completed.
+    pub fn flush_reads(&mut self, queue: &mut IoQueue) {
+        self.storage.store.flush(queue);
+        self.out.flush(queue);
+    }
+
+    /// Advances the clock. Call this a few times per second. After an idle period, the store
+    /// applies and checkpoints what remains, regardless of the thresholds.
+    pub fn tick(&mut self, now_ms: u64) {
+        self.clock.tick(now_ms);
+        self.health.full.tick(now_ms);
+        self.log_migration.tick(now_ms);
+        self.replicas.end_old_holds(now_ms);
+        for id in self.creditor().holds_in_the_way() {
+            self.replicas.end_hold(id);
+            self.storage.space.short_share_grew();
+        }
+        self.storage.tick(now_ms);
+    }
+
+    fn own_completion(&mut self, Completion { token, result, .. }: Completion) {
+        let (kind, number, part) = parts_of(token);
+        let taken = match kind {
+            IoPurpose::Read => return self.reader().read_done(number, part, result),
+            IoPurpose::Copy => return self.copier().copy_read(number, part, result),
+            IoPurpose::Fresh => return self.fresh_written(number, result),
+            IoPurpose::Fill => return self.fill_written(number, result),
+            IoPurpose::ApplyRead => self.applier().apply_read(number, part, result),
+            IoPurpose::ApplyWrite => {
+                self.applier().apply_written(number, result).map_err(ApplyFailure::Disk)
+            }
+            IoPurpose::Carry => self.carry_forwarder().carry_read(number, result),
+            IoPurpose::NewLog => {
+                let now_ms = self.clock.now_ms();
+                self.log_migration
+                    .step_done(part, result, now_ms, &mut self.out)
+                    .map_err(ApplyFailure::Disk)
+            }
+        };
+        match taken {
+            Ok(()) => {}
+            Err(ApplyFailure::Disk(error)) => self.fail(error),
+            Err(ApplyFailure::Payload(offset)) => self.fail_payload(offset),
+        }
+    }
+
+    fn fresh_written(&mut self, write: u32, result: Result<OpResult, DiskError>) {
+        if let Err(error) = self.out.written(result) {
+            return self.fail(error);
+        }
+        let mut next = Some(write);
+        while let Some(write) = next
+            && let Some(written) = self.journal.fresh.run_written(write, &mut self.replicas)
+        {
+            if let Some(entry) = written.entry {
+                self.journal.wal.release(entry);
+                self.durable_advanced();
+            }
+            next = written.rider;
+        }
+    }
+
+    fn fill_written(&mut self, number: u32, result: Result<OpResult, DiskError>) {
+        if let Err(error) = self.out.written(result) {
+            self.fail(error);
+        }
+        self.filler().fill_written(number);
+    }
+
+    fn store_completion(&mut self, completion: Completion) {
+        let mut said = self.storage.complete(completion);
+        for event in said.drain(..) {
+            match event {
+                StoreEvent::LeafLoaded { volume, leaf } => self.wake(volume, leaf, None),
+                StoreEvent::LeafFailed { volume, leaf, error } => {
+                    self.wake(volume, leaf, Some(error));
+                }
+                StoreEvent::CheckpointDone => self.checkpoint_done(),
+                StoreEvent::Failed(error) => self.fail(error),
+            }
+        }
+        self.storage.keep_said(said);
+    }
+
+    /// Resumes the tasks waiting for a map leaf that has loaded or failed to load. `failed` is
+    /// `Some(None)` if the leaf is corrupt, and `Some(Some(_))` after an I/O error.
+    fn wake(&mut self, volume: VolumeId, leaf: LeafNo, failed: Option<Option<DiskError>>) {
+        let mut woken = self.storage.waiters.wake(volume, leaf);
+        for LeafWait { slot, waiter, .. } in woken.drain(..) {
+            match (waiter, &failed) {
+                (Waiter::Read(number), None) => self.reader().resolve_read(number),
+                (Waiter::Read(number), Some(error)) => {
+                    self.reader().fail_read(number, slot, error.clone())
+                }
+                (Waiter::Status(number), None) => self.status_reader().resolve_status(number),
+                (Waiter::Status(number), Some(error)) => {
+                    self.status_reader().fail_status(number, slot, error.clone());
+                }
+                (Waiter::Reserve(number), None) => self.reserver().resolve_reserve(number),
+                (Waiter::Reserve(number), Some(_)) => self.reserver().deny_reserve(number),
+                (Waiter::Copy(number), None) => self.copier().resume_copy(number),
+                (Waiter::Copy(number), Some(error)) => {
+                    self.copier().fail_copy(number, slot, error.clone())
+                }
+                (Waiter::Fill(number), None) => self.filler().resume_fill(number),
+                (Waiter::Fill(number), Some(error)) => {
+                    self.filler().fail_fill(number, slot, error.clone())
+                }
+                (Waiter::Apply(number), None) => self.resume_apply(number),
+                // Without the map nothing can be applied to the slot, and the log behind it can never be
+                // recycled.
+                (Waiter::Apply(_), Some(Some(error))) => self.fail(error.clone()),
+                (Waiter::Apply(number), Some(None)) => {
+                    self.controller().lose_map(volume, slot);
+                    self.resume_apply(number);
+                }
+            }
+        }
+        self.storage.waiters.keep_woken(woken);
+    }
+
+    fn resume_apply(&mut self, number: u32) {
+        if let Err(error) = self.applier().start_apply(number) {
+            self.fail(error);
+        }
+    }
+
+    /// Flushes the WAL and starts the fresh-slot writes of the newly framed entries.
+    fn flush_journal(&mut self, queue: &mut IoQueue) {
+        // The log itself may be sound; but what waits for a frame has been refused.
+        if self.health.has_failed() {
+            return self.journal.fresh.start(None, &mut self.out);
+        }
+        self.journal.wal_queue.flush(&mut self.journal.wal, &mut self.replicas, queue);
+        self.durable_advanced();
+        self.journal.fresh.start(Some(self.journal.wal_queue.framed_upto()), &mut self.out);
+    }
+
+    /// Processes the entries that have become durable.
+    fn durable_advanced(&mut self) {
+        while let Some(control) =
+            self.journal.take_durable(&mut self.replicas, self.apply_pass.upto())
+        {
+            self.control_durable(control);
+        }
+    }
+
+    fn control_durable(&mut self, control: ControlOp) {
+        self.controls.confirm(control, &mut self.replicas, &mut self.out);
+        if matches!(control.what, ControlKind::Delete) && !self.apply_pass.holds_volumes() {
+            self.controls.reap(&mut self.replicas, &mut self.storage, &mut self.out);
+        }
+    }
+
+    /// Retries the writes that are waiting for free space, or fails them if the disk has failed.
+    fn flush_held(&mut self, queue: &mut IoQueue) {
+        if !self.health.full.holds() {
+            return;
+        }
+        let Some(error) = self.health.failure().cloned() else {
+            return self.health.full.flush(queue, self.clock.now_ms());
+        };
+        for token in self.health.full.give_up() {
+            self.complete(Completion { token, result: Err(error.clone()), unwritten: None });
+        }
+    }
+
+    fn turn_give_back(&mut self) {
+        // A shutdown does not wait for this, because the next start resumes it. With a damaged WAL,
+        // the unreadable part may refer to slots that appear to be free.
+        if self.health.is_dead() || self.apply_pass.is_draining() {
+            return;
+        }
+        let is_unused = self.clock.is_quiet() && self.readers.reads.is_empty();
+        self.storage.turn_give_back(self.clock.now_ms(), is_unused, &mut self.out);
+    }
+
+    /// Advances the apply pass as far as it can go without waiting.
+    fn advance_apply_pass(&mut self) {
+        while !self.health.has_failed() {
+            let before = self.apply_pass.phase();
+            match before {
+                ApplyPhase::Idle => self.begin_apply_pass(),
+                ApplyPhase::Marking => self.apply_pass.await_mark(&self.journal.wal),
+                ApplyPhase::Choosing => {
+                    self.apply_pass.choose_more(&mut self.replicas, &mut self.storage)
+                }
+                ApplyPhase::Applying => self.apply_more(),
+                ApplyPhase::Carrying => match self.carry_forwarder().carry_more() {
+                    Ok(()) => self.checkpointer().enter_barrier(),
+                    Err(CarryStall::Full) => self.cutter().apply_instead(),
+                    Err(CarryStall::Waits) => {}
+                },
+                ApplyPhase::Barrier(entry) => self.pass_barrier(entry),
+                ApplyPhase::Checkpoint => {}
+            }
+            if self.apply_pass.may_reap() {
+                self.controls.reap(&mut self.replicas, &mut self.storage, &mut self.out);
+            }
+            if self.apply_pass.phase() == before {
+                return;
+            }
+        }
+    }
+
+    fn begin_apply_pass(&mut self) {
+        if !self.health.is_damaged() {
+            if self.pace().is_apply_pass_wanted() {
+                self.controls.resets.cut();
+                self.cutter().cut_here();
+            }
+        } else if self.controls.resets.is_empty() {
+            self.checkpointer().begin_damaged();
+        } else {
+            // A replica is to start over, which needs a log that takes entries.
+            self.controls.resets.cut();
+            self.cutter().cut_damaged();
+        }
+    }
+
+    /// Starts applying more slots of the current piece, and ends the piece when all are done.
+    fn apply_more(&mut self) {
+        let at_a_time = self.pace().apply_at_a_time();
+        if let Err(error) = self.applier().apply_more(at_a_time) {
+            return self.fail(error);
+        }
+        if self.apply_pass.end_batch(&mut self.replicas) {
+            self.checkpointer().enter_barrier();
+        }
+    }
+
+    /// Begins the checkpoint once all entries up to `entry` are durable.
+    fn pass_barrier(&mut self, entry: EntryId) {
+        let wal = &self.journal.wal;
+        if wal.durable() < entry || self.log_migration.is_leaving() && !wal.is_idle() {
+            return;
+        }
+        let now_ms = self.clock.now_ms();
+        let next = match self.apply_pass.batch.is_last() {
+            true => self.log_migration.next_log(wal.ring(), &self.replicas, now_ms, &mut self.out),
+            false => None,
+        };
+        self.checkpointer().begin_checkpoint(next);
+    }
+
+    /// Finishes a checkpoint after both superblocks have become durable.
+    fn checkpoint_done(&mut self) {
+        self.apply_pass.checkpoint_done();
+        if self.health.is_damaged() {
+            for control in self.controls.take_checkpointed() {
+                self.control_durable(control);
+            }
+            if !self.apply_pass.leaves_damage() {
+                return;
+            }
+            // The checkpoint has the log begin above the damage.
+            self.journal.restart(self.apply_pass.start());
+            self.health.leave_damage();
+            self.controller().send_again();
+        }
+        self.peers.jumps.finish(&mut self.replicas, &mut self.out);
+        self.controls.resets.finish(&mut self.replicas, &mut self.out);
+        if self.apply_pass.batch.is_last() && self.log_migration.is_leaving() {
+            let disk = self.disk_id();
+            self.log_migration.enter(
+                &mut self.journal,
+                self.apply_pass.start(),
+                disk,
+                &mut self.out,
+            );
+        }
+        self.cutter().recycle();
+        self.reserver().retry_reserves(true);
+        self.filler().turn_fills(true);
+        if self.apply_pass.is_idle() && !self.pace().has_work() {
+            self.apply_pass.set_draining(false);
+        }
+    }
+
+    /// Fails the disk because a durable WAL payload no longer matches its checksum. It also
+    /// invalidates the segment's index, so that the next recovery detects the damage.
+    fn fail_payload(&mut self, offset: u64) {
+        if !self.health.has_failed()
+            && let Some((token, op)) = self.journal.wal.distrust(offset)
+        {
+            self.out.ops.push(token, op);
+        }
+        self.fail(bad_payload(offset));
+    }
+
+    /// Latches the first failed write or sync. Nothing more is logged, applied or promised, but
+    /// reads continue as far as the device allows.
+    pub(super) fn fail(&mut self, error: DiskError) {
+        if !self.health.latch(&error) {
+            return;
+        }
+        // A checkpoint that runs must not sync what the failed write or flush may
+        // have dropped, and then name it as applied.
+        self.storage.store.stop(&error);
+        self.out.say(Event::DiskFailed(error.clone()));
+        self.controls.refuse_all(self.journal.wal_queue.abandon(), &self.health, &mut self.out);
+        self.controls.resets.refuse_all(&error, &mut self.out);
+        self.replicas.refuse_streams(&mut self.out);
+        self.reserver().retry_reserves(false);
+    }
+}

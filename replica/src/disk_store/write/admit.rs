@@ -1,0 +1,146 @@
+//! Admission control for appends. Besides continuing the log, an append must contain only
+//! well-formed records and must fit the available space. Appends come from remote peers, so a
+//! failed check is a rejection and never a panic.
+
+use crate::disk_store::{
+    index::SlotEntry,
+    record::charge_on_arrival,
+    replica::{Replica, VolIx},
+    write::append::Appender,
+};
+use crate::store::MapLookup;
+use holdfast_types::{BlockRange, DISCARD_SLOTS_MAX, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
+use holdfast_wire::{ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal};
+use std::collections::BTreeSet;
+
+/// Unapplied bytes tolerated beyond twice the limit, for when several engines spend the same
+/// credits.
+const OVERRUN_BYTES_MAX: u64 = 64 << 20;
+/// The cap on unsettled bytes, as a fraction of the unapplied limit. It is more than one engine's
+/// credits, and less than would stall other volumes.
+const UNSETTLED_MAX: (u64, u64) = (3, 2);
+/// Writes use fresh slots only while this many other slots are free (or an eighth of a small disk).
+/// It equals an engine's limit on records in flight.
+const SPARE_SLOTS: u64 = 8192;
+const SPARE_PART: u64 = 8;
+/// Maximum number of records that open an epoch: the epoch start and a resize.
+const BEGIN_RECORDS_MAX: usize = 2;
+
+impl Appender<'_> {
+    /// Checks that there is memory and WAL space for new records. Several engines may have been
+    /// offered the same space, so even one that respects its credits can be rejected.
+    pub(crate) fn may_take(
+        &self,
+        at: VolIx,
+        volume: &Replica,
+        new: &[Record],
+    ) -> Result<(), Refusal> {
+        let Some(first) = new.first() else { return Ok(()) };
+        if !new.iter().all(|record| suits(record, volume.encrypted)) {
+            return Err(Refusal::Encryption);
+        }
+        // The store is about to say that the log goes on elsewhere.
+        if self.jumps.is_jumping(at) {
+            return Err(volume.log.mismatch());
+        }
+        // What begins an epoch settles all before it, so it must pass; and it comes
+        // once an epoch.
+        let begins = matches!(first.op, RecordOp::EpochStart)
+            && first.epoch > volume.log.last_epoch()
+            && new.len() <= BEGIN_RECORDS_MAX;
+        let charge: u64 = new.iter().map(|record| charge_on_arrival(&record.op)).sum();
+        let (counts, limits) = (self.replicas.totals(), self.journal.limits());
+        let memory = counts.unapplied + charge > 2 * limits.unapplied_max + OVERRUN_BYTES_MAX;
+        let unsettled = counts.unapplied - counts.settled;
+        let (parts, of) = UNSETTLED_MAX;
+        let limit = (limits.unapplied_max * parts / of).min(limits.unsettled_max());
+        // However small the limit, what comes alone passes.
+        let ring = unsettled > 0 && unsettled + charge > limit;
+        if !begins && (memory || ring) { Err(Refusal::Full) } else { Ok(()) }
+    }
+
+    /// Checks that there are slots for the new records, because applying must never run out. An
+    /// engine also sends records to replicas that have less space than the rest.
+    ///
+    /// Returns `true` if there are enough to use fresh slots as well. A nearly full disk overwrites
+    /// mapped slots in place instead. Engines rely on overwrites needing no space, and on the free
+    /// slots remaining available for other records. Those may all arrive at once, from a new engine
+    /// that must replicate what only one replica holds.
+    pub(crate) fn has_slots_for(&mut self, at: VolIx, new: &[Record]) -> Result<bool, Refusal> {
+        let available = self.storage.available();
+        let writes = || {
+            new.iter().filter_map(|record| match &record.op {
+                RecordOp::Write { range, .. } => Some(*range),
+                _ => None,
+            })
+        };
+        let spare = SPARE_SLOTS.min(self.storage.store.slots() / SPARE_PART);
+        if writes().map(|range| range.slots().count() as u64).sum::<u64>() + spare <= available {
+            return Ok(true);
+        }
+        let Some(volume) = self.replicas.get(at) else {
+            return Err(Refusal::Unknown);
+        };
+        let mut lacking = BTreeSet::new();
+        for (slot, _) in writes().flat_map(|range| range.slots()) {
+            let spoken_for = |entry: &SlotEntry| entry.reserved || entry.wants_space();
+            if volume.index.get(slot).is_some_and(spoken_for) {
+                continue;
+            }
+            match self.storage.store.lookup(volume.id, slot) {
+                MapLookup::Record(map) if map.phys.is_some() => continue,
+                // It may well have a place: that is known when it is asked again.
+                MapLookup::Miss => self.storage.store.load(volume.id, slot),
+                MapLookup::Record(_) | MapLookup::Absent => {}
+            }
+            lacking.insert(slot);
+        }
+        if lacking.len() as u64 > available {
+            self.storage.review_reserved(self.replicas);
+            if lacking.len() as u64 > self.storage.available() {
+                return Err(self.storage.space.refuse());
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Whether a record is well formed. `blocks` is the volume's size, and a resize updates it.
+pub(crate) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
+    match &record.op {
+        RecordOp::Write { range, data, crcs } => {
+            range.count > 0
+                && range.count <= RECORD_BLOCKS_MAX as u64
+                && data.len() as u64 == range.bytes()
+                && crcs.len() as u64 == range.count
+                && ends_within(*range, *blocks)
+        }
+        RecordOp::Discard { range } => {
+            range.count > 0
+                && range.count <= DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64
+                && ends_within(*range, *blocks)
+        }
+        RecordOp::EpochStart => true,
+        RecordOp::Resize { blocks: new } => {
+            // A volume that shrinks would leave data behind its end, to be seen when it grows.
+            let grows = *new >= *blocks;
+            *blocks = (*blocks).max(*new);
+            grows
+        }
+    }
+}
+
+/// Whether a record is valid for the volume's encryption setting.
+fn suits(record: &Record, encrypted: bool) -> bool {
+    match &record.op {
+        RecordOp::Write { crcs, .. } => crcs.suit(encrypted),
+        RecordOp::Discard { range } => {
+            !encrypted || range.count <= ENCRYPTED_DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64
+        }
+        RecordOp::EpochStart | RecordOp::Resize { .. } => true,
+    }
+}
+
+fn ends_within(range: BlockRange, blocks: u64) -> bool {
+    range.start.get().checked_add(range.count).is_some_and(|end| end <= blocks)
+}

@@ -1,0 +1,79 @@
+//! Computes credits, the slots and WAL bytes that engines may use. They provide backpressure.
+
+use crate::disk_store::{
+    cache::UnappliedTotals, health::DiskStoreHealth, replica::VolIx, replicas::ReplicaTable,
+    storage::Storage, write::journal::Journal,
+};
+use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, VolumeId};
+use holdfast_wire::Credits;
+
+/// The minimum WAL share of a volume, if that much is available at all. It fits the record with the
+/// highest charge, or a few of the largest writes.
+const PART_WAL_BYTES_MIN: u64 = Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX);
+const _: () = assert!(PART_WAL_BYTES_MIN >= 1 << 20);
+
+/// The size of the largest discard, which is the record with the highest charge.
+const DISCARD_BLOCKS_MAX: u64 = DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64;
+
+/// Computes the credits of a disk and of each volume.
+pub(crate) struct CreditCalculator<'a> {
+    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) journal: &'a Journal,
+    pub(crate) storage: &'a Storage,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl CreditCalculator<'_> {
+    pub(crate) fn credits_now(&self) -> Credits {
+        let UnappliedTotals { unapplied, settled, carry, outgoing, .. } = *self.replicas.totals();
+        let limit = self.journal.limits().unapplied_max.saturating_sub(unapplied);
+        let limit =
+            limit.min(self.journal.limits().unsettled_max().saturating_sub(unapplied - settled));
+        // What is logged has to fit a second time until it is settled.
+        let twice = self.journal.wal.free_reserved_bytes().saturating_sub(carry + 2 * outgoing) / 2;
+        let ring = self.journal.wal.free_bytes().saturating_sub(outgoing).min(twice);
+        // A block of payload takes a block of header at most.
+        let mut wal_bytes = limit.min(ring) / 2;
+        if unapplied == 0 {
+            // However small the limit, the largest record passes when it is alone.
+            wal_bytes = wal_bytes.max(Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX));
+        }
+        let dead = self.health.is_dead();
+        let is_starved = self.health.full.is_starved(unapplied);
+        Credits {
+            slots: if dead || is_starved { 0 } else { self.storage.available() },
+            wal_bytes: if dead { 0 } else { wal_bytes },
+        }
+    }
+
+    /// Returns the credits of one volume. Several engines may spend theirs concurrently, so the WAL
+    /// bytes are divided among the volumes with unapplied records.
+    ///
+    /// Unsettled or held records can remain indefinitely if their engine stalls. A volume may
+    /// therefore have only as much of them as remains free for all volumes. One stalled volume
+    /// takes at most half of the limit and two take a third each, so some is always left. Settled
+    /// records are applied soon and do not count.
+    pub(crate) fn credits_of_volume(&self, at: VolIx) -> Credits {
+        let mut credits = self.credits_now();
+        let is_active = self.replicas.get(at).is_some_and(|volume| volume.share.unapplied > 0);
+        let active = self.replicas.totals().active + u64::from(!is_active);
+        let part = (credits.wal_bytes / active).max(PART_WAL_BYTES_MIN);
+        credits.wal_bytes = credits.wal_bytes.min(part);
+        if let Some(bytes) = self.replicas.share_left(at, self.journal.limits()) {
+            credits.wal_bytes = credits.wal_bytes.min(bytes);
+        }
+        credits
+    }
+
+    /// Returns the volumes whose hold leaves too few credits for the next record. Abandoning the
+    /// comparison is better than stalling clients or dropping the replica from its set.
+    pub(crate) fn holds_in_the_way(&self) -> Vec<VolumeId> {
+        // A small limit never gives more than its half.
+        let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);
+        let in_the_way = self.replicas.numbered().filter(|(at, volume)| {
+            volume.log.held().is_some_and(|held| held < volume.log.settled())
+                && self.credits_of_volume(*at).wal_bytes < least
+        });
+        in_the_way.map(|(_, volume)| volume.id).collect()
+    }
+}

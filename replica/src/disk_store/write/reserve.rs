@@ -1,0 +1,162 @@
+//! Explicit space reservations. An engine that is short of credits requests space for a range. The
+//! disk store checks what is already mapped, and waits for space that is about to be freed.
+
+use crate::disk_store::{
+    Event, Tag, apply::pass::ApplyPass, health::DiskStoreHealth, index::SlotEntry,
+    output::OutputQueues, read::waiters::Waiter, replica::VolIx, replicas::ReplicaTable,
+    slab::Slab, storage::Storage,
+};
+use crate::store::MapLookup;
+use holdfast_types::{BlockRange, VolumeId};
+
+/// A call of [`DiskStore::reserve`](crate::disk_store::DiskStore::reserve).
+#[derive(Debug)]
+struct ReserveCall {
+    tag: Tag,
+    volume: VolIx,
+    range: BlockRange,
+    /// Slots of the range that are granted already.
+    granted: usize,
+    checkpoints: u8,
+}
+
+/// The reservation calls in progress.
+#[derive(Debug, Default)]
+pub(crate) struct ReserveCalls {
+    calls: Slab<ReserveCall>,
+    /// The calls that are waiting for free slots.
+    short: Vec<u32>,
+}
+
+impl ReserveCalls {
+    /// Whether one waits for slots to be freed.
+    pub(crate) fn is_short(&self) -> bool {
+        !self.short.is_empty()
+    }
+}
+
+/// Handles reservation calls.
+pub(crate) struct ReserveHandler<'a> {
+    pub(crate) replicas: &'a mut ReplicaTable,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl ReserveHandler<'_> {
+    pub(crate) fn take_reserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+        let Ok(volume) = self.replicas.serving(volume) else {
+            return self.out.say(Event::Reserved { tag, granted: false });
+        };
+        let call = ReserveCall { tag, volume, range, granted: 0, checkpoints: 0 };
+        let call = self.storage.reserves.calls.insert(call);
+        self.resolve_reserve(call);
+    }
+
+    /// Continues reserving slots. Suspends if a map leaf must be loaded or no slot is free.
+    pub(crate) fn resolve_reserve(&mut self, number: u32) {
+        let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
+        let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
+        if self.health.full.is_starved(self.replicas.totals().unapplied) {
+            // What has its place would take space too.
+            return self.deny_reserve(number);
+        }
+        for (granted, (slot, _)) in range.slots().enumerate().skip(before) {
+            let Some(volume) = self.replicas.get_mut(at) else {
+                return self.deny_reserve(number);
+            };
+            let has_place = volume.index.get(slot).is_some_and(SlotEntry::wants_space)
+                || match self.storage.store.lookup(volume.id, slot) {
+                    MapLookup::Miss => {
+                        self.note_granted(number, granted);
+                        return self.storage.wait_for_leaf(
+                            self.replicas,
+                            at,
+                            slot,
+                            Waiter::Reserve(number),
+                        );
+                    }
+                    MapLookup::Absent => false,
+                    MapLookup::Record(map) => map.phys.is_some(),
+                };
+            if !has_place && self.storage.available() == 0 {
+                self.note_granted(number, granted);
+                if self.may_find_space(number) {
+                    return self.storage.reserves.short.push(number);
+                }
+                self.storage.review_reserved(self.replicas);
+                if self.storage.available() == 0 {
+                    return self.deny_reserve(number);
+                }
+            }
+            let Some(volume) = self.replicas.get_mut(at) else {
+                return self.deny_reserve(number);
+            };
+            if !has_place {
+                self.storage.space.reserve(volume.index.entry(slot));
+            }
+            volume.index.entry(slot).grants += 1;
+        }
+        self.storage.reserves.calls.remove(number);
+        self.out.say(Event::Reserved { tag, granted: true });
+    }
+
+    fn note_granted(&mut self, number: u32, granted: usize) {
+        if let Some(call) = self.storage.reserves.calls.get_mut(number) {
+            call.granted = granted;
+        }
+    }
+
+    /// Whether waiting can help: something is being freed, or the disk can grow.
+    fn may_find_space(&mut self, number: u32) -> bool {
+        let Some(call) = self.storage.reserves.calls.get_mut(number) else { return false };
+        let checkpoints = call.checkpoints;
+        let applying = self.apply_pass.is_under_way(self.replicas);
+        self.storage.may_free_space(self.health, applying, checkpoints)
+    }
+
+    pub(crate) fn deny_reserve(&mut self, number: u32) {
+        let Some(call) = self.storage.reserves.calls.remove(number) else { return };
+        let granted = call.range.slots().take(call.granted);
+        for (slot, _) in granted {
+            self.storage.space.take_grant_back(self.replicas, call.volume, slot);
+        }
+        self.out.say(Event::Reserved { tag: call.tag, granted: false });
+    }
+
+    pub(crate) fn take_unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+        let Ok(at) = self.replicas.serving(volume) else { return };
+        let call = self.storage.reserves.calls.find(|call| call.tag == tag && call.volume == at);
+        match call {
+            // Still looking: it ends here, with what it has set aside so far.
+            Some(number) => {
+                self.storage.reserves.short.retain(|short| *short != number);
+                self.storage.waiters.forget(Waiter::Reserve(number));
+                self.deny_reserve(number);
+            }
+            None => {
+                for (slot, _) in range.slots() {
+                    self.storage.space.take_grant_back(self.replicas, at, slot);
+                }
+            }
+        }
+    }
+
+    /// Retries the calls that were waiting for slots. `checkpointed` means that a checkpoint just
+    /// ended.
+    pub(crate) fn retry_reserves(&mut self, checkpointed: bool) {
+        if checkpointed {
+            self.storage.space.forget_refusal();
+        }
+        if self.storage.reserves.short.is_empty() {
+            return;
+        }
+        for number in std::mem::take(&mut self.storage.reserves.short) {
+            if let Some(call) = self.storage.reserves.calls.get_mut(number) {
+                call.checkpoints += u8::from(checkpointed);
+            }
+            self.resolve_reserve(number);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Reserves slots for unapplied records. `credits` computes what can be promised beyond that, and
+//! `reserve` handles explicit requests when the credits run out.
+//!
+//! Applying never runs out of space, because one of these holds for every slot with an unapplied
+//! write:
+//! - The map has a physical slot for it, which is overwritten in place.
+//! - One of its records is in a fresh slot, which becomes its physical slot.
+//! - A free physical slot is *reserved* for it.
+//!
+//! When a record is logged, its map leaf is often not cached. A slot is then reserved as a
+//! precaution, and released when the apply pass has read the leaf.
+
+use crate::disk_store::{
+    Event,
+    index::{SlotEntry, SlotIndex},
+    output::OutputQueues,
+    record::{LogOp, LogRecord},
+    replica::VolIx,
+    replicas::ReplicaTable,
+};
+use crate::store::{PhysSlot, SlotStore};
+use holdfast_types::SlotNo;
+use holdfast_wal::EntryId;
+use holdfast_wire::{Credits, Refusal};
+
+/// Below these credits, the disk store reports every increase. They cover 32 of the largest client
+/// requests in slots, and one in the WAL.
+const SHORT_SLOTS: u64 = 16384;
+const SHORT_WAL_BYTES: u64 = 32 << 20;
+
+/// Slots that are reserved or cannot be reused yet.
+#[derive(Debug, Default)]
+pub(crate) struct SlotReservations {
+    /// Free slots set aside for slots of the index.
+    reserved: u64,
+    /// Fresh slots of records that were dropped without being applied. They can be freed once
+    /// recovery starts after the entry that dropped them.
+    held: Vec<(EntryId, PhysSlot)>,
+    /// Whether an append was rejected for lack of slots and will be retried.
+    refused: bool,
+    /// Credits at the end of the last turn.
+    told: Option<Credits>,
+    /// A volume's own share was short and grew since.
+    share_grew: bool,
+}
+
+impl SlotReservations {
+    /// Free slots that are set aside.
+    pub(crate) fn reserved(&self) -> u64 {
+        self.reserved
+    }
+
+    /// Sets a free slot aside for a slot of an index.
+    pub(crate) fn reserve(&mut self, entry: &mut SlotEntry) {
+        entry.reserved = true;
+        self.reserved += 1;
+    }
+
+    /// Gives back what was set aside for it.
+    pub(crate) fn release(&mut self, entry: &mut SlotEntry) {
+        entry.reserved = false;
+        self.reserved -= 1;
+    }
+
+    /// Calls [`Self::release`] if a slot is reserved and no longer needed.
+    pub(crate) fn release_unwanted(&mut self, entry: &mut SlotEntry) {
+        if entry.reserved && !entry.wants_space() {
+            self.release(entry);
+        }
+    }
+
+    /// Releases all reservations of an index that is about to be cleared.
+    pub(crate) fn release_all(&mut self, index: &SlotIndex) {
+        self.reserved -= index.slots().filter(|(_, entry)| entry.reserved).count() as u64;
+    }
+
+    /// Updates a slot's reservation after some of its records were applied.
+    pub(crate) fn settle(
+        &mut self,
+        replicas: &mut ReplicaTable,
+        at: VolIx,
+        slot: SlotNo,
+        has_place: bool,
+    ) {
+        let Some(volume) = replicas.get_mut(at) else { return };
+        let Some(entry) = volume.index.get_mut(slot) else { return };
+        let wanted = entry.wants_space() && !has_place;
+        if wanted != entry.reserved {
+            match wanted {
+                // Its place was freed just now and comes back with this round's checkpoint.
+                true => self.reserve(entry),
+                false => self.release(entry),
+            }
+        }
+        volume.index.forget_if_empty(slot);
+    }
+
+    pub(crate) fn take_grant_back(&mut self, replicas: &mut ReplicaTable, at: VolIx, slot: SlotNo) {
+        let Some(volume) = replicas.get_mut(at) else { return };
+        let Some(entry) = volume.index.get_mut(slot) else { return };
+        entry.grants = entry.grants.saturating_sub(1);
+        self.release_unwanted(entry);
+        volume.index.forget_if_empty(slot);
+    }
+
+    /// Releases the space granted to an engine that has been fenced.
+    pub(crate) fn drop_grants(&mut self, replicas: &mut ReplicaTable, at: VolIx) {
+        let Some(volume) = replicas.get_mut(at) else { return };
+        let granted: Vec<(SlotNo, u32)> = volume
+            .index
+            .slots()
+            .filter(|(_, entry)| entry.grants > 0)
+            .map(|(slot, entry)| (slot, entry.grants))
+            .collect();
+        for (slot, grants) in granted {
+            for _ in 0..grants {
+                self.take_grant_back(replicas, at, slot);
+            }
+        }
+    }
+
+    /// Prevents reuse of the fresh slots of a record that the WAL entry `entry` dropped.
+    pub(crate) fn hold_fresh(&mut self, entry: EntryId, record: &LogRecord) {
+        if let LogOp::Fresh { slots, .. } = &record.op {
+            self.held.extend(slots.iter().map(|slot| (entry, PhysSlot(*slot))));
+        }
+    }
+
+    /// As [`Self::hold_fresh`], for one slot.
+    pub(crate) fn hold(&mut self, entry: EntryId, slot: PhysSlot) {
+        self.held.push((entry, slot));
+    }
+
+    /// Hands held slots to the store to be freed by the next checkpoint, whose WAL start is after
+    /// entry `upto`.
+    pub(crate) fn release_held(&mut self, store: &mut SlotStore, upto: EntryId) {
+        self.held.retain(|(entry, slot)| {
+            let stays = *entry > upto;
+            if !stays {
+                store.free_deferred(*slot);
+            }
+            stays
+        });
+    }
+
+    /// Whether slots wait for recovery to start above an entry.
+    pub(crate) fn holds(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Records a rejection for lack of slots, so that an apply pass frees space. An engine that
+    /// keeps retrying would otherwise prevent the idle period that triggers one.
+    pub(crate) fn refuse(&mut self) -> Refusal {
+        self.refused = true;
+        Refusal::Full
+    }
+
+    /// Whether records have found no slots since the last checkpoint.
+    pub(crate) fn has_refused(&self) -> bool {
+        self.refused
+    }
+
+    /// Clears the recorded rejection after a checkpoint.
+    pub(crate) fn forget_refusal(&mut self) {
+        self.refused = false;
+    }
+
+    /// Records that a volume's share has grown from `bytes`.
+    pub(crate) fn share_grew_from(&mut self, bytes: u64) {
+        self.share_grew |= bytes < SHORT_WAL_BYTES;
+    }
+
+    /// A volume's share was short and has grown.
+    pub(crate) fn short_share_grew(&mut self) {
+        self.share_grew = true;
+    }
+
+    /// Emits `Event::CreditsGrew` if credits were low and have increased.
+    pub(crate) fn compare_credits(&mut self, now: Credits, out: &mut OutputQueues) {
+        let mut grew = std::mem::take(&mut self.share_grew);
+        if let Some(told) = self.told.replace(now) {
+            let slots = told.slots < SHORT_SLOTS && now.slots > told.slots;
+            let bytes = told.wal_bytes < SHORT_WAL_BYTES && now.wal_bytes > told.wal_bytes;
+            grew |= slots || bytes;
+        }
+        if grew {
+            out.say(Event::CreditsGrew);
+        }
+    }
+}

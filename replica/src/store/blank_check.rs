@@ -1,0 +1,149 @@
+//! Decides whether a raw device may be formatted, and erases its previous contents.
+//!
+//! A device is empty if its first 8 KiB are zero and it has no known signature. Any other device is
+//! overwritten only if the operator supplies its *fingerprint*, which identifies the contents and,
+//! until the next reboot, the device. A permission left in a unit file therefore matches neither
+//! another device that takes the same name nor this device a second time.
+//!
+//! Erasing takes these durable steps, in order, before the rest of the format:
+//! 1. Write an erase marker in place of superblock copy B. Resuming from here on requires the same
+//!    fingerprint.
+//! 2. Zero copy A, which invalidates any previous Holdfast store.
+//! 3. Zero the areas in which other tools look for signatures.
+//!
+//! The marker is a single sector, so a power loss cannot tear it, and the rest of its page is
+//! unchanged. Writing copy B, the last step of the format, removes it.
+
+use super::{
+    StoreError,
+    codec::{bytes_at, u32_at},
+    image::read_copies,
+    page::PAGE_BYTES,
+    superblock::{FORMAT_VERSION, SUPERBLOCK_BYTES, SuperblockCopy},
+};
+use holdfast_io::{
+    Buf, BufMut, BufPool, Disk, DiskError, FileId, Op, OpResult,
+    signature::{self, COPIES, Fingerprint, HEAD_BYTES, HeadAndTail, WipeConsent},
+};
+
+/// The magic number of the erase marker. No superblock of any version starts with it.
+const MARK: [u8; 8] = *b"HFERASED";
+/// Bytes that the mark's checksum covers: its name and the fingerprint.
+const MARKED: usize = 24;
+/// Bytes that are zeroed, or read, with one operation: what [`Buf::zeroes`] has.
+const STEP_BYTES: u64 = 256 << 10;
+
+/// The fingerprint in a mark, if `page` is one.
+pub(super) fn marked(page: &[u8]) -> Option<Fingerprint> {
+    let whole = page[..8] == MARK && u32_at(page, MARKED) == crc32fast::hash(&page[..MARKED]);
+    whole.then(|| Fingerprint::from_bytes(bytes_at(page, 8)))
+}
+
+fn mark(page: &mut [u8], fingerprint: Fingerprint) {
+    page[..8].copy_from_slice(&MARK);
+    page[8..MARKED].copy_from_slice(&fingerprint.to_bytes());
+    let crc = crc32fast::hash(&page[..MARKED]);
+    page[MARKED..MARKED + 4].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// Inspects a device. Returns `None` if it is empty, or its fingerprint if `leave` permits
+/// overwriting its contents. Any other device is an error.
+pub(super) fn look(
+    disk: &mut dyn Disk,
+    file: FileId,
+    leave: &WipeConsent,
+) -> Result<Option<Fingerprint>, StoreError> {
+    let pool = BufPool::new(0);
+    let granted = |found: Fingerprint| leave.given.contains(&found).then_some(found);
+    // What the superblocks' places hold, if that is no empty device's.
+    let held = match read_copies(disk, &pool, file)? {
+        (SuperblockCopy::Newer(found), _) | (_, SuperblockCopy::Newer(found)) => {
+            return Err(StoreError::NewerFormat { found, supported: FORMAT_VERSION });
+        }
+        (SuperblockCopy::Valid(ours), _) | (_, SuperblockCopy::Valid(ours)) => {
+            let fingerprint = Fingerprint::of_id(ours.disk.to_bytes(), leave.device);
+            return granted(fingerprint).map(Some).ok_or(StoreError::AlreadyFormatted);
+        }
+        (SuperblockCopy::Erased(fingerprint), _) | (_, SuperblockCopy::Erased(fingerprint)) => {
+            let held = "data left by an interrupted overwrite".to_owned();
+            let refused = StoreError::Occupied { held, fingerprint };
+            return granted(fingerprint).map(Some).ok_or(refused);
+        }
+        (SuperblockCopy::Blank | SuperblockCopy::Damaged(_), SuperblockCopy::Blank) => None,
+        (SuperblockCopy::Damaged(_), _) | (_, SuperblockCopy::Damaged(_)) => {
+            Some("a Holdfast disk whose superblocks are damaged".to_owned())
+        }
+        (SuperblockCopy::Foreign, _) | (_, SuperblockCopy::Foreign) => {
+            Some("data of an unknown kind".to_owned())
+        }
+    };
+    let ends = read_ends(disk, &pool, file)?;
+    let found: Vec<String> = signature::find(&ends).iter().map(ToString::to_string).collect();
+    let held = if found.is_empty() { held } else { Some(found.join(" and ")) };
+    let Some(held) = held else { return Ok(None) };
+    let fingerprint = Fingerprint::of(&ends, leave.device);
+    granted(fingerprint).map(Some).ok_or(StoreError::Occupied { held, fingerprint })
+}
+
+pub(super) fn read_ends(
+    disk: &mut dyn Disk,
+    pool: &BufPool,
+    file: FileId,
+) -> Result<HeadAndTail, StoreError> {
+    let size = disk.len(file).map_err(StoreError::io("cannot size the device"))?;
+    let ends = HeadAndTail::read(size, |from, len| {
+        let mut bytes = Vec::with_capacity(len);
+        while bytes.len() < len {
+            let step = (len - bytes.len()).min(STEP_BYTES as usize);
+            let (offset, buf) = (from + bytes.len() as u64, pool.alloc(step));
+            bytes.extend_from_slice(&read(disk, file, offset, buf)?);
+        }
+        Ok::<_, DiskError>(bytes)
+    });
+    Ok(ends?)
+}
+
+/// Zeroes both superblock copies and, if the device was not empty, every area in which other tools
+/// look for signatures. `held` is the result of [`look`].
+pub(super) fn clear(
+    disk: &mut dyn Disk,
+    file: FileId,
+    held: Option<Fingerprint>,
+) -> Result<(), StoreError> {
+    let Some(fingerprint) = held else { return zero(disk, file, 0, SUPERBLOCK_BYTES) };
+    let size = disk.len(file).map_err(StoreError::io("cannot size the device"))?;
+    // 1.
+    let at = PAGE_BYTES as u64;
+    let mut page = read(disk, file, at, BufPool::new(0).alloc(PAGE_BYTES))?;
+    mark(&mut page, fingerprint);
+    write(disk, file, at, page.freeze())?;
+    // 2.
+    zero(disk, file, 0, at)?;
+    // 3.
+    zero(disk, file, SUPERBLOCK_BYTES, HEAD_BYTES)?;
+    for copy in COPIES.into_iter().filter(|copy| copy + PAGE_BYTES as u64 <= size) {
+        zero(disk, file, copy, copy + PAGE_BYTES as u64)?;
+    }
+    zero(disk, file, HeadAndTail::tail_at(size), size)
+}
+
+fn zero(disk: &mut dyn Disk, file: FileId, from: u64, to: u64) -> Result<(), StoreError> {
+    for at in (from..to).step_by(STEP_BYTES as usize) {
+        // The last block may be cut by the device's end.
+        let bytes = (to - at).min(STEP_BYTES).next_multiple_of(PAGE_BYTES as u64);
+        write(disk, file, at, Buf::zeroes(bytes as usize))?;
+    }
+    Ok(())
+}
+
+fn read(disk: &mut dyn Disk, file: FileId, offset: u64, buf: BufMut) -> Result<BufMut, DiskError> {
+    match disk.run(Op::Read { file, offset, buf })? {
+        OpResult::Read(buf) => Ok(buf),
+        other => unreachable!("a read ended as {other:?}"),
+    }
+}
+
+fn write(disk: &mut dyn Disk, file: FileId, offset: u64, buf: Buf) -> Result<(), StoreError> {
+    disk.run(Op::Write { file, offset, bufs: vec![buf], durable: true })?;
+    Ok(())
+}

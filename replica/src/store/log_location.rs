@@ -1,0 +1,153 @@
+//! Tracks which file holds a disk's WAL. Resizing the WAL moves it to another file.
+//!
+//! A directory has two files for the WAL, and a raw device has one fixed region. A WAL on a
+//! dedicated disk uses one of two files there, named after its data disk so that several WALs can
+//! share the dedicated disk.
+
+use super::{SlotStore, StoreError, superblock::Superblock};
+use holdfast_io::{Disk, FileId, LOG_DISK_PREFIX, OpenMode};
+use holdfast_types::DiskId;
+use holdfast_wal::{Ring, RingConfig, SEGMENT_BYTES_MIN, SEGMENTS_MIN, StreamId};
+use std::io;
+
+/// The two files in a directory between which the WAL alternates.
+pub(super) const WAL_FILES: [&str; 2] = ["wal", "wal2"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogLocation {
+    /// The second of two files.
+    pub(super) second: bool,
+    /// On a disk of its own.
+    pub(super) apart: bool,
+}
+
+/// The open WAL files, indexed by location.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LogFiles([Option<FileId>; 4]);
+
+impl LogLocation {
+    const ALL: [Self; 4] = [
+        Self { second: false, apart: false },
+        Self { second: true, apart: false },
+        Self { second: false, apart: true },
+        Self { second: true, apart: true },
+    ];
+
+    pub(super) fn name(self, disk: DiskId) -> String {
+        match self {
+            Self { second, apart: false } => WAL_FILES[usize::from(second)].to_owned(),
+            Self { second: false, apart: true } => format!("{LOG_DISK_PREFIX}{disk}"),
+            Self { second: true, apart: true } => format!("{LOG_DISK_PREFIX}{disk}-2"),
+        }
+    }
+
+    /// Returns the WAL's next location, on a dedicated disk if `apart` is set. Returns `None` if it
+    /// would have to move within a raw `device`.
+    fn next(self, apart: bool, device: bool) -> Option<Self> {
+        let second = self.apart == apart && !self.second;
+        (apart || !device || !second).then_some(Self { second, apart })
+    }
+}
+
+impl LogFiles {
+    pub(super) fn of(place: LogLocation, file: FileId) -> Self {
+        let mut files = Self::default();
+        files.set(place, file);
+        files
+    }
+
+    fn set(&mut self, place: LogLocation, file: FileId) {
+        self.0[usize::from(place.second) + 2 * usize::from(place.apart)] = Some(file);
+    }
+
+    pub(super) fn get(&self, place: LogLocation) -> Option<FileId> {
+        self.0[usize::from(place.second) + 2 * usize::from(place.apart)]
+    }
+
+    /// Returns the location of an open WAL file.
+    pub(super) fn location(&self, file: FileId) -> Option<LogLocation> {
+        LogLocation::ALL.into_iter().find(|place| self.get(*place) == Some(file))
+    }
+}
+
+impl SlotStore {
+    /// Whether the log has a disk of its own.
+    pub(crate) fn log_is_apart(&self) -> bool {
+        self.superblock.log.apart
+    }
+
+    /// Opens the location for a new ring of this geometry, alongside the active one. Returns `None`
+    /// if the WAL is confined to its region of a raw device. May block to create a file.
+    pub(crate) fn other_ring(
+        &mut self,
+        disk: &mut dyn Disk,
+        config: RingConfig,
+        apart: bool,
+    ) -> Result<Option<Ring>, StoreError> {
+        let device = self.superblock.device;
+        let Some(place) = self.superblock.log.next(apart, device) else { return Ok(None) };
+        let name = place.name(self.superblock.disk);
+        let file = match disk.open(&name, OpenMode::Existing) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                disk.open(&name, OpenMode::CreateNew)
+            }
+            opened => opened,
+        };
+        let file = file.map_err(StoreError::io(format!("cannot open file {name}")))?;
+        self.files.logs.set(place, file);
+        let (base, config) = match device && !apart {
+            true => fitting(&self.superblock, config),
+            false => (0, config),
+        };
+        let stream = StreamId::from_bytes(DiskId::random().to_bytes());
+        Ok(Some(Ring { file, base, config, stream, indexed: true }))
+    }
+
+    /// Returns the unused WAL files that an earlier move left behind, with their lengths.
+    pub(crate) fn spare_logs(&mut self, disk: &mut dyn Disk) -> Vec<(FileId, u64)> {
+        let Superblock { disk: id, log, device, .. } = self.superblock;
+        let spare = LogLocation::ALL.into_iter().filter(|place| *place != log);
+        let spare = spare.filter(|place| place.apart || !device);
+        let mut found = Vec::new();
+        for place in spare {
+            let Ok(file) = disk.open(&place.name(id), OpenMode::Existing) else { continue };
+            self.files.logs.set(place, file);
+            found.extend(disk.len(file).ok().filter(|len| *len > 0).map(|len| (file, len)));
+        }
+        found
+    }
+}
+
+/// Returns the offset of a device's WAL region, and the closest geometry to `config` that fits it.
+fn fitting(superblock: &Superblock, mut config: RingConfig) -> (u64, RingConfig) {
+    let base = super::format::AREA_ALIGN;
+    let room = superblock.data_base - base;
+    loop {
+        let segments = room / (config.segment() + config.index_bytes());
+        if segments >= u64::from(SEGMENTS_MIN) || config.segment_bytes <= SEGMENT_BYTES_MIN {
+            let segments = segments.clamp(SEGMENTS_MIN.into(), config.segments.into());
+            return (base, RingConfig { segments: segments as u32, ..config });
+        }
+        config.segment_bytes = (config.segment_bytes / 2).max(SEGMENT_BYTES_MIN);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_goes_where_it_is_not() {
+        for place in LogLocation::ALL {
+            for apart in [false, true] {
+                let next = place.next(apart, false);
+                assert!(next.is_some_and(|next| next != place && next.apart == apart));
+            }
+        }
+        let own = LogLocation { second: false, apart: false };
+        assert_eq!(own.next(false, true), None, "a device has one place");
+        let apart = LogLocation { apart: true, ..own };
+        assert_eq!(own.next(true, true), Some(apart));
+        assert_eq!(apart.next(false, true), Some(own));
+    }
+}

@@ -1,0 +1,83 @@
+//! The set of punched slots, kept as a bitmap because slots can be punched individually.
+
+use super::{PhysRun, PhysSlot};
+
+/// Unused slots that have no backing space.
+#[derive(Default)]
+pub(super) struct PunchedSlots {
+    /// Bit *s* mod 64 of word *s* / 64 is slot *s*; none beyond the last word.
+    words: Vec<u64>,
+    count: u64,
+    /// All words before are zero.
+    lowest: usize,
+}
+
+const BITS: u64 = u64::BITS as u64;
+
+impl PunchedSlots {
+    /// Returns the number of slots in the set.
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Adds slots that are not in it.
+    pub(super) fn add(&mut self, run: PhysRun) {
+        for PhysSlot(slot) in run.slots() {
+            let (at, bit) = ((slot / BITS) as usize, 1 << (slot % BITS));
+            if self.words.len() <= at {
+                self.words.resize(at + 1, 0);
+            }
+            assert_eq!(self.words[at] & bit, 0, "slot {slot} is hollow already");
+            self.words[at] |= bit;
+        }
+        self.count += u64::from(run.count);
+        self.lowest = self.lowest.min((run.start.0 / BITS) as usize);
+    }
+
+    /// Removes and returns the lowest run of adjacent slots, up to `max` long.
+    pub(super) fn take_lowest(&mut self, max: u32) -> Option<PhysRun> {
+        let ahead = self.words.get(self.lowest..)?;
+        let Some(skip) = ahead.iter().position(|word| *word != 0) else {
+            self.lowest = self.words.len();
+            return None;
+        };
+        self.lowest += skip;
+        let start = self.lowest as u64 * BITS + u64::from(self.words[self.lowest].trailing_zeros());
+        let mut count = 0;
+        while count < max {
+            let slot = start + u64::from(count);
+            let bit = 1 << (slot % BITS);
+            match self.words.get_mut((slot / BITS) as usize) {
+                Some(word) if *word & bit != 0 => *word &= !bit,
+                _ => break,
+            }
+            count += 1;
+        }
+        self.count -= u64::from(count);
+        Some(PhysRun { start: PhysSlot(start), count })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(start: u64, count: u32) -> PhysRun {
+        PhysRun { start: PhysSlot(start), count }
+    }
+
+    #[test]
+    fn slots_come_out_from_the_lowest_on_and_in_runs() {
+        let mut hollow = PunchedSlots::default();
+        assert_eq!(hollow.take_lowest(1), None);
+        hollow.add(run(300, 5));
+        hollow.add(run(60, 70));
+        assert_eq!(hollow.count(), 75);
+        assert_eq!(hollow.take_lowest(10), Some(run(60, 10)));
+        assert_eq!(hollow.take_lowest(1000), Some(run(70, 60)));
+        hollow.add(run(3, 1));
+        assert_eq!(hollow.take_lowest(9), Some(run(3, 1)));
+        assert_eq!(hollow.take_lowest(9), Some(run(300, 5)));
+        assert_eq!((hollow.take_lowest(9), hollow.count()), (None, 0));
+    }
+}

@@ -1,0 +1,149 @@
+//! Returns free space to the underlying storage, by punching holes in a file or discarding ranges
+//! of a device.
+//!
+//! Only *free* slots are returned. A released slot becomes free once the checkpoint that frees it
+//! is durable in both superblocks and recovery starts after every record that refers to it
+//! ([`SlotStore::free_deferred`]). Its contents are irrelevant from then on.
+//!
+//! The slot is *held* during the operation, so that the punch cannot destroy a new write. It stays
+//! held afterwards as a punched (*hollow*) slot. A write to it could fail for lack of space, so it
+//! does not count as free until growth ([`SlotStore::flush_growth`]) allocates it again.
+//!
+//! None of this state is persisted. Opening a disk asks the file system where the holes are.
+
+use super::{
+    PhysRun, PhysSlot, SLOT_BYTES, SlotStore, StoreIoPurpose, slots::SlotAllocator,
+    slots::SlotState, token,
+};
+use holdfast_io::{Disk, DiskError, IoQueue, Op, OpResult};
+use holdfast_types::mutant::{self, Mutant};
+
+/// Maximum number of slots per operation (16 MiB), because the file system locks the file for its
+/// duration.
+const RUN_SLOTS_MAX: u32 = 256;
+/// Minimum run length to return (256 KiB). Shorter runs would fragment the file for little gain,
+/// and small writes use single slots first.
+const RUN_SLOTS_MIN: u32 = 4;
+/// Growth steps to keep free in addition to the checkpoint headroom. This is one more than growth
+/// maintains, so that growing and shrinking do not oscillate.
+const STEPS_KEPT: u64 = 3;
+/// Slot-state pages scanned per turn for a run to return, which takes about 0.1 ms.
+const PAGES_IN_TURN: u32 = 4;
+
+/// The operation in flight and the scan position.
+#[derive(Default)]
+pub(super) struct ReclaimState {
+    /// Whether holes can be detected when the disk is opened. Space is returned only if they can.
+    possible: bool,
+    running: Option<PhysRun>,
+    /// Slot-state pages below this one may contain a run to return. The scan goes downwards,
+    /// because data is allocated from the lowest slots.
+    below: u64,
+    /// Whether the warning that space cannot be returned has been logged.
+    said: bool,
+}
+
+impl ReclaimState {
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Restarts the scan after more slots have become free.
+    pub(super) fn look_again(&mut self, slots: &SlotAllocator) {
+        self.below = slots.pages();
+    }
+}
+
+impl SlotStore {
+    /// Finds the free slots that have no backing space. Call this after recovery has marked the
+    /// slots that the WAL refers to, and before any allocation.
+    pub(crate) fn find_holes(&mut self, disk: &mut dyn Disk) {
+        let Some(holes) = disk.holes(self.files.data) else {
+            tracing::info!(
+                disk = %self.disk_id(),
+                "space freed by discards and deletions is not returned to the file system, \
+                 because it does not report holes in files"
+            );
+            return;
+        };
+        self.reclaim_state.possible = true;
+        self.reclaim_state.look_again(&self.slots);
+        let (base, bytes) = (self.superblock.slot_offset(PhysSlot(0)), SLOT_BYTES as u64);
+        for hole in holes {
+            let first = hole.start.saturating_sub(base) / bytes;
+            let end = hole.end.saturating_sub(base).div_ceil(bytes).min(self.slots.count());
+            for slot in (first..end).map(PhysSlot) {
+                // One in use that was copied without its zeroes, perhaps.
+                if self.slots.get(slot) == Some(SlotState::Free) {
+                    self.slots.set(slot, SlotState::Held);
+                    self.punched.add(PhysRun { start: slot, count: 1 });
+                }
+            }
+        }
+    }
+
+    /// Returns the number of free slots beyond the reserve, which includes the caller's
+    /// `spoken_for`.
+    pub(crate) fn surplus(&self, spoken_for: u64) -> u64 {
+        if mutant::active(Mutant::GivenBackBeforeCheckpoint) && !self.deferred.is_empty() {
+            return u64::from(RUN_SLOTS_MAX);
+        }
+        let kept = STEPS_KEPT * self.growth_step() + self.headroom() + spoken_for;
+        match self.reclaim_state.possible {
+            true => self.slots.total(SlotState::Free).saturating_sub(kept),
+            false => 0,
+        }
+    }
+
+    /// Starts returning one run of surplus slots, unless one is already in flight.
+    pub(crate) fn reclaim(&mut self, queue: &mut IoQueue, spoken_for: u64) {
+        let max = self.surplus(spoken_for).min(u64::from(RUN_SLOTS_MAX)) as u32;
+        if self.reclaim_state.is_running() || self.failure.is_some() || max < RUN_SLOTS_MIN {
+            return;
+        }
+        let Some(run) = self.take_surplus(max) else { return };
+        self.slots.set_run(run, SlotState::Held);
+        self.reclaim_state.running = Some(run);
+        let (file, offset) = self.location(run.start);
+        queue.push(
+            token(StoreIoPurpose::Reclaim, 0),
+            Op::Discard { file, offset, len: run.bytes() },
+        );
+    }
+
+    fn take_surplus(&mut self, max: u32) -> Option<PhysRun> {
+        if mutant::active(Mutant::GivenBackBeforeCheckpoint)
+            && let Some(start) = self.deferred.pop()
+        {
+            return Some(PhysRun { start, count: 1 });
+        }
+        for _ in 0..PAGES_IN_TURN {
+            let page = self.reclaim_state.below.checked_sub(1)?;
+            if let Some(run) = self.slots.highest_run(page, RUN_SLOTS_MIN, max) {
+                return Some(run);
+            }
+            self.reclaim_state.below = page;
+        }
+        None
+    }
+
+    pub(super) fn on_reclaimed(&mut self, result: Result<OpResult, DiskError>) {
+        let Some(run) = self.reclaim_state.running.take() else {
+            unreachable!("nothing was given")
+        };
+        let why = match result {
+            Ok(OpResult::Ignored) => {
+                "neither the file system nor the device supports discard".to_owned()
+            }
+            Ok(_) => return self.punched.add(run),
+            // Nothing is lost with it, and a device that is broken says so to the next write.
+            Err(error) => error.to_string(),
+        };
+        // Until more is freed.
+        self.reclaim_state.below = 0;
+        self.slots.set_run(run, SlotState::Free);
+        if !std::mem::replace(&mut self.reclaim_state.said, true) {
+            tracing::warn!(disk = %self.disk_id(), "cannot return free space to the underlying storage: {why}");
+        }
+    }
+}

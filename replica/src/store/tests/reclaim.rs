@@ -1,0 +1,117 @@
+//! Space that goes back to what is below, and comes again.
+
+use super::{
+    super::{slots::SlotState, *},
+    disk::TestDisk,
+    rig::{Rig, options},
+};
+use holdfast_io::Op;
+
+const SLOTS: u64 = 1024;
+
+fn open(disk: TestDisk) -> Rig {
+    let mut rig = Rig::open(disk);
+    rig.store.set_growth_min(16);
+    rig.store.find_holes(&mut rig.disk);
+    rig
+}
+
+fn formatted() -> Rig {
+    let mut disk = TestDisk::directory(1 << 30);
+    let capacity_bytes = Some(SLOTS * SLOT_BYTES as u64);
+    SlotStore::format(
+        &mut disk,
+        &StoreOptions { capacity_bytes, ..options() },
+        &WipeConsent::default(),
+    )
+    .unwrap();
+    open(disk)
+}
+
+/// Gives back what there is; how many slots have no space now.
+fn give_all_back(rig: &mut Rig) -> u64 {
+    let mut queue = IoQueue::new();
+    loop {
+        rig.store.reclaim(&mut queue, 0);
+        if queue.is_empty() {
+            return rig.disk.punched.len() as u64;
+        }
+        rig.disk.submit(&mut queue);
+        rig.idle();
+    }
+}
+
+#[test]
+fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
+    let mut rig = formatted();
+    let volume = rig.add(1);
+    let mut written = Vec::new();
+    while rig.store.surplus(0) > 0 {
+        written.push(rig.write(volume, written.len() as u64, 1).unwrap());
+    }
+    rig.checkpoint();
+    for slot in 0..written.len() as u64 {
+        rig.discard(volume, slot);
+    }
+    let lost = |rig: &Rig| written.iter().any(|slot| rig.disk.punched.contains(&slot.0));
+    give_all_back(&mut rig);
+    assert!(!lost(&rig), "before the checkpoint");
+    rig.store.begin_checkpoint(rig.log);
+    while rig.store.checkpoint.is_some() {
+        let mut queue = IoQueue::new();
+        rig.store.reclaim(&mut queue, 0);
+        rig.disk.submit(&mut queue);
+        assert!(!lost(&rig), "while the checkpoint runs");
+        rig.turn();
+    }
+    rig.idle();
+    assert!(give_all_back(&mut rig) > 0);
+    rig.fsck();
+}
+
+#[test]
+fn a_hole_is_no_free_slot_until_it_has_space_again() {
+    let mut rig = formatted();
+    let (free, slots) = (rig.store.free_slots(), rig.store.slots());
+    let holes = give_all_back(&mut rig);
+    assert!(holes > SLOTS / 2, "{holes}");
+    assert_eq!(rig.store.slots(), slots - holes);
+    assert!(rig.store.free_slots() < free - holes / 2 && rig.store.can_grow());
+    // Nothing of it is stored: the next open finds them.
+    rig.checkpoint();
+    let mut rig = open(rig.disk);
+    assert_eq!(rig.store.slots(), slots - holes);
+    // Whoever takes all there is gets all: as the test's disk sees to, with space.
+    let volume = rig.add(1);
+    let mut written = 0;
+    loop {
+        while rig.store.dirty_bytes() >= rig.store.dirty_limit() {
+            rig.checkpoint();
+        }
+        match rig.write(volume, written, 1) {
+            Some(_) => written += 1,
+            None if rig.store.can_grow() => rig.idle(),
+            None => break,
+        }
+    }
+    assert!(written >= free, "{written} of {free}");
+    assert_eq!((rig.disk.punched.len(), rig.store.slots()), (0, slots));
+    rig.checkpoint();
+    rig.fsck();
+}
+
+#[test]
+fn what_nobody_takes_back_stays_free() {
+    let mut rig = formatted();
+    let free = rig.store.free_slots();
+    let mut queue = IoQueue::new();
+    rig.store.reclaim(&mut queue, 0);
+    let (token, op) = queue.drain().next().unwrap();
+    assert!(matches!(op, Op::Discard { .. }) && rig.store.free_slots() < free);
+    let result = Ok(OpResult::Ignored);
+    rig.store.complete(Completion { token, result, unwritten: None }, &mut rig.events);
+    assert_eq!(rig.store.free_slots(), free);
+    assert_eq!(rig.store.slots.total(SlotState::Held), 0);
+    rig.store.reclaim(&mut queue, 0);
+    assert!(queue.is_empty(), "it is not asked again before more is freed");
+}

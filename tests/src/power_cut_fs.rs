@@ -1,0 +1,295 @@
+//! A file system whose power can be cut: whatever no fsync has covered is gone then.
+//!
+//! A FUSE file system of one flat directory, served by a thread of this process over files of a
+//! real directory. Before a write changes anything it keeps what was there; an fsync of the file
+//! lets go of that, and [`PowerCutFs::cut_power`] puts back what is left of it. Unlike a killed
+//! process' own memory this sees what reaches the kernel: a write that was to be durable and
+//! was never followed by a flush is taken back. Needs root and `/dev/fuse`.
+
+mod wire;
+
+use crate::{Error, Result, command, tools};
+use rustix::fs::{FallocateFlags, fallocate};
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use wire::{Opcode, Reply, Request};
+
+/// Longest wait for a killed process' last operations to arrive.
+const CLOSED_MAX: Duration = Duration::from_secs(30);
+/// `errno` numbers of Linux, as the protocol has them.
+const ENOENT: i32 = 2;
+const EIO: i32 = 5;
+const ENOSYS: i32 = 38;
+
+/// The mounted file system; unmounted when dropped.
+#[derive(Debug)]
+pub struct PowerCutFs {
+    mount: PathBuf,
+    shared: Arc<Shared>,
+    server: Option<JoinHandle<()>>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    state: Mutex<State>,
+    closed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The real directory below.
+    below: PathBuf,
+    files: BTreeMap<String, Kept>,
+    /// Files by node number, from [`FIRST_NODE`].
+    nodes: Vec<String>,
+    /// Open files that were not released.
+    open: u64,
+    writes: u64,
+    syncs: u64,
+}
+
+/// The root is 1.
+const FIRST_NODE: u64 = 2;
+
+#[derive(Debug)]
+struct Kept {
+    node: u64,
+    file: File,
+    /// What writes replaced since the last fsync, oldest first.
+    replaced: Vec<(u64, Vec<u8>)>,
+}
+
+impl PowerCutFs {
+    /// Mounts one on `DIR/NAME`; its files are in `DIR/NAME.below`.
+    ///
+    /// # Errors
+    /// Without root, or where there is no FUSE.
+    pub fn new(dir: &Path, name: &str) -> Result<PowerCutFs> {
+        let mount = dir.join(name);
+        let below = dir.join(format!("{name}.below"));
+        for path in [&mount, &below] {
+            std::fs::create_dir(path).map_err(Error::io("make a directory"))?;
+        }
+        let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
+        let device = device.map_err(Error::io("open /dev/fuse"))?;
+        let stdin = device.try_clone().map_err(Error::io("share /dev/fuse"))?;
+        // The kernel takes the descriptor from whoever mounts: there it is standard input.
+        let options = "fd=0,rootmode=40000,user_id=0,group_id=0,allow_other";
+        let mut command = command!("mount", "-i", "-t", "fuse", "-o", options, "forgetful", &mount);
+        tools::succeed(command.stdin(stdin))?;
+        let shared = Arc::new(Shared::default());
+        shared.lock().below = below;
+        let serving = Arc::clone(&shared);
+        let server = std::thread::spawn(move || serve(device, &serving));
+        Ok(PowerCutFs { mount, shared, server: Some(server) })
+    }
+
+    /// Where it is mounted.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.mount
+    }
+
+    /// Writes and syncs that it has seen.
+    #[must_use]
+    pub fn seen(&self) -> (u64, u64) {
+        let state = self.shared.lock();
+        (state.writes, state.syncs)
+    }
+
+    /// Takes back all that no fsync covered. The process that used it was killed: what it had
+    /// under way arrives first, as far as it ever will.
+    ///
+    /// # Errors
+    /// When files stay open, or those below cannot be written.
+    pub fn cut_power(&self) -> Result<()> {
+        let state = self.shared.lock();
+        let is_open = |state: &mut State| state.open > 0;
+        let waited = self.shared.closed.wait_timeout_while(state, CLOSED_MAX, is_open);
+        let (mut state, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+        if waited.timed_out() {
+            return Err(Error::Server(format!("{} files are still open", state.open)));
+        }
+        for kept in state.files.values_mut() {
+            for (offset, bytes) in kept.replaced.drain(..).rev() {
+                let put_back = kept.file.write_all_at(&bytes, offset);
+                put_back.map_err(Error::io("put back what was there"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for PowerCutFs {
+    fn drop(&mut self) {
+        let unmounted = tools::succeed(&mut command!("umount", &self.mount))
+            .or_else(|_| tools::succeed(&mut command!("umount", "--lazy", &self.mount)));
+        match (unmounted, self.server.take()) {
+            (Ok(_), Some(server)) => drop(server.join()),
+            (Err(error), _) => eprintln!("{error}"),
+            (Ok(_), None) => {}
+        }
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Answers the kernel until the file system is unmounted.
+fn serve(mut device: File, shared: &Shared) {
+    let mut buffer = vec![0; wire::REQUEST_BYTES_MAX];
+    loop {
+        let bytes = match device.read(&mut buffer) {
+            Ok(bytes) => bytes,
+            // A request was taken back, or the call interrupted.
+            Err(error) if matches!(error.raw_os_error(), Some(ENOENT | 4 | 11)) => continue,
+            Err(_) => return,
+        };
+        let Some(request) = Request::parse(&buffer[..bytes]) else { return };
+        let mut state = shared.lock();
+        let reply = state.answer(&request);
+        if state.open == 0 {
+            shared.closed.notify_all();
+        }
+        drop(state);
+        if let Some(reply) = reply {
+            // Fails for a request that was interrupted meanwhile: nobody waits for it.
+            let _ = device.write(&reply.encode(request.unique));
+        }
+    }
+}
+
+/// What the server knows of an error.
+fn errno(error: &io::Error) -> Reply {
+    Reply::Error(error.raw_os_error().unwrap_or(EIO))
+}
+
+impl State {
+    fn answer(&mut self, request: &Request<'_>) -> Option<Reply> {
+        let answered = match request.opcode {
+            Opcode::Forget => return None,
+            Opcode::Init => Ok(Reply::init()),
+            Opcode::Lookup => self
+                .open_below(&request.name(0), false)
+                .and_then(|node| Ok(Reply::entry(node, self.len_of(node)?))),
+            Opcode::Create => self.open_below(&request.name(16), true).map(|node| {
+                self.open += 1;
+                Reply::created(node)
+            }),
+            Opcode::GetAttr => self.len_of(request.node).map(|len| Reply::attr(request.node, len)),
+            Opcode::SetAttr => self.set_attr(request),
+            Opcode::Open => {
+                self.open += 1;
+                Ok(Reply::opened())
+            }
+            Opcode::Release => {
+                self.open -= 1;
+                Ok(Reply::Done)
+            }
+            Opcode::OpenDir => Ok(Reply::opened()),
+            Opcode::ReadDir => Ok(self.read_dir(request)),
+            Opcode::Read => self.read(request),
+            Opcode::Write => self.write(request),
+            Opcode::Fsync => {
+                self.syncs += 1;
+                self.kept(request.node).map(|kept| {
+                    kept.replaced.clear();
+                    Reply::Done
+                })
+            }
+            Opcode::Fallocate => self.allocate(request),
+            Opcode::StatFs => Ok(Reply::stat_fs()),
+            Opcode::Nothing => Ok(Reply::Done),
+            Opcode::Other => Ok(Reply::Error(ENOSYS)),
+        };
+        Some(answered.unwrap_or_else(|error| errno(&error)))
+    }
+
+    /// The node of the file `name`, which must exist unless `create` is set.
+    fn open_below(&mut self, name: &str, create: bool) -> io::Result<u64> {
+        if let Some(kept) = self.files.get(name) {
+            return Ok(kept.node);
+        }
+        let path = self.below.join(name);
+        let file = OpenOptions::new().read(true).write(true).create(create).open(path)?;
+        let node = FIRST_NODE + self.nodes.len() as u64;
+        self.nodes.push(name.to_owned());
+        self.files.insert(name.to_owned(), Kept { node, file, replaced: Vec::new() });
+        Ok(node)
+    }
+
+    fn kept(&mut self, node: u64) -> io::Result<&mut Kept> {
+        let number = node.checked_sub(FIRST_NODE).map(|at| at as usize);
+        let name = number.and_then(|at| self.nodes.get(at));
+        let kept = name.and_then(|name| self.files.get_mut(name));
+        kept.ok_or_else(|| io::Error::from_raw_os_error(ENOENT))
+    }
+
+    /// Length of a file; `None` for the directory.
+    fn len_of(&mut self, node: u64) -> io::Result<Option<u64>> {
+        if node < FIRST_NODE {
+            return Ok(None);
+        }
+        Ok(Some(self.kept(node)?.file.metadata()?.len()))
+    }
+
+    fn set_attr(&mut self, request: &Request<'_>) -> io::Result<Reply> {
+        if let Some(len) = request.new_len() {
+            self.kept(request.node)?.file.set_len(len)?;
+        }
+        let len = self.len_of(request.node)?;
+        Ok(Reply::attr(request.node, len))
+    }
+
+    fn read_dir(&self, request: &Request<'_>) -> Reply {
+        let names: Vec<String> = std::fs::read_dir(&self.below)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .collect();
+        Reply::names(&names, request.offset())
+    }
+
+    fn read(&mut self, request: &Request<'_>) -> io::Result<Reply> {
+        let mut bytes = vec![0; request.size()];
+        let file = &self.kept(request.node)?.file;
+        let mut done = 0;
+        while done < bytes.len() {
+            match file.read_at(&mut bytes[done..], request.offset() + done as u64)? {
+                0 => break,
+                more => done += more,
+            }
+        }
+        bytes.truncate(done);
+        Ok(Reply::Bytes(bytes))
+    }
+
+    fn write(&mut self, request: &Request<'_>) -> io::Result<Reply> {
+        self.writes += 1;
+        let (offset, data) = (request.offset(), request.data());
+        let kept = self.kept(request.node)?;
+        let mut before = vec![0; data.len()];
+        let there = kept.file.metadata()?.len().saturating_sub(offset).min(data.len() as u64);
+        kept.file.read_exact_at(&mut before[..there as usize], offset)?;
+        kept.replaced.push((offset, before));
+        kept.file.write_all_at(data, offset)?;
+        Ok(Reply::written(data.len()))
+    }
+
+    fn allocate(&mut self, request: &Request<'_>) -> io::Result<Reply> {
+        let (offset, len, mode) = request.allocation();
+        let mode = FallocateFlags::from_bits_retain(mode);
+        fallocate(&self.kept(request.node)?.file, mode, offset, len)?;
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,128 @@
+//! What people do to a cluster over the years, in the order in which the manual has them do it: a node that
+//! is gone for good makes way for an empty one, a disk for another, a node is emptied and restarted.
+//!
+//! Every node serves the volume, so that clients whose own node goes find it on any other.
+
+use crate::cluster::{Cluster, VOLUME};
+use crate::{Error, Result};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A replica that is not built, or a node that is not emptied, by then never will be.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(300);
+const SHOW: [&str; 3] = ["volume", "show", VOLUME];
+
+/// Someone's work on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MaintenanceTask {
+    /// It is killed, and never comes back; an empty node gets its name and address.
+    ReplaceNode,
+    /// Its disk is exchanged for an empty one.
+    ExchangeDisk,
+    /// It is drained, restarted and used again.
+    Service,
+}
+
+impl MaintenanceTask {
+    /// Does it to `node`, and returns when the cluster is whole again. `asked` is another node.
+    pub(super) fn begin(self, cluster: &Cluster, node: usize) -> Result<()> {
+        match self {
+            Self::ReplaceNode => cluster.kill(node),
+            Self::ExchangeDisk => cluster.stop(node),
+            Self::Service => {
+                let asked = (node + 1) % cluster.len();
+                cluster.cli(asked, &["node", "drain", cluster.name(node)])?;
+                cluster.stop(node)
+            }
+        }
+    }
+
+    /// What follows once the node's process is gone, until the cluster is whole again.
+    pub(super) fn finish(self, cluster: &Cluster, node: usize) -> Result<()> {
+        let asked = (node + 1) % cluster.len();
+        match self {
+            Self::ReplaceNode => {
+                let old = id_of(cluster, asked, node)?;
+                cluster.keep_log(node)?;
+                std::fs::remove_dir_all(cluster.dir(node)).map_err(Error::io("empty a node"))?;
+                cluster.start(node)?;
+                wait_healthy(cluster, asked)?;
+                cluster.cli(asked, &["node", "remove", "--force", &old])?;
+            }
+            Self::ExchangeDisk => {
+                let old = disks_of(cluster, asked, node)?;
+                cluster.exchange_disk(node, empty_disk(cluster, node)?);
+                cluster.start(node)?;
+                // Until it is known, all may look well.
+                let new = |disks: &Value| {
+                    let here = |disk: &Value| {
+                        disk["node"] == cluster.name(node)
+                            && !old.iter().any(|old| disk["id"] == old.as_str())
+                    };
+                    disks.as_array().is_some_and(|disks| disks.iter().any(here))
+                };
+                cluster.wait(asked, &["disk", "list"], HEALTHY_TIMEOUT, "another disk", new)?;
+                let moved = |volume: &Value| {
+                    let on_old =
+                        |replica: &Value| old.iter().any(|old| replica["disk"] == old.as_str());
+                    volume["replicas"].as_array().is_some_and(|all| !all.iter().any(on_old))
+                };
+                cluster.wait(asked, &SHOW, HEALTHY_TIMEOUT, "no replica on the old disk", moved)?;
+                wait_healthy(cluster, asked)?;
+                for disk in old {
+                    cluster.cli(asked, &["disk", "remove", &disk])?;
+                }
+            }
+            Self::Service => {
+                cluster.start(node)?;
+                cluster.cli(asked, &["node", "uncordon", cluster.name(node)])?;
+                wait_healthy(cluster, asked)?;
+            }
+        }
+        cluster.wait_formed()
+    }
+}
+
+/// Has every node serve the volume, wherever its engine is. The node that has the engine.
+pub(super) fn open_doors(cluster: &Cluster, asked: usize) -> Result<usize> {
+    let volume = cluster.json(asked, &SHOW)?;
+    let engine = (0..cluster.len()).find(|at| volume["attached"]["node"] == cluster.name(*at));
+    let engine = engine.ok_or_else(|| Error::Server(format!("served nowhere: {volume}")))?;
+    for node in (0..cluster.len()).filter(|node| *node != engine) {
+        cluster.cli(asked, &["volume", "relay", VOLUME, cluster.name(node)])?;
+    }
+    Ok(engine)
+}
+
+fn wait_healthy(cluster: &Cluster, asked: usize) -> Result<()> {
+    let healthy = |volume: &Value| {
+        volume["state"] == "serving"
+            && volume["health"]["state"] == "healthy"
+            && volume["replicas"].as_array().is_some_and(|all| all.len() == 3)
+    };
+    cluster.wait(asked, &SHOW, HEALTHY_TIMEOUT, "three whole replicas", healthy).map(drop)
+}
+
+fn id_of(cluster: &Cluster, asked: usize, node: usize) -> Result<String> {
+    let nodes = cluster.json(asked, &["node", "list"])?;
+    let named = |known: &&Value| known["name"] == cluster.name(node);
+    let id = nodes.as_array().and_then(|all| all.iter().find(named)?["id"].as_str());
+    id.map(str::to_owned).ok_or_else(|| Error::Server(format!("no such node: {nodes}")))
+}
+
+fn disks_of(cluster: &Cluster, asked: usize, node: usize) -> Result<Vec<String>> {
+    let disks = cluster.json(asked, &["disk", "list"])?;
+    let here = |disk: &&Value| disk["node"] == cluster.name(node);
+    let all = disks.as_array().into_iter().flatten().filter(here);
+    Ok(all.filter_map(|disk| disk["id"].as_str()).map(str::to_owned).collect())
+}
+
+/// A directory beside the node's own that no disk was in before.
+fn empty_disk(cluster: &Cluster, node: usize) -> Result<PathBuf> {
+    let place = |number: usize| cluster.root().join(format!("{}-disk{number}", cluster.name(node)));
+    let free = (1..).map(place).find(|path| !path.exists());
+    let Some(path) = free else { unreachable!("numbers do not end") };
+    std::fs::create_dir(&path).map_err(Error::io("a disk"))?;
+    Ok(path)
+}

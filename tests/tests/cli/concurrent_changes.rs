@@ -1,0 +1,49 @@
+//! The same change, asked of all nodes at once, has the effect of one.
+
+use holdfast_tests::cluster::{Cluster, Setup};
+use holdfast_tests::tools::ToolOutput;
+use std::thread;
+
+const CALLERS: usize = 6;
+
+/// What each caller is told, who runs `holdfast volume` with the `words` for its number.
+fn at_once(cluster: &Cluster, words: impl Fn(usize) -> String + Sync) -> Vec<ToolOutput> {
+    let call = &|caller: usize| {
+        let line = format!("volume {}", words(caller));
+        cluster.try_cli(caller % cluster.len(), &line.split(' ').collect::<Vec<_>>()).unwrap()
+    };
+    thread::scope(|scope| {
+        let calls: Vec<_> = (0..CALLERS).map(|caller| scope.spawn(move || call(caller))).collect();
+        calls.into_iter().map(|call| call.join().unwrap()).collect()
+    })
+}
+
+#[test]
+fn callers_in_parallel_have_the_effect_of_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = &Cluster::prepare(dir.path(), Setup::three()).unwrap();
+    (0..cluster.len()).for_each(|index| cluster.start(index).unwrap());
+    cluster.wait_formed().unwrap();
+    let all_succeed = |words: &str| {
+        let said = at_once(cluster, |_| words.to_owned());
+        assert!(said.iter().all(|said| said.code == 0), "{words}: {said:#?}");
+    };
+    let shown = || cluster.json(0, &["volume", "show", "db"]).unwrap();
+
+    all_succeed("create db --size 64MiB");
+    let id = shown()["id"].as_str().unwrap().to_owned();
+    let wanted = |caller: usize| cluster.name(caller % 2);
+    let said = at_once(cluster, |caller| format!("attach db --if-free --node {}", wanted(caller)));
+    let volume = shown();
+    assert_eq!(volume["attachment"], 1, "{said:#?}");
+    for (caller, said) in said.iter().enumerate() {
+        assert_eq!(said.code == 0, volume["attached"]["node"] == wanted(caller), "{said:?}");
+    }
+    all_succeed("resize db --size 128MiB");
+    assert_eq!(shown()["size_bytes"], 128 << 20);
+    all_succeed("detach db");
+    all_succeed(&format!("delete db --if-id {id}"));
+    all_succeed("create db --size 64MiB");
+    all_succeed(&format!("delete db --if-id {id}"));
+    assert_ne!(shown()["id"], id);
+}
