@@ -1,13 +1,15 @@
 #!/bin/bash
 # nbd-client and the kernel's NBD by STARTTLS: a secure node outside, and tls.sh in a guest. Needs root.
-#   prove-tls.sh PATH/TO/holdfast PATH/TO/run.sh [its options]
-# run.sh is as for prove-device.sh.
+#   prove-tls.sh PATH/TO/holdfast [options of guest/run]
 # shellcheck source-path=SCRIPTDIR
 set -euo pipefail
-[ -n "${OWN_NETWORK-}" ] || OWN_NETWORK=1 exec unshare --net "$0" "$@"
 here=$(dirname "$(readlink -f "$0")")
-program=${1:?the program} run=${2:?what boots the guest}
-shift 2
+program=${1:?the program} run=$here/guest/run
+if [ -z "${OWN_NETWORK-}" ]; then
+    "$run" --build "${@:2}"
+    OWN_NETWORK=1 exec unshare --net "$0" "$@"
+fi
+shift
 . "$here/lib.sh"
 work=$(mktemp -d -t prove-tls.XXXXXX)
 trap 'jobs -p | xargs -r kill 2>/dev/null || true; wait; rm -rf "$work"' EXIT
