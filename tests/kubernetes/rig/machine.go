@@ -74,17 +74,11 @@ func (m *Machine) PowerOn() {
 	m.first = m.Spawn("init", exec.Command("unshare", "-n", "-m", "--propagation", "unchanged", "sh", "-c", script, "sh", m.Dir))
 	Eventually(t, m.Name+" starts", func() error { return os.Remove(m.Dir + "/run/up") })
 	Run(t, "ip", "link", "add", m.link, "master", m.cluster.bridge, "type", "veth", "peer", "name", "eth0", "netns", strconv.Itoa(m.first.Pid))
-	m.Readdress(m.IP)
+	_, err := Output(m.Command("sh", "-c", "ip address add "+m.IP+"/24 dev eth0 && ip link set eth0 up"))
+	Must(t, err)
 	m.Plug(true)
 	m.dial()
 	m.cluster.Boot(m)
-}
-
-// Readdress gives it a further address, as a pod gets one whenever it is made anew. Other pods keep theirs.
-func (m *Machine) Readdress(ip string) {
-	m.IP = ip
-	_, err := Output(m.Command("sh", "-c", "ip address add "+ip+"/24 dev eth0 && ip link set eth0 up"))
-	Must(m.cluster.t, err)
 }
 
 // Plug connects it to the network, or takes it off: nothing tells the others.

@@ -149,19 +149,12 @@ func (m *Machine) Mount(v *Volume) string {
 		attached, err = m.Attach(t.Context(), v)
 		return err
 	})
-	return m.Show(v, attached)
-}
-
-// Show is the kubelet's part of Mount.
-func (m *Machine) Show(v *Volume, attached map[string]string) string {
-	t := m.cluster.t
-	t.Helper()
 	Eventually(t, "stage "+v.Name, func() error { return m.Stage(t.Context(), v, attached) })
 	Eventually(t, "publish "+v.Name, func() error { return m.Publish(t.Context(), v, "pod", false) })
 	return m.Target(v, "pod")
 }
 
-// Hide takes Show back.
+// Hide unpublishes and unstages a volume, and leaves it attached.
 func (m *Machine) Hide(v *Volume) {
 	t := m.cluster.t
 	t.Helper()
