@@ -39,6 +39,10 @@ check_restarts() {
     all=$(system get pods -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status..restartCount}{"\n"}{end}')
     while read -r pod node counts; do
         [[ $counts = *[1-9]* && -z ${disturbed[$node]-} ]] || continue
+        if [ "$restarts" = report ]; then
+            grep -qF "RESTART  $pod:" "$scratch/steps" || echo "RESTART  $pod: $counts" >>"$scratch/steps"
+            continue
+        fi
         system logs "$pod" --all-containers --previous --prefix --ignore-errors --tail 15 || true
         fail "a container of $pod has restarted, although nothing happened to $node"
     done <<<"$all"

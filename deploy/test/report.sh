@@ -25,6 +25,6 @@ print_diagnostics() {
     k get events --all-namespaces --field-selector type=Warning --sort-by lastTimestamp | tail -30
     system exec "$(pod_of node "$spared")" -c node -- holdfast status
     for pod in $(system get pods -o name); do
-        system logs "$pod" --all-containers --prefix --ignore-errors --tail 10 --request-timeout 5s
+        system logs "$pod" --all-containers --prefix --ignore-errors --tail 6 --request-timeout 5s
     done
 }
