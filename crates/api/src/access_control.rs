@@ -1,28 +1,22 @@
-//! What the API needs from the daemon to tell who asks, and to change who may.
+//! The authentication and audit hooks that the server needs from a node.
 
-use crate::{
-    ServiceFuture,
-    types::{
-        AuditEntry, CreateClient, CreateToken, ErrorBody, GrantStatus, NewClient, NewToken,
-        Rewrapped, Role, Secured,
-    },
-};
+use crate::types::{AuditEntry, ErrorBody, Role};
 use rustls::ServerConfig;
 use std::{fmt, net::SocketAddr, pin::Pin, sync::Arc};
 
-/// How a request has come.
+/// The transport that a request arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestOrigin {
-    /// By the unix socket, from this user.
+    /// The unix socket, with the peer's user id if it is known.
     Socket(Option<u32>),
-    /// By plain TCP.
+    /// Plain TCP, with the peer's address.
     Plain(SocketAddr),
-    /// By TLS.
+    /// TLS, with the peer's address.
     Tls(SocketAddr),
 }
 
 impl RequestOrigin {
-    /// Whether no network can listen in.
+    /// Whether the connection is safe from eavesdropping on a network.
     #[must_use]
     pub fn is_private(self) -> bool {
         !matches!(self, Self::Plain(from) if !from.ip().to_canonical().is_loopback())
@@ -38,29 +32,29 @@ impl fmt::Display for RequestOrigin {
     }
 }
 
-/// Who asks.
+/// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// As in the audit.
+    /// Its name in the audit log.
     pub name: String,
-    /// What it may.
+    /// Its permissions.
     pub role: Role,
-    /// What a user's volume is called, while that exists.
+    /// The name of a `user` token's volume, unless that was deleted.
     pub volume: Option<String>,
 }
 
 impl Caller {
-    /// One that may do everything.
+    /// A caller with full access.
     #[must_use]
     pub fn admin(name: impl Into<String>) -> Self {
         Self { name: name.into(), role: Role::Admin, volume: None }
     }
 }
 
-/// Who asks for what, for the audit.
+/// A request, as the audit log records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditEvent {
-    /// See [`AuditEntry`].
+    /// The caller, in the format of [`AuditEntry::who`].
     pub who: String,
     /// The address that the request came from.
     pub from: String,
@@ -68,13 +62,13 @@ pub struct AuditEvent {
     pub what: String,
 }
 
-/// Work that cannot fail.
+/// An infallible future, returned by the audit hooks.
 pub type GuardFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The two kinds of grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrantKind {
-    /// For the API, and for joining.
+    /// A token for the API or for joining the cluster.
     Token,
     /// A certificate for NBD.
     Client,
@@ -82,38 +76,20 @@ pub enum GrantKind {
 
 /// Authenticates callers and records their requests in the audit log.
 pub trait AccessControl: Send + Sync + 'static {
-    /// For a client that begins with TLS.
+    /// The configuration for TLS connections, if the node has a certificate.
     fn tls(&self) -> Option<Arc<ServerConfig>>;
     /// The API address that the node advertises, as `HOST:PORT`. Browsers may use that host name.
     fn advertised(&self) -> &str;
-    /// Who has come so, with this token.
+    /// Authenticates a request.
     ///
     /// # Errors
-    /// Nobody who is known.
+    /// The token is missing or invalid, or the address is rate limited.
     fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody>;
 
-    /// Notes a request that is refused.
-    fn audit_refusal(&self, deed: AuditEvent, why: &str);
-    /// Notes a change before it is made.
-    fn audit_start(&self, deed: AuditEvent) -> GuardFuture<'_, AuditEntry>;
-    /// Notes that entry again, with its outcome.
+    /// Records a refused request.
+    fn audit_refusal(&self, event: AuditEvent, why: &str);
+    /// Records a change before it is made.
+    fn audit_start(&self, event: AuditEvent) -> GuardFuture<'_, AuditEntry>;
+    /// Records the entry again, with its outcome.
     fn audit_outcome(&self, entry: AuditEntry) -> GuardFuture<'_, ()>;
-    /// What all nodes have noted at this time or later: the latest last.
-    fn audit(&self, since_ms: u64) -> ServiceFuture<'_, Vec<AuditEntry>>;
-
-    /// Secures the cluster; returns when it is.
-    fn secure(&self, with_token: bool) -> ServiceFuture<'_, Secured>;
-    /// Makes all keys of nodes and the authority anew; returns when the old ones count no more.
-    fn rotate_keys(&self) -> ServiceFuture<'_, Secured>;
-    /// Wraps the keys of all volumes anew.
-    fn rewrap(&self) -> ServiceFuture<'_, Vec<Rewrapped>>;
-
-    /// All of a kind, by name.
-    fn grants(&self, kind: GrantKind) -> ServiceFuture<'_, Vec<GrantStatus>>;
-    /// Makes a token.
-    fn create_token(&self, create: CreateToken) -> ServiceFuture<'_, NewToken>;
-    /// Makes a client's key and certificate.
-    fn create_client(&self, create: CreateClient) -> ServiceFuture<'_, NewClient>;
-    /// Returns when no node that answers takes it any more.
-    fn revoke(&self, kind: GrantKind, name: String) -> ServiceFuture<'_, ()>;
 }

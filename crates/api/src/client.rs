@@ -1,41 +1,38 @@
-//! Asks the API of a running node.
+//! The API's client. Its method for each operation is generated in [`crate::operations`]; this
+//! module holds the transport and a few conveniences.
 
-mod placement;
+mod liveness;
 mod preconditions;
-mod security;
-mod sharing;
+mod request;
 
-use crate::types::{
-    AddDisk, AttachVolume, Changed, ClusterExport, CreateVolume, DiskStatus, ErrorBody, Event,
-    Expect, JoinCluster, MoveVolume, NodeDuty, NodeStatus, RecoverVolume, Recovery, RelayVolume,
-    ResizeVolume, SetDuty, SetReplicas, Status, StrayVolume, VerifyReport, Version, VolumeStatus,
+pub(crate) use request::Request;
+
+use crate::{
+    GrantKind,
+    types::{Changed, ErrorBody, ErrorCode, Expect, GrantStatus, ReleaseVolume},
 };
-use holdfast_io::net::{Address, Stream};
-use holdfast_trust::Token;
+use holdfast_io::net::{Address, Stream, tls};
+use holdfast_trust::{KeyPossessionVerifier, SERVER_NAME, Token, check_issuer, now_s};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Method, Request, StatusCode, body::Bytes, client::conn::http1};
+use hyper::{StatusCode, body::Bytes, client::conn::http1};
 use hyper_util::rt::TokioIo;
-use serde::{Serialize, de::DeserializeOwned};
+use rustls::pki_types::ServerName;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
+    pin::Pin,
     str::FromStr,
+    sync::Arc,
     time::Duration,
 };
 use tokio::{net::TcpStream, time::timeout};
 
-/// Longest wait for a connection: the node is near, or not there.
+/// The timeout for connecting, and for the TLS handshake. Nodes are on a local network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for an answer to a question. A node gives its peers two seconds for theirs.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for a change. The node gives up before and says why.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Longest wait for a comparison, which reads every replica to the end.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
-/// Largest answer accepted.
+/// The largest response that the client accepts.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// Where an API answers.
+/// The address of a node's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApiEndpoint {
     /// `api.sock` in a data directory.
@@ -70,31 +67,31 @@ impl FromStr for ApiEndpoint {
     }
 }
 
-/// Why there is no answer.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// No node listens.
+    /// The connection failed.
     #[error("no node answers at {target} ({source}); is `holdfast` running there?")]
     NotRunning {
-        /// Who was asked.
+        /// The node's address.
         target: ApiEndpoint,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// It did not answer in time, or not in a form that we understand.
+    /// The response timed out or could not be parsed.
     #[error("the node at {target} gave no usable answer: {reason}")]
     NoAnswer {
-        /// Who was asked.
+        /// The node's address.
         target: ApiEndpoint,
         /// The cause of the failure.
         reason: String,
     },
-    /// It answered with an error.
+    /// The node responded with an error.
     #[error(transparent)]
     Refused(ErrorBody),
 }
 
-/// A client of one node. Every question takes a connection of its own.
+/// A client of one node. Each request uses a new connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     target: ApiEndpoint,
@@ -103,234 +100,102 @@ pub struct Client {
 }
 
 impl Client {
-    /// Asks the node at `target`.
+    /// A client of the node at `target`.
     #[must_use]
     pub fn new(target: ApiEndpoint) -> Self {
         Self { target, expect: Expect::default(), token: None }
     }
 
-    /// Asks the node that runs on the data directory `data_dir`.
+    /// A client of the node that runs on the data directory `data_dir`.
     #[must_use]
     pub fn of_dir(data_dir: &Path) -> Self {
         Self::new(ApiEndpoint::Unix(data_dir.join(crate::SOCKET_NAME)))
     }
 
-    /// Who is asked.
+    /// The node's address.
     #[must_use]
     pub fn target(&self) -> &ApiEndpoint {
         &self.target
     }
 
-    /// `GET /readyz`: whether the node serves; the error says what it waits for.
-    pub async fn ready(&self) -> Result<(), ClientError> {
-        self.send_request(Method::GET, "/readyz", NO_BODY, RESPONSE_TIMEOUT).await
+    /// Authenticates with `token`. TCP connections then use TLS, and the token is sent only to
+    /// nodes of the cluster that issued it.
+    #[must_use]
+    pub fn with_token(self, token: Option<Token>) -> Self {
+        Self { token, ..self }
     }
 
-    /// `GET /v1/version`.
-    pub async fn version(&self) -> Result<Version, ClientError> {
-        self.send_request(Method::GET, "/v1/version", NO_BODY, RESPONSE_TIMEOUT).await
+    /// Calls [`Self::release`] for `node`.
+    pub async fn release_volume(&self, name: &str, node: &str) -> Result<Changed, ClientError> {
+        self.release(name, &ReleaseVolume { node: node.to_owned() }).await
     }
 
-    /// `GET /v1/status`.
-    pub async fn status(&self) -> Result<Status, ClientError> {
-        self.send_request(Method::GET, "/v1/status", NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `GET /v1/events?since_ms=`.
-    pub async fn events(&self, since_ms: u64) -> Result<Vec<Event>, ClientError> {
-        let path = format!("/v1/events?since_ms={since_ms}");
-        self.send_request(Method::GET, &path, NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `GET /v1/cluster/export`.
-    pub async fn export_cluster(&self) -> Result<ClusterExport, ClientError> {
-        self.send_request(Method::GET, "/v1/cluster/export", NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `GET /v1/volumes`.
-    pub async fn volumes(&self) -> Result<Vec<VolumeStatus>, ClientError> {
-        self.send_request(Method::GET, "/v1/volumes", NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `GET /v1/volumes/{name}`.
-    pub async fn volume(&self, name: &str) -> Result<VolumeStatus, ClientError> {
-        self.send_request(Method::GET, &volume(name, ""), NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes`.
-    pub async fn create_volume(&self, create: &CreateVolume) -> Result<Changed, ClientError> {
-        self.send_request(Method::POST, "/v1/volumes", Some(create), CHANGE_TIMEOUT).await
-    }
-
-    /// `DELETE /v1/volumes/{name}`.
-    pub async fn delete_volume(&self, name: &str) -> Result<(), ClientError> {
-        let path = self.change(name, "").await?;
-        self.send_request(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/resize`.
-    pub async fn resize_volume(
-        &self,
-        name: &str,
-        resize: &ResizeVolume,
-    ) -> Result<Changed, ClientError> {
-        let path = self.change(name, "/resize").await?;
-        self.send_request(Method::POST, &path, Some(resize), CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/attach`.
-    pub async fn attach_volume(
-        &self,
-        name: &str,
-        attach: &AttachVolume,
-    ) -> Result<Changed, ClientError> {
-        let path = self.change(name, "/attach").await?;
-        self.send_request(Method::POST, &path, Some(attach), CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/detach`.
-    pub async fn detach_volume(&self, name: &str) -> Result<Changed, ClientError> {
-        let path = self.change(name, "/detach").await?;
-        self.send_request(Method::POST, &path, NO_BODY, CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/move`.
-    pub async fn move_volume(
-        &self,
-        name: &str,
-        wanted: &MoveVolume,
-    ) -> Result<Changed, ClientError> {
-        self.send_request(Method::POST, &volume(name, "/move"), Some(wanted), CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/relay`.
-    pub async fn relay_volume(
-        &self,
-        name: &str,
-        wanted: &RelayVolume,
-    ) -> Result<Changed, ClientError> {
-        self.send_request(Method::POST, &volume(name, "/relay"), Some(wanted), CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/replicas`.
-    pub async fn set_replicas(
-        &self,
-        name: &str,
-        set: &SetReplicas,
-    ) -> Result<Changed, ClientError> {
-        self.send_request(Method::POST, &volume(name, "/replicas"), Some(set), CHANGE_TIMEOUT).await
-    }
-
-    /// `GET /v1/volumes/{name}/recover`.
-    pub async fn recovery(&self, name: &str) -> Result<Recovery, ClientError> {
-        self.send_request(Method::GET, &volume(name, "/recover"), NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/recover`.
-    pub async fn recover_volume(
-        &self,
-        name: &str,
-        recover: &RecoverVolume,
-    ) -> Result<Changed, ClientError> {
-        self.send_request(Method::POST, &volume(name, "/recover"), Some(recover), CHANGE_TIMEOUT)
-            .await
-    }
-
-    /// `GET /v1/strays`.
-    pub async fn orphans(&self) -> Result<Vec<StrayVolume>, ClientError> {
-        self.send_request(Method::GET, "/v1/strays", NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `POST /v1/strays/{volume}`.
-    pub async fn adopt_volume(&self, volume: &str) -> Result<Changed, ClientError> {
-        let path = format!("/v1/strays/{}", segment(volume));
-        self.send_request(Method::POST, &path, NO_BODY, CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/scrub`.
-    pub async fn scrub_volume(&self, name: &str) -> Result<Changed, ClientError> {
-        self.send_request(Method::POST, &volume(name, "/scrub"), NO_BODY, CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/volumes/{name}/verify`.
-    pub async fn verify_volume(&self, name: &str) -> Result<VerifyReport, ClientError> {
-        self.send_request(Method::POST, &volume(name, "/verify"), NO_BODY, VERIFY_TIMEOUT).await
-    }
-
-    /// `GET /v1/nodes`.
-    pub async fn nodes(&self) -> Result<Vec<NodeStatus>, ClientError> {
-        self.send_request(Method::GET, "/v1/nodes", NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `POST /v1/nodes/join`.
-    pub async fn join(&self, join: &JoinCluster) -> Result<Vec<NodeStatus>, ClientError> {
-        self.send_request(Method::POST, "/v1/nodes/join", Some(join), CHANGE_TIMEOUT).await
-    }
-
-    /// `POST /v1/nodes/{name}/duty`.
-    pub async fn set_scheduling_state(
-        &self,
-        node: &str,
-        duty: NodeDuty,
-    ) -> Result<NodeStatus, ClientError> {
-        let path = format!("/v1/nodes/{}/duty", segment(node));
-        self.send_request(Method::POST, &path, Some(&SetDuty { duty }), CHANGE_TIMEOUT).await
-    }
-
-    /// `DELETE /v1/nodes/{name}?force=`.
-    pub async fn remove_node(&self, node: &str, force: bool) -> Result<(), ClientError> {
-        let path = format!("/v1/nodes/{}?force={force}", segment(node));
-        self.send_request(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
-    }
-
-    /// `GET /v1/disks`.
-    pub async fn disks(&self) -> Result<Vec<DiskStatus>, ClientError> {
-        self.send_request(Method::GET, "/v1/disks", NO_BODY, RESPONSE_TIMEOUT).await
-    }
-
-    /// `POST /v1/disks`.
-    pub async fn add_disk(&self, add: &AddDisk) -> Result<DiskStatus, ClientError> {
-        self.send_request(Method::POST, "/v1/disks", Some(add), CHANGE_TIMEOUT).await
-    }
-
-    /// `DELETE /v1/disks/{id}`.
-    pub async fn remove_disk(&self, disk: &str) -> Result<(), ClientError> {
-        let path = format!("/v1/disks/{}", segment(disk));
-        self.send_request(Method::DELETE, &path, NO_BODY, CHANGE_TIMEOUT).await
-    }
-
-    async fn send_request<B: Serialize, T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&B>,
-        within: Duration,
-    ) -> Result<T, ClientError> {
-        let no_answer = |reason| self.no_answer(reason);
-        let body = match body.map(serde_json::to_vec).transpose() {
-            Ok(body) => body.unwrap_or_default(),
-            Err(error) => return Err(no_answer(error.to_string())),
-        };
-        let mut stream = self.connect().await?;
-        let token = self.protect(&mut stream).await?;
-        let (status, answer) =
-            match timeout(within, exchange(stream, token, method, path, body)).await {
-                Ok(Ok(answer)) => answer,
-                Ok(Err(error)) => return Err(no_answer(error.to_string())),
-                Err(_) => return Err(no_answer(format!("timed out after {} s", within.as_secs()))),
-            };
-        if !status.is_success() {
-            return Err(match serde_json::from_slice(&answer) {
-                Ok(error) => ClientError::Refused(error),
-                Err(_) => no_answer(status.to_string()),
-            });
+    /// Lists the tokens or the client certificates.
+    pub async fn grants(&self, kind: GrantKind) -> Result<Vec<GrantStatus>, ClientError> {
+        match kind {
+            GrantKind::Token => self.tokens().await,
+            GrantKind::Client => self.clients().await,
         }
-        // Nothing is an answer too: it is JSON's null.
-        let answer: &[u8] = if answer.is_empty() { b"null" } else { &answer };
-        serde_json::from_slice(answer).map_err(|error| no_answer(error.to_string()))
     }
 
-    fn no_answer(&self, reason: String) -> ClientError {
+    /// Revokes a token or a client certificate.
+    pub async fn revoke(&self, kind: GrantKind, name: &str) -> Result<(), ClientError> {
+        match kind {
+            GrantKind::Token => self.revoke_token(name).await,
+            GrantKind::Client => self.revoke_client(name).await,
+        }
+    }
+
+    /// Sends a request and returns the body of a successful response. The future is boxed so that
+    /// it is compiled once, and because checking preconditions sends another request.
+    pub(crate) fn send(
+        &self,
+        mut request: Request,
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + '_>> {
+        Box::pin(async move {
+            if request.conditional && !self.expect.is_empty() {
+                request = request.query(self.precondition_query().await?);
+            }
+            let Request { route, target, body, .. } = request;
+            let body = body.map_err(|error| self.no_answer(error.to_string()))?;
+            let mut stream = self.connect().await?;
+            let token = self.start_tls(&mut stream).await?;
+            let response = exchange(stream, token, route.method.as_str(), &target, body);
+            let (status, body) = timeout(route.timeout, response)
+                .await
+                .map_err(|_| format!("timed out after {} s", route.timeout.as_secs()))
+                .and_then(|response| response.map_err(|error| error.to_string()))
+                .map_err(|reason| self.no_answer(reason))?;
+            if status.is_success() {
+                return Ok(body);
+            }
+            let error = serde_json::from_slice(&body);
+            Err(error.map_or_else(|_| self.no_answer(status.to_string()), ClientError::Refused))
+        })
+    }
+
+    /// Starts TLS if there is a token to send, and returns the token once the node is verified.
+    async fn start_tls(&self, stream: &mut Stream) -> Result<Option<&Token>, ClientError> {
+        let (Some(token), ApiEndpoint::Tcp(address)) = (&self.token, &self.target) else {
+            return Ok(None);
+        };
+        let handshake = async {
+            let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
+            let config = tls::client_config(Arc::new(KeyPossessionVerifier), None);
+            timeout(CONNECT_TIMEOUT, stream.connect_tls(config, name)).await?
+        };
+        handshake.await.map_err(|error| self.no_answer(format!("a token needs TLS: {error}")))?;
+        if let Err(cause) = check_issuer(stream.peer_certificates(), &[token.authority()], now_s())
+        {
+            let message = format!(
+                "the token was not sent, because the node at {address} could not be verified: {cause}"
+            );
+            return Err(ClientError::Refused(ErrorBody::new(ErrorCode::Unauthorized, message, "")));
+        }
+        Ok(Some(token))
+    }
+
+    pub(crate) fn no_answer(&self, reason: String) -> ClientError {
         ClientError::NoAnswer { target: self.target.clone(), reason }
     }
 
@@ -350,37 +215,17 @@ impl Client {
     }
 }
 
-const NO_BODY: Option<&()> = None;
-
-fn volume(name: &str, action: &str) -> String {
-    format!("/v1/volumes/{}{action}", segment(name))
-}
-
-/// Text as one segment of a path (RFC 3986 §2.1): what is not unreserved is escaped.
-fn segment(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                out.push(char::from(byte));
-            }
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}
-
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 async fn exchange(
     stream: Stream,
     token: Option<&Token>,
-    method: Method,
+    method: &str,
     path: &str,
     body: Vec<u8>,
 ) -> Result<(StatusCode, Bytes), BoxError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut request = Request::builder();
+    let mut request = hyper::Request::builder();
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {}", token.reveal()));
     }
@@ -423,10 +268,5 @@ mod tests {
         for bad in ["", "unix:", "node1", ":10829", "node1:http", "/run/api.sock"] {
             assert!(bad.parse::<ApiEndpoint>().is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn a_name_stays_one_segment() {
-        assert_eq!(volume("a/b ?", "/attach"), "/v1/volumes/a%2Fb%20%3F/attach");
     }
 }

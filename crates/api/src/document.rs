@@ -1,88 +1,133 @@
-//! `/openapi.json`: the API in OpenAPI 3.1, from the handlers and the types themselves.
+//! Builds `/openapi.json` (OpenAPI 3.1) from the declarations of the operations.
 
-use crate::routes;
+use crate::{operation::Operation, operations, types::ErrorBody};
+use serde_json::{Value, json};
 use utoipa::{
-    Modify, OpenApi,
-    openapi::security::{Http, HttpAuthScheme, SecurityScheme},
+    IntoParams, ToSchema,
+    openapi::{RefOr, Schema},
 };
 
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "Holdfast",
-        description = "Manages a Holdfast cluster. Requests can be sent to any node. In a secure cluster, \
-             requests over TCP need TLS and a token. Otherwise, anyone who can reach the \
-             address has full access."
-    ),
-    modifiers(&Bearer),
-    security((), ("token" = [])),
-    paths(
-        routes::healthz,
-        routes::readyz,
-        routes::metrics,
-        routes::version,
-        routes::status,
-        routes::events,
-        routes::export_cluster,
-        routes::placement::rebalance,
-        routes::list_volumes,
-        routes::create_volume,
-        routes::show_volume,
-        routes::delete_volume,
-        routes::resize_volume,
-        routes::attach_volume,
-        routes::detach_volume,
-        routes::move_volume,
-        routes::relay_volume,
-        routes::sharing::share_volume,
-        routes::sharing::release_volume,
-        routes::set_replicas,
-        routes::placement::set_placement,
-        routes::show_recovery,
-        routes::recover_volume,
-        routes::list_strays,
-        routes::adopt_volume,
-        routes::scrub_volume,
-        routes::verify_volume,
-        routes::list_nodes,
-        routes::join_cluster,
-        routes::set_duty,
-        routes::placement::tag_node,
-        routes::placement::preview_drain,
-        routes::remove_node,
-        routes::list_disks,
-        routes::add_disk,
-        routes::placement::tag_disk,
-        routes::placement::set_disk_limits,
-        routes::placement::preview_disk_drain,
-        routes::placement::drain_disk,
-        routes::placement::cancel_disk_drain,
-        routes::remove_disk,
-        routes::security::secure_cluster,
-        routes::security::rotate_keys,
-        routes::security::rewrap,
-        routes::security::list_tokens,
-        routes::security::create_token,
-        routes::security::revoke_token,
-        routes::security::list_clients,
-        routes::security::create_client,
-        routes::security::revoke_client,
-        routes::security::audit,
-    )
-)]
-struct Document;
+const ABOUT: &str = "Manages a Holdfast cluster. Requests can be sent to any node. In a secure \
+    cluster, requests over TCP need TLS and a token with one of the operation's `x-roles`. \
+    Otherwise, anyone who can reach the address has full access.";
 
-struct Bearer;
+/// Collects the parameters, bodies and schemas of one operation.
+#[derive(Default)]
+pub struct Description {
+    parameters: Vec<Value>,
+    request: Option<Value>,
+    response: Value,
+    schemas: Vec<(String, RefOr<Schema>)>,
+}
 
-impl Modify for Bearer {
-    fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
-        let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
-        document.components.get_or_insert_default().add_security_scheme("token", scheme);
+impl Description {
+    pub(crate) fn path_parameter(&mut self, name: &str) {
+        let schema = json!({ "type": "string" });
+        self.parameters
+            .push(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
     }
+
+    pub(crate) fn query<T: IntoParams>(&mut self) {
+        self.parameters.extend(T::into_params(|| None).iter().map(|parameter| json!(parameter)));
+    }
+
+    pub(crate) fn request<T: ToSchema>(&mut self) {
+        self.request = Some(json_content(self.reference::<T>()));
+    }
+
+    pub(crate) fn response<T: ToSchema>(&mut self) {
+        self.response["content"] = json_content(self.reference::<T>());
+    }
+
+    pub(crate) fn list_response<T: ToSchema>(&mut self) {
+        self.response["content"] = json_content(array_of(self.reference::<T>()));
+    }
+
+    pub(crate) fn text_response(&mut self) {
+        self.response["content"] = json!({ "text/plain": { "schema": { "type": "string" } } });
+    }
+
+    pub(crate) fn response_header(&mut self, name: &str, about: &str) {
+        self.response["headers"][name] =
+            json!({ "description": about, "schema": { "type": "string" } });
+    }
+
+    /// Records the schemas of `T` and of the types in it, and returns a reference to that of `T`.
+    fn reference<T: ToSchema>(&mut self) -> Value {
+        T::schemas(&mut self.schemas);
+        self.add_schema(&T::name(), T::schema())
+    }
+
+    fn add_schema(&mut self, name: &str, schema: RefOr<Schema>) -> Value {
+        self.schemas.push((name.to_owned(), schema));
+        json!({ "$ref": format!("#/components/schemas/{name}") })
+    }
+}
+
+fn json_content(schema: Value) -> Value {
+    json!({ "application/json": { "schema": schema } })
+}
+
+fn array_of(items: Value) -> Value {
+    json!({ "type": "array", "items": items })
+}
+
+/// Returns the operation object, and adds the schemas that it refers to.
+fn describe(operation: &Operation, schemas: &mut Value) -> Value {
+    let route = &operation.route;
+    let mut parts =
+        Description { response: json!({ "description": "" }), ..Description::default() };
+    (operation.describe)(&mut parts);
+    let error =
+        json!({ "description": "", "content": json_content(parts.reference::<ErrorBody>()) });
+    let mut object = json!({
+        "operationId": operation.id,
+        "tags": [operation.tag],
+        "summary": operation.summary.trim(),
+        "responses": { "200": parts.response, route.error_status: error },
+    });
+    if !route.public {
+        object["x-roles"] = route.role_names().into();
+    }
+    if !parts.parameters.is_empty() {
+        object["parameters"] = parts.parameters.into();
+    }
+    if let Some(content) = parts.request {
+        object["requestBody"] = json!({ "required": true, "content": content });
+    }
+    for (name, schema) in parts.schemas {
+        if schemas.get(&name).is_none() {
+            schemas[name] = json!(schema);
+        }
+    }
+    object
 }
 
 /// The OpenAPI document.
 #[must_use]
-pub fn openapi() -> utoipa::openapi::OpenApi {
-    Document::openapi()
+pub fn openapi() -> Value {
+    let (mut paths, mut schemas) = (Value::Null, Value::Null);
+    for operation in operations::all() {
+        let object = describe(operation, &mut schemas);
+        let method = operation.route.method.as_str().to_ascii_lowercase();
+        if let Some((path, id)) = operation.route.alias {
+            paths[path][&method] = object.clone();
+            paths[path][&method]["operationId"] = id.into();
+        }
+        paths[operation.route.path][method] = object;
+    }
+    let mut document = json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Holdfast",
+            "description": ABOUT,
+            "license": { "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") },
+            "version": env!("CARGO_PKG_VERSION"),
+        },
+        "components": { "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } } },
+        "security": [{}, { "token": [] }],
+    });
+    document["paths"] = paths;
+    document["components"]["schemas"] = schemas;
+    document
 }

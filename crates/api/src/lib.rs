@@ -1,23 +1,30 @@
-//! The management API: what it says ([`types`]), what the daemon does for it
-//! ([`Service`]), who serves it ([`server`]) and how to ask ([`client`]). HTTP/1.1 and
-//! JSON, over a unix socket in the data directory (whoever may read the directory
-//! may ask) and over TCP where the node is told to; in a secure cluster that needs TLS and a token ([`AccessControl`]).
+//! The management API: JSON over HTTP/1.1, on a unix socket in the data directory and optionally on
+//! TCP. Access to the socket is controlled by the directory's permissions. In a secure cluster, TCP
+//! requests need TLS and a token ([`AccessControl`]).
+//!
+//! Each operation is declared once, in [`operations`]. The [`Service`] method that a node
+//! implements, the route and its authorization in [`server`], the [`client`] method and the OpenAPI
+//! document all follow from that declaration.
 
 mod access_control;
 pub mod client;
 mod document;
-mod routes;
+pub mod operation;
+pub mod operations;
 pub mod server;
-mod service;
 pub mod types;
 
 pub use access_control::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin,
 };
 pub use document::openapi;
-pub use routes::router;
+pub use operation::ServiceFuture;
+pub use operations::{
+    Service, cluster::ClusterApi, disks::DiskApi, health::HealthApi, nodes::NodeApi,
+    security::SecurityApi, volumes::VolumeApi,
+};
 pub use rustls::ServerConfig;
-pub use service::{Service, ServiceFuture};
+pub use server::router::router;
 
 /// File name of the API's socket in a data directory.
 pub const SOCKET_NAME: &str = "api.sock";

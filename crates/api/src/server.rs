@@ -1,7 +1,10 @@
-//! Serves the API, plain and by TLS on one port, and bounds what a connection may take.
+//! Serves the API in plain text and over TLS on one port, and limits the resources of connections.
+
+mod browser;
+pub(crate) mod router;
 
 use crate::{
-    RequestOrigin, Service, routes,
+    RequestOrigin, Service,
     types::{ErrorBody, ErrorCode},
 };
 use axum::Router;
@@ -29,20 +32,20 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
+/// The pause after a failed accept, usually for lack of file descriptors, which prevents spinning.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// Longest wait, at a stop, for requests under way: a client that sent a part of one
-/// would hold the stop up for ever.
+/// The grace period for in-flight requests at shutdown. Without it, a client that sent part of a
+/// request would block the shutdown.
 const FINISH_MAX: Duration = Duration::from_secs(2);
-/// For the handshake, and for the header of each request.
+/// The timeout for the TLS handshake, and for the header of each request.
 const HEADER_WAIT: Duration = Duration::from_secs(10);
-/// Many times what any client sends.
+/// Many times the header size of any known client.
 pub(crate) const HEADER_BYTES_MAX: usize = 32 << 10;
-/// Connections of a listener that have asked for something that they may. Others count as [`HandshakeLimiter`], and take
-/// no place from these.
+/// The limit on a listener's connections that have made an authorized request. A
+/// [`HandshakeLimiter`] limits the others separately, so they cannot displace these.
 const CONNECTIONS_MAX: usize = 512;
 
-/// A connection, as its requests know it.
+/// The state that the requests of one connection share.
 #[derive(Clone, Debug)]
 pub struct ConnectionContext {
     pub(crate) origin: RequestOrigin,
@@ -56,7 +59,7 @@ struct ConnectionSlot {
     taken: OnceLock<(SuspendedHandshake, OwnedSemaphorePermit)>,
 }
 
-/// One that no listener counts.
+/// A connection that does not count towards a listener's limits.
 impl From<RequestOrigin> for ConnectionContext {
     fn from(origin: RequestOrigin) -> Self {
         Self { origin, slot: None }
@@ -64,7 +67,7 @@ impl From<RequestOrigin> for ConnectionContext {
 }
 
 impl ConnectionContext {
-    /// Its client is a stranger no more.
+    /// Moves the connection from the unauthenticated limit to the authenticated one.
     pub(crate) fn mark_authenticated(&self) -> Result<(), ErrorBody> {
         if let Some(slot) = self.slot.as_ref().filter(|slot| slot.taken.get().is_none()) {
             let permit = slot.all.clone().try_acquire_owned().map_err(|_| {
@@ -78,14 +81,15 @@ impl ConnectionContext {
     }
 }
 
-/// Serves until `stop` resolves, then lets requests under way finish, if they do soon.
+/// Serves until `stop` resolves, then gives in-flight requests a short grace period.
 pub async fn serve(
     listener: Listener,
     service: Arc<dyn Service>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let router = routes::router(service.clone());
-    let (strangers, all) = (HandshakeLimiter::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let router = router::router(service.clone());
+    let (unauthenticated, all) =
+        (HandshakeLimiter::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     let stopping = watch::Sender::new(());
     let mut stop = pin!(stop);
     loop {
@@ -97,9 +101,9 @@ pub async fn serve(
             sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let mut place = strangers.enter();
+        let mut handshake = unauthenticated.enter();
         let slot = Some(Arc::new(ConnectionSlot {
-            unauthenticated: place.ticket(),
+            unauthenticated: handshake.ticket(),
             all: all.clone(),
             taken: OnceLock::new(),
         }));
@@ -118,10 +122,10 @@ pub async fn serve(
         tokio::spawn(async move {
             tokio::select! {
                 () = served => {}
-                () = place.lost() => {}
+                () = handshake.lost() => {}
             }
         });
-        // Of many that come at once, each is heard before the next ones can take its place.
+        // In a burst, each connection gets to run before later ones can evict it.
         tokio::task::yield_now().await;
     }
     drop(listener);
@@ -144,23 +148,24 @@ async fn open(
     Ok(RequestOrigin::Tls(from))
 }
 
-/// Answers one client until it leaves, or until `stop` and the end of its request. HTTP/1 only: `axum::serve` would
-/// speak HTTP/2 as well, because the CSI driver has that compiled in.
+/// Serves one connection until the client closes it, or until `stop` resolves and the current
+/// request ends. It speaks only HTTP/1, whereas `axum::serve` would also accept HTTP/2, because the
+/// CSI driver enables that feature.
 pub async fn connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    visit: ConnectionContext,
+    context: ConnectionContext,
     router: Router,
     stop: impl Future,
 ) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(visit.clone());
+        request.extensions_mut().insert(context.clone());
         router.call(request)
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_WAIT).max_buf_size(HEADER_BYTES_MAX);
     let mut served = pin!(http.serve_connection(TokioIo::new(stream), service));
-    // What goes wrong with a connection is its client's to notice.
+    // Connection errors are not logged, because the client reports them.
     tokio::select! {
         _ = &mut served => return,
         _ = stop => served.as_mut().graceful_shutdown(),

@@ -1,8 +1,7 @@
-//! What the API says. Field names are part of the interface: `-o json` prints
-//! them, scripts read them, `/openapi.json` describes them. Fields are added, never
-//! renamed; whoever reads ignores what it does not know.
+//! The API's requests and responses. Field names are a stable interface: `-o json` prints them,
+//! scripts read them, and `/openapi.json` describes them. Fields are added but never renamed, and
+//! readers of a response ignore unknown fields.
 
-mod change;
 mod cluster;
 mod disk;
 mod error;
@@ -16,25 +15,16 @@ mod security;
 mod verify;
 mod volume;
 
-pub use change::{
-    AddDisk, AttachVolume, Changed, CreateVolume, JoinCluster, MoveVolume, RelayVolume,
-    ReleaseVolume, ResizeVolume, SetDuty, SetReplicas,
-};
-pub use cluster::{Cluster, ClusterExport, NodeDuty, NodeRole, NodeStatus, Status, Version};
-pub use disk::{DiskStatus, RecoveryStatus};
-pub use error::{ErrorBody, ErrorCode, Reason};
-pub use event::Event;
-pub use expect::Expect;
-pub use health::{FillStatus, Health, HealthState, ScrubStatus};
-pub use orphan::StrayVolume;
-pub use placement::{
-    ChangeTags, DiskFullness, DiskLimits, MovePlan, Placement, PlannedMove, RebalanceCluster,
-    SetDiskLimits, SetPlacement, StuckReplica, ZoneRule,
-};
-pub use recovery::{RecoverVolume, Recovery, RemainingReplica};
-pub use security::{
-    AuditEntry, CreateClient, CreateToken, GrantStatus, NewClient, NewToken, Rewrapped, Role,
-    Secret, Secured, SecurityStatus,
-};
-pub use verify::{Difference, Verdict, VerifiedReplica, VerifyReport};
-pub use volume::{Attachment, ClientStatus, Counters, ReplicaStatus, VolumePhase, VolumeStatus};
+pub use crate::operations::{disks::*, nodes::*, volumes::*};
+pub use cluster::*;
+pub use disk::*;
+pub use error::*;
+pub use event::*;
+pub use expect::*;
+pub use health::*;
+pub use orphan::*;
+pub use placement::*;
+pub use recovery::*;
+pub use security::*;
+pub use verify::*;
+pub use volume::*;

@@ -2,13 +2,15 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are not recognised as tests")]
 
 mod common;
+#[path = "api/released.rs"]
+mod released;
 
 use common::{Served, status, volume};
 use holdfast_api::{
     client::{Client, ClientError},
     types::{
         AddDisk, AttachVolume, CreateVolume, ErrorCode, Expect, JoinCluster, NodeDuty,
-        RecoverVolume, ResizeVolume, SetReplicas,
+        RecoverVolume, ResizeVolume, SetDuty, SetReplicas,
     },
 };
 use holdfast_io::net::{Address, Stream};
@@ -73,7 +75,7 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
     assert_eq!(client.nodes().await.unwrap(), []);
     client.join(&JoinCluster { seed: "h:1".to_owned() }).await.unwrap();
     assert_eq!(
-        code(client.set_scheduling_state("node 3", NodeDuty::Draining).await),
+        code(client.set_scheduling_state("node 3", &SetDuty { duty: NodeDuty::Draining }).await),
         ErrorCode::NotFound
     );
     client.remove_node("node 3", true).await.unwrap();
@@ -117,12 +119,23 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
     served.stop().await;
 }
 
-/// What a plain HTTP client gets: status line and body.
+/// Sends a request without the client, and returns the response's status and body.
 async fn raw(address: &Address, method: &str, path: &str, body: &str) -> (u16, String) {
+    raw_as("admin", address, method, path, body).await
+}
+
+async fn raw_as(
+    token: &str,
+    address: &Address,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> (u16, String) {
     let mut stream = Stream::connect(address).await.unwrap();
     let length = body.len();
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+        "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
+         authorization: Bearer {token}\r\ncontent-length: {length}\r\n\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
@@ -138,18 +151,23 @@ async fn the_document_and_the_server_agree() {
     assert_eq!(status, 200);
     let document: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert!(document["openapi"].as_str().unwrap().starts_with("3."));
-    let mut operations = 0;
-    for (path, methods) in document["paths"].as_object().unwrap() {
-        let path = path.replace("{name}", "demo").replace("{node}", "n").replace("{disk}", "d");
+    let mut ids = std::collections::BTreeSet::new();
+    for (template, methods) in document["paths"].as_object().unwrap() {
+        let path = template.replace(['{', '}'], "");
         for (method, operation) in methods.as_object().unwrap() {
-            operations += 1;
             let (_, text) = raw(&served.address, &method.to_uppercase(), &path, "").await;
             assert!(!text.contains("no such path"), "{method} {path}: {text}");
             assert!(!text.contains("does not support this method"), "{method} {path}: {text}");
             assert!(operation["summary"].is_string(), "{method} {path} says what it does");
+            assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{method} {path}");
+            let parameters = operation["parameters"].as_array().into_iter().flatten();
+            let in_path = parameters.filter(|parameter| parameter["in"] == "path");
+            let declared: Vec<_> = in_path.map(|it| it["name"].as_str().unwrap()).collect();
+            let used: Vec<_> = template.split(['{', '}']).skip(1).step_by(2).collect();
+            assert_eq!(declared, used, "the path arguments of {method} {template}");
         }
     }
-    assert_eq!(operations, 51, "one for each handler");
+    assert!(ids.len() >= holdfast_api::operations::all().count());
     let schemas = document["components"]["schemas"].as_object().unwrap();
     for part in text.split("#/components/schemas/").skip(1) {
         let name = part.split('"').next().unwrap();
@@ -175,6 +193,9 @@ async fn what_cannot_be_understood_is_answered_in_the_same_form() {
         ("POST", "/v1/volumes/x/attach?if_attachment=seven", "", 400, "if_attachment="),
         ("GET", "/v1/volumes?limit=0", "", 400, "limit=NUMBER"),
         ("GET", "/v1/disks?continue=x", "", 400, "limit=NUMBER"),
+        ("POST", "/healthz", "", 400, "does not support this method"),
+        ("GET", "/v1/volumes/%ff", "", 400, "UTF-8"),
+        ("GET", "/v1/events?until_ms=1", "", 400, "since_ms=MILLI"),
         ("GET", "/readyz", "", 503, "the remedy"),
     ] {
         let (status, text) = raw(&served.address, method, path, body).await;

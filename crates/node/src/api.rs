@@ -34,7 +34,7 @@ use crate::{
     storage::catalogue_backups,
 };
 use holdfast_api::{
-    Service, ServiceFuture,
+    Caller, ClusterApi, DiskApi, HealthApi, NodeApi, ServiceFuture, VolumeApi,
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, ClientStatus, ClusterExport, CreateVolume,
         DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
@@ -87,7 +87,12 @@ impl ApiService {
     }
 }
 
-impl Service for ApiService {
+#[deny(clippy::missing_trait_methods)]
+impl HealthApi for ApiService {
+    fn live(&self) -> ServiceFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn ready(&self) -> ServiceFuture<'_, ()> {
         Box::pin(async {
             if self.member.meta.cluster().is_none() {
@@ -109,13 +114,6 @@ impl Service for ApiService {
         })
     }
 
-    fn version(&self) -> Version {
-        Version {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            protocol: holdfast_wire::peer::PROTOCOL_VERSION,
-        }
-    }
-
     fn metrics(&self) -> ServiceFuture<'_, String> {
         Box::pin(async {
             let page = metrics::page(&self.member).await;
@@ -124,12 +122,24 @@ impl Service for ApiService {
             })
         })
     }
+}
 
-    fn status(&self) -> ServiceFuture<'_, Status> {
+#[deny(clippy::missing_trait_methods)]
+impl ClusterApi for ApiService {
+    fn version(&self) -> ServiceFuture<'_, Version> {
         Box::pin(async {
+            Ok(Version {
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                protocol: holdfast_wire::peer::PROTOCOL_VERSION,
+            })
+        })
+    }
+
+    fn status(&self, caller: Caller) -> ServiceFuture<'_, Status> {
+        Box::pin(async move {
             let (view, security) =
                 tokio::join!(ClusterView::collect(&self.member), auth::status(&self.member));
-            Ok(Status {
+            let status = Status {
                 security,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 node: self.member.me.id.to_string(),
@@ -139,7 +149,8 @@ impl Service for ApiService {
                 nodes: view.nodes(),
                 disks: view.disks(),
                 volumes: view.volumes(),
-            })
+            };
+            Ok(status.visible_to(&caller))
         })
     }
 
@@ -147,7 +158,7 @@ impl Service for ApiService {
         Box::pin(async move { Ok(events::since(&self.member, since_ms).await) })
     }
 
-    fn export(&self) -> ServiceFuture<'_, ClusterExport> {
+    fn export_cluster(&self) -> ServiceFuture<'_, ClusterExport> {
         Box::pin(async {
             let stale = self.member.meta.read_barrier(PROPOSE_MAX / 2).await.err();
             let stale = stale.map(|error| error.to_string());
@@ -165,6 +176,13 @@ impl Service for ApiService {
         })
     }
 
+    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
+        Box::pin(async move { placement_rules::rebalance(&self.member, rebalance).await })
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl VolumeApi for ApiService {
     fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
         Box::pin(async { Ok(ClusterView::collect(&self.member).await.volumes()) })
     }
@@ -234,7 +252,7 @@ impl Service for ApiService {
         })
     }
 
-    fn release_volume(
+    fn release(
         &self,
         name: String,
         expect: Expect,
@@ -306,6 +324,16 @@ impl Service for ApiService {
         Box::pin(async move { verify::verify(&self.member, &name).await })
     }
 
+    fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            placement_rules::set_placement(&self.member, &name, set).await?;
+            self.changed(&name, None).await
+        })
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl NodeApi for ApiService {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         Box::pin(async { Ok(ClusterView::collect(&self.member).await.nodes()) })
     }
@@ -335,17 +363,13 @@ impl Service for ApiService {
         Box::pin(async move { placement_rules::preview_drain(&self.member, &node).await })
     }
 
-    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
-        Box::pin(async move { placement_rules::rebalance(&self.member, rebalance).await })
+    fn remove_node(&self, node: String, force: bool) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { nodes::remove(&self.member, &node, force).await })
     }
+}
 
-    fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            placement_rules::set_placement(&self.member, &name, set).await?;
-            self.changed(&name, None).await
-        })
-    }
-
+#[deny(clippy::missing_trait_methods)]
+impl DiskApi for ApiService {
     fn tag_disk(&self, disk: String, change: ChangeTags) -> ServiceFuture<'_, DiskStatus> {
         Box::pin(async move {
             let id = placement_rules::tag_disk(&self.member, &disk, &change).await?;
@@ -364,15 +388,11 @@ impl Service for ApiService {
         Box::pin(async move { placement_rules::preview_disk_drain(&self.member, &disk).await })
     }
 
-    fn drain_disk(&self, disk: String, draining: bool) -> ServiceFuture<'_, DiskStatus> {
+    fn drain_disk(&self, disk: String) -> ServiceFuture<'_, DiskStatus> {
         Box::pin(async move {
-            let id = placement_rules::drain_disk(&self.member, &disk, draining).await?;
+            let id = placement_rules::drain_disk(&self.member, &disk, true).await?;
             self.disk(id).await
         })
-    }
-
-    fn remove_node(&self, node: String, force: bool) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { nodes::remove(&self.member, &node, force).await })
     }
 
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
@@ -392,6 +412,13 @@ impl Service for ApiService {
 
     fn remove_disk(&self, disk: String) -> ServiceFuture<'_, ()> {
         Box::pin(async move { nodes::remove_disk(&self.member, &disk).await })
+    }
+
+    fn cancel_disk_drain(&self, disk: String) -> ServiceFuture<'_, DiskStatus> {
+        Box::pin(async move {
+            let id = placement_rules::drain_disk(&self.member, &disk, false).await?;
+            self.disk(id).await
+        })
     }
 }
 

@@ -1,24 +1,20 @@
-//! Changes that are made only if a volume is as expected.
+//! Conditional changes of a volume.
 
-use super::{Client, ClientError, segment, volume};
+use super::{Client, ClientError, request::escape};
 use crate::types::{ErrorBody, ErrorCode, Expect, Reason};
 
-/// The first release that looks at what is expected: others make the change in any case.
+/// The first release that checks preconditions. Earlier ones ignore them and make the change.
 const EXPECTS: (u32, u32) = (0, 2);
 
 impl Client {
-    /// The same client, which attaches, detaches, resizes and deletes a volume only if that is as expected.
+    /// Returns a client that sends `expect` with every operation that accepts preconditions.
     #[must_use]
     pub fn expecting(&self, expect: Expect) -> Self {
         Self { expect, ..self.clone() }
     }
 
-    /// The path of such a change.
-    pub(super) async fn change(&self, name: &str, action: &str) -> Result<String, ClientError> {
-        let path = volume(name, action);
-        if self.expect.is_empty() {
-            return Ok(path);
-        }
+    /// Returns the preconditions as a query string, after checking that the node supports them.
+    pub(super) async fn precondition_query(&self) -> Result<String, ClientError> {
         let version = self.version().await?.version;
         if release(&version) < EXPECTS {
             let message =
@@ -30,7 +26,7 @@ impl Client {
             );
             return Err(ClientError::Refused(refused.because(Reason::OldRelease)));
         }
-        Ok(format!("{path}?{}", query(&self.expect)))
+        Ok(query(&self.expect))
     }
 }
 
@@ -43,12 +39,12 @@ fn query(expect: &Expect) -> String {
         ("if_attachment", if_attachment.map(|number| number.to_string())),
         ("if_epoch", if_epoch.map(|epoch| epoch.to_string())),
     ];
-    let said = parts.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    let said: Vec<_> = said.map(|(name, value)| format!("{name}={}", segment(&value))).collect();
-    said.join("&")
+    let pairs = parts.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    let pairs: Vec<_> = pairs.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
+    pairs.join("&")
 }
 
-/// Major and minor number; what is none counts as the oldest.
+/// Parses the major and minor version. An invalid number counts as 0.
 fn release(version: &str) -> (u32, u32) {
     let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))

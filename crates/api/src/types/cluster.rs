@@ -1,6 +1,7 @@
 //! The cluster and its nodes.
 
-use super::{DiskStatus, SecurityStatus, VolumeStatus};
+use super::{DiskStatus, Role, SecurityStatus, VolumePhase, VolumeStatus};
+use crate::Caller;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -26,6 +27,21 @@ pub struct Status {
     pub disks: Vec<DiskStatus>,
     /// All volumes, by name.
     pub volumes: Vec<VolumeStatus>,
+}
+
+impl Status {
+    /// Removes what `caller` may not see. A `user` token sees only the nodes and its own volume.
+    #[must_use]
+    pub fn visible_to(mut self, caller: &Caller) -> Self {
+        if caller.role == Role::User {
+            self.volumes.retain(|volume| {
+                volume.phase == VolumePhase::Active && caller.volume.as_ref() == Some(&volume.name)
+            });
+            self.disks.clear();
+            self.security.warnings.clear();
+        }
+        self
+    }
 }
 
 /// The cluster as a whole.

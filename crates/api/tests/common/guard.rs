@@ -1,18 +1,10 @@
 //! A token is the name of its role, and without one everything is allowed.
 
 use holdfast_api::{
-    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, ServerConfig,
-    ServiceFuture,
-    types::{
-        AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
-        NewToken, Rewrapped, Secured,
-    },
+    AccessControl, AuditEvent, Caller, GuardFuture, RequestOrigin, SecurityApi, ServerConfig,
+    types::{AuditEntry, ErrorBody, ErrorCode},
 };
 use std::sync::Arc;
-
-fn empty<'a, T: Default>() -> ServiceFuture<'a, T> {
-    Box::pin(async { Ok(T::default()) })
-}
 
 impl AccessControl for super::Fake {
     fn tls(&self) -> Option<Arc<ServerConfig>> {
@@ -32,43 +24,14 @@ impl AccessControl for super::Fake {
 
     fn audit_refusal(&self, _: AuditEvent, _: &str) {}
 
-    fn audit_start(&self, _: AuditEvent) -> GuardFuture<'_, AuditEntry> {
+    fn audit_start(&self, event: AuditEvent) -> GuardFuture<'_, AuditEntry> {
+        self.audited.lock().unwrap().push(event.what);
         Box::pin(async { AuditEntry::default() })
     }
 
     fn audit_outcome(&self, _: AuditEntry) -> GuardFuture<'_, ()> {
         Box::pin(async {})
     }
-
-    fn audit(&self, _: u64) -> ServiceFuture<'_, Vec<AuditEntry>> {
-        empty()
-    }
-
-    fn secure(&self, _: bool) -> ServiceFuture<'_, Secured> {
-        empty()
-    }
-
-    fn rotate_keys(&self) -> ServiceFuture<'_, Secured> {
-        empty()
-    }
-
-    fn rewrap(&self) -> ServiceFuture<'_, Vec<Rewrapped>> {
-        empty()
-    }
-
-    fn grants(&self, _: GrantKind) -> ServiceFuture<'_, Vec<GrantStatus>> {
-        empty()
-    }
-
-    fn create_token(&self, _: CreateToken) -> ServiceFuture<'_, NewToken> {
-        empty()
-    }
-
-    fn create_client(&self, _: CreateClient) -> ServiceFuture<'_, NewClient> {
-        empty()
-    }
-
-    fn revoke(&self, _: GrantKind, _: String) -> ServiceFuture<'_, ()> {
-        empty()
-    }
 }
+
+impl SecurityApi for super::Fake {}

@@ -8,7 +8,7 @@
 mod guard;
 
 use holdfast_api::{
-    Service, ServiceFuture,
+    Caller, ClusterApi, DiskApi, HealthApi, NodeApi, ServiceFuture, VolumeApi,
     client::{ApiEndpoint, Client},
     server,
     types::{
@@ -30,6 +30,7 @@ use tokio::{
 #[derive(Default)]
 pub(crate) struct Fake {
     pub(crate) asked: Mutex<Vec<String>>,
+    pub(crate) audited: Mutex<Vec<String>>,
     pub(crate) gate: Notify,
 }
 
@@ -103,25 +104,37 @@ pub(crate) fn status() -> Status {
     }
 }
 
-impl Service for Fake {
+impl HealthApi for Fake {
+    fn live(&self) -> ServiceFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
     fn ready(&self) -> ServiceFuture<'_, ()> {
         self.refuse("ready".to_owned(), ErrorCode::Unavailable)
-    }
-    fn version(&self) -> Version {
-        Version { version: "1.2.3".to_owned(), protocol: 7 }
     }
     fn metrics(&self) -> ServiceFuture<'_, String> {
         self.say("metrics".to_owned(), "up 1\n".to_owned())
     }
-    fn status(&self) -> ServiceFuture<'_, Status> {
+}
+
+impl ClusterApi for Fake {
+    fn version(&self) -> ServiceFuture<'_, Version> {
+        Box::pin(async { Ok(Version { version: "1.2.3".to_owned(), protocol: 7 }) })
+    }
+    fn status(&self, _: Caller) -> ServiceFuture<'_, Status> {
         self.say("status".to_owned(), status())
     }
     fn events(&self, since_ms: u64) -> ServiceFuture<'_, Vec<Event>> {
         self.say(format!("events {since_ms}"), Vec::new())
     }
-    fn export(&self) -> ServiceFuture<'_, ClusterExport> {
+    fn export_cluster(&self) -> ServiceFuture<'_, ClusterExport> {
         self.say("export".to_owned(), ClusterExport { text: "{}".to_owned(), stale: None })
     }
+    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
+        self.say(format!("{rebalance:?}"), MovePlan::default())
+    }
+}
+
+impl VolumeApi for Fake {
     fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
         self.say("volumes".to_owned(), vec![volume("demo")])
     }
@@ -169,7 +182,7 @@ impl Service for Fake {
     ) -> ServiceFuture<'_, Changed> {
         self.attach_volume(name, expect, with)
     }
-    fn release_volume(
+    fn release(
         &self,
         name: String,
         expect: Expect,
@@ -220,6 +233,9 @@ impl Service for Fake {
     fn verify_volume(&self, name: String) -> ServiceFuture<'_, VerifyReport> {
         self.refuse(format!("verify {name}"), ErrorCode::Timeout)
     }
+}
+
+impl NodeApi for Fake {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         self.say("nodes".to_owned(), Vec::new())
     }
@@ -238,9 +254,9 @@ impl Service for Fake {
     fn preview_drain(&self, node: String) -> ServiceFuture<'_, MovePlan> {
         self.say(format!("preview drain {node}"), MovePlan::default())
     }
-    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
-        self.say(format!("{rebalance:?}"), MovePlan::default())
-    }
+}
+
+impl DiskApi for Fake {
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
         self.say("disks".to_owned(), Vec::new())
     }
@@ -256,11 +272,14 @@ impl Service for Fake {
     fn preview_disk_drain(&self, disk: String) -> ServiceFuture<'_, MovePlan> {
         self.say(format!("preview drain {disk}"), MovePlan::default())
     }
-    fn drain_disk(&self, disk: String, draining: bool) -> ServiceFuture<'_, DiskStatus> {
-        self.refuse(format!("drain {disk} {draining}"), ErrorCode::NotFound)
+    fn drain_disk(&self, disk: String) -> ServiceFuture<'_, DiskStatus> {
+        self.refuse(format!("drain {disk} true"), ErrorCode::NotFound)
     }
     fn remove_disk(&self, disk: String) -> ServiceFuture<'_, ()> {
         self.refuse(format!("remove disk {disk}"), ErrorCode::Internal)
+    }
+    fn cancel_disk_drain(&self, disk: String) -> ServiceFuture<'_, DiskStatus> {
+        self.refuse(format!("drain {disk} false"), ErrorCode::NotFound)
     }
 }
 

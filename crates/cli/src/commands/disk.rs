@@ -62,11 +62,11 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             show(&plan, Output::Table, moves)?;
         }
         DiskCommand::Drain { disk, cancel: true, api, .. } => {
-            unless_gone(api.client().await?.drain_disk(disk, false).await, gone(disk))?;
+            unless_gone(api.client().await?.cancel_disk_drain(disk).await, gone(disk))?;
         }
         DiskCommand::Drain { disk, no_wait, api, .. } => {
             let client = api.client().await?;
-            let disk = client.drain_disk(disk, true).await?;
+            let disk = client.drain_disk(disk).await?;
             if !no_wait {
                 drain::wait(&client, DrainTarget::Disk(&disk.id)).await?;
             }

@@ -12,7 +12,9 @@ use crate::{
     table::Table,
 };
 use holdfast_api::client::Client;
-use holdfast_api::types::{ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason};
+use holdfast_api::types::{
+    ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason, SetDuty,
+};
 use holdfast_meta::Tag;
 use std::process::ExitCode;
 
@@ -27,13 +29,16 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             show(&api.client().await?.join(&join).await?, output.output, |found| nodes(found))?;
         }
         NodeCommand::Cordon { node, api } => {
-            api.client().await?.set_scheduling_state(node, NodeDuty::Cordoned).await?;
+            api.client()
+                .await?
+                .set_scheduling_state(node, &SetDuty { duty: NodeDuty::Cordoned })
+                .await?;
         }
         NodeCommand::Uncordon { node, api } => {
             let client = api.client().await?;
             let before = find(&client, node).await?;
             unless_gone(
-                client.set_scheduling_state(node, NodeDuty::Full).await,
+                client.set_scheduling_state(node, &SetDuty { duty: NodeDuty::Full }).await,
                 &[Reason::NoNode],
             )?;
             if before.is_some_and(|before| before.duty == NodeDuty::Full) {
@@ -46,7 +51,8 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
         }
         NodeCommand::Drain { node, no_wait, api, .. } => {
             let client = api.client().await?;
-            let drains = client.set_scheduling_state(node, NodeDuty::Draining).await?;
+            let drains =
+                client.set_scheduling_state(node, &SetDuty { duty: NodeDuty::Draining }).await?;
             if !no_wait {
                 drain::wait(&client, DrainTarget::Node(&drains.name)).await?;
             }

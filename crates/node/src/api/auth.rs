@@ -8,8 +8,8 @@ use crate::{
     startup::lifecycle::name_of,
 };
 use holdfast_api::{
-    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, ServerConfig,
-    ServiceFuture,
+    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
+    ServerConfig, ServiceFuture,
     types::{
         AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
         NewToken, Rewrapped, Role, Secured, SecurityStatus,
@@ -76,7 +76,10 @@ impl AccessControl for ApiService {
     fn audit_outcome(&self, entry: AuditEntry) -> GuardFuture<'_, ()> {
         Box::pin(self.member.security.audit.ended(entry))
     }
+}
 
+#[deny(clippy::missing_trait_methods)]
+impl SecurityApi for ApiService {
     fn audit(&self, since_ms: u64) -> ServiceFuture<'_, Vec<AuditEntry>> {
         Box::pin(async move {
             let mut all = Vec::new();
@@ -92,7 +95,7 @@ impl AccessControl for ApiService {
         })
     }
 
-    fn secure(&self, with_token: bool) -> ServiceFuture<'_, Secured> {
+    fn secure_cluster(&self, origin: RequestOrigin) -> ServiceFuture<'_, Secured> {
         Box::pin(async move {
             let member = &self.member;
             if generation(member).await? == 0 {
@@ -104,7 +107,7 @@ impl AccessControl for ApiService {
                 .iter()
                 .any(|(_, it)| it.right == Right::Admin && it.until_s > now_s());
             let mut token = None;
-            if with_token && !has_admin {
+            if origin.is_private() && !has_admin {
                 let admin = CreateToken { role: Role::Admin, ..CreateToken::default() };
                 token = Some(grants::create_token(member, admin).await?.token);
             }
@@ -143,8 +146,12 @@ impl AccessControl for ApiService {
         })
     }
 
-    fn grants(&self, kind: GrantKind) -> ServiceFuture<'_, Vec<GrantStatus>> {
-        Box::pin(async move { Ok(grants::list(&self.member.catalogue(), kind)) })
+    fn tokens(&self) -> ServiceFuture<'_, Vec<GrantStatus>> {
+        Box::pin(async move { Ok(grants::list(&self.member.catalogue(), GrantKind::Token)) })
+    }
+
+    fn clients(&self) -> ServiceFuture<'_, Vec<GrantStatus>> {
+        Box::pin(async move { Ok(grants::list(&self.member.catalogue(), GrantKind::Client)) })
     }
 
     fn create_token(&self, create: CreateToken) -> ServiceFuture<'_, NewToken> {
@@ -155,8 +162,12 @@ impl AccessControl for ApiService {
         Box::pin(grants::create_client(&self.member, create))
     }
 
-    fn revoke(&self, kind: GrantKind, name: String) -> ServiceFuture<'_, ()> {
-        Box::pin(grants::revoke(&self.member, kind, name))
+    fn revoke_token(&self, name: String) -> ServiceFuture<'_, ()> {
+        Box::pin(grants::revoke(&self.member, GrantKind::Token, name))
+    }
+
+    fn revoke_client(&self, name: String) -> ServiceFuture<'_, ()> {
+        Box::pin(grants::revoke(&self.member, GrantKind::Client, name))
     }
 }
 

@@ -4,7 +4,7 @@ mod guard;
 
 use crate::Labels;
 use holdfast_api::{
-    Service, ServiceFuture,
+    Caller, ClusterApi, DiskApi, HealthApi, NodeApi, ServiceFuture, VolumeApi,
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, Cluster, ClusterExport, CreateVolume,
         DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
@@ -193,23 +193,29 @@ fn refuse<'a, T: Send + 'a>(code: ErrorCode) -> ServiceFuture<'a, T> {
     answer(Err(ErrorBody::new(code, "not here", "ask a real one")))
 }
 
-impl Service for Daemon {
+impl HealthApi for Daemon {
+    fn live(&self) -> ServiceFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn ready(&self) -> ServiceFuture<'_, ()> {
         self.asked("ready");
         refuse(ErrorCode::Unavailable)
-    }
-
-    fn version(&self) -> Version {
-        self.asked("version");
-        Version { version: "0".to_owned(), protocol: 1 }
     }
 
     fn metrics(&self) -> ServiceFuture<'_, String> {
         self.asked("metrics");
         answer(Ok(String::new()))
     }
+}
 
-    fn status(&self) -> ServiceFuture<'_, Status> {
+impl ClusterApi for Daemon {
+    fn version(&self) -> ServiceFuture<'_, Version> {
+        self.asked("version");
+        answer(Ok(Version { version: "0".to_owned(), protocol: 1 }))
+    }
+
+    fn status(&self, _: Caller) -> ServiceFuture<'_, Status> {
         self.asked("status");
         answer(Ok(Status {
             security: Default::default(),
@@ -229,11 +235,22 @@ impl Service for Daemon {
         answer(Ok(Vec::new()))
     }
 
-    fn export(&self) -> ServiceFuture<'_, ClusterExport> {
+    fn export_cluster(&self) -> ServiceFuture<'_, ClusterExport> {
         self.asked("export");
         refuse(ErrorCode::Unavailable)
     }
 
+    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
+        self.asked("rebalance");
+        same_again(&rebalance);
+        let volume = rebalance.volume.map(|name| self.named(&name).map(|volume| volume.id));
+        let command = |volume| Command::Rebalance { volume, wanted: true };
+        let asked = volume.transpose().and_then(|volume| self.apply(&command(volume)));
+        answer(asked.map(|_| MovePlan::default()))
+    }
+}
+
+impl VolumeApi for Daemon {
     fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
         self.asked("volumes");
         answer(Ok(self.catalogue().volumes().map(shown).collect()))
@@ -303,7 +320,7 @@ impl Service for Daemon {
         self.attach_volume(name, expect, with)
     }
 
-    fn release_volume(
+    fn release(
         &self,
         name: String,
         expect: Expect,
@@ -391,7 +408,9 @@ impl Service for Daemon {
             Err(error) => answer(Err(error)),
         }
     }
+}
 
+impl NodeApi for Daemon {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         self.asked("nodes");
         answer(Ok(Vec::new()))
@@ -427,16 +446,9 @@ impl Service for Daemon {
         self.asked("preview drain");
         answer(Ok(MovePlan::default()))
     }
+}
 
-    fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
-        self.asked("rebalance");
-        same_again(&rebalance);
-        let volume = rebalance.volume.map(|name| self.named(&name).map(|volume| volume.id));
-        let command = |volume| Command::Rebalance { volume, wanted: true };
-        let asked = volume.transpose().and_then(|volume| self.apply(&command(volume)));
-        answer(asked.map(|_| MovePlan::default()))
-    }
-
+impl DiskApi for Daemon {
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
         self.asked("disks");
         answer(Ok(Vec::new()))
@@ -470,9 +482,9 @@ impl Service for Daemon {
         answer(Ok(MovePlan::default()))
     }
 
-    fn drain_disk(&self, _disk: String, draining: bool) -> ServiceFuture<'_, DiskStatus> {
+    fn drain_disk(&self, _disk: String) -> ServiceFuture<'_, DiskStatus> {
         self.asked("drain disk");
-        let changed = self.apply(&Command::DrainDisk { disk: DISK, draining });
+        let changed = self.apply(&Command::DrainDisk { disk: DISK, draining: true });
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 
@@ -480,5 +492,11 @@ impl Service for Daemon {
         self.asked("remove disk");
         same_again(&disk);
         answer(self.apply(&Command::RemoveDisk { disk: DISK }).map(|_| ()))
+    }
+
+    fn cancel_disk_drain(&self, _disk: String) -> ServiceFuture<'_, DiskStatus> {
+        self.asked("drain disk");
+        let changed = self.apply(&Command::DrainDisk { disk: DISK, draining: false });
+        answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 }

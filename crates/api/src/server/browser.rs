@@ -37,7 +37,7 @@ fn value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
-/// Browsers send `Sec-Fetch-Site` only to HTTPS and loopback, and omit `RequestOrigin` from simple reads.
+/// Browsers send `Sec-Fetch-Site` only to HTTPS and loopback, and omit `Origin` from simple reads.
 fn is_cross_origin(headers: &HeaderMap, host: &str) -> bool {
     let is_host = |url: &str| {
         let authority = url.split_once("://").and_then(|(_, rest)| rest.split('/').next());

@@ -1,0 +1,122 @@
+//! The parts of an operation's declaration, and the macro that expands it. The declarations
+//! themselves are in [`crate::operations`].
+
+mod input;
+mod paging;
+mod reply;
+mod route;
+
+pub use input::{Call, Force, Input, Query, Since};
+pub use paging::{PageKey, Pages};
+pub use reply::{Empty, Json, List, Null, Reply, Text};
+pub use route::{Method, Route};
+
+pub use crate::document::Description;
+
+use crate::{
+    Service,
+    types::{ErrorBody, ErrorCode, Reason},
+};
+use axum::response::Response;
+use std::pin::Pin;
+
+/// The result of an operation, as a node computes it.
+pub type ServiceFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ErrorBody>> + Send + 'a>>;
+
+/// A declared operation with its types erased, so that one copy of the router serves them all.
+#[derive(Debug)]
+pub struct Operation {
+    /// The OpenAPI operation id.
+    pub id: &'static str,
+    /// The method, the path and the access rules.
+    pub route: Route,
+    pub(crate) tag: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) describe: fn(&mut Description),
+    pub(crate) invoke: for<'a> fn(&'a dyn Service, &'a Call<'a>) -> ServiceFuture<'a, Response>,
+}
+
+/// The default of every service method, so that test doubles implement only what they need.
+pub(crate) fn not_implemented<'a, T: Send + 'a>(name: &str) -> ServiceFuture<'a, T> {
+    let message = format!("this server does not implement the operation {name}");
+    let error = ErrorBody::new(ErrorCode::NotFound, message, "").because(Reason::NoPath);
+    Box::pin(std::future::ready(Err(error)))
+}
+
+/// Expands a group of declarations into a service trait, client methods and an `OPERATIONS` table.
+/// [`crate::operations`] describes the syntax.
+macro_rules! operations {
+    (
+        $(#[doc = $about:literal])+
+        trait $Api:ident, tag $tag:literal;
+        $(
+            $(#[doc = $doc:literal])+
+            fn $name:ident(
+                $(path $segment:ident $(,)?)*
+                $(context $context:ident: $Context:ident $(,)?)*
+                $(query $query:ident: $Query:ident $(,)?)?
+                $(body $body:ident: $Body:ident)?
+            ) -> $Reply:ty = $route:expr;
+        )+
+    ) => {
+        $(#[doc = $about])+
+        #[allow(unused_variables, reason = "the default methods ignore their arguments")]
+        pub trait $Api {$(
+            $(#[doc = $doc])+
+            fn $name(
+                &self,
+                $($segment: String,)*
+                $($context: $Context,)*
+                $($query: <$Query as $crate::operation::Query>::Value,)?
+                $($body: $Body,)?
+            ) -> $crate::ServiceFuture<'_, <$Reply as $crate::operation::Reply>::Value> {
+                $crate::operation::not_implemented(stringify!($name))
+            }
+        )+}
+
+        impl $crate::client::Client {$(
+            $(#[doc = $doc])+
+            pub async fn $name(
+                &self,
+                $($segment: &str,)*
+                $($query: <$Query as $crate::operation::Query>::Value,)?
+                $($body: &$Body,)?
+            ) -> Result<<$Reply as $crate::operation::Reply>::Value, $crate::client::ClientError> {
+                let request = $crate::client::Request::new($route)
+                    $(.segment(stringify!($segment), $segment))*
+                    $(.conditional(<$Context as $crate::operation::Input>::IS_PRECONDITION))*
+                    $(.query(<$Query as $crate::operation::Query>::encode($query)))?
+                    $(.body(serde_json::to_vec($body)))?;
+                let body = self.send(request).await?;
+                <$Reply as $crate::operation::Reply>::decode(&body)
+                    .map_err(|error| self.no_answer(error.to_string()))
+            }
+        )+}
+
+        pub(super) static OPERATIONS: &[$crate::operation::Operation] = &[$(
+            $crate::operation::Operation {
+                id: $route.id_or(stringify!($name)),
+                route: $route,
+                tag: $tag,
+                summary: concat!($($doc),+),
+                describe: |description| {
+                    $(description.path_parameter(stringify!($segment));)*
+                    $(<$Context as $crate::operation::Input>::describe(description);)*
+                    $(<$Query as $crate::operation::Query>::describe(description);)?
+                    $(description.request::<$Body>();)?
+                    <$Reply as $crate::operation::Reply>::describe(description);
+                },
+                invoke: |service, call| Box::pin(async move {
+                    let value = service.$name(
+                        $(call.segment(stringify!($segment))?,)*
+                        $(<$Context as $crate::operation::Input>::decode(call)?,)*
+                        $(<$Query as $crate::operation::Query>::decode(call)?,)?
+                        $(call.body::<$Body>()?,)?
+                    );
+                    <$Reply as $crate::operation::Reply>::encode(value.await?, call)
+                }),
+            },
+        )+];
+    };
+}
+pub(crate) use operations;

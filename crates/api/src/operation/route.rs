@@ -1,0 +1,145 @@
+//! Where an operation is served, who may call it, and how the server and the client treat it.
+
+use crate::types::Role;
+use std::time::Duration;
+
+/// The client's timeout for a read. A node waits two seconds for its peers.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The client's timeout for a change. The node gives up earlier and reports the cause.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
+/// The client's timeout for an operation whose duration grows with the stored data.
+const LONG_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+
+/// The HTTP methods that operations use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    /// A read. The server also accepts `HEAD`.
+    Get,
+    /// A change.
+    Post,
+    /// A removal.
+    Delete,
+}
+
+impl Method {
+    /// The name in a request line.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Get => "GET",
+            Self::Post => "POST",
+            Self::Delete => "DELETE",
+        }
+    }
+}
+
+/// An operation's method, path and rules. By default only an admin may call it, and it is audited
+/// unless it is a read.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The HTTP method.
+    pub method: Method,
+    /// The path, with parameters in braces.
+    pub path: &'static str,
+    /// The roles that may call the operation besides `admin`.
+    pub roles: &'static [Role],
+    /// Whether the operation needs no token.
+    pub public: bool,
+    /// Whether calls are recorded in the audit log.
+    pub audited: bool,
+    pub(crate) cancellable: bool,
+    pub(crate) timeout: Duration,
+    pub(crate) error_status: &'static str,
+    /// A second path, and its operation id.
+    pub(crate) alias: Option<(&'static str, &'static str)>,
+    id: Option<&'static str>,
+}
+
+impl Route {
+    const fn new(method: Method, path: &'static str) -> Self {
+        let reads = matches!(method, Method::Get);
+        Self {
+            method,
+            path,
+            roles: &[],
+            public: false,
+            audited: !reads,
+            cancellable: reads,
+            timeout: if reads { READ_TIMEOUT } else { CHANGE_TIMEOUT },
+            error_status: "default",
+            alias: None,
+            id: None,
+        }
+    }
+
+    pub(crate) const fn get(path: &'static str) -> Self {
+        Self::new(Method::Get, path)
+    }
+
+    pub(crate) const fn post(path: &'static str) -> Self {
+        Self::new(Method::Post, path)
+    }
+
+    pub(crate) const fn delete(path: &'static str) -> Self {
+        Self::new(Method::Delete, path)
+    }
+
+    /// Admits these roles too. A `user` token is admitted only if every path parameter names the
+    /// token's volume.
+    pub(crate) const fn roles(self, roles: &'static [Role]) -> Self {
+        Self { roles, ..self }
+    }
+
+    /// Admits callers without a token. The response must reveal nothing about the cluster.
+    pub(crate) const fn public(self) -> Self {
+        Self { public: true, ..self }
+    }
+
+    /// Audits a read. Like a change, it then runs to completion, so that its outcome is recorded.
+    pub(crate) const fn audited(self) -> Self {
+        Self { audited: true, cancellable: false, ..self }
+    }
+
+    /// Stops the operation when its caller disconnects. Changes otherwise run to completion.
+    pub(crate) const fn cancellable(self) -> Self {
+        Self { cancellable: true, ..self }
+    }
+
+    /// Lets the client wait for hours.
+    pub(crate) const fn long_running(self) -> Self {
+        Self { timeout: LONG_TIMEOUT, ..self }
+    }
+
+    /// Documents the error response under one status code instead of `default`.
+    pub(crate) const fn fails_with(self, error_status: &'static str) -> Self {
+        Self { error_status, ..self }
+    }
+
+    /// Sets the OpenAPI operation id, which is the method's name by default.
+    pub(crate) const fn id(self, id: &'static str) -> Self {
+        Self { id: Some(id), ..self }
+    }
+
+    /// Serves the operation at a second path too. The client keeps using the first path, which
+    /// nodes of earlier releases know.
+    pub(crate) const fn alias(self, path: &'static str, id: &'static str) -> Self {
+        Self { alias: Some((path, id)), ..self }
+    }
+
+    pub(crate) const fn id_or(self, name: &'static str) -> &'static str {
+        match self.id {
+            Some(id) => id,
+            None => name,
+        }
+    }
+
+    /// The path and its alias.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &'static str> + use<> {
+        std::iter::once(self.path).chain(self.alias.map(|(path, _)| path))
+    }
+
+    /// The names of all roles that may call the operation.
+    pub(crate) fn role_names(&self) -> Vec<&'static str> {
+        self.roles.iter().chain([&Role::Admin]).map(|role| role.as_str()).collect()
+    }
+}

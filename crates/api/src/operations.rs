@@ -1,0 +1,56 @@
+//! Every operation of the API, each declared once, in groups that match the OpenAPI tags.
+//!
+//! ```text
+//! /// Grows a volume.
+//! fn resize_volume(path name, context expect: Expect, body resize: ResizeVolume) -> Json<Changed>
+//!     = Route::post("/v1/volumes/{name}/resize").roles(&[Operator]);
+//! ```
+//!
+//! The doc comment becomes the OpenAPI summary. Arguments come in this order, and all are optional:
+//!
+//! | Argument | Source | Client method | Service method |
+//! |---|---|---|---|
+//! | `path name` | `{name}` in the path | `&str` | `String` |
+//! | `context x: T` | an [`Input`](crate::operation::Input) | | `T` |
+//! | `query x: T` | a [`Query`](crate::operation::Query) | its value | its value |
+//! | `body x: T` | the JSON body | `&T` | `T` |
+//!
+//! The return type is a [`Reply`](crate::operation::Reply), and the [`Route`](crate::operation::Route)
+//! holds the access rules. A type that belongs to one operation is defined beside its declaration.
+//! Volumes are addressed by name, nodes by name or id, and disks by id.
+
+pub mod cluster;
+pub mod disks;
+pub mod health;
+pub mod nodes;
+pub mod security;
+pub mod volumes;
+
+use crate::{
+    AccessControl, ClusterApi, DiskApi, HealthApi, NodeApi, SecurityApi, VolumeApi,
+    operation::Operation,
+};
+
+/// Everything that the server needs from a node.
+pub trait Service:
+    AccessControl + HealthApi + ClusterApi + VolumeApi + NodeApi + DiskApi + SecurityApi
+{
+}
+
+impl<T> Service for T where
+    T: AccessControl + HealthApi + ClusterApi + VolumeApi + NodeApi + DiskApi + SecurityApi
+{
+}
+
+/// All declared operations.
+pub fn all() -> impl Iterator<Item = &'static Operation> {
+    let groups = [
+        health::OPERATIONS,
+        cluster::OPERATIONS,
+        volumes::OPERATIONS,
+        nodes::OPERATIONS,
+        disks::OPERATIONS,
+        security::OPERATIONS,
+    ];
+    groups.into_iter().flatten()
+}

@@ -1,0 +1,43 @@
+//! Operations on the cluster as a whole.
+
+use crate::{
+    Caller,
+    operation::{Json, PageKey, Pages, Route, Since, operations},
+    types::{
+        ClusterExport, Event, MovePlan, RebalanceCluster,
+        Role::{Operator, User, Viewer},
+        Status, Version,
+    },
+};
+
+operations! {
+    /// Operations on the cluster as a whole.
+    trait ClusterApi, tag "cluster";
+
+    /// Returns this node's program and protocol versions.
+    fn version() -> Json<Version>
+        = Route::get("/v1/version").roles(&[User, Viewer, Operator]);
+
+    /// Returns the cluster, nodes, disks and volumes as this node sees them. A `user` token sees
+    /// the nodes and its own volume.
+    fn status(context caller: Caller) -> Json<Status>
+        = Route::get("/v1/status").roles(&[User, Viewer, Operator]);
+
+    /// Lists events, oldest first, with at most 1000 from each node.
+    fn events(query since_ms: Since) -> Pages<Event>
+        = Route::get("/v1/events").roles(&[Viewer, Operator]);
+
+    /// Exports the catalogue as a file from which a lost metadata group can be recovered.
+    fn export_cluster() -> Json<ClusterExport>
+        = Route::get("/v1/cluster/export").audited();
+
+    /// Rebalances disk usage by moving a few replicas at a time, or previews the moves.
+    fn rebalance(body rebalance: RebalanceCluster) -> Json<MovePlan>
+        = Route::post("/v1/cluster/rebalance").roles(&[Operator]);
+}
+
+impl PageKey for Event {
+    fn page_key(&self) -> String {
+        format!("{:020}\0{}\0{:020}", self.at_ms, self.node, self.number)
+    }
+}

@@ -1,0 +1,23 @@
+//! Probes and metrics of a single node.
+
+use crate::{
+    operation::{Empty, Null, Route, Text, operations},
+    types::Role::{Operator, Viewer},
+};
+
+operations! {
+    /// Probes and metrics of a single node.
+    trait HealthApi, tag "health";
+
+    /// Liveness check: succeeds while the process responds.
+    fn live() -> Empty
+        = Route::get("/healthz").id("healthz").public();
+
+    /// Readiness check: succeeds when the node is part of a cluster and is serving.
+    fn ready() -> Null
+        = Route::get("/readyz").id("readyz").public().fails_with("503");
+
+    /// Returns this node's metrics in the Prometheus text format.
+    fn metrics() -> Text
+        = Route::get("/metrics").roles(&[Viewer, Operator]);
+}

@@ -1,0 +1,64 @@
+//! Operations on nodes, and their request bodies.
+
+use crate::{
+    operation::{Force, Json, List, Null, PageKey, Pages, Route, operations},
+    types::{
+        ChangeTags, MovePlan, NodeDuty, NodeStatus,
+        Role::{Operator, Viewer},
+    },
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+operations! {
+    /// Operations on nodes.
+    trait NodeApi, tag "nodes";
+
+    /// Lists all nodes.
+    fn nodes() -> Pages<NodeStatus>
+        = Route::get("/v1/nodes").id("list_nodes").roles(&[Viewer, Operator]);
+
+    /// Joins this node to a cluster.
+    fn join(body join: JoinCluster) -> List<NodeStatus>
+        = Route::post("/v1/nodes/join").id("join_cluster");
+
+    /// Sets a node's scheduling state, to cordon it, drain it or return it to service.
+    fn set_scheduling_state(path node, body set: SetDuty) -> Json<NodeStatus>
+        = Route::post("/v1/nodes/{node}/duty").id("set_duty")
+            .alias("/v1/nodes/{node}/scheduling-state", "set_scheduling_state")
+            .roles(&[Operator]);
+
+    /// Adds and removes tags of a node.
+    fn tag_node(path node, body change: ChangeTags) -> Json<NodeStatus>
+        = Route::post("/v1/nodes/{node}/tags").roles(&[Operator]);
+
+    /// Lists the moves that a drain of the node would make.
+    fn preview_drain(path node) -> Json<MovePlan>
+        = Route::get("/v1/nodes/{node}/drain").roles(&[Viewer, Operator]);
+
+    /// Removes a node from the cluster, by name or id.
+    fn remove_node(path node, query force: Force) -> Null
+        = Route::delete("/v1/nodes/{node}");
+}
+
+impl PageKey for NodeStatus {
+    fn page_key(&self) -> String {
+        format!("{}\0{}", self.name, self.id)
+    }
+}
+
+/// The cluster that the node which receives the request joins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct JoinCluster {
+    /// The peer address (`HOST:PORT`) of any node of that cluster.
+    pub seed: String,
+}
+
+/// A change of a node's scheduling state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetDuty {
+    /// The node's new scheduling state.
+    pub duty: NodeDuty,
+}

@@ -1,0 +1,68 @@
+//! Operations on keys, tokens, client certificates and the audit log. All of them need an admin.
+
+use crate::{
+    RequestOrigin,
+    operation::{Json, List, Null, PageKey, Pages, Route, Since, operations},
+    types::{
+        AuditEntry, CreateClient, CreateToken, GrantStatus, NewClient, NewToken, Rewrapped, Secured,
+    },
+};
+
+operations! {
+    /// Operations on keys, tokens, client certificates and the audit log.
+    trait SecurityApi, tag "security";
+
+    /// Secures the cluster while volumes are in use. Returns when its nodes accept only TLS.
+    fn secure_cluster(context origin: RequestOrigin) -> Json<Secured>
+        = Route::post("/v1/cluster/secure");
+
+    /// Rotates the keys of all nodes and of the certificate authority. Returns when the old keys
+    /// are no longer valid.
+    fn rotate_keys() -> Json<Secured>
+        = Route::post("/v1/cluster/rotate-keys");
+
+    /// Rewraps the keys of all encrypted volumes with this node's first wrapping key.
+    fn rewrap() -> List<Rewrapped>
+        = Route::post("/v1/cluster/rewrap").long_running();
+
+    /// Lists all tokens.
+    fn tokens() -> Pages<GrantStatus>
+        = Route::get("/v1/tokens").id("list_tokens");
+
+    /// Creates a token. Its secret is returned only once.
+    fn create_token(body create: CreateToken) -> Json<NewToken>
+        = Route::post("/v1/tokens");
+
+    /// Revokes a token.
+    fn revoke_token(path name) -> Null
+        = Route::delete("/v1/tokens/{name}");
+
+    /// Lists all NBD clients that have a certificate.
+    fn clients() -> Pages<GrantStatus>
+        = Route::get("/v1/clients").id("list_clients");
+
+    /// Creates a key and certificate for an NBD client. They are returned only once.
+    fn create_client(body create: CreateClient) -> Json<NewClient>
+        = Route::post("/v1/clients");
+
+    /// Revokes the certificate of an NBD client, and ends its connections.
+    fn revoke_client(path name) -> Null
+        = Route::delete("/v1/clients/{name}");
+
+    /// Lists audit log entries, oldest first. For each node and kind, returns the first 1000 from
+    /// `since_ms` on, or the latest 1000 without it.
+    fn audit(query since_ms: Since) -> Pages<AuditEntry>
+        = Route::get("/v1/audit");
+}
+
+impl PageKey for GrantStatus {
+    fn page_key(&self) -> String {
+        self.name.clone()
+    }
+}
+
+impl PageKey for AuditEntry {
+    fn page_key(&self) -> String {
+        format!("{:020}\0{}\0{:020}", self.at_ms, self.node, self.number)
+    }
+}

@@ -1,0 +1,225 @@
+//! Operations on volumes, and their request bodies.
+
+use crate::{
+    operation::{Json, Null, PageKey, Pages, Route, operations},
+    types::{
+        Expect, RecoverVolume, Recovery,
+        Role::{Operator, User, Viewer},
+        SetPlacement, StrayVolume, VerifyReport, VolumeStatus, ZoneRule,
+    },
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+operations! {
+    /// Operations on volumes.
+    trait VolumeApi, tag "volumes";
+
+    /// Lists all volumes.
+    fn volumes() -> Pages<VolumeStatus>
+        = Route::get("/v1/volumes").id("list_volumes").roles(&[Viewer, Operator]);
+
+    /// Creates a volume. Returns when a quorum of its replicas is ready.
+    fn create_volume(body create: CreateVolume) -> Json<Changed>
+        = Route::post("/v1/volumes").roles(&[Operator]);
+
+    /// Returns one volume.
+    fn volume(path name) -> Json<VolumeStatus>
+        = Route::get("/v1/volumes/{name}").id("show_volume").roles(&[User, Viewer, Operator]);
+
+    /// Deletes a volume with all its data. Refused while it is attached.
+    fn delete_volume(path name, context expect: Expect) -> Null
+        = Route::delete("/v1/volumes/{name}").roles(&[Operator]);
+
+    /// Grows a volume. Clients see the new size when they reconnect.
+    fn resize_volume(path name, context expect: Expect, body resize: ResizeVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/resize").roles(&[Operator]);
+
+    /// Attaches a volume to a node, taking it from another node if necessary. Returns when it is
+    /// served.
+    fn attach_volume(path name, context expect: Expect, body attach: AttachVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/attach").roles(&[User, Operator]);
+
+    /// Detaches a volume. Returns when its engine has stopped.
+    fn detach_volume(path name, context expect: Expect) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/detach").roles(&[User, Operator]);
+
+    /// Attaches a volume to a node in shared mode, alongside other nodes. Returns when it is
+    /// served.
+    fn share_volume(path name, context expect: Expect, body with: AttachVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/share").roles(&[User, Operator]);
+
+    /// Releases a volume from one node, if that node has it. Releasing the last node detaches the
+    /// volume. Does not wait for an unreachable node.
+    fn release(path name, context expect: Expect, body from: ReleaseVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/release").id("release_volume").roles(&[User, Operator]);
+
+    /// Moves a volume's engine to another node while clients stay connected. Returns when it is
+    /// serving there.
+    fn move_volume(path name, body wanted: MoveVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/move").roles(&[Operator]);
+
+    /// Starts or stops relaying, in which an additional node serves an attached volume by
+    /// forwarding I/O to its engine.
+    fn relay_volume(path name, body wanted: RelayVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/relay").roles(&[Operator]);
+
+    /// Sets a volume's replica count. Replicas are added and removed online.
+    fn set_replicas(path name, body set: SetReplicas) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/replicas").roles(&[Operator]);
+
+    /// Sets a volume's placement rules. Replicas that violate them are moved online.
+    fn set_placement(path name, body set: SetPlacement) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/placement").roles(&[Operator]);
+
+    /// Shows the state of each replica of a volume, and what recovering from that replica alone
+    /// would lose.
+    fn recovery(path name) -> Json<Recovery>
+        = Route::get("/v1/volumes/{name}/recover").id("show_recovery").roles(&[Viewer, Operator]);
+
+    /// Recovers a volume from one replica after a majority is permanently lost. Writes that only
+    /// the other replicas held are lost, and those replicas never rejoin. Refused while no recovery
+    /// is needed.
+    fn recover_volume(path name, body recover: RecoverVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/recover");
+
+    /// Lists orphaned volumes, which have replicas on disks but are missing from the recovered
+    /// catalogue.
+    fn orphans() -> Pages<StrayVolume>
+        = Route::get("/v1/strays").id("list_strays").alias("/v1/orphans", "list_orphans")
+            .roles(&[Viewer, Operator]);
+
+    /// Adopts an orphaned volume by id or name. It can be attached once a majority of its replicas
+    /// is available.
+    fn adopt_volume(path volume) -> Json<Changed>
+        = Route::post("/v1/strays/{volume}").alias("/v1/orphans/{volume}", "adopt_orphan");
+
+    /// Schedules a background scrub that reads and compares a volume's replicas, and repairs bad
+    /// blocks.
+    fn scrub_volume(path name) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/scrub").roles(&[Operator]);
+
+    /// Compares the block presence and checksums of all replicas of a volume at one LSN. Returns
+    /// when they have been read completely.
+    fn verify_volume(path name) -> Json<VerifyReport>
+        = Route::post("/v1/volumes/{name}/verify").roles(&[Operator]).long_running().cancellable();
+}
+
+impl PageKey for VolumeStatus {
+    fn page_key(&self) -> String {
+        format!("{}\0{}", self.name, self.id)
+    }
+}
+
+impl PageKey for StrayVolume {
+    fn page_key(&self) -> String {
+        self.id.clone()
+    }
+}
+
+/// The parameters of a new volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateVolume {
+    /// The volume's name, matching `[a-z0-9][a-z0-9-]{0,62}`.
+    pub name: String,
+    /// A multiple of 4096, at most 64 TiB.
+    pub size_bytes: u64,
+    /// 512 (the default) or 4096.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logical_block_bytes: Option<u32>,
+    /// The number of replicas, each on a different node. The default is 3, or the size of a smaller
+    /// cluster. Nodes that are cordoned, down or still starting count towards that size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
+    /// The minimum size of the replica set. Only the removal of replicas with a damaged log shrinks
+    /// it further. The default is 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_replicas: Option<u8>,
+    /// Tags that each replica's disk, or its node, must have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
+    /// Whether two replicas may be in one zone; the default is soft.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zones: Option<ZoneRule>,
+    /// Name or id of a node that should hold one of the replicas, if it is eligible.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub near: Option<String>,
+    /// Encrypts the volume, so that replicas hold only ciphertext. The node that receives the
+    /// request needs a wrapping key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
+}
+
+/// The node that a volume is attached to or shared with, and its access mode.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AttachVolume {
+    /// Name or id of the node to attach it to; the default is the node that receives the request.
+    /// If it is attached elsewhere, `attach` fences the old engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Refuse writes. With `attach`, a volume that another node holds stays there, and this node becomes a reader.
+    #[serde(default)]
+    pub read_only: bool,
+}
+
+/// The node that a volume is released from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseVolume {
+    /// Name or id of the node that gives up the volume.
+    pub node: String,
+}
+
+/// The node that a volume's engine moves to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MoveVolume {
+    /// Name or id of the node.
+    pub node: String,
+}
+
+/// The node that starts or stops relaying a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RelayVolume {
+    /// Name or id of the node.
+    pub node: String,
+    /// True starts relaying; false stops it and disconnects the node's clients.
+    #[serde(default = "yes")]
+    pub relays: bool,
+}
+
+fn yes() -> bool {
+    true
+}
+
+/// A volume's new size.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResizeVolume {
+    /// The new size, which must be a multiple of 4096. A volume cannot shrink.
+    pub size_bytes: u64,
+}
+
+/// A volume's new replica count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetReplicas {
+    /// The new number of replicas, each on a different node.
+    pub replicas: u8,
+    /// The minimum size of the replica set. Only the removal of replicas with a damaged log shrinks
+    /// it further. The default is the current minimum, or `replicas` if that is less.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_replicas: Option<u8>,
+}
+
+/// The response to a change of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Changed {
+    /// The volume after the change.
+    pub volume: VolumeStatus,
+    /// A warning or hint for the caller of a successful request.
+    pub notice: Option<String>,
+}
