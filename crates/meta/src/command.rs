@@ -4,8 +4,9 @@
 //! are appended, never reordered or removed.
 
 use crate::{
-    Disk, FillLimits, Fullness, LabelReport, Node, PlacementRules, Precondition, ReplicaMember,
-    SchedulingState, SecurityChange, TagOwner, Tags, Volume, VolumeChange, VolumeName,
+    Disk, FeatureLevel, FillLimits, Fullness, LabelReport, Node, PlacementRules, Precondition,
+    ReplicaMember, SchedulingState, SecurityChange, TagOwner, Tags, Volume, VolumeChange,
+    VolumeName,
 };
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
 use holdfast_types::{
@@ -365,5 +366,11 @@ pub enum Command {
         generation: Generation,
         /// The new replica.
         member: ReplicaMember,
+    },
+    /// Raises the feature level, and never lowers it. The leader writes this command after every
+    /// node has confirmed its support.
+    RaiseFeatureLevel {
+        /// The new level.
+        level: FeatureLevel,
     },
 }

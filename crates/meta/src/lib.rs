@@ -14,6 +14,7 @@ mod export;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod group;
+mod level;
 mod name;
 mod outcome;
 pub mod placement;
@@ -36,6 +37,7 @@ pub use group::{
     BootstrapMode, BoxFuture, Incarnation, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup,
     MetaStatus, ProposeError, Transport,
 };
+pub use level::{FeatureLevel, READER_TAG_PREFIX};
 pub use name::{BadName, VolumeName};
 pub use outcome::{CommandOutcome, Rejected};
 pub use replica_label::{LabelReport, ReplicaLabel};

@@ -1,16 +1,14 @@
 //! Draining disks, and moves of replicas between the disks of one node (ADR 0040).
 
 use super::{Catalogue, ReplicaMember};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::{DiskId, Generation, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The last section of a snapshot. It is written only after a command of this module was applied.
+/// The last section of a snapshot. It is written from feature level 3 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Drains {
-    /// Never reset: a release that would misread two replicas on one node must refuse the snapshot.
-    pub(crate) in_use: bool,
     disks: BTreeSet<DiskId>,
 }
 
@@ -27,11 +25,10 @@ impl Catalogue {
         self.drains.disks.contains(&disk)
     }
 
-    /// Whether the cluster has drained a disk or moved a replica within a node before. If so, all its nodes
-    /// support both.
+    /// Whether every node supports disk drains and moves within a node.
     #[must_use]
     pub fn uses_disk_moves(&self) -> bool {
-        self.drains.in_use
+        self.feature_level() >= FeatureLevel::V3
     }
 
     pub(super) fn drain_disk(
@@ -40,7 +37,7 @@ impl Catalogue {
         draining: bool,
     ) -> Result<CommandOutcome, Rejected> {
         let known = self.disks.get(&disk).cloned().ok_or(Rejected::NoDisk(disk))?;
-        self.drains.in_use = true;
+        self.raise_feature_level(FeatureLevel::V3);
         if draining {
             self.drains.disks.insert(disk);
         } else if self.drains.disks.remove(&disk) {
@@ -70,7 +67,7 @@ impl Catalogue {
             }
         };
         let added = self.add_replica(volume, generation, member, Some(old))?;
-        self.drains.in_use = true;
+        self.raise_feature_level(FeatureLevel::V3);
         Ok(added)
     }
 }

@@ -4,6 +4,7 @@ mod attachment_generations;
 mod disk_relocation;
 mod drains;
 mod epochs;
+mod feature_level;
 mod limits;
 mod nodes;
 mod placement_state;
@@ -41,7 +42,7 @@ pub use unconfirmed::UnconfirmedVolume;
 pub(crate) use unconfirmed::UnconfirmedVolumes;
 pub(crate) use usage::VolumeUsers;
 
-use crate::{Command, CommandOutcome, Rejected, VolumeName};
+use crate::{Command, CommandOutcome, FeatureLevel, Rejected, VolumeName};
 use holdfast_types::{
     ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
@@ -208,6 +209,9 @@ pub struct Catalogue {
     /// Stored apart.
     #[serde(skip)]
     pub(crate) drains: Drains,
+    /// Level 1 until it is raised to 3 or higher; see [`Self::feature_level`].
+    #[serde(skip)]
+    pub(crate) stored_level: FeatureLevel,
 }
 
 impl Catalogue {
@@ -384,6 +388,7 @@ impl Catalogue {
             Command::MoveWithinNode { volume, generation, member } => {
                 self.move_within_node(*volume, *generation, *member)
             }
+            Command::RaiseFeatureLevel { level } => Ok(self.raise_feature_level(*level)),
         }
     }
 

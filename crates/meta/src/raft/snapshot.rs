@@ -7,7 +7,7 @@
 use super::repr::{LogIdRepr, StoredMembershipRepr};
 use super::state::{CachedResponse, ReplicatedState};
 use crate::{
-    Catalogue,
+    Catalogue, FeatureLevel,
     catalogue::{
         AttachmentGenerations, Drains, PlacementState, RepairState, ReservationTables,
         RoutingState, SecurityState, UnconfirmedVolumes, VolumeUsers,
@@ -95,6 +95,7 @@ pub(crate) fn encode(state: &ReplicatedState) -> Vec<u8> {
         usage: uses,
         security,
         drains,
+        stored_level,
         ..
     } = state.catalogue.as_ref();
     let mut body = codec::encode(&Body {
@@ -105,7 +106,7 @@ pub(crate) fn encode(state: &ReplicatedState) -> Vec<u8> {
     });
     // The lowest that has room for everything: earlier releases can read it, too.
     let version = match (care.is_empty(), routes.is_empty(), claims.is_empty()) {
-        _ if drains.in_use => VERSION,
+        _ if *stored_level >= FeatureLevel::V3 => VERSION,
         _ if !security.is_empty() => WITH_SECURITY,
         _ if !uses.is_empty() => WITH_USAGE,
         _ if !attachment_generations.is_empty() => WITH_ATTACHMENT_GENERATIONS,
@@ -141,7 +142,7 @@ pub(crate) fn encode(state: &ReplicatedState) -> Vec<u8> {
         body.extend(codec::encode(security));
     }
     if version >= VERSION {
-        body.extend(codec::encode(drains));
+        body.extend(codec::encode(&(true, drains)));
     }
     assert!(body.len() <= BODY_BYTES_MAX, "the catalogue's limits bound its size");
     let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
@@ -229,8 +230,8 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<ReplicatedState, DecodeError> {
         }
         _ => {
             let before;
-            (before, security, drains) =
-                codec::decode::<_, BODY_BYTES_MAX>(body).map_err(damaged)?;
+            (before, security, (_, drains)) =
+                codec::decode::<(_, _, (bool, _)), BODY_BYTES_MAX>(body).map_err(damaged)?;
             before
         }
     };
@@ -240,6 +241,9 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<ReplicatedState, DecodeError> {
     (catalogue.reservation_tables, catalogue.unconfirmed) = said;
     (catalogue.placement, catalogue.attachment_generations, catalogue.usage) = placed;
     (catalogue.security, catalogue.drains) = (security, drains);
+    if version == VERSION {
+        catalogue.stored_level = FeatureLevel::V3;
+    }
     Ok(ReplicatedState {
         last: body.last.map(Into::into),
         membership: body.membership.into(),

@@ -1,0 +1,105 @@
+//! Feature levels: which commands and messages every node of a cluster understands (ADR 0046).
+
+use crate::{Command, Tag};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Node tags with this prefix mark readers (ADR 0043). The API neither accepts nor lists them.
+pub const READER_TAG_PREFIX: &str = "holdfast.reader.";
+
+/// A set of commands, messages and stored formats. Each level includes all lower ones.
+///
+/// This is a number and not an enum, so that a release can decode the levels of later releases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FeatureLevel(u16);
+
+impl FeatureLevel {
+    /// Release 0.1: volumes with a fixed set of replicas.
+    pub const V1: Self = Self(1);
+    /// Release 0.2: repair, relays, reservations, placement rules, attachment numbers and security.
+    pub const V2: Self = Self(2);
+    /// Release 0.3: disk drains, moves within a node, and readers. It is the first stored level.
+    pub const V3: Self = Self(3);
+    /// The highest level that this release supports.
+    pub const NEWEST: Self = Self::V3;
+
+    /// The level with this number, which this release need not support.
+    #[must_use]
+    pub const fn new(number: u16) -> Self {
+        Self(number)
+    }
+
+    /// The level's number.
+    #[must_use]
+    pub const fn get(self) -> u16 {
+        self.0
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::V1
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Command {
+    /// The lowest level at which every node decodes this command and gives it the same meaning.
+    #[must_use]
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub fn minimum_level(&self) -> FeatureLevel {
+        let marks_reader = |tag: &Tag| tag.as_str().starts_with(READER_TAG_PREFIX);
+        match self {
+            Self::InitCluster { .. }
+            | Self::PutNode(_)
+            | Self::RemoveNode { .. }
+            | Self::PutDisk(_)
+            | Self::RemoveDisk { .. }
+            | Self::CreateVolume { .. }
+            | Self::DeleteVolume { .. }
+            | Self::ReplicaReady { .. }
+            | Self::ReplicaGone { .. }
+            | Self::Attach { .. }
+            | Self::Detach { .. }
+            | Self::GrantEpoch { .. }
+            | Self::ChangeSet { .. }
+            | Self::Resize { .. } => FeatureLevel::V1,
+            // Release 0.2 stores a reader's tag, but accepts writes on that node.
+            Self::ChangeTags { add, .. } if add.iter().any(marks_reader) => FeatureLevel::V3,
+            Self::AddReplica { .. }
+            | Self::DropReplica { .. }
+            | Self::MaintenanceAttach { .. }
+            | Self::SetSchedulingState { .. }
+            | Self::SetReplicas { .. }
+            | Self::MoveEngine { .. }
+            | Self::HandOver { .. }
+            | Self::Relay { .. }
+            | Self::RecoverVolume { .. }
+            | Self::MoveDisk { .. }
+            | Self::Reserve { .. }
+            | Self::Enforce { .. }
+            | Self::ReportReplicas { .. }
+            | Self::Adopt { .. }
+            | Self::DeclareTags { .. }
+            | Self::ChangeTags { .. }
+            | Self::CreateWithPlacement { .. }
+            | Self::SetPlacementRules { .. }
+            | Self::MoveReplica { .. }
+            | Self::SetFillLimits { .. }
+            | Self::NoteFullness { .. }
+            | Self::Rebalance { .. }
+            | Self::AttachNumbered { .. }
+            | Self::Change { .. }
+            | Self::KeepLocal { .. }
+            | Self::Security(_) => FeatureLevel::V2,
+            Self::DrainDisk { .. } | Self::MoveWithinNode { .. } => FeatureLevel::V3,
+            // An ordinary proposal therefore cannot raise the level.
+            Self::RaiseFeatureLevel { level } => FeatureLevel::V3.max(*level),
+        }
+    }
+}
