@@ -23,7 +23,7 @@ pub(crate) async fn run(dir: &Path, places: SearchPaths<'_>, go: bool) -> Result
         // Nothing is left of it but the disks.
         false => DataDir::open_or_create(dir).map_err(|error| error.to_string())?,
     };
-    let survey = survey(&data, places).await?;
+    let survey = survey(&data, places).await.map_err(|error| error.to_string())?;
     let mut text = shown(&survey);
     let refusal = survey.refusal();
     // Writing to a String cannot fail.
@@ -63,7 +63,7 @@ fn shown(survey: &RecoverySurvey) -> String {
         let used = if at == 0 { "->" } else { "" };
         let (changes, written) = match &source.found {
             Ok(export) => (export.log_index.to_string(), export.written.clone()),
-            Err(error) => (String::new(), error.clone()),
+            Err(error) => (String::new(), error.to_string()),
         };
         sources.row([used.to_owned(), source.place.clone(), changes, written]);
     }

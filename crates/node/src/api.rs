@@ -18,19 +18,18 @@ mod preconditions;
 mod read_only;
 mod rebuild_progress;
 mod recover;
-pub(crate) mod verify;
+mod verify;
 mod view;
 pub(crate) mod volumes;
 
-pub(crate) use events::format_time;
-
 use crate::{
     StoreConfig,
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    controllers::scrub::{ScrubRecord, now_s, scrubbing_node},
+    clock::now_s,
+    cluster::{PROPOSE_MAX, name_of},
+    context::NodeContext,
+    controllers::scrub::scrubbing_node,
     metrics,
-    peer::ClientReport,
-    startup::lifecycle::name_of,
+    peer::{ClientReport, ScrubRecord},
     storage::catalogue_backups,
 };
 use holdfast_api::{
@@ -118,7 +117,7 @@ impl HealthApi for ApiService {
         Box::pin(async {
             let page = metrics::page(&self.member).await;
             page.map_err(|gone| {
-                ErrorBody::new(ErrorCode::Unavailable, gone, "start the node again")
+                ErrorBody::new(ErrorCode::Unavailable, gone.to_string(), "start the node again")
             })
         })
     }
@@ -315,7 +314,9 @@ impl VolumeApi for ApiService {
                 return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
             };
             let begun = self.member.scrub_progress(reader, volume.id, true).await;
-            begun.map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause, "try again"))?;
+            begun.map_err(|cause| {
+                ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), "try again")
+            })?;
             Ok(Changed { volume: self.volume(name).await?, notice: None })
         })
     }

@@ -1,11 +1,81 @@
-//! The node as a cluster member: shared handles, status reports, events and proposals to the metadata group.
+//! The node as a cluster member: its handles to the metadata group, the shard and the other nodes.
 
-pub(crate) mod context;
 pub(crate) mod desired_state;
 pub(crate) mod events;
 pub(crate) mod feature_gates;
-pub(crate) mod portals;
+mod queries;
 pub(crate) mod readers;
-pub(crate) mod reports;
-pub(crate) mod set_proposals;
-pub(crate) mod unavailability;
+
+pub(crate) use queries::REPORT_MAX;
+
+use crate::peer::{PeerHandler, PeerPool};
+use events::EventLog;
+use holdfast_engine::runtime::{ShardGone, ShardHandle};
+use holdfast_meta::{Catalogue, Command, CommandOutcome, MetaGroup, Node, ProposeError, Volume};
+use holdfast_types::{NodeId, VolumeId};
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+/// Longest wait for the metadata group to agree on one command: an election or two.
+pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
+
+/// This node's membership in its cluster. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    /// This node's entry in the catalogue.
+    pub(crate) me: Arc<Node>,
+    pub(crate) meta: MetaGroup,
+    pub(crate) shard: ShardHandle,
+    pub(crate) events: EventLog,
+    links: PeerPool,
+    /// Answers the queries that this node sends to itself. The handler holds a clone of this
+    /// struct, so a strong reference would keep the metadata store open after a shutdown.
+    local: Arc<OnceLock<Weak<dyn PeerHandler>>>,
+}
+
+impl Cluster {
+    pub(crate) fn new(
+        me: Node,
+        meta: MetaGroup,
+        shard: ShardHandle,
+        links: PeerPool,
+        events: EventLog,
+    ) -> Self {
+        Self { me: Arc::new(me), meta, shard, events, links, local: Arc::default() }
+    }
+
+    /// Routes this node's queries to itself to `handler`, for as long as the caller keeps it.
+    pub(crate) fn set_local_handler(&self, handler: &Arc<dyn PeerHandler>) {
+        self.local.get_or_init(|| Arc::downgrade(handler));
+    }
+
+    /// The catalogue as applied here.
+    pub(crate) fn catalogue(&self) -> Arc<Catalogue> {
+        self.meta.catalogue().borrow().clone()
+    }
+
+    /// A volume, as the catalogue has it here.
+    pub(crate) fn volume(&self, id: VolumeId) -> Option<Volume> {
+        self.catalogue().volume(id).cloned()
+    }
+
+    /// Has the metadata group agree on a command.
+    pub(crate) async fn propose(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
+        self.meta.propose(command, PROPOSE_MAX).await
+    }
+
+    /// Whether the engine of a volume serves on this node.
+    pub(crate) async fn serves(&self, volume: VolumeId) -> Result<bool, ShardGone> {
+        self.shard.run(move |shard| async move { shard.volume(volume).is_some() }).await
+    }
+}
+
+/// The name of a node, or its id if the catalogue does not know it.
+pub(crate) fn name_of(cluster: &Cluster, node: NodeId) -> String {
+    match cluster.catalogue().node(node) {
+        Some(node) => node.name.clone(),
+        None => node.to_string(),
+    }
+}

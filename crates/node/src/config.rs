@@ -1,6 +1,5 @@
 //! What a node is told at its start.
 
-use crate::ScrubConfig;
 use holdfast_io::{BackendChoice, signature::Fingerprint};
 use holdfast_meta::{FillLimits, Tags, VolumeName};
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
@@ -224,3 +223,22 @@ impl Config {
         }
     }
 }
+
+/// How often, and how fast.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubConfig {
+    /// Each volume is read again after so long.
+    pub every_ms: u64,
+    /// Bytes of each replica that are read in a second at most.
+    pub bytes_per_s: u64,
+}
+
+impl Default for ScrubConfig {
+    fn default() -> Self {
+        Self { every_ms: 14 * 86_400_000, bytes_per_s: 32 << 20 }
+    }
+}
+
+/// Format of the directory as a whole; its parts carry versions of their own.
+/// 1 was a node by itself, whose catalogue was one file.
+pub const FORMAT_VERSION: u32 = 2;

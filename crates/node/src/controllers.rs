@@ -1,9 +1,12 @@
 //! Background loops that drive the node and the cluster towards the state in the catalogue.
 
 pub(crate) mod attachments;
+pub(crate) mod data_dir_monitor;
+pub(crate) mod disk_monitor;
 pub(crate) mod handover;
 pub(crate) mod reconcile;
 pub(crate) mod registration;
 pub(crate) mod repair;
 pub(crate) mod scrub;
+pub(crate) mod set_proposals;
 pub(crate) mod voter_events;

@@ -1,7 +1,6 @@
 //! Why a node does not start or had to stop. Each is one line that names the
 //! cause and what to do.
 
-use crate::storage::mounts::NotMounted;
 use holdfast_meta::{MetaError, Rejected};
 use holdfast_replica::DiskStoreError;
 use holdfast_types::{DiskId, NodeId};
@@ -252,4 +251,14 @@ impl NodeError {
         let source = io::Error::other("its thread ended");
         Self::System { what: "the shard stopped unexpectedly", source }
     }
+}
+
+/// A file system that is not where it belongs.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("nothing is mounted on {}: {remedy}", mount_point.display())]
+pub struct NotMounted {
+    /// Where it belongs.
+    pub mount_point: PathBuf,
+    /// How that is known, and what to do.
+    pub remedy: String,
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod acceptor;
 pub(crate) mod admission;
+pub(crate) mod attach_failures;
 pub(crate) mod client_limits;
 pub(crate) mod clients;
 pub(crate) mod export_name;
@@ -9,6 +10,8 @@ pub(crate) mod exports;
 pub(crate) mod io_timeout;
 pub(crate) mod iscsi_sessions;
 pub(crate) mod partition_check;
+pub(crate) mod portals;
 pub(crate) mod relay;
 pub(crate) mod reservations;
 pub(crate) mod shard_exports;
+pub(crate) mod unavailability;

@@ -15,6 +15,10 @@
 //!                            └─▶ attachments: one task a volume ─▶ epoch ─▶ shard.attach ─▶ exports
 //!  engine ─ SetProposal ─▶ proposals ─▶ metadata group ─▶ answer, once it is known
 //! ```
+//!
+//! The modules are layers, and each imports only from those before it (`tests/layers.rs`): `clock`,
+//! `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`, `controllers`,
+//! `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`.
 
 // Mutants are for tests: a daemon that has them compiles only where assertions are on.
 const _: () = assert!(
@@ -23,13 +27,16 @@ const _: () = assert!(
 );
 
 mod api;
+mod clock;
 mod cluster;
 mod config;
+mod context;
 mod controllers;
 mod error;
 mod frontends;
 mod metrics;
 mod peer;
+mod peer_service;
 pub mod recover;
 mod security;
 mod startup;
@@ -37,15 +44,14 @@ mod storage;
 pub mod uri;
 
 pub use config::{
-    Config, DiskConfig, IscsiConfig, LogDisk, PlacementConfig, SecurityConfig, StoreConfig,
-    TimingConfig, VolumeConfig, WalLayout,
+    Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, PlacementConfig, ScrubConfig,
+    SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,
 };
-pub use controllers::scrub::ScrubConfig;
-pub use error::NodeError;
+
+pub use error::{NodeError, NotMounted};
 pub use frontends::client_limits::client_bytes_default;
 pub use startup::lifecycle::run;
 pub use startup::ready::{Ready, ReadyVolume};
 pub use storage::catalogue_backups;
-pub use storage::data_dir::{DataDir, FORMAT_VERSION, MARKER, check_mounted};
+pub use storage::data_dir::{DataDir, MARKER, check_mounted};
 pub use storage::disks::check_path;
-pub use storage::mounts::NotMounted;

@@ -6,11 +6,12 @@
 mod text;
 
 use crate::{
-    cluster::context::NodeContext,
+    context::NodeContext,
     storage::space::{self, SpaceReport},
 };
 use holdfast_engine::runtime::{
-    DiskStatus, Latencies, MemberState, MemberStatus, ShardStatus, StateName, VolumeStatus,
+    DiskStatus, Latencies, MemberState, MemberStatus, ShardGone, ShardStatus, StateName,
+    VolumeStatus,
 };
 use holdfast_meta::{Catalogue, MetaStatus};
 use holdfast_types::{NodeId, VolumeId};
@@ -28,11 +29,11 @@ struct MetricSources {
 }
 
 /// The page, as of now.
-pub(crate) async fn page(member: &NodeContext) -> Result<String, String> {
+pub(crate) async fn page(member: &NodeContext) -> Result<String, ShardGone> {
     let sources = MetricSources {
         me: member.me.id,
-        shard: member.shard.status().await.map_err(|gone| gone.to_string())?,
-        spaces: space::of_disks(member).await?,
+        shard: member.shard.status().await?,
+        spaces: space::of_disks(&member.shard).await?,
         disks: member.disks.clone(),
         meta: member.meta.status(),
         catalogue: member.catalogue(),

@@ -2,20 +2,20 @@
 //! a connection is for. The metadata group's, and what nodes ask each other for
 //! the management API, stay on the control plane; the data plane's move to the shard.
 
-mod handler;
+mod error;
 mod listener;
 mod pool;
 mod query;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use handler::NodePeerHandler;
-pub(crate) use listener::{PeerHandler, PeerListener};
+pub(crate) use error::QueryError;
+pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use pool::PeerPool;
 pub(crate) use query::{
-    ClientReport, DiskReport, EngineReport, LogEnd, MemberReport, NodeReport, OrphanReplica,
-    PeerQuery, PeerResponse, RebuildReport, ReplicaReport, SlotChecksums, SurvivingState,
-    UsageReport,
+    ClientReport, DiskReport, EngineReport, LocalEvent, LogEnd, MemberReport, NodeReport,
+    OrphanReplica, PeerQuery, PeerResponse, RebuildReport, ReplicaReport, ScrubRecord,
+    SlotChecksums, SurvivingState, UsageReport,
 };
 
 use holdfast_link::gate::PeerGate;

@@ -5,18 +5,19 @@ mod disks;
 
 use crate::{
     DataDir, NodeError,
-    controllers::scrub::now,
+    clock::now,
     peer::{NodeIdentity, PeerPool},
     security,
     storage::catalogue_backups,
 };
 use holdfast_io::text;
 use holdfast_link::gate::PeerGate;
-use holdfast_meta::{CatalogueExport, Incarnation, MetaError, recover};
+use holdfast_meta::{CatalogueExport, ExportError, Incarnation, MetaError, recover};
 use holdfast_trust::KeyStore;
 use holdfast_types::NodeId;
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -28,7 +29,41 @@ pub struct CatalogueSource {
     /// In words.
     pub place: String,
     /// The catalogue, or why it is of no use.
-    pub found: Result<CatalogueExport, String>,
+    pub found: Result<CatalogueExport, SourceError>,
+}
+
+/// Why a place holds no usable catalogue.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    /// The file cannot be read.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The export is not valid.
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    /// The replica labels do not form a valid catalogue.
+    #[error(transparent)]
+    Labels(#[from] holdfast_meta::Rejected),
+    /// The metadata store cannot be read.
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+}
+
+/// Why a node cannot be surveyed.
+#[derive(Debug, thiserror::Error)]
+pub enum SurveyError {
+    /// Nothing usable was found; the list says why for each place.
+    #[error(
+        "this node has no catalogue and no replica that identifies a volume; pass an export from \
+         another node with --from ({})", .0.join("; ")
+    )]
+    NoCatalogue(Vec<String>),
+    /// The catalogue backups cannot be listed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The key store cannot be read.
+    #[error(transparent)]
+    Keys(#[from] NodeError),
 }
 
 /// A voter of the lost group.
@@ -74,7 +109,10 @@ pub struct SearchPaths<'a> {
 ///
 /// # Errors
 /// There is no catalogue, nor any replica to make one of.
-pub async fn survey(data: &DataDir, places: SearchPaths<'_>) -> Result<RecoverySurvey, String> {
+pub async fn survey(
+    data: &DataDir,
+    places: SearchPaths<'_>,
+) -> Result<RecoverySurvey, SurveyError> {
     let node = data.node();
     let mut uncertain = Vec::new();
     let mut sources = match places.file {
@@ -94,14 +132,10 @@ pub async fn survey(data: &DataDir, places: SearchPaths<'_>) -> Result<RecoveryS
         let causes = sources.iter().filter_map(|source| {
             Some(format!("{}: {}", source.place, source.found.as_ref().err()?))
         });
-        let causes: Vec<String> = causes.collect();
-        return Err(format!(
-            "this node has no catalogue and no replica that identifies a volume; pass an export \
-             from another node with --from ({})",
-            causes.into_iter().chain(unread).collect::<Vec<_>>().join("; ")
-        ));
+        let causes = causes.chain(unread).collect();
+        return Err(SurveyError::NoCatalogue(causes));
     };
-    let key_store = security::load(data).map_err(|error| error.to_string())?;
+    let key_store = security::load(data)?;
     if key_store.is_enrolled(node) {
         uncertain.push(
             "tokens and clients that were revoked after this copy of the catalogue are valid \
@@ -209,7 +243,7 @@ impl RecoverySurvey {
 }
 
 /// What the node has, the newest first.
-fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<CatalogueSource>, String> {
+fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> io::Result<Vec<CatalogueSource>> {
     let mut sources = Vec::new();
     let place = "the node's metadata store".to_owned();
     match recover::load(&data.meta(), data.node()) {
@@ -223,10 +257,9 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<CatalogueS
             sources.push(CatalogueSource { place, found: Ok(remains.export) });
         }
         Ok(None) => {}
-        Err(error) => sources.push(CatalogueSource { place, found: Err(error.to_string()) }),
+        Err(error) => sources.push(CatalogueSource { place, found: Err(error.into()) }),
     }
-    let copies = catalogue_backups::list(&catalogue_backups::dir(data))
-        .map_err(|error| error.to_string())?;
+    let copies = catalogue_backups::list(&catalogue_backups::dir(data))?;
     sources.extend(copies.iter().map(|copy| read(copy)));
     // Stable: the store before a copy that is as new.
     sources.sort_by_key(|source| {
@@ -240,8 +273,7 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> Result<Vec<CatalogueS
 const EXPORT_BYTES_MAX: u64 = 1 << 30;
 
 fn read(file: &Path) -> CatalogueSource {
-    let text = text::read(file, EXPORT_BYTES_MAX).map_err(|error| error.to_string());
-    let found =
-        text.and_then(|text| CatalogueExport::from_text(&text).map_err(|error| error.to_string()));
+    let text = text::read(file, EXPORT_BYTES_MAX).map_err(SourceError::from);
+    let found = text.and_then(|text| Ok(CatalogueExport::from_text(&text)?));
     CatalogueSource { place: file.display().to_string(), found }
 }

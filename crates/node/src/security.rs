@@ -5,13 +5,19 @@ pub(crate) mod audit;
 pub(crate) mod clients;
 pub(crate) mod clocks;
 pub(crate) mod enrol;
+mod error;
 pub(crate) mod exposure;
 pub(crate) mod key_holders;
 pub(crate) mod key_rotation;
 pub(crate) mod volume_keys;
 
+pub(crate) use error::{KeyUnavailable, RewrapError, SecurityError};
+
 use crate::{
-    Config, DataDir, NodeError, SecurityConfig, cluster::context::NodeContext, peer::PeerQuery,
+    Config, DataDir, NodeError, SecurityConfig,
+    cluster::Cluster,
+    peer::{PeerQuery, QueryError},
+    storage::data_dir::restore_file,
 };
 use audit::AuditLog;
 use clients::CertifiedConnections;
@@ -29,7 +35,7 @@ use std::{
     io,
     net::IpAddr,
     path::PathBuf,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 use tokio::{task::spawn_blocking, time::timeout};
@@ -43,6 +49,7 @@ const BARRIER_MAX: Duration = Duration::from_secs(2);
 
 /// The node's access control state and audit log.
 pub(crate) struct Security {
+    cluster: Cluster,
     pub(crate) gate: PeerGate,
     pub(crate) audit: AuditLog,
     pub(crate) exposure: Exposure,
@@ -84,20 +91,28 @@ pub(crate) fn store(data: &DataDir, key_store: &KeyStore) -> Result<(), NodeErro
     written.map_err(|error| NodeError::Security(error.to_string()))
 }
 
+/// Builds the gate for peer connections from the key store in the data directory.
+pub(crate) fn open_gate(
+    config: &SecurityConfig,
+    data: &DataDir,
+    me: &Node,
+) -> Result<PeerGate, NodeError> {
+    let hosts = [&me.peer, &me.api, &me.nbd].into_iter().filter_map(|at| at.rsplit_once(':'));
+    let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']'])).chain([me.name.as_str()]);
+    let closed = config.secure || config.join_token.is_some();
+    Ok(PeerGate::new(load(data)?, hosts.map(str::to_owned).collect(), closed))
+}
+
 impl Security {
-    pub(crate) fn open(
+    pub(crate) fn new(
+        cluster: Cluster,
+        gate: PeerGate,
         config: &SecurityConfig,
         data: &DataDir,
-        me: &Node,
         exposure: Exposure,
-    ) -> Result<Self, NodeError> {
-        let key_store = load(data)?;
-        let hosts = [&me.peer, &me.api, &me.nbd].into_iter().filter_map(|at| at.rsplit_once(':'));
-        let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']'])).chain([me.name.as_str()]);
-        let closed = config.secure || config.join_token.is_some();
-        Ok(Self {
-            gate: PeerGate::new(key_store.clone(), hosts.map(str::to_owned).collect(), closed),
-            audit: AuditLog::new(data.join(audit::DIR), me.name.clone()),
+    ) -> Self {
+        Self {
+            audit: AuditLog::new(data.join(audit::DIR), cluster.me.name.clone()),
             exposure,
             certified: CertifiedConnections::default(),
             steady: clocks::SteadyClock::start(),
@@ -106,9 +121,11 @@ impl Security {
             file: data.join(FILE),
             // A new key is kept before it is listed.
             stored: (config.join_token.is_none() || data.join(FILE).exists())
-                .then_some(key_store)
+                .then(|| KeyStore::clone(&gate.key_store()))
                 .into(),
-        })
+            cluster,
+            gate,
+        }
     }
 
     /// Changes the key store; it is durable when this succeeds. The gate does not wait for that: a full disk keeps no removed
@@ -116,7 +133,7 @@ impl Security {
     async fn change<T>(
         &self,
         change: impl FnOnce(&mut KeyStore) -> Result<T, TrustError>,
-    ) -> Result<T, String> {
+    ) -> Result<T, SecurityError> {
         let mut stored = self.stored.lock().await;
         let mut key_store = KeyStore::clone(&self.gate.key_store());
         let outcome = change(&mut key_store)?;
@@ -126,7 +143,7 @@ impl Security {
         if stored.as_ref() != Some(&key_store) {
             let (file, bytes) = (self.file.clone(), key_store.to_bytes());
             let written = spawn_blocking(move || crashsafe::atomic_write(&file, &bytes)).await;
-            written.map_err(io::Error::from).flatten().map_err(|error| error.to_string())?;
+            written.map_err(io::Error::from).flatten()?;
             *stored = Some(key_store);
         }
         Ok(outcome)
@@ -141,9 +158,7 @@ impl Security {
             .as_ref()
             .filter(|key_store| key_store.trust_store().is_secure())
         {
-            Some(key_store) => {
-                crate::storage::data_dir::monitor::restore_file(&self.file, &key_store.to_bytes())
-            }
+            Some(key_store) => restore_file(&self.file, &key_store.to_bytes()),
             None => Ok(false),
         }
     }
@@ -165,10 +180,10 @@ impl Security {
 }
 
 /// Before anybody is answered: goes by the catalogue, and says where anybody is let in.
-pub(crate) async fn start(member: &NodeContext, config: &Config) -> Result<(), NodeError> {
+pub(crate) async fn start(security: &Security, config: &Config) -> Result<(), NodeError> {
     // What cannot be written now is tried again.
-    let _ = follow(member).await;
-    let (security, catalogue) = (&member.security, member.catalogue());
+    let _ = follow(security).await;
+    let catalogue = security.cluster.catalogue();
     let is_plain = !security.gate.key_store().trust_store().is_secure();
     if security.gate.is_secure() && is_plain && catalogue.nodes().count() > 1 {
         let cause = "this node's cluster is not secure; start it without --secure and without a token, and run `holdfast cluster secure`";
@@ -177,7 +192,7 @@ pub(crate) async fn start(member: &NodeContext, config: &Config) -> Result<(), N
     let forms = config.security.secure && config.security.join_token.is_none() && is_plain;
     if forms
         && config.bootstrap != BootstrapMode::Alone
-        && config.seeds.iter().any(|seed| *seed != member.me.peer)
+        && config.seeds.iter().any(|seed| *seed != security.cluster.me.peer)
     {
         let cause = "one node forms a secure cluster, with --secure and no --seed; the others join it with --join-token-file";
         return Err(NodeError::Security(cause.to_owned()));
@@ -189,49 +204,52 @@ pub(crate) async fn start(member: &NodeContext, config: &Config) -> Result<(), N
 }
 
 /// Lets in whom the catalogue does, unless the key store knows of later: a node that has just joined reads the log from its start.
-pub(crate) async fn follow(member: &NodeContext) -> Result<(), String> {
-    let catalogue = member.catalogue();
-    member.security.certified.disconnect_revoked(catalogue.grants());
+pub(crate) async fn follow(security: &Security) -> Result<(), SecurityError> {
+    let catalogue = security.cluster.catalogue();
+    security.certified.disconnect_revoked(catalogue.grants());
     let follow = |key_store: &mut KeyStore| {
         if catalogue.trust_store().version() > key_store.trust_store().version() {
-            key_store.follow(member.me.id, catalogue.trust_store());
+            key_store.follow(security.cluster.me.id, catalogue.trust_store());
         }
         Ok(())
     };
-    member.security.change(follow).await
+    security.change(follow).await
 }
 
 /// Returns when this node goes by all that was agreed on until now.
-pub(crate) async fn catch_up(member: &NodeContext) -> Result<(), String> {
-    member.meta.read_barrier(BARRIER_MAX).await.map_err(|error| error.to_string())?;
-    follow(member).await
+pub(crate) async fn catch_up(security: &Security) -> Result<(), SecurityError> {
+    security.cluster.meta.read_barrier(BARRIER_MAX).await?;
+    follow(security).await
 }
 
 /// Has every node do that; says why some have not. Earlier releases cannot.
-pub(crate) async fn propagate(member: &NodeContext) -> BTreeMap<NodeId, String> {
-    let answers =
-        member.query_all(PeerQuery::CatchUp, BARRIER_MAX + POLL_INTERVAL).await.into_iter();
+pub(crate) async fn propagate(security: &Security) -> BTreeMap<NodeId, QueryError> {
+    let answers = security
+        .cluster
+        .query_all(PeerQuery::CatchUp, BARRIER_MAX + POLL_INTERVAL)
+        .await
+        .into_iter();
     answers.filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
 }
 
 /// Until it is dropped. Three things, so that waiting for others holds up no revocation.
-pub(crate) async fn run(member: NodeContext, seeds: Vec<String>) {
+pub(crate) async fn run(security: Arc<Security>, seeds: Vec<String>) {
     tokio::join!(
-        on_catalogue_change(&member, || follow(&member)),
-        on_catalogue_change(&member, || key_rotation::advance_rotation(&member)),
-        on_catalogue_change(&member, || enrol::refresh(&member, &seeds)),
+        on_catalogue_change(&security, || follow(&security)),
+        on_catalogue_change(&security, || key_rotation::advance_rotation(&security)),
+        on_catalogue_change(&security, || enrol::refresh(&security, &seeds)),
     );
 }
 
 /// Does `work` after each change of the catalogue, and now and then.
-async fn on_catalogue_change<F: Future<Output = Result<(), String>>>(
-    member: &NodeContext,
+async fn on_catalogue_change<F: Future<Output = Result<(), SecurityError>>>(
+    security: &Security,
     work: impl Fn() -> F,
 ) {
-    let (mut changes, mut last) = (member.meta.catalogue(), Ok(()));
+    let (mut changes, mut last) = (security.cluster.meta.catalogue(), Ok(()));
     loop {
         changes.mark_unchanged();
-        let outcome = work().await;
+        let outcome = work().await.map_err(|error| error.to_string());
         if let (Err(cause), true) = (&outcome, outcome != last) {
             tracing::warn!(cause, "this node's keys are not up to date; retrying");
         }

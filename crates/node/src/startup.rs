@@ -1,5 +1,6 @@
 //! Startup and shutdown of a node: binds the listeners and wires all other modules together.
 
+mod controllers;
 pub(crate) mod lifecycle;
 pub(crate) mod listeners;
 pub(crate) mod quick_start;

@@ -6,7 +6,9 @@ use super::{
     volumes::PollDeadline,
 };
 use crate::{
-    cluster::context::NodeContext, cluster::readers, peer::NodeReport, startup::lifecycle::name_of,
+    cluster::{name_of, readers},
+    context::NodeContext,
+    peer::NodeReport,
 };
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_meta::{CommandOutcome, Volume, VolumeChange};

@@ -2,10 +2,10 @@
 
 use super::{ApiService, errors, grants};
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX, REPORT_MAX},
+    cluster::{PROPOSE_MAX, REPORT_MAX, name_of},
+    context::NodeContext,
     peer::{self, PeerQuery},
     security::{self, TokenRejection, key_rotation, volume_keys},
-    startup::lifecycle::name_of,
 };
 use holdfast_api::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
@@ -133,12 +133,12 @@ impl SecurityApi for ApiService {
             let (catalogue, mut all) = (member.catalogue(), Vec::new());
             for volume in catalogue.volumes() {
                 let Some(old) = catalogue.wrapped_key(volume.id) else { continue };
-                let new = volume_keys::rewrap(member, volume.id, old, &nodes).await;
+                let new = volume_keys::rewrap(&member.security, volume.id, old, &nodes).await;
                 let wrapped_by = holdfast_keys::wrapped_by(new.as_deref().unwrap_or(old));
                 all.push(Rewrapped {
                     volume: volume.name.to_string(),
                     wrapped_by,
-                    failure: new.err(),
+                    failure: new.err().map(|error| error.to_string()),
                 });
             }
             all.sort_by(|a, b| a.volume.cmp(&b.volume));
@@ -182,22 +182,22 @@ pub(super) fn not_secure() -> ErrorBody {
 /// That of the cluster's keys, once catalogue and key store here are as of now.
 pub(super) async fn generation(member: &NodeContext) -> Result<u64, ErrorBody> {
     member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| errors::refused(member, error))?;
-    security::follow(member)
+    security::follow(&member.security)
         .await
-        .map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause, ""))?;
+        .map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), ""))?;
     Ok(member.catalogue().trust_store().generation())
 }
 
 async fn renew(member: &NodeContext, from: u64) -> Result<(), ErrorBody> {
     const REMEDY: &str = "start that node with this release, or remove it (holdfast node remove)";
-    if let Some((node, cause)) = security::propagate(member).await.pop_first() {
+    if let Some((node, cause)) = security::propagate(&member.security).await.pop_first() {
         let message = format!(
             "every node must take part in a key change, but {} cannot: {cause}",
             name_of(member, node)
         );
         return Err(ErrorBody::new(ErrorCode::Unavailable, message, REMEDY));
     }
-    let Ok(renewed) = timeout(RENEW_MAX, key_rotation::renew(member, from)).await else {
+    let Ok(renewed) = timeout(RENEW_MAX, key_rotation::renew(&member.security, from)).await else {
         let message = format!(
             "the key change is still in progress, waiting for {}",
             waits_for(member).join(", ")
@@ -208,9 +208,11 @@ async fn renew(member: &NodeContext, from: u64) -> Result<(), ErrorBody> {
             "see `holdfast status`, and the log of that node",
         ));
     };
-    renewed.map_err(|cause| ErrorBody::new(ErrorCode::Timeout, cause, "see `holdfast status`"))?;
+    renewed.map_err(|cause| {
+        ErrorBody::new(ErrorCode::Timeout, cause.to_string(), "see `holdfast status`")
+    })?;
     member.events.record(format!("cluster: switched to new keys, generation {}", from + 1));
-    security::propagate(member).await;
+    security::propagate(&member.security).await;
     Ok(())
 }
 

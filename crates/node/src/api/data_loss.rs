@@ -1,7 +1,7 @@
 //! Judges what is left of a volume: whether anything is lost, from which replica it could go on, and what
 //! would be missing then. Decides; asks nobody.
 
-use crate::peer::{LogEnd, SurvivingState};
+use crate::peer::{LogEnd, QueryError, SurvivingState};
 use holdfast_meta::ReplicaMember;
 use holdfast_types::Lsn;
 
@@ -14,7 +14,7 @@ pub(super) struct SurvivingReplica {
     pub(super) voter: bool,
     /// Whether the volume's replica set lists it, as a member or as a learner.
     pub(super) listed: bool,
-    pub(super) found: Result<SurvivingState, String>,
+    pub(super) found: Result<SurvivingState, QueryError>,
 }
 
 impl SurvivingReplica {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     fn copy(n: u128, voter: bool, found: Option<SurvivingState>) -> SurvivingReplica {
-        let found = found.ok_or_else(|| "away".to_owned());
+        let found = found.ok_or_else(|| QueryError::Failed("away".to_owned()));
         let (node, disk) = (NodeId::from_u128(n), DiskId::from_u128(n));
         let at = ReplicaMember { replica: ReplicaId::from_u128(n), node, disk, ready: true };
         SurvivingReplica { at, node: format!("node{n}"), voter, listed: true, found }

@@ -4,7 +4,7 @@
 //! too few do, the volume starts degraded and the repair controller completes it.
 
 use super::errors;
-use crate::cluster::context::{NodeContext, PROPOSE_MAX};
+use crate::{cluster::PROPOSE_MAX, context::NodeContext};
 use holdfast_api::types::ErrorBody;
 use holdfast_meta::{Catalogue, Command, ProposeError, SchedulingState};
 use holdfast_types::VolumeId;

@@ -3,8 +3,8 @@
 use super::errors;
 use crate::{
     DiskConfig,
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    startup::lifecycle::name_of,
+    cluster::{PROPOSE_MAX, name_of},
+    context::NodeContext,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode};
 use holdfast_meta::{Command, Disk, ProposeError, Rejected};

@@ -1,10 +1,9 @@
 //! What the metadata group says, in the API's form: cause and remedy, names instead of ids.
 
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    cluster::feature_gates::all_support_repair,
+    cluster::{PROPOSE_MAX, feature_gates::all_support_repair, name_of},
+    context::NodeContext,
     security::{self, volume_keys},
-    startup::lifecycle::name_of,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_meta::{Disk, ProposeError, Rejected, Volume, VolumeName};
@@ -82,7 +81,7 @@ pub(super) async fn check_encryption_support(member: &NodeContext) -> Result<(),
     if member.catalogue().trust_store().is_secure() {
         return Ok(());
     }
-    let (unable, reports) = tokio::join!(security::propagate(member), member.reports());
+    let (unable, reports) = tokio::join!(security::propagate(&member.security), member.reports());
     match unable.into_iter().find(|(node, _)| reports.contains_key(node)) {
         Some((node, cause)) => Err(old_release(format!("{}: {cause}", name_of(member, node)))),
         None => Ok(()),
@@ -96,11 +95,11 @@ pub(super) async fn check_key(
     volume: &Volume,
 ) -> Result<(), ErrorBody> {
     let can = volume_keys::can_serve(member, node, volume.id).await;
-    can.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause, ""))
+    can.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))
 }
 
 /// Some node could not take that in.
-pub(super) fn old_release(old: String) -> ErrorBody {
+pub(super) fn old_release(old: impl std::fmt::Display) -> ErrorBody {
     let message = format!("not all nodes support this operation: {old}");
     ErrorBody::new(ErrorCode::Conflict, message, "upgrade every node to this release first")
         .because(Reason::OldRelease)

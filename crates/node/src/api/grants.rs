@@ -1,8 +1,10 @@
 //! Tokens and clients: made, listed, revoked.
 
-use super::{auth, errors, format_time};
+use super::{auth, errors};
+use crate::clock::format_time;
 use crate::{
-    cluster::context::NodeContext,
+    cluster::PROPOSE_MAX,
+    context::NodeContext,
     security::{self, clocks},
 };
 use holdfast_api::{
@@ -85,7 +87,7 @@ async fn change(member: &NodeContext, change: SecurityChange) -> Result<(), Erro
         .propose(Command::Security(change))
         .await
         .map_err(|error| errors::refused(member, error))?;
-    security::propagate(member).await;
+    security::propagate(&member.security).await;
     Ok(())
 }
 
@@ -125,7 +127,7 @@ pub(super) async fn create_token(
     let proof = token.fingerprint();
     let name =
         create.name.unwrap_or_else(|| format!("{}-{:.8}", create.role.as_str(), proof.to_string()));
-    let clocks = clocks::read(member).await;
+    let clocks = clocks::read(&member.security).await;
     let made_s = member.catalogue().grants().safe_made_s(&name, clocks);
     let until_s = until_s(clocks, lasts_s);
     let grant = add(member, name, Grant { proof, right, made_s, until_s, generation }).await?;
@@ -142,7 +144,7 @@ pub(super) async fn create_client(
     let volumes = create.volumes.iter().map(|name| errors::volume(member, name).map(|it| it.id));
     let right =
         Right::Open { volumes: volumes.collect::<Result<_, _>>()?, read_only: create.read_only };
-    let clocks = clocks::read(member).await;
+    let clocks = clocks::read(&member.security).await;
     let made_s = member.catalogue().grants().safe_made_s(&create.name, clocks);
     let until_s = until_s(clocks, create.lasts_s.unwrap_or(DEFAULT_TTL_S));
     let files = member
@@ -167,11 +169,7 @@ pub(super) async fn revoke(
     name: String,
 ) -> Result<(), ErrorBody> {
     Grants::check_name(&name).map_err(invalid)?;
-    member
-        .meta
-        .read_barrier(crate::cluster::context::PROPOSE_MAX)
-        .await
-        .map_err(|error| errors::refused(member, error))?;
+    member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| errors::refused(member, error))?;
     if list(&member.catalogue(), kind).iter().all(|grant| grant.name != name) {
         let kind = if kind == GrantKind::Client { "client" } else { "token" };
         return Err(ErrorBody::new(

@@ -1,7 +1,10 @@
 //! Where a volume is served: engines that go elsewhere while clients stay, and nodes that relay.
 
 use super::{errors, read_only, volumes};
-use crate::{cluster::context::NodeContext, cluster::readers, startup::lifecycle::name_of};
+use crate::{
+    cluster::{name_of, readers},
+    context::NodeContext,
+};
 use holdfast_api::types::{ErrorBody, ErrorCode, MoveVolume, Reason, RelayVolume};
 use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;

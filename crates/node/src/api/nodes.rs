@@ -3,7 +3,8 @@
 use super::{disk_takeover, errors};
 use crate::{
     DiskConfig, NodeError, StoreConfig,
-    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::PROPOSE_MAX,
+    context::NodeContext,
     peer::PeerQuery,
     security::{self, key_rotation},
     storage::disks,
@@ -72,15 +73,15 @@ pub(super) async fn remove(member: &NodeContext, node: &str, force: bool) -> Res
     removed.map_err(|error| errors::refused(member, error))?;
     // The others do that by themselves, too, a moment later.
     if listed.contains(&id) && id != member.me.id {
-        let struck = key_rotation::revoke_node_key(member, id).await;
+        let struck = key_rotation::revoke_node_key(&member.security, id).await;
         struck.map_err(|cause| {
             ErrorBody::new(
                 ErrorCode::Timeout,
-                cause,
+                cause.to_string(),
                 "the node's key will be revoked when the metadata group is available",
             )
         })?;
-        security::propagate(member).await;
+        security::propagate(&member.security).await;
     }
     Ok(())
 }

@@ -3,9 +3,9 @@
 
 use super::errors;
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::{PROPOSE_MAX, name_of},
+    context::NodeContext,
     peer::{OrphanReplica, PeerQuery, PeerResponse},
-    startup::lifecycle::name_of,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, StrayVolume};
 use holdfast_meta::{Command, CommandOutcome, Incarnation, ReplicaMember as Copy};

@@ -2,11 +2,9 @@
 
 use super::{errors, volumes};
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    cluster::feature_gates::all_support_disk_moves,
-    cluster::readers::TAG_PREFIX,
+    cluster::{PROPOSE_MAX, feature_gates::all_support_disk_moves, name_of, readers::TAG_PREFIX},
+    context::NodeContext,
     controllers::repair::RepairController,
-    startup::lifecycle::name_of,
 };
 use holdfast_api::types::{
     ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
@@ -143,7 +141,7 @@ pub(super) async fn rebalance(
     let volume = wanted.volume.map(|name| errors::volume(member, &name)).transpose()?;
     let volume = volume.map(|volume| volume.id);
     let catalogue = member.catalogue();
-    let sight = RepairController::observe_cluster(member, &catalogue).await;
+    let sight = RepairController::observe_cluster(member, member.rules, &catalogue).await;
     let moves = preview::rebalance(&catalogue, &sight, member.rules, volume);
     if !wanted.preview && !moves.is_empty() {
         propose(member, Command::Rebalance { volume, wanted: true }).await?;
@@ -185,7 +183,7 @@ pub(super) async fn drain_disk(
 
 async fn drain_plan(member: &NodeContext, target: TagOwner) -> MovePlan {
     let catalogue = member.catalogue();
-    let sight = RepairController::observe_cluster(member, &catalogue).await;
+    let sight = RepairController::observe_cluster(member, member.rules, &catalogue).await;
     let drain = preview::drain(&catalogue, &sight, member.rules, target);
     let name = |volume| {
         let known = catalogue.volume(volume);

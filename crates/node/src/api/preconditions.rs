@@ -1,7 +1,10 @@
 //! Changes that are made only if a volume is as expected. Names become ids here; the metadata group compares, where it makes the change.
 
 use super::{errors, volumes::current};
-use crate::{cluster::context::NodeContext, cluster::feature_gates::all_support_repair};
+use crate::{
+    cluster::feature_gates::{Unsupported, all_support_repair},
+    context::NodeContext,
+};
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_meta::{Command, CommandOutcome, Precondition, ProposeError, Volume, VolumeChange};
 use holdfast_types::{AttachmentNo, Epoch, VolumeId};
@@ -87,7 +90,7 @@ async fn legacy_command(
 }
 
 /// Whether every node can count attachments; else which release cannot.
-async fn all_support_attachment_numbers(member: &NodeContext) -> Result<(), String> {
+async fn all_support_attachment_numbers(member: &NodeContext) -> Result<(), Unsupported> {
     // Once one was counted, they all can, and nobody is asked.
     match member.catalogue().last_attachment_no() {
         AttachmentNo::ZERO => all_support_repair(member.reports().await.values()),

@@ -8,10 +8,9 @@ use super::{
     volumes::PollDeadline,
 };
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX, REPORT_MAX},
-    cluster::readers,
+    cluster::{PROPOSE_MAX, REPORT_MAX, name_of, readers},
+    context::NodeContext,
     peer::PeerQuery,
-    startup::lifecycle::name_of,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason};
 use holdfast_meta::{Command, ProposeError, Rejected, TagOwner, Tags, Volume};

@@ -1,6 +1,6 @@
 //! How far replicas are that are being filled: their own nodes say.
 
-use crate::{cluster::context::NodeContext, peer::RebuildReport};
+use crate::{context::NodeContext, peer::RebuildReport};
 use holdfast_api::types::{FillStatus, ReplicaStatus};
 use holdfast_meta::Volume;
 

@@ -5,9 +5,9 @@ use super::{
     errors,
 };
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::{PROPOSE_MAX, name_of},
+    context::NodeContext,
     peer::ReplicaReport,
-    startup::lifecycle::name_of,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, RecoverVolume, Recovery, RemainingReplica};
 use holdfast_meta::{Command, ProposeError, Rejected, Volume};
@@ -35,7 +35,7 @@ pub(super) async fn show(member: &NodeContext, name: &str) -> Result<Recovery, E
             disk: copy.at.disk.to_string(),
             voter: copy.voter,
             unlisted: !copy.listed,
-            error: copy.found.as_ref().err().cloned(),
+            error: copy.found.as_ref().err().map(ToString::to_string),
             last_epoch: found.map(|found| found.last.epoch.get()),
             last_lsn: found.map(|found| found.last.lsn.get()),
             commit_lsn: found.map(|found| found.commit.get()),
@@ -159,7 +159,7 @@ async fn survey_replicas(member: &NodeContext, volume: &Volume) -> Vec<Surviving
             node: name_of(member, at.node),
             voter: index < volume.set.members.len(),
             listed: index < volume.set.all().count(),
-            found: Err("its node did not answer".to_owned()),
+            found: Err(crate::peer::QueryError::Failed("its node did not answer".to_owned())),
         });
         let (member, id) = (member.clone(), volume.id);
         asked.spawn(async move { (index, member.surviving_state(at.node, id, at.replica).await) });

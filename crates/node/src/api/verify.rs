@@ -1,95 +1,17 @@
-//! Compares the replicas of a volume while it goes on being served: carries the questions of a [`Walk`] to
-//! their nodes. A replica that cannot be asked to the end makes the result incomplete, never identical.
+//! `holdfast replica verify`: compares a volume's replicas and reports the differences.
 
 use super::errors;
 use crate::{
-    cluster::context::NodeContext,
-    peer::{PeerQuery, PeerResponse, ReplicaReport, SlotChecksums},
-    startup::lifecycle::name_of,
+    cluster::name_of,
+    context::NodeContext,
+    controllers::scrub::compare::{ComparedReplica, compare, copies},
 };
 use holdfast_api::types::{
     Difference, ErrorBody, ErrorCode, Verdict, VerifiedReplica, VerifyReport,
 };
-use holdfast_engine::scrub::{
-    self, HOLD_MS, ReplicaPosition, Walk, WalkRequest, WalkResult, WalkStep,
-};
+use holdfast_engine::scrub::WalkResult;
 use holdfast_meta::Volume;
-use holdfast_replica::SlotDigest;
-use holdfast_types::{Lsn, NodeId, ReplicaId, VolumeId};
-use std::{
-    ops::Range,
-    time::{Duration, Instant},
-};
-use tokio::task::JoinSet;
-
-/// How often a hold is renewed.
-const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(8);
-/// Longest wait for a question to a replica's node that reads nothing.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for a range of slots to be read.
-const READ_MAX: Duration = Duration::from_secs(300);
-
-/// A replica that is compared.
-#[derive(Clone)]
-struct ComparedReplica {
-    member: NodeContext,
-    volume: VolumeId,
-    replica: ReplicaId,
-    node: NodeId,
-    voter: bool,
-    ready: bool,
-}
-
-impl ComparedReplica {
-    async fn query(&self, question: WalkRequest) -> scrub::WalkResponse {
-        if !self.ready {
-            return scrub::WalkResponse::Failed("it is not created yet".to_owned());
-        }
-        let (volume, replica) = (self.volume, self.replica);
-        let (ask, within) = match question {
-            WalkRequest::Hold => {
-                (PeerQuery::Hold { volume, replica, elapsed_ms: HOLD_MS }, QUERY_TIMEOUT)
-            }
-            WalkRequest::Digest { at, from, count } => {
-                (PeerQuery::Digest { volume, replica, at, from, count }, READ_MAX)
-            }
-        };
-        match self.member.query(self.node, ask, within).await {
-            Ok(PeerResponse::Held(ReplicaReport { blocks, last, commit, fetched, .. })) => {
-                scrub::WalkResponse::Held(ReplicaPosition { blocks, last, commit, fetched })
-            }
-            Ok(PeerResponse::Digest(sums)) => {
-                scrub::WalkResponse::Digest(sums.iter().map(digest).collect())
-            }
-            Ok(PeerResponse::Corrupt(block)) => scrub::WalkResponse::Corrupt(block),
-            Ok(_) => scrub::WalkResponse::Failed("its node sent an unexpected response".to_owned()),
-            Err(why) => scrub::WalkResponse::Failed(why),
-        }
-    }
-
-    /// Renews its hold until this is dropped.
-    async fn renew(self) {
-        loop {
-            tokio::time::sleep(HOLD_RENEW_INTERVAL).await;
-            // If it ended, reading says so.
-            self.query(WalkRequest::Hold).await;
-        }
-    }
-
-    async fn release(self) {
-        let (volume, replica) = (self.volume, self.replica);
-        // It ends by itself when its node cannot be told.
-        let _ = self
-            .member
-            .query(self.node, PeerQuery::Release { volume, replica }, QUERY_TIMEOUT)
-            .await;
-    }
-}
-
-fn digest(sum: &SlotChecksums) -> SlotDigest {
-    let crcs = std::array::from_fn(|block| sum.crc(block).unwrap_or(0));
-    SlotDigest { slot: sum.slot, mask: sum.mask, crcs }
-}
+use holdfast_types::Lsn;
 
 /// Compares the replicas of the volume of that name.
 pub(super) async fn verify(member: &NodeContext, name: &str) -> Result<VerifyReport, ErrorBody> {
@@ -104,84 +26,11 @@ pub(super) async fn verify(member: &NodeContext, name: &str) -> Result<VerifyRep
             "see `holdfast status` for its nodes",
         ));
     };
-    Ok(report(&volume, &copies, at, walked))
-}
-
-/// Compares these slots of the replicas that count. Errors name their nodes.
-pub(crate) async fn compare_part(
-    member: &NodeContext,
-    volume: &Volume,
-    slots: Range<u64>,
-) -> WalkResult {
-    let mut copies = copies(member, volume);
-    copies.retain(|copy| copy.voter);
-    let mut walked = compare(member, volume, &copies, slots).await;
-    for (copy, error) in copies.iter().zip(&mut walked.errors) {
-        if let Some(why) = error {
-            *why = format!("the replica on {} cannot be read: {why}", name_of(member, copy.node));
-        }
-    }
-    walked
-}
-
-async fn compare(
-    member: &NodeContext,
-    volume: &Volume,
-    copies: &[ComparedReplica],
-    slots: Range<u64>,
-) -> WalkResult {
-    let mut walk = Walk::new(copies.len(), slots);
-    let began = Instant::now();
-    let now_ms = || began.elapsed().as_millis() as u64;
-    let mut renewing = JoinSet::new();
-    let renewals: Vec<_> = copies.iter().map(|copy| renewing.spawn(copy.clone().renew())).collect();
-    let walked = loop {
-        let step = walk.step(now_ms());
-        walk.given_up().for_each(|index| renewals[index].abort());
-        match step {
-            WalkStep::Ask(questions) => {
-                let mut asking = JoinSet::new();
-                for (index, question) in questions {
-                    let copy = copies[index].clone();
-                    asking.spawn(async move { (index, copy.query(question).await) });
-                }
-                for (index, answer) in asking.join_all().await {
-                    walk.answered(index, answer);
-                }
-            }
-            WalkStep::AskEngine => walk.committed(committed(member, volume).await, now_ms()),
-            WalkStep::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
-            WalkStep::Done(walked) => break walked,
-        }
-    };
-    drop(renewing);
-    let releasing: JoinSet<()> = copies.iter().cloned().map(ComparedReplica::release).collect();
-    releasing.join_all().await;
-    walked
-}
-
-fn copies(member: &NodeContext, volume: &Volume) -> Vec<ComparedReplica> {
-    let copy = |copy: &holdfast_meta::ReplicaMember, voter| ComparedReplica {
-        member: member.clone(),
-        volume: volume.id,
-        replica: copy.replica,
-        node: copy.node,
-        voter,
-        ready: copy.ready,
-    };
-    let voters = volume.set.members.iter().map(|member| copy(member, true));
-    let learners = volume.set.learners.iter().map(|member| copy(member, false));
-    voters.chain(learners).collect()
-}
-
-/// The commit LSN of the engine, if one serves.
-async fn committed(member: &NodeContext, volume: &Volume) -> Option<Lsn> {
-    let report = member.report(volume.attached?.node).await.ok()?;
-    let engine = report.engine(volume.id)?;
-    engine.serving.then_some(engine.commit)
+    Ok(report(member, &volume, &copies, at, walked))
 }
 
 fn report(
+    member: &NodeContext,
     volume: &Volume,
     copies: &[ComparedReplica],
     at: Lsn,
@@ -195,7 +44,7 @@ fn report(
     } else {
         Verdict::Identical
     };
-    let name = |copy: &ComparedReplica| name_of(&copy.member, copy.node);
+    let name = |copy: &ComparedReplica| name_of(member, copy.node);
     VerifyReport {
         volume: volume.name.to_string(),
         verdict,

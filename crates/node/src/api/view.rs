@@ -3,12 +3,11 @@
 
 use super::{errors, health};
 use crate::{
-    cluster::context::NodeContext,
-    cluster::portals,
     cluster::readers,
-    peer::{EngineReport, NodeReport, ReplicaReport},
-    storage::disks::UnopenedDisk,
-    storage::space::SpaceReport,
+    context::NodeContext,
+    frontends::portals,
+    peer::{EngineReport, NodeReport, QueryError, ReplicaReport},
+    storage::{disks::UnopenedDisk, space::SpaceReport},
     uri,
 };
 use holdfast_api::types::{
@@ -30,7 +29,7 @@ pub(super) struct ClusterView {
     me: Node,
     catalogue: Arc<Catalogue>,
     meta: MetaStatus,
-    reports: BTreeMap<NodeId, Result<NodeReport, String>>,
+    reports: BTreeMap<NodeId, Result<NodeReport, QueryError>>,
     spaces: BTreeMap<DiskId, SpaceReport>,
     /// The disks of this node that did not open.
     unopened: Vec<UnopenedDisk>,
@@ -57,7 +56,7 @@ impl ClusterView {
             member.reports_of(nodes.clone()),
             member.metadata_faults(nodes.clone()),
             member.disk_space(nodes),
-            portals::refresh(member)
+            portals::refresh(member, &member.portals)
         );
         let mut silent_ms = BTreeMap::new();
         for (node, report) in &reports {
@@ -69,10 +68,18 @@ impl ClusterView {
         }
         let volumes = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let url = |volume: &Volume| {
-            Some((volume.id, uri::of_target(&portals::target(member, &catalogue, volume))?))
+            Some((
+                volume.id,
+                uri::of_target(&portals::target(
+                    &member.portals,
+                    member.me.id,
+                    &catalogue,
+                    volume,
+                ))?,
+            ))
         };
         Self {
-            me: member.me.clone(),
+            me: Node::clone(&member.me),
             meta: member.meta.status(),
             reports,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
@@ -156,7 +163,7 @@ impl ClusterView {
                 SchedulingState::Draining => NodeDuty::Draining,
             },
             online: report.is_some_and(Result::is_ok),
-            error: report.and_then(|report| report.as_ref().err().cloned()),
+            error: report.and_then(|report| report.as_ref().err()).map(ToString::to_string),
             silent_ms: self.silent_ms.get(&node.id).copied(),
             metadata_fault: self.metadata_faults.get(&node.id).cloned(),
             version: self.report(node.id).map(|report| report.version.clone()),

@@ -2,9 +2,9 @@
 
 use super::{default_replicas, errors, placement_rules, preconditions};
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::{PROPOSE_MAX, name_of},
+    context::NodeContext,
     security::volume_keys,
-    startup::lifecycle::name_of,
 };
 use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
@@ -118,7 +118,7 @@ pub(crate) async fn create(
         let (volume, rules) = (Box::new(new), rules.clone());
         if create.encrypted {
             errors::check_encryption_support(member).await?;
-            let wrapped = volume_keys::generate(member, volume.id).await;
+            let wrapped = volume_keys::generate(&member.security, volume.id).await;
             let wrapped = wrapped
                 .map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
             Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped })

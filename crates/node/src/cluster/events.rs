@@ -4,9 +4,9 @@
 //! `events` of the data directory, a JSON object a line, so that it outlives the process. What happened in the
 //! second before a crash may be missing there; the log has it, too.
 
-use crate::controllers::scrub::now;
+use crate::{clock::now, peer::LocalEvent};
 use holdfast_io::crashsafe;
-use serde::{Deserialize, Serialize};
+
 use std::{
     collections::VecDeque,
     io,
@@ -24,17 +24,6 @@ const RETAINED_MAX: usize = 4096;
 const RESPONSE_EVENTS_MAX: usize = 1000;
 /// What happens together is written together.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-
-/// Something that happened.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LocalEvent {
-    /// Counts the events of its node.
-    pub(crate) number: u64,
-    /// Milliseconds since 1970.
-    pub(crate) at_ms: u64,
-    /// One sentence that begins with what it is about.
-    pub(crate) what: String,
-}
 
 /// What happened on this node. Clones share it.
 #[derive(Clone)]

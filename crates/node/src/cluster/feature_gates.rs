@@ -2,37 +2,43 @@
 //! its part in the metadata group.
 
 use crate::{
-    cluster::context::{NodeContext, REPORT_MAX},
+    cluster::{Cluster, REPORT_MAX, name_of},
     peer::{NodeReport, PeerQuery},
-    startup::lifecycle::name_of,
 };
 
 /// The first release whose metadata group knows of replicas that come and go, and of nodes' duties.
 const FIRST_RELEASE_WITH_REPAIR: (u32, u32) = (0, 2);
 
+/// Why a feature cannot be used yet.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unsupported {
+    #[error("a node runs {0}")]
+    Release(String),
+    #[error("{0} is down or runs an earlier release")]
+    Unconfirmed(String),
+}
+
 /// Whether all that answered know such commands; else which release does not.
 pub(crate) fn all_support_repair<'a>(
     reports: impl IntoIterator<Item = &'a NodeReport>,
-) -> Result<(), String> {
+) -> Result<(), Unsupported> {
     let old =
         reports.into_iter().find(|report| release(&report.version) < FIRST_RELEASE_WITH_REPAIR);
     match old {
-        Some(report) => Err(format!("a node runs {}", report.version)),
+        Some(report) => Err(Unsupported::Release(report.version.clone())),
         None => Ok(()),
     }
 }
 
 /// Whether every registered node supports draining disks and moves within a node; else which one may not.
 /// The version does not tell, and a node that is down may run any release, so each one has to confirm.
-pub(crate) async fn all_support_disk_moves(member: &NodeContext) -> Result<(), String> {
-    if member.catalogue().uses_disk_moves() {
+pub(crate) async fn all_support_disk_moves(cluster: &Cluster) -> Result<(), Unsupported> {
+    if cluster.catalogue().uses_disk_moves() {
         return Ok(());
     }
-    let answers = member.query_all(PeerQuery::DiskMoves, REPORT_MAX).await;
+    let answers = cluster.query_all(PeerQuery::DiskMoves, REPORT_MAX).await;
     match answers.into_iter().find(|(_, answer)| answer.is_err()) {
-        Some((node, _)) => {
-            Err(format!("{} is down or runs an earlier release", name_of(member, node)))
-        }
+        Some((node, _)) => Err(Unsupported::Unconfirmed(name_of(cluster, node))),
         None => Ok(()),
     }
 }

@@ -3,25 +3,28 @@
 //! itself while the catalogue still names this node.
 
 use crate::{
-    cluster::context::NodeContext,
-    cluster::desired_state::{AttachMode, DesiredAttachment, has_moved, spec},
+    cluster::{
+        Cluster,
+        desired_state::{AttachMode, DesiredAttachment, has_moved, spec},
+        name_of,
+    },
     controllers::handover,
-    frontends::exports,
-    frontends::relay,
-    frontends::reservations,
-    frontends::shard_exports,
-    security::volume_keys::CachedVolumeKey,
-    startup::lifecycle::name_of,
+    frontends::{
+        attach_failures::AttachFailures,
+        exports::{self, ExportList},
+        relay, reservations, shard_exports,
+    },
+    security::{Security, volume_keys::CachedVolumeKey},
 };
 use holdfast_engine::{
     core::StopReason,
-    runtime::{AttachError, DetachError, ReplicaList},
+    runtime::{AttachError, DetachError, ReplicaList, ShardGone},
 };
 use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, Epoch, NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -41,52 +44,30 @@ const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
 /// Longest pause between attempts to hand an engine over: clients may wait during each.
 const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 
-/// The volumes attached to this node. Clones share them.
-#[derive(Clone, Default)]
-pub(crate) struct Attachments {
-    /// Why a volume that is attached here is not served, for those that are not.
-    waiting: Arc<Mutex<BTreeMap<VolumeId, String>>>,
-}
-
-impl Attachments {
-    fn reasons(&self) -> MutexGuard<'_, BTreeMap<VolumeId, String>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Volumes attached here that an attempt has failed to serve.
-    pub(crate) fn waiting(&self) -> Vec<VolumeId> {
-        self.reasons().keys().copied().collect()
-    }
-
-    /// What the attempt to serve this one failed with.
-    pub(crate) fn failure_reason(&self, volume: VolumeId) -> Option<String> {
-        self.reasons().get(&volume).cloned()
-    }
-
-    /// Whether that is news.
-    fn set_waiting(&self, volume: VolumeId, reason: Option<String>) -> bool {
-        match reason {
-            Some(reason) => self.reasons().insert(volume, reason.clone()) != Some(reason),
-            None => self.reasons().remove(&volume).is_some(),
-        }
-    }
+/// The handles that serving a volume needs. Clones share them.
+#[derive(Clone)]
+pub(crate) struct AttachmentHandles {
+    pub(crate) cluster: Cluster,
+    pub(crate) security: Arc<Security>,
+    pub(crate) exports: ExportList,
+    pub(crate) failures: AttachFailures,
 }
 
 /// Keeps the tasks, and what each is to bring about.
 pub(crate) struct AttachmentSupervisor {
-    member: NodeContext,
+    handles: AttachmentHandles,
     volumes: BTreeMap<VolumeId, watch::Sender<Option<DesiredAttachment>>>,
     tasks: JoinSet<()>,
 }
 
 impl AttachmentSupervisor {
-    pub(crate) fn new(member: NodeContext) -> Self {
-        Self { member, volumes: BTreeMap::new(), tasks: JoinSet::new() }
+    pub(crate) fn new(handles: AttachmentHandles) -> Self {
+        Self { handles, volumes: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
     /// Follows the catalogue.
     pub(crate) fn follow(&mut self, catalogue: &Catalogue) {
-        let me = self.member.me.id;
+        let me = self.handles.cluster.me.id;
         let mut wanted = BTreeMap::new();
         for volume in catalogue.volumes() {
             if let Some(now) = DesiredAttachment::of(volume, catalogue, me) {
@@ -102,8 +83,13 @@ impl AttachmentSupervisor {
         for (volume, wanted) in wanted {
             self.volumes.entry(volume).or_insert_with(|| {
                 let (told, wishes) = watch::channel(Some(wanted));
+                let AttachmentHandles { cluster, security, exports, failures } =
+                    self.handles.clone();
                 let one = AttachmentTask {
-                    member: self.member.clone(),
+                    cluster,
+                    security,
+                    exports,
+                    failures,
                     volume,
                     desired: wishes,
                     key: CachedVolumeKey::default(),
@@ -118,7 +104,10 @@ impl AttachmentSupervisor {
 
 /// One volume's task.
 struct AttachmentTask {
-    member: NodeContext,
+    cluster: Cluster,
+    security: Arc<Security>,
+    exports: ExportList,
+    failures: AttachFailures,
     volume: VolumeId,
     desired: watch::Receiver<Option<DesiredAttachment>>,
     key: CachedVolumeKey,
@@ -134,25 +123,29 @@ struct RunningEngine {
 }
 
 /// Why a volume is not served.
-struct AttachFailure {
-    reason: String,
+#[derive(Debug, thiserror::Error)]
+enum AttachFailure {
+    #[error("is waiting for its key: {0}")]
+    Key(#[from] holdfast_keys::KeyError),
+    #[error(transparent)]
+    Epoch(#[from] ProposeError),
+    #[error("unexpected response to an epoch grant: {0:?}")]
+    UnexpectedGrant(Box<CommandOutcome>),
+    #[error(transparent)]
+    Engine(#[from] AttachError),
+    #[error(transparent)]
+    Shard(#[from] ShardGone),
+}
+
+impl AttachFailure {
     /// The longest pause before the next attempt.
-    backoff_max: Duration,
-}
-
-impl From<String> for AttachFailure {
-    fn from(reason: String) -> Self {
-        Self { reason, backoff_max: RETRY_MAX }
-    }
-}
-
-impl From<&AttachError> for AttachFailure {
-    fn from(error: &AttachError) -> Self {
-        let longest = match error {
-            AttachError::Stopped { reason: StopReason::Suspect, .. } => RETRY_SUSPECT_MAX,
+    fn backoff_max(&self) -> Duration {
+        match self {
+            Self::Engine(AttachError::Stopped { reason: StopReason::Suspect, .. }) => {
+                RETRY_SUSPECT_MAX
+            }
             _ => RETRY_MAX,
-        };
-        Self { reason: error.to_string(), backoff_max: longest }
+        }
     }
 }
 
@@ -164,7 +157,7 @@ impl AttachmentTask {
             let (volume, access) = (self.volume, wanted.access);
             let turn_over =
                 move |_| async move { shard_exports::switch_attachment(volume, access) };
-            if self.member.shard.run(turn_over).await.is_err() {
+            if self.cluster.shard.run(turn_over).await.is_err() {
                 return;
             }
             if let AttachMode::Relay { attachment, .. } = access {
@@ -174,18 +167,19 @@ impl AttachmentTask {
             match self.attach(&wanted).await {
                 Ok(Some(serving)) => {
                     pause = RETRY_FIRST;
-                    self.member.attachments.set_waiting(self.volume, None);
-                    let (member, epoch) = (self.member.clone(), serving.volume.epoch);
+                    self.failures.set_waiting(self.volume, None);
+                    let (cluster, epoch) = (self.cluster.clone(), serving.volume.epoch);
                     tokio::select! {
-                        () = reservations::follow(&member, self.volume, Some(epoch)) => {}
+                        () = reservations::follow(&cluster, self.volume, Some(epoch)) => {}
                         () = self.watch(serving) => {}
                     }
-                    self.member.exports.withdraw(self.volume);
+                    self.exports.withdraw(self.volume);
                 }
                 // Something else is wanted by now.
                 Ok(None) => {}
-                Err(AttachFailure { reason, backoff_max: longest }) => {
-                    if self.member.attachments.set_waiting(self.volume, Some(reason.clone())) {
+                Err(failure) => {
+                    let (reason, longest) = (failure.to_string(), failure.backoff_max());
+                    if self.failures.set_waiting(self.volume, Some(reason.clone())) {
                         self.note(&format!("is not served yet: {reason}"));
                         tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
                     }
@@ -199,20 +193,20 @@ impl AttachmentTask {
             }
         }
         self.detach().await;
-        self.member.attachments.set_waiting(self.volume, None);
+        self.failures.set_waiting(self.volume, None);
         let volume = self.volume;
         // A shard that is gone has closed them all.
-        let _ = self.member.shard.run(move |_| async move { shard_exports::close(volume) }).await;
+        let _ = self.cluster.shard.run(move |_| async move { shard_exports::close(volume) }).await;
     }
 
     /// Passes I/O on until something else is wanted, or another attachment.
     async fn relay(&mut self, by: AttachmentNo) {
         // An engine may be left here that was not asked before. Clients stay if it has answered them.
-        if let Err(reason) = handover::pause(&self.member, self.volume).await {
-            tracing::debug!(volume = %self.volume, reason, "cannot pause the engine; stopping it anyway");
+        if let Err(reason) = handover::pause(&self.cluster, self.volume).await {
+            tracing::debug!(volume = %self.volume, %reason, "cannot pause the engine; stopping it anyway");
         }
         self.detach().await;
-        self.member.attachments.set_waiting(self.volume, None);
+        self.failures.set_waiting(self.volume, None);
         loop {
             let wanted = self.desired.borrow_and_update().clone();
             let Some(AttachMode::Relay { engine, read_only, attachment }) =
@@ -223,15 +217,15 @@ impl AttachmentTask {
             if attachment != by {
                 break;
             }
-            let Some(volume) = self.member.volume(self.volume) else { break };
+            let Some(volume) = self.cluster.volume(self.volume) else { break };
             let export = exports::export(&volume, read_only);
-            if relay::relay_to(&self.member, volume.id, engine, export, by).await.is_err() {
+            if relay::relay_to(&self.cluster, volume.id, engine, export, by).await.is_err() {
                 return;
             }
-            self.member.exports.publish(&volume, read_only, by);
-            let member = self.member.clone();
+            self.exports.publish(&volume, read_only, by);
+            let cluster = self.cluster.clone();
             let changed = tokio::select! {
-                () = reservations::follow(&member, self.volume, None) => return,
+                () = reservations::follow(&cluster, self.volume, None) => return,
                 changed = self.desired.changed() => changed,
             };
             if changed.is_err() {
@@ -239,15 +233,15 @@ impl AttachmentTask {
                 return std::future::pending().await;
             }
         }
-        self.member.exports.withdraw(self.volume);
-        let _ = relay::switch_to_local_engine(&self.member, self.volume).await;
+        self.exports.withdraw(self.volume);
+        let _ = relay::switch_to_local_engine(&self.cluster, self.volume).await;
     }
 
     /// Lets go of the engine, in favour of one on `to`, if that can be done now. Whether it was.
     async fn hand_over(&mut self, epoch: Epoch, to: NodeId) -> bool {
-        let name = name_of(&self.member, to);
-        self.member.exports.withdraw(self.volume);
-        match handover::hand_over(&self.member, self.volume, epoch, to).await {
+        let name = name_of(&self.cluster, to);
+        self.exports.withdraw(self.volume);
+        match handover::hand_over(&self.cluster, self.volume, epoch, to).await {
             Ok(()) => {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
                 self.note(&format!("its engine is moving to {name}; clients stay connected"));
@@ -257,15 +251,15 @@ impl AttachmentTask {
                 true
             }
             Err(reason) => {
-                tracing::warn!(volume = %self.volume, node = name, reason, "cannot move the engine to another node yet");
+                tracing::warn!(volume = %self.volume, node = name, %reason, "cannot move the engine to another node yet");
                 false
             }
         }
     }
 
     fn note(&self, what: &str) {
-        if let Some(volume) = self.member.volume(self.volume) {
-            self.member.events.record(format!("volume {}: {what}", volume.name));
+        if let Some(volume) = self.cluster.volume(self.volume) {
+            self.cluster.events.record(format!("volume {}: {what}", volume.name));
         }
     }
 
@@ -276,14 +270,14 @@ impl AttachmentTask {
     ) -> Result<Option<RunningEngine>, AttachFailure> {
         // What is left of an earlier engine.
         self.detach().await;
-        handover::wait_for_release(&self.member, self.volume).await;
+        handover::wait_for_release(&self.cluster, self.volume).await;
         let for_clients = wanted.access != AttachMode::Maintenance;
-        let encryption = self.key.for_engine(&self.member, self.volume, for_clients).await?;
+        let encryption = self.key.for_engine(&self.security, self.volume, for_clients).await?;
         let Some(granted) = self.acquire_epoch().await? else { return Ok(None) };
         let epoch = granted.epoch;
-        let member = self.member.clone();
-        let spec = spec(&granted, &member.catalogue(), wanted.access, encryption);
-        let attaching = member.shard.attach(spec);
+        let cluster = self.cluster.clone();
+        let spec = spec(&granted, &cluster.catalogue(), wanted.access, encryption);
+        let attaching = cluster.shard.attach(spec);
         tokio::pin!(attaching);
         let attached = loop {
             tokio::select! {
@@ -298,28 +292,28 @@ impl AttachmentTask {
                         continue;
                     }
                     // An engine that still recovers has nothing under way.
-                    let _ = member.shard.stop_engine(self.volume).await;
+                    let _ = cluster.shard.stop_engine(self.volume).await;
                     let _ = (&mut attaching).await;
                     return Ok(None);
                 }
             }
         };
-        attached.map_err(|error| AttachFailure::from(&error))?;
+        attached?;
         tracing::info!(volume = %granted.id, name = %granted.name, %epoch, "volume attached");
         if for_clients {
-            member.events.record(format!("volume {}: is served here", granted.name));
+            cluster.events.record(format!("volume {}: is served here", granted.name));
         }
         let serving = RunningEngine { volume: granted, access: wanted.access, replicas: None };
         if let Some(attachment) = wanted.access.attachment() {
-            let (id, here) = (self.volume, member.clone());
-            reservations::sync_catalogue(&member, id, epoch).await;
-            let open = member.shard.run(move |shard| async move {
+            let (id, here) = (self.volume, cluster.clone());
+            reservations::sync_catalogue(&cluster, id, epoch).await;
+            let open = cluster.shard.run(move |shard| async move {
                 if let Some(engine) = shard.volume(id) {
                     reservations::refresh(&here, id);
                     shard_exports::publish(id, engine, attachment);
                 }
             });
-            open.await.map_err(|gone| gone.to_string())?;
+            open.await?;
         }
         self.offer(&serving);
         Ok(Some(serving))
@@ -327,21 +321,21 @@ impl AttachmentTask {
 
     fn offer(&self, serving: &RunningEngine) {
         if let AttachMode::Clients { read_only, attachment } = serving.access {
-            self.member.exports.publish(&serving.volume, read_only, attachment);
+            self.exports.publish(&serving.volume, read_only, attachment);
         }
     }
 
     /// A new epoch; `None` when the volume is not (yet, or any more) attached here.
-    async fn acquire_epoch(&mut self) -> Result<Option<Volume>, String> {
-        let Some(volume) = self.member.volume(self.volume) else { return Ok(None) };
+    async fn acquire_epoch(&mut self) -> Result<Option<Volume>, AttachFailure> {
+        let Some(volume) = self.cluster.volume(self.volume) else { return Ok(None) };
         let mut expected: Epoch = volume.epoch;
         loop {
-            let node = self.member.me.id;
+            let node = self.cluster.me.id;
             let grant = Command::GrantEpoch { volume: self.volume, node, expected };
-            match self.member.propose(grant).await {
+            match self.cluster.propose(grant).await {
                 Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted)),
                 Ok(other) => {
-                    return Err(format!("unexpected response to an epoch grant: {other:?}"));
+                    return Err(AttachFailure::UnexpectedGrant(Box::new(other)));
                 }
                 // An earlier question of ours may have come through, or somebody else's.
                 Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => expected = held,
@@ -350,7 +344,7 @@ impl AttachmentTask {
                     tokio::time::sleep(RETRY_FIRST).await;
                     return Ok(None);
                 }
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error.into()),
             }
             if self.desired.has_changed().unwrap_or(true) {
                 return Ok(None);
@@ -360,7 +354,7 @@ impl AttachmentTask {
 
     /// Returns when the engine has stopped, or something is wanted that needs another one.
     async fn watch(&mut self, mut serving: RunningEngine) {
-        let mut changes = self.member.shard.changes();
+        let mut changes = self.cluster.shard.changes();
         let mut relays = BTreeSet::new();
         let (mut target, mut next, mut pause) = (None, Instant::now(), RETRY_MAX);
         loop {
@@ -373,7 +367,7 @@ impl AttachmentTask {
                         && !has_moved(&serving.volume, &wanted.replicas) => {}
                 _ => return,
             }
-            match self.member.serves(self.volume).await {
+            match self.cluster.serves(self.volume).await {
                 Ok(true) => {}
                 Ok(false) => {
                     self.note("its engine stopped and is restarting");
@@ -385,7 +379,7 @@ impl AttachmentTask {
             let size_bytes = wanted.size_bytes;
             if serving.replicas.as_ref() != Some(&wanted.replicas) {
                 serving.replicas = Some(wanted.replicas.clone());
-                if self.member.shard.set_replicas(self.volume, wanted.replicas).await.is_err() {
+                if self.cluster.shard.set_replicas(self.volume, wanted.replicas).await.is_err() {
                     return;
                 }
             }
@@ -393,7 +387,7 @@ impl AttachmentTask {
                 relays.clone_from(&wanted.relays);
                 let (volume, nodes) = (self.volume, wanted.relays);
                 let keep = move |_| async move { shard_exports::retain_relays(volume, &nodes) };
-                if self.member.shard.run(keep).await.is_err() {
+                if self.cluster.shard.run(keep).await.is_err() {
                     return;
                 }
             }
@@ -410,12 +404,12 @@ impl AttachmentTask {
                 next = Instant::now() + pause;
                 pause = (pause * 2).min(RETRY_HAND_OVER_MAX);
             }
-            let member = self.member.clone();
+            let cluster = self.cluster.clone();
             let grow = async {
                 if size_bytes <= serving.volume.size_bytes {
                     std::future::pending().await
                 }
-                member.shard.resize(self.volume, size_bytes / BLOCK_BYTES as u64).await
+                cluster.shard.resize(self.volume, size_bytes / BLOCK_BYTES as u64).await
             };
             tokio::select! {
                 grown = grow => match grown {
@@ -440,7 +434,7 @@ impl AttachmentTask {
     }
 
     async fn detach(&self) {
-        match self.member.shard.detach(self.volume).await {
+        match self.cluster.shard.detach(self.volume).await {
             Ok(()) | Err(DetachError::NotAttached(_)) => {}
             Err(error) => {
                 tracing::debug!(volume = %self.volume, %error, "cannot detach the volume")
@@ -456,9 +450,9 @@ mod tests {
     #[test]
     fn only_damaged_logs_are_waited_for_at_length() {
         let stopped = |reason| AttachError::Stopped { volume: VolumeId::from_u128(1), reason };
-        let longest = |error: &AttachError| AttachFailure::from(error).backoff_max;
-        assert_eq!(longest(&stopped(StopReason::Suspect)), RETRY_SUSPECT_MAX);
-        assert_eq!(longest(&stopped(StopReason::Fenced { promised: Epoch::new(2) })), RETRY_MAX);
+        let longest = |error: AttachError| AttachFailure::from(error).backoff_max();
+        assert_eq!(longest(stopped(StopReason::Suspect)), RETRY_SUSPECT_MAX);
+        assert_eq!(longest(stopped(StopReason::Fenced { promised: Epoch::new(2) })), RETRY_MAX);
         assert!(RETRY_MAX < RETRY_SUSPECT_MAX);
     }
 }

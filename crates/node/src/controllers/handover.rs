@@ -6,12 +6,12 @@
 //! the engine goes on, until the catalogue names another node after all.
 
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    frontends::relay,
-    frontends::shard_exports,
-    security::volume_keys,
+    cluster::{Cluster, PROPOSE_MAX},
+    frontends::{relay, shard_exports},
+    security::{KeyUnavailable, volume_keys},
 };
-use holdfast_meta::{Command, SchedulingState, Volume};
+use holdfast_engine::runtime::ShardGone;
+use holdfast_meta::{Command, ProposeError, SchedulingState, Volume};
 use holdfast_types::{Epoch, NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -29,48 +29,65 @@ const KEYS_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for engines to go before a node stops.
 const EVACUATE_MAX: Duration = Duration::from_secs(3);
 
+/// Why an engine stays on this node for now.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandoverError {
+    #[error("the node does not answer")]
+    TargetDown,
+    #[error(transparent)]
+    Key(#[from] KeyUnavailable),
+    #[error("its in-flight requests did not complete in time")]
+    PauseTimedOut,
+    #[error("the metadata group did not commit the change in time")]
+    CommitTimedOut,
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Shard(#[from] ShardGone),
+}
+
 /// Has the engine with this epoch let go, in favour of one on `to`. Clients wait when this returns;
 /// after an error the engine has gone on.
 pub(crate) async fn hand_over(
-    member: &NodeContext,
+    cluster: &Cluster,
     volume: VolumeId,
     epoch: Epoch,
     to: NodeId,
-) -> Result<(), String> {
-    let status = member.shard.status().await.map_err(|gone| gone.to_string())?;
+) -> Result<(), HandoverError> {
+    let status = cluster.shard.status().await?;
     if !status.peers.iter().any(|peer| peer.node == to && peer.alive) {
-        return Err("the node does not answer".to_owned());
+        return Err(HandoverError::TargetDown);
     }
-    volume_keys::can_serve(member, to, volume).await?;
+    volume_keys::can_serve(cluster, to, volume).await?;
     // Nothing stands still for a metadata group that cannot agree.
-    member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| error.to_string())?;
-    let handed = match pause(member, volume).await {
-        Ok(()) => propose(member, volume, epoch, to).await,
+    cluster.meta.read_barrier(PROPOSE_MAX).await?;
+    let handed = match pause(cluster, volume).await {
+        Ok(()) => propose(cluster, volume, epoch, to).await,
         Err(error) => Err(error),
     };
     if handed.is_err() {
-        let go_on = member.shard.run(move |_| async move { shard_exports::resume(volume) });
-        go_on.await.map_err(|gone| gone.to_string())?;
+        let go_on = cluster.shard.run(move |_| async move { shard_exports::resume(volume) });
+        go_on.await?;
     }
     handed
 }
 
 /// Has clients wait, once what they have asked is answered.
-pub(crate) async fn pause(member: &NodeContext, volume: VolumeId) -> Result<(), String> {
-    let pause = member.shard.run(move |_| async move {
+pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), HandoverError> {
+    let pause = cluster.shard.run(move |_| async move {
         let paused = timeout(PAUSE_MAX, shard_exports::pause(volume)).await;
-        paused.map_err(|_| "its in-flight requests did not complete in time".to_owned())
+        paused.map_err(|_| HandoverError::PauseTimedOut)
     });
-    pause.await.map_err(|gone| gone.to_string())?
+    pause.await?
 }
 
 /// Returns when no other node has an engine of the volume that is about to let go. It gives its leases
 /// back then; the next engine, if it fenced it before, would have to wait until they are over.
-pub(crate) async fn wait_for_release(member: &NodeContext, volume: VolumeId) {
-    let relays: Vec<NodeId> = member.catalogue().relays(volume).collect();
+pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
+    let relays: Vec<NodeId> = cluster.catalogue().relays(volume).collect();
     let gone = async {
         for node in relays {
-            while has_engine(member, node, volume).await {
+            while has_engine(cluster, node, volume).await {
                 sleep(POLL_INTERVAL).await;
             }
         }
@@ -81,15 +98,15 @@ pub(crate) async fn wait_for_release(member: &NodeContext, volume: VolumeId) {
 
 /// Before this node stops: engines go that clients on other nodes use through relays. Others stay, and
 /// serve again after the next start.
-pub(crate) async fn evacuate_engines(member: &NodeContext) {
-    let (me, catalogue) = (member.me.id, member.catalogue());
+pub(crate) async fn evacuate_engines(cluster: &Cluster) {
+    let (me, catalogue) = (cluster.me.id, cluster.catalogue());
     let mine = |volume: &&Volume| volume.attached.is_some_and(|attached| attached.node == me);
     let relayed = |volume: &&Volume| catalogue.relays(volume.id).next().is_some();
     let leaving: Vec<&Volume> = catalogue.volumes().filter(mine).filter(relayed).collect();
     if leaving.is_empty() {
         return;
     }
-    let Ok(status) = member.shard.status().await else { return };
+    let Ok(status) = cluster.shard.status().await else { return };
     let alive = |node: NodeId| status.peers.iter().any(|peer| peer.node == node && peer.alive);
     let stays =
         |node: NodeId| alive(node) && catalogue.scheduling_state(node) != SchedulingState::Draining;
@@ -100,19 +117,19 @@ pub(crate) async fn evacuate_engines(member: &NodeContext) {
     let homes: BTreeSet<_> = homes.collect();
     // Without an answer in time, the hand-over finds out.
     let keyless =
-        timeout(KEYS_MAX, volume_keys::nodes_without_key(member, homes)).await.unwrap_or_default();
+        timeout(KEYS_MAX, volume_keys::nodes_without_key(cluster, homes)).await.unwrap_or_default();
     let mut sent = Vec::new();
     for volume in leaving {
         let has_key = |node| !keyless.contains(&(volume.id, node));
         // With the moves so far, so that the engines spread.
-        let now = member.catalogue();
+        let now = cluster.catalogue();
         let best = now.next_engine_node(volume, |node| stays(node) && has_key(node));
         let Some(to) =
             best.or_else(|| now.next_engine_node(volume, |node| alive(node) && has_key(node)))
         else {
             continue;
         };
-        if let Err(error) = member.propose(Command::MoveEngine { volume: volume.id, to }).await {
+        if let Err(error) = cluster.propose(Command::MoveEngine { volume: volume.id, to }).await {
             tracing::debug!(%error, "cannot request an engine move; the remaining engines stay until the node stops");
             break;
         }
@@ -120,7 +137,7 @@ pub(crate) async fn evacuate_engines(member: &NodeContext) {
     }
     let gone = async {
         for volume in sent {
-            while is_leaving(member, volume).await {
+            while is_leaving(cluster, volume).await {
                 sleep(POLL_INTERVAL).await;
             }
         }
@@ -132,39 +149,39 @@ pub(crate) async fn evacuate_engines(member: &NodeContext) {
 
 /// Whether a move still needs this node. That the catalogue names another is not the end: the engine here has yet to
 /// give its leases back, which the next one would have to wait out, and clients here wait for their answers.
-async fn is_leaving(member: &NodeContext, volume: VolumeId) -> bool {
-    let catalogue = member.catalogue();
-    if catalogue.relays(volume).any(|node| node == member.me.id) {
-        return relay::is_connected(member, volume).await != Some(true);
+async fn is_leaving(cluster: &Cluster, volume: VolumeId) -> bool {
+    let catalogue = cluster.catalogue();
+    if catalogue.relays(volume).any(|node| node == cluster.me.id) {
+        return relay::is_connected(cluster, volume).await != Some(true);
     }
     let attached = catalogue.volume(volume).and_then(|now| now.attached);
-    match attached.is_some_and(|attached| attached.node == member.me.id) {
+    match attached.is_some_and(|attached| attached.node == cluster.me.id) {
         true => catalogue.moves_to(volume).is_some(),
-        false => has_engine(member, member.me.id, volume).await,
+        false => has_engine(cluster, cluster.me.id, volume).await,
     }
 }
 
-async fn has_engine(member: &NodeContext, node: NodeId, volume: VolumeId) -> bool {
-    member.report(node).await.is_ok_and(|report| report.engine(volume).is_some())
+async fn has_engine(cluster: &Cluster, node: NodeId, volume: VolumeId) -> bool {
+    cluster.report(node).await.is_ok_and(|report| report.engine(volume).is_some())
 }
 
 async fn propose(
-    member: &NodeContext,
+    cluster: &Cluster,
     volume: VolumeId,
     epoch: Epoch,
     to: NodeId,
-) -> Result<(), String> {
+) -> Result<(), HandoverError> {
     let asked =
-        timeout(COMMIT_WAIT_MAX, member.propose(Command::HandOver { volume, epoch, to })).await;
+        timeout(COMMIT_WAIT_MAX, cluster.propose(Command::HandOver { volume, epoch, to })).await;
     let reason = match asked {
         Ok(Ok(_)) => return Ok(()),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "the metadata group did not commit the change in time".to_owned(),
+        Ok(Err(error)) => error.into(),
+        Err(_) => HandoverError::CommitTimedOut,
     };
-    match member.volume(volume).and_then(|now| now.attached) {
+    match cluster.volume(volume).and_then(|now| now.attached) {
         // It may still come through. Clients do not wait for that: this engine ends then as it does
         // whenever the catalogue names another node.
-        Some(attached) if attached.node == member.me.id => Err(reason),
+        Some(attached) if attached.node == cluster.me.id => Err(reason),
         // It came through all the same, or somebody else's did.
         _ => Ok(()),
     }

@@ -7,12 +7,15 @@ mod replace_damaged;
 mod retire;
 
 use crate::{
-    NodeError,
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    controllers::attachments::AttachmentSupervisor,
-    controllers::registration::{declare_tags, register},
+    NodeError, PlacementConfig,
+    cluster::{Cluster, PROPOSE_MAX},
+    controllers::{
+        attachments::AttachmentSupervisor,
+        registration::{declare_tags, register},
+    },
+    storage::disks::DiskInventory,
 };
-use holdfast_engine::runtime::ShardStatus;
+use holdfast_engine::runtime::{ReplicaError, ShardStatus};
 use holdfast_meta::{
     Catalogue, Command, CommandOutcome, Incarnation, LifecyclePhase, ProposeError, Volume,
 };
@@ -34,7 +37,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the loop remembers.
 pub(crate) struct Reconciler {
-    member: NodeContext,
+    cluster: Cluster,
+    disks: DiskInventory,
+    placement: PlacementConfig,
     supervisor: AttachmentSupervisor,
     peers: Option<Vec<(NodeId, String)>>,
     /// Replicas whose loss has been said.
@@ -56,12 +61,19 @@ pub(crate) struct Reconciler {
 
 impl Reconciler {
     /// `registered` turns true when the catalogue knows this node and its disks.
-    pub(crate) fn new(member: NodeContext, registered: watch::Sender<bool>) -> Self {
-        let supervisor = AttachmentSupervisor::new(member.clone());
+    pub(crate) fn new(
+        cluster: Cluster,
+        disks: DiskInventory,
+        placement: PlacementConfig,
+        supervisor: AttachmentSupervisor,
+        registered: watch::Sender<bool>,
+    ) -> Self {
         let (lost, suspect, failed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         let (healing, tasks) = (BTreeMap::new(), JoinSet::new());
         Self {
-            member,
+            cluster,
+            disks,
+            placement,
             supervisor,
             peers: None,
             lost,
@@ -81,18 +93,18 @@ impl Reconciler {
     /// # Errors
     /// The node cannot be part of the cluster (any more).
     pub(crate) async fn run(mut self) -> Result<(), NodeError> {
-        let mut catalogues = self.member.meta.catalogue();
-        let mut changes = self.member.shard.changes();
+        let mut catalogues = self.cluster.meta.catalogue();
+        let mut changes = self.cluster.shard.changes();
         loop {
             let catalogue = catalogues.borrow_and_update().clone();
             changes.mark_unchanged();
             self.reconcile_peers(&catalogue).await?;
             self.supervisor.follow(&catalogue);
-            if register(&self.member).await? {
+            if register(&self.cluster, &self.disks).await? {
                 self.registered.send_if_modified(|registered| !std::mem::replace(registered, true));
             }
             self.reconcile_replicas(&catalogue).await?;
-            declare_tags(&self.member).await;
+            declare_tags(&self.cluster, &self.placement).await;
             tokio::select! {
                 changed = catalogues.changed() => if changed.is_err() { return Ok(()) },
                 changed = changes.changed() => if changed.is_err() { return Err(NodeError::shard_gone()) },
@@ -102,11 +114,11 @@ impl Reconciler {
     }
 
     async fn reconcile_peers(&mut self, catalogue: &Catalogue) -> Result<(), NodeError> {
-        let me = self.member.me.id;
+        let me = self.cluster.me.id;
         let others = catalogue.nodes().filter(|node| node.id != me && !node.peer.is_empty());
         let peers: Vec<_> = others.map(|node| (node.id, node.peer.clone())).collect();
         if self.peers.as_ref() != Some(&peers) {
-            let told = self.member.shard.set_peers(peers.clone()).await;
+            let told = self.cluster.shard.set_peers(peers.clone()).await;
             told.map_err(|_| NodeError::shard_gone())?;
             self.peers = Some(peers);
         }
@@ -114,7 +126,7 @@ impl Reconciler {
     }
 
     async fn reconcile_replicas(&mut self, catalogue: &Catalogue) -> Result<(), NodeError> {
-        let Ok(status) = self.member.shard.status().await else {
+        let Ok(status) = self.cluster.shard.status().await else {
             return Err(NodeError::shard_gone());
         };
         self.record_disk_failures(&status);
@@ -123,7 +135,7 @@ impl Reconciler {
         // Without the group there is nobody to ask or to tell; the next round tries again.
         let mut open = self.reconcile_promise_floors(&status).await?;
         open = open && self.update_label(catalogue, &status).await;
-        let me = self.member.me.id;
+        let me = self.cluster.me.id;
         self.retire(catalogue, &status);
         // What the catalogue says of a volume in doubt may be of the past.
         for volume in
@@ -142,7 +154,7 @@ impl Reconciler {
             if let Some(failure) = &disk.failure
                 && self.failed.insert(disk.disk)
             {
-                self.member.events.record(format!("disk {}: has failed: {failure}", disk.label));
+                self.cluster.events.record(format!("disk {}: has failed: {failure}", disk.label));
             }
         }
     }
@@ -161,12 +173,12 @@ impl Reconciler {
         if unsure.is_empty() && status.unfloored.is_empty() {
             return Ok(true);
         }
-        if self.member.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+        if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return Ok(false);
         }
-        let shard = &self.member.shard;
+        let shard = &self.cluster.shard;
         for volume in status.unfloored.iter().copied() {
-            let told = match self.member.volume(volume) {
+            let told = match self.cluster.volume(volume) {
                 Some(now) => shard.floor_leases(volume, now.epoch).await,
                 // It was deleted, and nobody reads from it.
                 None => shard.forget_leases(volume).await,
@@ -174,7 +186,7 @@ impl Reconciler {
             told.map_err(|_| NodeError::shard_gone())?;
         }
         for (disk, id, replica) in unsure {
-            match self.member.volume(id) {
+            match self.cluster.volume(id) {
                 Some(now) => self.set_floor(disk, &now, replica),
                 None => self.discard_orphan(disk, id, replica),
             }
@@ -183,7 +195,7 @@ impl Reconciler {
     }
 
     fn set_floor(&mut self, disk: DiskId, now: &Volume, replica: ReplicaId) {
-        let (shard, id, epoch) = (self.member.shard.clone(), now.id, now.epoch);
+        let (shard, id, epoch) = (self.cluster.shard.clone(), now.id, now.epoch);
         self.heal(replica, async move {
             if let Err(error) = shard.set_floor(disk, id, replica, epoch).await {
                 tracing::warn!(volume = %id, %replica, %error, "cannot send the current epoch to the replica");
@@ -195,8 +207,8 @@ impl Reconciler {
     /// was lost. Only on a disk that the cluster knows as this node's, and not when the catalogue itself
     /// was brought back: it may be older than the volume.
     fn discard_orphan(&mut self, disk: DiskId, id: VolumeId, replica: ReplicaId) {
-        let (me, incarnation) = (self.member.me.id, self.member.meta.status().incarnation);
-        let here = self.member.catalogue().disk(disk).is_some_and(|known| known.node == me);
+        let (me, incarnation) = (self.cluster.me.id, self.cluster.meta.status().incarnation);
+        let here = self.cluster.catalogue().disk(disk).is_some_and(|known| known.node == me);
         if !here || incarnation != Incarnation::default() {
             return;
         }
@@ -204,7 +216,7 @@ impl Reconciler {
     }
 
     fn discard(&mut self, disk: DiskId, id: VolumeId, replica: ReplicaId) {
-        let shard = self.member.shard.clone();
+        let shard = self.cluster.shard.clone();
         self.heal(replica, async move {
             match shard.discard_replica(disk, id, replica).await {
                 Ok(()) => tracing::info!(volume = %id, %replica, %disk, "damaged replica deleted: it is no longer needed"),
@@ -263,7 +275,7 @@ impl Reconciler {
                         None => return false,
                     }
                     if let Err(error) = self.create(volume, copy).await {
-                        tracing::warn!(volume = %volume.id, name = %volume.name, error, "cannot create a replica");
+                        tracing::warn!(volume = %volume.id, name = %volume.name, %error, "cannot create a replica");
                         return true;
                     }
                 }
@@ -276,7 +288,7 @@ impl Reconciler {
             }
             LifecyclePhase::Deleting => {
                 if here && let Err(error) = self.delete(volume, copy).await {
-                    tracing::warn!(volume = %volume.id, name = %volume.name, error, "cannot delete a replica yet");
+                    tracing::warn!(volume = %volume.id, name = %volume.name, %error, "cannot delete a replica yet");
                     return true;
                 }
                 self.propose(Command::ReplicaGone { volume: volume_id, replica }).await
@@ -292,8 +304,8 @@ impl Reconciler {
         volume: &Volume,
         copy: &holdfast_meta::ReplicaMember,
     ) -> Option<bool> {
-        self.member.meta.read_barrier(PROPOSE_MAX).await.ok()?;
-        let now = self.member.volume(volume.id).filter(|now| now.phase == LifecyclePhase::Active);
+        self.cluster.meta.read_barrier(PROPOSE_MAX).await.ok()?;
+        let now = self.cluster.volume(volume.id).filter(|now| now.phase == LifecyclePhase::Active);
         Some(now.is_some_and(|now| now.set.all().any(|held| held == copy)))
     }
 
@@ -327,14 +339,14 @@ impl Reconciler {
         }
         // As of now, and after the engine has asked: a change of an older generation would be
         // taken for the repetition of somebody else's, and move nothing.
-        if self.member.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+        if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return false;
         }
-        let now = self.member.volume(id);
+        let now = self.cluster.volume(id);
         let Some(command) = now.and_then(|now| sealing(&now, replica, held.heard)) else {
             return true;
         };
-        let sealed = match self.member.propose(command).await {
+        let sealed = match self.cluster.propose(command).await {
             Ok(CommandOutcome::Volume(sealed)) => sealed,
             Ok(other) => {
                 tracing::error!(?other, "unexpected response to a replica set change");
@@ -354,7 +366,7 @@ impl Reconciler {
         {
             return true;
         }
-        let (shard, disk) = (self.member.shard.clone(), copy.disk);
+        let (shard, disk) = (self.cluster.shard.clone(), copy.disk);
         self.heal(replica, async move {
             match shard.reset_replica(disk, id, replica, sealed.epoch).await {
                 Ok(()) => tracing::info!(
@@ -373,7 +385,7 @@ impl Reconciler {
         &self,
         volume: &Volume,
         copy: &holdfast_meta::ReplicaMember,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplicaError> {
         let new = NewVolume {
             volume: volume.id,
             replica: copy.replica,
@@ -381,10 +393,10 @@ impl Reconciler {
             // The log says it, from its first epoch on. That of the catalogue may be one that
             // the log has not come to, or another than those that were created before.
             blocks: 0,
-            encrypted: self.member.catalogue().wrapped_key(volume.id).is_some(),
+            encrypted: self.cluster.catalogue().wrapped_key(volume.id).is_some(),
         };
-        let created = self.member.shard.create_replica(copy.disk, new).await;
-        created.map_err(|error| error.to_string())?;
+        let created = self.cluster.shard.create_replica(copy.disk, new).await;
+        created?;
         tracing::info!(volume = %volume.id, name = %volume.name, replica = %copy.replica, disk = %copy.disk, "replica created");
         Ok(())
     }
@@ -393,16 +405,16 @@ impl Reconciler {
         &self,
         volume: &Volume,
         copy: &holdfast_meta::ReplicaMember,
-    ) -> Result<(), String> {
-        let deleted = self.member.shard.delete_replica(copy.disk, volume.id).await;
-        deleted.map_err(|error| error.to_string())?;
+    ) -> Result<(), ReplicaError> {
+        let deleted = self.cluster.shard.delete_replica(copy.disk, volume.id).await;
+        deleted?;
         tracing::info!(volume = %volume.id, name = %volume.name, replica = %copy.replica, disk = %copy.disk, "replica deleted");
         Ok(())
     }
 
     /// Whether the metadata group answered.
     async fn propose(&self, command: Command) -> bool {
-        match self.member.propose(command).await {
+        match self.cluster.propose(command).await {
             Ok(_) => true,
             Err(ProposeError::Rejected(reason)) => {
                 tracing::debug!(%reason, "the metadata group rejected a redundant replica report");

@@ -2,12 +2,13 @@
 //! what it is called, which disks it has.
 
 use crate::{
-    NodeError, cluster::context::NodeContext, cluster::feature_gates::all_support_repair,
-    storage::disk_format,
+    NodeError, PlacementConfig,
+    cluster::{Cluster, feature_gates::all_support_repair},
+    storage::{disk_format, disks::DiskInventory},
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
-    Command, Disk, Incarnation, MetaStatus, ProposeError, Rejected, ReplicaLabel, TagOwner,
+    Command, Disk, Incarnation, MetaStatus, Node, ProposeError, Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
 use std::{path::Path, time::Duration};
@@ -19,17 +20,17 @@ const LEAVE_MAX: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// This node cannot be part of the cluster as it is.
-pub(crate) async fn register(member: &NodeContext) -> Result<bool, NodeError> {
-    let catalogue = member.catalogue();
-    if catalogue.was_removed(member.me.id) {
+pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result<bool, NodeError> {
+    let catalogue = cluster.catalogue();
+    if catalogue.was_removed(cluster.me.id) {
         // The group may need this node's vote to go on without it: with one or two voters it does.
-        let (me, mut group) = (member.me.id, member.meta.watch_status());
+        let (me, mut group) = (cluster.me.id, cluster.meta.watch_status());
         let has_left = |now: &MetaStatus| !now.voters.contains(&me) && now.leader != Some(me);
         let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;
-        return Err(NodeError::Removed { node: member.me.id });
+        return Err(NodeError::Removed { node: cluster.me.id });
     }
-    if catalogue.node(member.me.id) != Some(&member.me) {
-        match member.propose(Command::PutNode(member.me.clone())).await {
+    if catalogue.node(cluster.me.id) != Some(&*cluster.me) {
+        match cluster.propose(Command::PutNode(Node::clone(&cluster.me))).await {
             Ok(_) => {}
             Err(ProposeError::Rejected(rejected)) => return Err(NodeError::NotTaken(rejected)),
             Err(error) => {
@@ -38,43 +39,40 @@ pub(crate) async fn register(member: &NodeContext) -> Result<bool, NodeError> {
             }
         }
     }
-    let Ok(status) = member.shard.status().await else { return Err(NodeError::shard_gone()) };
+    let Ok(status) = cluster.shard.status().await else { return Err(NodeError::shard_gone()) };
     let mut all = true;
     for disk in &status.disks {
-        all &= register_disk(member, disk).await;
+        all &= register_disk(cluster, disks, disk).await;
     }
     Ok(all)
 }
 
-async fn register_disk(member: &NodeContext, disk: &DiskStatus) -> bool {
-    let catalogue = member.catalogue();
+async fn register_disk(cluster: &Cluster, disks: &DiskInventory, disk: &DiskStatus) -> bool {
+    let catalogue = cluster.catalogue();
     let entry = Disk {
         id: disk.disk,
-        node: member.me.id,
+        node: cluster.me.id,
         path: disk.label.clone(),
-        capacity_bytes: member
-            .disks
-            .capacity_and_open_time(disk.disk)
-            .map_or(0, |(capacity, _)| capacity),
+        capacity_bytes: disks.capacity_and_open_time(disk.disk).map_or(0, |(capacity, _)| capacity),
     };
     if catalogue.disk(disk.disk) == Some(&entry) {
         // It may have been taken over since it was refused.
-        member.disks.set_unregistered(disk.disk, None);
+        disks.set_unregistered(disk.disk, None);
         return true;
     }
-    if member.disks.is_leaving(disk.disk) {
+    if disks.is_leaving(disk.disk) {
         return true;
     }
-    if let Some(reason) = refuse_foreign(member, disk) {
-        return unregistered(member, disk, reason);
+    if let Some(reason) = refuse_foreign(cluster, disk) {
+        return unregistered(disks, disk, reason);
     }
-    match member.propose(Command::PutDisk(entry)).await {
+    match cluster.propose(Command::PutDisk(entry)).await {
         Ok(_) => {
-            member.disks.set_unregistered(disk.disk, None);
+            disks.set_unregistered(disk.disk, None);
             true
         }
         Err(ProposeError::Rejected(rejected)) => {
-            unregistered(member, disk, rejection(&rejected, &disk.label))
+            unregistered(disks, disk, rejection(&rejected, &disk.label))
         }
         Err(error) => {
             tracing::debug!(disk = %disk.disk, %error, "a disk is not registered yet");
@@ -85,25 +83,25 @@ async fn register_disk(member: &NodeContext, disk: &DiskStatus) -> bool {
 
 /// Has the catalogue know what the settings say that this node and its disks are tagged with. What cannot be
 /// asked now is asked the next time.
-pub(crate) async fn declare_tags(member: &NodeContext) {
-    let (catalogue, places) = (member.catalogue(), &member.placement);
-    let mine = catalogue.disks().filter(|disk| disk.node == member.me.id);
+pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig) {
+    let catalogue = cluster.catalogue();
+    let mine = catalogue.disks().filter(|disk| disk.node == cluster.me.id);
     let disks = mine.map(|disk| {
-        let tags = places.disk_tags.get(Path::new(&disk.path)).cloned();
+        let tags = placement.disk_tags.get(Path::new(&disk.path)).cloned();
         (TagOwner::Disk(disk.id), tags.unwrap_or_default())
     });
-    let node = (TagOwner::Node(member.me.id), places.tags.clone());
+    let node = (TagOwner::Node(cluster.me.id), placement.tags.clone());
     let all = disks.chain([node]).filter(|(carrier, tags)| catalogue.tags(*carrier).0 != *tags);
     let changed: Vec<_> = all.collect();
-    if changed.is_empty() || catalogue.node(member.me.id).is_none() {
+    if changed.is_empty() || catalogue.node(cluster.me.id).is_none() {
         return;
     }
-    if let Err(old) = all_support_repair(member.reports().await.values()) {
-        tracing::debug!(old, "tags will not be registered until all nodes run this release");
+    if let Err(old) = all_support_repair(cluster.reports().await.values()) {
+        tracing::debug!(%old, "tags will not be registered until all nodes run this release");
         return;
     }
     for (carrier, tags) in changed {
-        if let Err(error) = member.propose(Command::DeclareTags { owner: carrier, tags }).await {
+        if let Err(error) = cluster.propose(Command::DeclareTags { owner: carrier, tags }).await {
             tracing::debug!(%error, "cannot register tags yet");
         }
     }
@@ -111,8 +109,8 @@ pub(crate) async fn declare_tags(member: &NodeContext) {
 
 /// A disk that is new to the cluster and holds replicas is not what it seems: it was
 /// another cluster's, or its node was removed from this one.
-fn refuse_foreign(member: &NodeContext, disk: &DiskStatus) -> Option<String> {
-    let catalogue = member.catalogue();
+fn refuse_foreign(cluster: &Cluster, disk: &DiskStatus) -> Option<String> {
+    let catalogue = cluster.catalogue();
     if catalogue.disk(disk.disk).is_some() || disk.replicas.is_empty() {
         return None;
     }
@@ -123,7 +121,8 @@ fn refuse_foreign(member: &NodeContext, disk: &DiskStatus) -> Option<String> {
             || replica_label
                 .is_some_and(|replica_label| Some(replica_label.cluster) == catalogue.cluster())
     };
-    if member.meta.status().incarnation != Incarnation::FIRST && disk.replicas.iter().any(is_ours) {
+    if cluster.meta.status().incarnation != Incarnation::FIRST && disk.replicas.iter().any(is_ours)
+    {
         return None;
     }
     let or = disk_format::overwrite_hint(Path::new(&disk.label), disk.disk);
@@ -143,8 +142,8 @@ fn rejection(rejected: &Rejected, path: &str) -> String {
 }
 
 /// Registered or not, the node goes on; an unregistered disk gets no replicas.
-fn unregistered(member: &NodeContext, disk: &DiskStatus, reason: String) -> bool {
-    if member.disks.set_unregistered(disk.disk, Some(reason.clone())) {
+fn unregistered(disks: &DiskInventory, disk: &DiskStatus, reason: String) -> bool {
+    if disks.set_unregistered(disk.disk, Some(reason.clone())) {
         tracing::error!(disk = %disk.disk, path = %disk.label, reason, "the cluster rejected a disk");
     }
     true

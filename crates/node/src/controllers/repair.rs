@@ -6,11 +6,13 @@
 
 use crate::{
     Config,
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    cluster::feature_gates::{all_support_disk_moves, all_support_repair},
+    cluster::{
+        Cluster, PROPOSE_MAX,
+        feature_gates::{all_support_disk_moves, all_support_repair},
+        name_of,
+    },
     peer::{MemberReport, NodeReport},
     security::{key_holders::KeyHolders, volume_keys},
-    startup::lifecycle::name_of,
     storage::space::SpaceReport,
 };
 use holdfast_meta::{
@@ -47,7 +49,8 @@ pub(crate) fn rules(config: &Config) -> RepairPolicy {
 /// The repair controller. It runs on the metadata leader and tracks how long replicas and nodes
 /// have been unreachable.
 pub(crate) struct RepairController {
-    member: NodeContext,
+    cluster: Cluster,
+    rules: RepairPolicy,
     missing: BTreeMap<ReplicaId, Instant>,
     silent: BTreeMap<NodeId, Instant>,
     /// Nodes that answered last time.
@@ -58,10 +61,18 @@ pub(crate) struct RepairController {
 }
 
 impl RepairController {
-    pub(crate) fn new(member: NodeContext) -> Self {
+    pub(crate) fn new(cluster: Cluster, rules: RepairPolicy) -> Self {
         let (missing, silent) = (BTreeMap::new(), BTreeMap::new());
         let key_holders = KeyHolders::default();
-        Self { member, missing, silent, answered: None, warned_old_release: false, key_holders }
+        Self {
+            cluster,
+            rules,
+            missing,
+            silent,
+            answered: None,
+            warned_old_release: false,
+            key_holders,
+        }
     }
 
     /// Runs until it is dropped.
@@ -70,7 +81,7 @@ impl RepairController {
         loop {
             tokio::time::sleep(pause).await;
             pause = PASS_INTERVAL;
-            match self.member.meta.status().leader == Some(self.member.me.id) {
+            match self.cluster.meta.status().leader == Some(self.cluster.me.id) {
                 true => {
                     if self.run_pass().await {
                         pause = FOLLOW_UP_INTERVAL;
@@ -88,10 +99,10 @@ impl RepairController {
     /// Whether anything changed.
     async fn run_pass(&mut self) -> bool {
         // What was decided on an old catalogue would be void, and this node may lead no more.
-        if self.member.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+        if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return false;
         }
-        let catalogue = self.member.catalogue();
+        let catalogue = self.cluster.catalogue();
         if catalogue.volumes().next().is_none() {
             return false;
         }
@@ -115,11 +126,11 @@ impl RepairController {
         let mut changed = false;
         for command in commands {
             let what = self.describe(&catalogue, &command);
-            match self.member.propose(command).await {
+            match self.cluster.propose(command).await {
                 Ok(_) => {
                     changed = true;
                     tracing::info!("{what}");
-                    self.member.events.record(what);
+                    self.cluster.events.record(what);
                 }
                 // Things have moved on since.
                 Err(ProposeError::Rejected(reason)) => {
@@ -138,7 +149,7 @@ impl RepairController {
     async fn plan(&mut self, catalogue: &Catalogue, mut sight: ObservedState) -> Vec<Command> {
         let mut asked = BTreeSet::new();
         loop {
-            let commands = plan(catalogue, &sight, self.member.rules, ReplicaId::random);
+            let commands = plan(catalogue, &sight, self.rules, ReplicaId::random);
             let homes = commands.iter().filter_map(|command| match command {
                 Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
                     Some((*volume, *to))
@@ -148,8 +159,8 @@ impl RepairController {
             let encrypted = homes.filter(|(volume, _)| catalogue.wrapped_key(*volume).is_some());
             let new: Vec<_> = encrypted.filter(|home| asked.insert(*home)).collect();
             let ask = |(volume, node)| {
-                let member = self.member.clone();
-                async move { volume_keys::can_serve(&member, node, volume).await }
+                let cluster = self.cluster.clone();
+                async move { volume_keys::can_serve(&cluster, node, volume).await }
             };
             let keyless = self.key_holders.lacking(&new, Instant::now(), ask).await;
             if keyless.is_empty() {
@@ -164,16 +175,17 @@ impl RepairController {
         catalogue: &Catalogue,
     ) -> (BTreeMap<NodeId, NodeReport>, Vec<SpaceReport>, bool) {
         let nodes = catalogue.nodes().map(|node| node.id).collect();
-        let disk_moves = async { all_support_disk_moves(&self.member).await.is_ok() };
-        tokio::join!(self.member.reports(), self.member.disk_space(nodes), disk_moves)
+        let disk_moves = async { all_support_disk_moves(&self.cluster).await.is_ok() };
+        tokio::join!(self.cluster.reports(), self.cluster.disk_space(nodes), disk_moves)
     }
 
     /// What is known of the cluster now, for whoever wants to know what would follow from it.
     pub(crate) async fn observe_cluster(
-        member: &NodeContext,
+        cluster: &Cluster,
+        rules: RepairPolicy,
         catalogue: &Catalogue,
     ) -> ObservedState {
-        let mut repair_controller = Self::new(member.clone());
+        let mut repair_controller = Self::new(cluster.clone(), rules);
         let (reports, spaces, disk_moves) = repair_controller.ask(catalogue).await;
         ObservedState {
             disk_moves,
@@ -185,12 +197,12 @@ impl RepairController {
     fn record_node_changes(&mut self, answer: BTreeSet<NodeId>) {
         let Some(before) = self.answered.replace(answer.clone()) else { return };
         for node in before.difference(&answer) {
-            self.member
+            self.cluster
                 .events
-                .record(format!("node {}: does not answer", name_of(&self.member, *node)));
+                .record(format!("node {}: does not answer", name_of(&self.cluster, *node)));
         }
         for node in answer.difference(&before) {
-            self.member.events.record(format!("node {}: answers", name_of(&self.member, *node)));
+            self.cluster.events.record(format!("node {}: answers", name_of(&self.cluster, *node)));
         }
     }
 
@@ -245,10 +257,10 @@ impl RepairController {
                 // Nothing new goes there.
                 sight.disks.insert(copy.disk, 0);
                 if known.is_none() && self.answered.is_some() {
-                    let node = name_of(&self.member, copy.node);
+                    let node = name_of(&self.cluster, copy.node);
                     let what =
                         format!("volume {volume}: the replica on {node} is too slow to vote");
-                    self.member.events.record(what);
+                    self.cluster.events.record(what);
                 }
             }
             let since = known.unwrap_or(now);
@@ -257,8 +269,7 @@ impl RepairController {
             sight.missing_ms.insert(copy.replica, missing_ms);
             // A disk that its node has been without for so long was exchanged for another.
             let without = |report: &NodeReport| {
-                failed(report, copy.disk)
-                    || !is_slow && missing_ms >= self.member.rules.replace_after_ms
+                failed(report, copy.disk) || !is_slow && missing_ms >= self.rules.replace_after_ms
             };
             if reports.get(&copy.node).is_some_and(without) {
                 sight.lost.insert(copy.replica);
@@ -286,7 +297,7 @@ impl RepairController {
             let known = catalogue.volume(volume);
             known.map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
         };
-        let node = |node| name_of(&self.member, node);
+        let node = |node| name_of(&self.cluster, node);
         match command {
             Command::AddReplica { volume, member, .. } => {
                 format!("volume {}: building a new replica on {}", name(*volume), node(member.node))
@@ -350,7 +361,7 @@ impl RepairController {
     fn disk(&self, catalogue: &Catalogue, disk: DiskId) -> String {
         catalogue.disk(disk).map_or_else(
             || disk.to_string(),
-            |disk| format!("{} on {}", disk.path, name_of(&self.member, disk.node)),
+            |disk| format!("{} on {}", disk.path, name_of(&self.cluster, disk.node)),
         )
     }
 }

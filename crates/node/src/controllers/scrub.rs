@@ -4,21 +4,23 @@
 //! This says which volume is due, and does what its [`Scrub`] wants. When each was done, and what was found, is in
 //! the file `scrubs` of the data directory: its version, then a line for each volume.
 
+pub(crate) mod compare;
 mod detached;
 
-use crate::{api::verify::compare_part, cluster::context::NodeContext};
+use crate::{ScrubConfig, clock::now_s, cluster::Cluster, peer::ScrubRecord};
+use compare::compare_part;
 pub(crate) use detached::scrubbing_node;
 use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals};
 use holdfast_io::crashsafe;
 use holdfast_meta::Volume;
 use holdfast_types::{BlockNo, VolumeId};
-use serde::{Deserialize, Serialize};
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 use tokio::sync::Notify;
 
@@ -30,36 +32,6 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// One that was broken off goes on after this time.
 const RESUME_DELAY: Duration = Duration::from_secs(600);
-
-/// How often, and how fast.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScrubConfig {
-    /// Each volume is read again after so long.
-    pub every_ms: u64,
-    /// Bytes of each replica that are read in a second at most.
-    pub bytes_per_s: u64,
-}
-
-impl Default for ScrubConfig {
-    fn default() -> Self {
-        Self { every_ms: 14 * 86_400_000, bytes_per_s: 32 << 20 }
-    }
-}
-
-/// What is known of a volume's scrubs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ScrubRecord {
-    /// When the last one ended, in seconds since 1970, or when the volume was first seen here.
-    pub(crate) at_s: u64,
-    /// Blocks that were compared; 0: there was none yet.
-    pub(crate) blocks: u64,
-    /// Bad copies of blocks that were written anew.
-    pub(crate) repaired: u64,
-    /// Other differences between replicas, and bad blocks that could not be written anew.
-    pub(crate) different: u64,
-    /// How much of the present one is done.
-    pub(crate) percent: Option<u8>,
-}
 
 /// Shared by whoever scrubs and whoever asks. Clones share it.
 #[derive(Clone)]
@@ -180,56 +152,46 @@ fn parse(text: &str) -> BTreeMap<VolumeId, ScrubRecord> {
     lines.filter_map(known).collect()
 }
 
-/// Since 1970: for people, and across restarts.
-#[expect(clippy::disallowed_methods, reason = "nothing is measured with it but days")]
-pub(crate) fn now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-}
-
-pub(crate) fn now_s() -> u64 {
-    now().as_secs()
-}
-
 /// Scrubs until it is dropped.
-pub(crate) async fn run(member: NodeContext, config: ScrubConfig) {
+pub(crate) async fn run(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubConfig) {
     let look_every =
         Duration::from_millis(config.every_ms / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
     loop {
-        while let Some(volume) = next(&member, config).await {
-            scrub(&member, &volume, config).await;
+        while let Some(volume) = next(&cluster, &scrubs, config).await {
+            scrub(&cluster, &scrubs, &volume, config).await;
         }
         tokio::select! {
             () = tokio::time::sleep(look_every) => {}
-            () = member.scrubs.woken.notified() => {}
+            () = scrubs.woken.notified() => {}
         }
     }
 }
 
 /// The volume that is due for longest, of those that are served here.
-async fn next(member: &NodeContext, config: ScrubConfig) -> Option<Volume> {
-    let status = member.shard.status().await.ok()?;
+async fn next(cluster: &Cluster, scrubs: &ScrubSchedule, config: ScrubConfig) -> Option<Volume> {
+    let status = cluster.shard.status().await.ok()?;
     let served = status.volumes.iter().filter(|volume| volume.stopped.is_none());
-    let catalogue = member.catalogue();
-    let unused = detached::volumes(&catalogue, member.me.id);
+    let catalogue = cluster.catalogue();
+    let unused = detached::volumes(&catalogue, cluster.me.id);
     let served: BTreeSet<VolumeId> = served.map(|volume| volume.volume).chain(unused).collect();
-    if member.scrubs.sync_volumes(&catalogue.volumes().map(|volume| volume.id).collect()) {
+    if scrubs.sync_volumes(&catalogue.volumes().map(|volume| volume.id).collect()) {
         // Or each restart would put the first scrub off.
-        save(member).await;
+        save(scrubs).await;
     }
-    let next = member.scrubs.take_next(&served, config.every_ms / 1000, Instant::now())?;
+    let next = scrubs.take_next(&served, config.every_ms / 1000, Instant::now())?;
     catalogue.volume(next).cloned()
 }
 
-async fn save(member: &NodeContext) {
-    let scrubs = member.scrubs.clone();
+async fn save(scrubs: &ScrubSchedule) {
+    let scrubs = scrubs.clone();
     let saved = tokio::task::spawn_blocking(move || scrubs.save()).await;
     if let Ok(Err(error)) = saved {
         tracing::warn!(%error, "cannot record which volumes were scrubbed");
     }
 }
 
-async fn scrub(member: &NodeContext, volume: &Volume, config: ScrubConfig) {
-    let (id, name, scrubs) = (volume.id, &volume.name, &member.scrubs);
+async fn scrub(cluster: &Cluster, scrubs: &ScrubSchedule, volume: &Volume, config: ScrubConfig) {
+    let (id, name) = (volume.id, &volume.name);
     let every = Duration::from_millis(config.every_ms);
     // However long one replica stays away, the others are read again in time.
     let unfinished = lock(&scrubs.unfinished).remove(&id).filter(|(_, at)| at.elapsed() < every);
@@ -237,17 +199,17 @@ async fn scrub(member: &NodeContext, volume: &Volume, config: ScrubConfig) {
     let (mut scrub, began) = unfinished.unwrap_or_else(|| {
         (Scrub::new(volume.size_bytes, PART_SLOTS, config.bytes_per_s), Instant::now())
     });
-    let ended = drive(member, id, &mut scrub).await;
+    let ended = drive(cluster, scrubs, id, &mut scrub).await;
     let ScrubTotals { blocks, repaired: mended, unrepaired: unmended, different } = scrub.totals();
     if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
-        member.events.record(format!(
+        cluster.events.record(format!(
             "volume {name}: scrub repaired {mended} bad copies of blocks and could not repair \
              {unmended}; {different} blocks differ between replicas"
         ));
     }
     if let Err(why) = ended {
         if is_new {
-            member.events.record(format!("volume {name}: scrub did not finish: {why}"));
+            cluster.events.record(format!("volume {name}: scrub did not finish: {why}"));
         }
         // Whoever has asked meanwhile gets a new one at once.
         if !lock(&scrubs.requested).contains_key(&id) {
@@ -263,23 +225,42 @@ async fn scrub(member: &NodeContext, volume: &Volume, config: ScrubConfig) {
     let different = different + unmended;
     let done = ScrubRecord { at_s: now_s(), blocks, repaired: mended, different, percent: None };
     scrubs.set(id, |known| *known = done);
-    save(member).await;
+    save(scrubs).await;
+}
+
+/// Why a scrub cannot continue now.
+#[derive(Debug, thiserror::Error)]
+enum Interruption {
+    #[error("the volume was deleted")]
+    Deleted,
+    #[error("another node is now responsible for scrubbing the volume")]
+    Moved,
+    #[error("the volume has no engine on this node to repair it")]
+    NoEngine,
+    /// A replica could not be compared, for this reason.
+    #[error("{0}")]
+    Incomplete(String),
 }
 
 /// Does what a scrub wants until it is done, or says why it cannot go on now.
-async fn drive(member: &NodeContext, id: VolumeId, scrub: &mut Scrub) -> Result<(), String> {
+async fn drive(
+    cluster: &Cluster,
+    scrubs: &ScrubSchedule,
+    id: VolumeId,
+    scrub: &mut Scrub,
+) -> Result<(), Interruption> {
     loop {
-        member.scrubs.set(id, |known| known.percent = Some(scrub.percent()));
+        scrubs.set(id, |known| known.percent = Some(scrub.percent()));
         // It takes hours, in which replicas and engines come and go.
-        let catalogue = member.catalogue();
-        let volume = catalogue.volume(id).ok_or("the volume was deleted")?;
-        if scrubbing_node(&catalogue, volume) != Some(member.me.id) {
-            return Err("another node is now responsible for scrubbing the volume".to_owned());
+        let catalogue = cluster.catalogue();
+        let volume = catalogue.volume(id).ok_or(Interruption::Deleted)?;
+        if scrubbing_node(&catalogue, volume) != Some(cluster.me.id) {
+            return Err(Interruption::Moved);
         }
         match scrub.step() {
             ScrubStep::Compare(slots) => {
                 let began = Instant::now();
-                let walked = compare_part(member, volume, slots).await;
+                let walked = compare_part(cluster, volume, slots).await;
                 let different = walked.found.intact_differences();
                 if different > 0 {
                     tracing::error!(
@@ -291,22 +272,22 @@ async fn drive(member: &NodeContext, id: VolumeId, scrub: &mut Scrub) -> Result<
                 scrub.compared(&walked, began.elapsed().as_millis() as u64);
             }
             ScrubStep::Repair(bad) => {
-                if !repair_blocks(member, volume, bad).await {
-                    return Err("the volume has no engine on this node to repair it".to_owned());
+                if !repair_blocks(cluster, volume, bad).await {
+                    return Err(Interruption::NoEngine);
                 }
             }
             ScrubStep::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
-            ScrubStep::Later(why) => return Err(why),
+            ScrubStep::Later(why) => return Err(Interruption::Incomplete(why)),
             ScrubStep::Done => return Ok(()),
         }
     }
 }
 
 /// Has blocks written anew; whether an engine has taken that on.
-async fn repair_blocks(member: &NodeContext, volume: &Volume, bad: Vec<BlockNo>) -> bool {
+async fn repair_blocks(cluster: &Cluster, volume: &Volume, bad: Vec<BlockNo>) -> bool {
     match volume.attached {
-        None => detached::repair_blocks(member, volume.id, bad).await,
-        Some(_) => matches!(member.shard.repair(volume.id, bad).await, Ok(true)),
+        None => detached::repair_blocks(cluster, volume.id, bad).await,
+        Some(_) => matches!(cluster.shard.repair(volume.id, bad).await, Ok(true)),
     }
 }
 

@@ -1,20 +1,20 @@
 //! Notes who votes in the metadata group when that has changed.
 
-use crate::{cluster::context::NodeContext, startup::lifecycle::name_of};
+use crate::cluster::{Cluster, name_of};
 use holdfast_types::NodeId;
 
 /// Runs until it is dropped. The node that leads the group speaks for all.
-pub(crate) async fn run(member: NodeContext) {
-    let mut status = member.meta.watch_status();
+pub(crate) async fn run(cluster: Cluster) {
+    let mut status = cluster.meta.watch_status();
     let mut known: Option<Vec<NodeId>> = None;
     loop {
         let now = status.borrow_and_update().clone();
         if !now.changing && known.as_ref() != Some(&now.voters) {
             let is_news = known.replace(now.voters.clone()).is_some_and(|known| !known.is_empty());
-            if is_news && now.leader == Some(member.me.id) {
+            if is_news && now.leader == Some(cluster.me.id) {
                 let names: Vec<String> =
-                    now.voters.iter().map(|id| name_of(&member, *id)).collect();
-                member
+                    now.voters.iter().map(|id| name_of(&cluster, *id)).collect();
+                cluster
                     .events
                     .record(format!("metadata group: the voters are now {}", names.join(", ")));
             }

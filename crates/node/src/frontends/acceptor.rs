@@ -1,14 +1,17 @@
 //! Accepts clients: negotiation runs here, on the control plane, and the
 //! socket then moves to its volume's shard for good. What concerns iSCSI alone is in
-//! [`initiators`](crate::initiators).
+//! [`iscsi_sessions`](super::iscsi_sessions).
 
 use crate::{
     IscsiConfig,
-    cluster::context::NodeContext,
-    frontends::admission::{self, Admission, AdmissionPermit, ClientOrigin},
-    frontends::clients::ClientHost,
-    frontends::partition_check::SectorSizeMismatches,
-    frontends::shard_exports::{self, ConnectionTarget as Slot},
+    frontends::{
+        admission::{Admission, AdmissionControl, AdmissionPermit, ClientOrigin},
+        clients::ClientHost,
+        partition_check::SectorSizeMismatches,
+        portals::Portals,
+        shard_exports::{self, ConnectionTarget as Slot},
+    },
+    peer::until_stopped,
     security::clients::{self, ClientCertificate},
 };
 use holdfast_block::BlockDevice;
@@ -22,7 +25,7 @@ use holdfast_frontend::{
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
-use std::{rc::Rc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
@@ -42,9 +45,10 @@ pub(crate) enum ClientProtocol {
 /// Accepts connections until the node stops.
 #[derive(Clone)]
 pub(crate) struct Acceptor {
-    pub(crate) member: NodeContext,
+    pub(crate) control: AdmissionControl,
+    pub(crate) portals: Arc<Portals>,
+    sector_mismatches: SectorSizeMismatches,
     handshakes: HandshakeLimiter,
-    pub(crate) connections: admission::ConnectionLimiter,
     /// Requests that wait longer are answered with an error.
     io_timeout: Option<Duration>,
     pub(crate) iscsi: IscsiConfig,
@@ -53,25 +57,26 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     pub(crate) fn new(
-        member: NodeContext,
-        connections: admission::ConnectionLimiter,
+        control: AdmissionControl,
+        portals: Arc<Portals>,
+        sector_mismatches: SectorSizeMismatches,
         io_timeout: Option<Duration>,
         iscsi: IscsiConfig,
         stopped: watch::Receiver<bool>,
     ) -> Self {
         let handshakes = HandshakeLimiter::default();
-        Self { member, handshakes, connections, io_timeout, iscsi, stopped }
+        Self { control, portals, sector_mismatches, handshakes, io_timeout, iscsi, stopped }
     }
 
     /// Begins to look after clients, for as long as the shard runs. To be called before
     /// anything is served.
     pub(crate) async fn monitor_clients(&self) -> Result<(), ShardGone> {
-        let (bytes, io_timeout) = (self.connections.client_bytes(), self.io_timeout);
+        let (bytes, io_timeout) = (self.control.connections.client_bytes(), self.io_timeout);
         let begin = move |_| {
             shard_exports::init(MemoryPool::new(bytes), io_timeout);
             monitor_clients()
         };
-        self.member.shard.spawn(begin).await
+        self.control.cluster.shard.spawn(begin).await
     }
 
     pub(crate) async fn accept(self, listener: Listener, protocol: ClientProtocol) {
@@ -102,13 +107,14 @@ impl Acceptor {
 
     async fn connection(self, mut stream: Stream, peer: Address, mut place: HandshakeSlot) {
         let limits = HandshakeLimits::default();
-        let (member, connections) = (self.member.clone(), self.connections.clone());
+
         let machine = ClientHost::of(&stream, &peer);
-        let (gate, required) = (&self.member.security.gate, clients::needs_tls(&member, &peer));
+        let (gate, required) =
+            (&self.control.security.gate, clients::needs_tls(&self.control.security, &peer));
         let is_near = peer.is_local();
         let peer = peer.to_string();
         let asks = ClientOrigin { address: peer.clone(), machine };
-        let admission = Admission::new(member, connections, place.ticket(), asks);
+        let admission = Admission::new(self.control.clone(), place.ticket(), asks);
         let upgraded =
             |stream: &Stream| drop(admission.certificate.set(ClientCertificate::of(stream)));
         let tls = match gate.is_secure().then(|| gate.nbd_config()).transpose() {
@@ -130,7 +136,7 @@ impl Acceptor {
             }
             Err(end @ (HandshakeEnd::Tls(_) | HandshakeEnd::TlsRequired)) => {
                 let deed = admission.audit_event("connect by NBD".to_owned());
-                return self.member.security.audit.refused(deed, &end.to_string());
+                return self.control.security.audit.refused(deed, &end.to_string());
             }
             Err(end) => {
                 return tracing::debug!(peer, %end, "NBD handshake ended without opening an export");
@@ -138,12 +144,12 @@ impl Acceptor {
         };
         let Some(pass) = admission.into_permit() else { return };
         if !is_near && !stream.is_tls() {
-            self.member.security.exposure.track_unauthenticated(&peer, &stream);
+            self.control.security.exposure.track_unauthenticated(&peer, &stream);
         }
-        clients::watch(&self.member, &stream);
+        clients::watch(&self.control.security, &stream);
         let socket = stream.detach();
-        let misfits = self.member.sector_mismatches.clone();
-        let serving = self.member.shard.spawn(move |shard| async move {
+        let misfits = self.sector_mismatches.clone();
+        let serving = self.control.cluster.shard.spawn(move |shard| async move {
             serve_here(&shard, &pass, socket, negotiated, &peer, &misfits).await;
             drop(pass);
         });
@@ -155,7 +161,7 @@ impl Acceptor {
     /// Makes every connection answer what it has and close. A client that does not
     /// take its replies is waited for no longer than [`CLOSE_MAX`].
     pub(crate) async fn close_connections(&self) {
-        let closing = self.member.shard.run(|_| async {
+        let closing = self.control.cluster.shard.run(|_| async {
             let all = shard_exports::all_connections();
             all.iter().for_each(Connections::stop);
             for connections in &all {
@@ -216,10 +222,4 @@ async fn serve_here(
         let engine: Rc<dyn BlockDevice> = engine;
         misfits.check(volume, &name, &engine).await;
     }
-}
-
-/// Resolves when the node stops.
-pub(crate) async fn until_stopped(mut stopped: watch::Receiver<bool>) {
-    // An error means that the sender is gone, and so is the node.
-    let _ = stopped.wait_for(|stopped| *stopped).await;
 }

@@ -2,20 +2,22 @@
 //! has a connection, and a volume that answers. Everyone else hears why not.
 
 use crate::{
-    cluster::context::NodeContext,
-    cluster::readers,
-    cluster::unavailability,
-    frontends::client_limits::ClientLimits,
-    frontends::clients::{ClientHost, ConnectionGuard},
-    frontends::export_name::{ExportLookup, ExportSelector},
-    frontends::exports,
-    security::clients::ClientCertificate,
-    startup::lifecycle::name_of,
+    cluster::{Cluster, name_of, readers},
+    frontends::{
+        attach_failures::AttachFailures,
+        client_limits::ClientLimits,
+        clients::{ClientHost, ClientRegistry, ConnectionGuard},
+        export_name::{ExportLookup, ExportSelector},
+        exports::{self, ExportList},
+        unavailability,
+    },
+    security::{Security, clients::ClientCertificate},
 };
 use holdfast_api::AuditEvent;
 use holdfast_frontend::{Export, Exports};
 use holdfast_link::handshakes::HandshakeTicket;
-use holdfast_meta::{Catalogue, Volume};
+use holdfast_meta::{Catalogue, Volume, VolumeName};
+use holdfast_trust::TrustError;
 use holdfast_types::{AttachmentNo, VolumeId};
 use std::{
     pin::Pin,
@@ -35,6 +37,32 @@ const SERVED_WAIT: Duration = Duration::from_secs(10);
 const CONNECTION_WAIT: Duration = Duration::from_secs(1);
 /// Between two looks at a volume that does not answer yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The handles that decide whether a client may open a volume. Clones share them.
+#[derive(Clone)]
+pub(crate) struct AdmissionControl {
+    pub(crate) cluster: Cluster,
+    pub(crate) security: Arc<Security>,
+    pub(crate) exports: ExportList,
+    pub(crate) clients: ClientRegistry,
+    pub(crate) failures: AttachFailures,
+    pub(crate) connections: ConnectionLimiter,
+}
+
+/// Why a client is refused. The client receives the text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("{0}")]
+    ConnectionLimit(String),
+    #[error("{0}")]
+    NotFound(String),
+    #[error(transparent)]
+    Forbidden(#[from] TrustError),
+    #[error(
+        "volume {name} {obstacle}; this node keeps retrying, see `holdfast volume show {name}`"
+    )]
+    Unavailable { name: VolumeName, obstacle: String },
+}
 
 /// The connections that there may be. Clones share them.
 #[derive(Clone, Debug)]
@@ -64,10 +92,13 @@ impl ConnectionLimiter {
         self.capacity.client_bytes
     }
 
-    pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, String> {
+    pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, Refusal> {
         let entered = timeout(CONNECTION_WAIT, self.slots.clone().acquire_owned()).await;
         // The semaphore is never closed.
-        entered.ok().and_then(Result::ok).ok_or_else(|| self.capacity.limit_reached_reason())
+        entered
+            .ok()
+            .and_then(Result::ok)
+            .ok_or_else(|| Refusal::ConnectionLimit(self.capacity.limit_reached_reason()))
     }
 }
 
@@ -90,8 +121,7 @@ struct ResolvedExport {
 
 /// The exports as one client meets them.
 pub(crate) struct Admission {
-    member: NodeContext,
-    connections: ConnectionLimiter,
+    control: AdmissionControl,
     ticket: HandshakeTicket,
     peer: ClientOrigin,
     decided: Mutex<AdmissionState>,
@@ -110,19 +140,11 @@ struct AdmissionState {
 
 impl Admission {
     pub(crate) fn new(
-        member: NodeContext,
-        connections: ConnectionLimiter,
+        control: AdmissionControl,
         ticket: HandshakeTicket,
         peer: ClientOrigin,
     ) -> Self {
-        Self {
-            member,
-            connections,
-            ticket,
-            peer,
-            decided: Mutex::default(),
-            certificate: OnceLock::new(),
-        }
+        Self { control, ticket, peer, decided: Mutex::default(), certificate: OnceLock::new() }
     }
 
     /// That of a client that was admitted.
@@ -136,7 +158,8 @@ impl Admission {
 
     /// What this client does, for the audit.
     pub(crate) fn audit_event(&self, what: String) -> AuditEvent {
-        let who = self.certificate.get().map(|it| it.owner(self.member.catalogue().grants()));
+        let who =
+            self.certificate.get().map(|it| it.owner(self.control.cluster.catalogue().grants()));
         AuditEvent {
             who: who.unwrap_or_else(|| "anybody".to_owned()),
             from: self.peer.address.clone(),
@@ -145,16 +168,20 @@ impl Admission {
     }
 
     /// See [`ClientCertificate::only_reads`].
-    fn only_reads(&self, catalogue: &Catalogue, volume: Option<VolumeId>) -> Result<bool, String> {
+    fn only_reads(
+        &self,
+        catalogue: &Catalogue,
+        volume: Option<VolumeId>,
+    ) -> Result<bool, TrustError> {
         self.certificate.get().map_or(Ok(false), |it| it.only_reads(catalogue.grants(), volume))
     }
 
-    async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), String> {
-        let slot = self.connections.enter().await?;
+    async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), Refusal> {
+        let slot = self.control.connections.enter().await?;
         // Who waits for this node does not dawdle: others may have its place meanwhile.
         let _aside = self.ticket.step_aside();
         let (volume, by, export) = self.served(&export.name).await?;
-        let (presence, machines) = self.member.clients.enter(volume, self.peer.machine);
+        let (presence, machines) = self.control.clients.enter(volume, self.peer.machine);
         if let Some(machines) = machines.filter(|_| !export.geometry.read_only) {
             let machines: Vec<String> = machines.iter().map(ToString::to_string).collect();
             tracing::warn!(
@@ -164,9 +191,9 @@ impl Admission {
                  them corrupts any file system that is not a cluster file system"
             );
         }
-        if self.member.security.gate.is_secure() {
+        if self.control.security.gate.is_secure() {
             let how = if export.geometry.read_only { ", read-only" } else { "" };
-            self.member
+            self.control
                 .security
                 .audit
                 .opened(self.audit_event(format!("open volume {}{how}", export.name)));
@@ -175,18 +202,21 @@ impl Admission {
     }
 
     /// The export, as soon as its volume answers.
-    async fn served(&self, name: &str) -> Result<(VolumeId, AttachmentNo, Export), String> {
-        let mut changes = self.member.exports.changes();
+    async fn served(&self, name: &str) -> Result<(VolumeId, AttachmentNo, Export), Refusal> {
+        let mut changes = self.control.exports.changes();
         let until = Instant::now() + SERVED_WAIT;
         loop {
             changes.mark_unchanged();
-            let Some(here) = self.here(name) else { return Err(self.not_found_reason(name)) };
+            let Some(here) = self.here(name) else {
+                return Err(Refusal::NotFound(self.not_found_reason(name)));
+            };
             let volume = here.volume.id;
-            let obstacle = unavailability::reason(&self.member, volume).await;
-            let obstacle = match (obstacle, self.member.exports.get(volume, here.attachment)) {
+            let obstacle =
+                unavailability::reason(&self.control.cluster, &self.control.failures, volume).await;
+            let obstacle = match (obstacle, self.control.exports.get(volume, here.attachment)) {
                 (None, Some(mut export)) => {
                     export.geometry.read_only |= here.read_only
-                        || self.only_reads(&self.member.catalogue(), Some(volume))?;
+                        || self.only_reads(&self.control.cluster.catalogue(), Some(volume))?;
                     let by = here.asked.attachment.map_or(AttachmentNo::ZERO, |_| here.attachment);
                     return Ok((volume, by, Export { name: name.to_owned(), ..export }));
                 }
@@ -194,11 +224,7 @@ impl Admission {
                 (Some(obstacle), _) => obstacle,
             };
             if Instant::now() >= until {
-                let name = here.asked.name;
-                return Err(format!(
-                    "volume {name} {obstacle}; this node keeps retrying, see `holdfast volume \
-                     show {name}`"
-                ));
+                return Err(Refusal::Unavailable { name: here.asked.name, obstacle });
             }
             // Whether something changed or not: look again.
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
@@ -208,7 +234,7 @@ impl Admission {
     /// What was asked for, if it is to be served here.
     fn here(&self, name: &str) -> Option<ResolvedExport> {
         let asked = ExportSelector::parse(name)?;
-        let catalogue = self.member.catalogue();
+        let catalogue = self.control.cluster.catalogue();
         let ExportLookup::Valid(volume) = asked.look_up(&catalogue) else { return None };
         let read_only = self.is_read_only(&catalogue, volume)?;
         let attachment = catalogue.attachment_no(volume.id);
@@ -217,11 +243,11 @@ impl Admission {
 
     /// Returns when this node has heard of what was asked for, or of everything until now; false if neither can be had.
     async fn sync_catalogue(&self, asked: &ExportSelector) -> bool {
-        let mut catalogues = self.member.meta.catalogue();
+        let mut catalogues = self.control.cluster.meta.catalogue();
         let heard =
             catalogues.wait_for(|now| asked.look_up(now) != ExportLookup::AttachmentUnknown);
         let all = async {
-            if self.member.meta.read_barrier(SERVED_WAIT).await.is_err() {
+            if self.control.cluster.meta.read_barrier(SERVED_WAIT).await.is_err() {
                 std::future::pending().await
             }
         };
@@ -245,7 +271,7 @@ impl Admission {
             }
             Some(volume @ Volume { attached: Some(attached), .. }) => {
                 let now = catalogue.attachment_no(volume.id);
-                let node = name_of(&self.member, attached.node);
+                let node = name_of(&self.control.cluster, attached.node);
                 let at = catalogue.node(attached.node).filter(|node| !node.nbd.is_empty());
                 let at = at.map(|at| format!(", at nbd://{}/{name}", at.nbd)).unwrap_or_default();
                 format!("the volume is attached to node {node} by attachment {now}{at}")
@@ -256,7 +282,7 @@ impl Admission {
 
     /// Whether this client may only read a volume; `None` if it is not to have it here.
     fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
-        let (attached, me) = (volume.attached?, self.member.me.id);
+        let (attached, me) = (volume.attached?, self.control.cluster.me.id);
         let here = attached.node == me || catalogue.relays(volume.id).any(|node| node == me);
         let read_only = attached.read_only || readers::is_reader(catalogue, volume, me);
         here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || read_only)
@@ -266,7 +292,7 @@ impl Admission {
 impl Exports for Admission {
     /// By the catalogue, which a node that has just started has before anything is served.
     fn list(&self) -> Vec<Export> {
-        let catalogue = self.member.catalogue();
+        let catalogue = self.control.cluster.catalogue();
         let here = catalogue.volumes().filter_map(|volume| {
             Some(exports::export(volume, self.is_read_only(&catalogue, volume)?))
         });
@@ -289,17 +315,21 @@ impl Exports for Admission {
         if name.is_empty() && !self.list().is_empty() {
             return Ok(());
         }
-        let catalogue = self.member.catalogue();
+        let catalogue = self.control.cluster.catalogue();
         let volume = ExportSelector::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
         let refused = |why: &String| {
-            self.member.security.audit.refused(self.audit_event(format!("open volume {name}")), why)
+            self.control
+                .security
+                .audit
+                .refused(self.audit_event(format!("open volume {name}")), why)
         };
-        self.only_reads(&catalogue, volume.map(|it| it.id)).map(drop).inspect_err(refused)
+        let permitted = self.only_reads(&catalogue, volume.map(|it| it.id));
+        permitted.map(drop).map_err(String::from).inspect_err(refused)
     }
 
     fn may_be_stale(&self, name: &str) -> bool {
         let Some(asked) = ExportSelector::parse(name) else { return false };
-        asked.look_up(&self.member.catalogue()) == ExportLookup::AttachmentUnknown
+        asked.look_up(&self.control.cluster.catalogue()) == ExportLookup::AttachmentUnknown
             && self.decided().heard.as_ref().is_none_or(|(heard, _)| heard != name)
     }
 
@@ -318,7 +348,7 @@ impl Exports for Admission {
                  exactly one volume"
                 .to_owned();
         }
-        let catalogue = self.member.catalogue();
+        let catalogue = self.control.cluster.catalogue();
         let asked = ExportSelector::parse(name);
         let standing = asked.as_ref().map(|asked| (asked, asked.look_up(&catalogue)));
         let volume = match standing {
@@ -343,13 +373,13 @@ impl Exports for Admission {
             }
         };
         let Some(attached) = volume.attached else {
-            let me = &self.member.me.name;
+            let me = &self.control.cluster.me.name;
             return format!(
                 "volume {name} is attached to no node; run `holdfast volume attach {name} \
                  --node {me}` to serve it here"
             );
         };
-        let node = name_of(&self.member, attached.node);
+        let node = name_of(&self.control.cluster, attached.node);
         match catalogue.node(attached.node).filter(|node| !node.nbd.is_empty()) {
             Some(at) => {
                 let nbd = &at.nbd;
@@ -373,7 +403,8 @@ impl Exports for Admission {
                     decided.pass = Some(pass);
                     Ok(export)
                 }
-                Err(reason) => {
+                Err(refusal) => {
+                    let reason = refusal.to_string();
                     tracing::info!(peer = self.peer.address, reason, "client refused");
                     Err(reason)
                 }

@@ -2,12 +2,13 @@
 //! its volume's shard for good.
 
 use crate::{
-    cluster::portals,
-    frontends::acceptor::{Acceptor, until_stopped},
-    frontends::admission::{Admission, ClientOrigin},
-    frontends::clients::ClientHost,
-    frontends::reservations,
-    frontends::shard_exports,
+    frontends::{
+        acceptor::Acceptor,
+        admission::{Admission, ClientOrigin},
+        clients::ClientHost,
+        portals, reservations, shard_exports,
+    },
+    peer::until_stopped,
 };
 use holdfast_engine::runtime::Shard;
 use holdfast_frontend::{
@@ -35,10 +36,19 @@ use tokio::runtime::Handle;
 ///
 /// # Errors
 /// It cannot be read, or says something that cannot be.
-pub(crate) fn credentials(file: &Path) -> Result<Credentials, String> {
+pub(crate) fn credentials(file: &Path) -> Result<Credentials, SecretsError> {
     let text = text::read(file, text::SMALL_BYTES_MAX)
-        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    Credentials::parse(&text).map_err(|error| format!("{}: {error}", file.display()))
+        .map_err(|error| SecretsError::Read(file.to_owned(), error))?;
+    Credentials::parse(&text).map_err(|error| SecretsError::Parse(file.to_owned(), error))
+}
+
+/// Why the file with the initiators' secrets cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SecretsError {
+    #[error("cannot read {path}: {1}", path = .0.display())]
+    Read(PathBuf, std::io::Error),
+    #[error("{path}: {1}", path = .0.display())]
+    Parse(PathBuf, iscsi::BadCredentials),
 }
 
 /// The volumes as one initiator meets them.
@@ -92,7 +102,7 @@ impl Targets for InitiatorTargets {
                 "the cluster is secure: initiators beyond loopback need --iscsi-secrets".to_owned()
             );
         }
-        self.secrets.as_deref().map(credentials).transpose()
+        self.secrets.as_deref().map(credentials).transpose().map_err(|error| error.to_string())
     }
 }
 
@@ -107,11 +117,11 @@ impl Acceptor {
         let machine = ClientHost::of(&stream, &peer);
         let came_by = stream.local_ip();
         let is_unproven = !peer.is_local() && self.iscsi.secrets.is_none();
-        let lacks_secret = is_unproven && self.member.security.gate.is_secure();
+        let lacks_secret = is_unproven && self.control.security.gate.is_secure();
         let peer = peer.to_string();
         let asks = ClientOrigin { address: peer.clone(), machine };
-        let (member, connections) = (self.member.clone(), self.connections.clone());
-        let admission = Admission::new(member, connections, place.ticket(), asks);
+
+        let admission = Admission::new(self.control.clone(), place.ticket(), asks);
         let login = async {
             let asking = self.initiator_targets(admission, came_by, lacks_secret).await;
             let negotiated = iscsi::negotiate(&mut stream, &asking).await;
@@ -133,16 +143,16 @@ impl Acceptor {
         let Some(pass) = admission.into_permit() else { return };
         let volume = pass.volume;
         if is_unproven {
-            self.member.security.exposure.track_unauthenticated(&peer, &stream);
+            self.control.security.exposure.track_unauthenticated(&peer, &stream);
         }
         let socket = stream.detach();
-        let (member, control) = (self.member.clone(), Handle::current());
+        let (cluster, control) = (self.control.cluster.clone(), Handle::current());
         let removable = self.iscsi.removable;
-        let serving = self.member.shard.spawn(move |shard| async move {
+        let serving = self.control.cluster.shard.spawn(move |shard| async move {
             let make = |target, port| {
                 let identity = UnitIdentity { volume, target, port, removable };
                 let unit = Unit::new(identity, shard.pool());
-                reservations::open(&member, control, volume, &unit);
+                reservations::open(&cluster, control, volume, &unit);
                 unit
             };
             serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
@@ -159,14 +169,15 @@ impl Acceptor {
         came_by: Option<IpAddr>,
         lacks_secret: bool,
     ) -> InitiatorTargets {
-        portals::refresh(&self.member).await;
-        let (member, catalogue) = (&self.member, self.member.catalogue());
+        portals::refresh(&self.control.cluster, &self.portals).await;
+        let (cluster, catalogue) = (&self.control.cluster, self.control.cluster.catalogue());
         let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
-        let mut targets: Vec<Target> =
-            attached.map(|volume| portals::target(member, &catalogue, volume)).collect();
+        let mut targets: Vec<Target> = attached
+            .map(|volume| portals::target(&self.portals, cluster.me.id, &catalogue, volume))
+            .collect();
         targets.sort_by(|a, b| a.name.cmp(&b.name));
-        let group = portals::portal_group_tag(&catalogue, member.me.id);
-        if let (Some(port), Some(ip)) = (member.portals.own.wildcard_port, came_by) {
+        let group = portals::portal_group_tag(&catalogue, cluster.me.id);
+        if let (Some(port), Some(ip)) = (self.portals.own.wildcard_port, came_by) {
             let own = targets.iter_mut().flat_map(|target| &mut target.portals);
             let address = SocketAddr::new(ip.to_canonical(), port).to_string();
             own.filter(|portal| portal.group == group)

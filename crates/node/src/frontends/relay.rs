@@ -2,8 +2,9 @@
 //! that it is passed on to.
 
 use crate::{
-    cluster::context::NodeContext, frontends::admission::ConnectionLimiter,
-    frontends::reservations, frontends::shard_exports,
+    cluster::Cluster,
+    frontends::{admission::ConnectionLimiter, exports::ExportList, reservations, shard_exports},
+    peer::RelayOrigin,
 };
 use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry};
 use holdfast_engine::runtime::{Shard, ShardGone};
@@ -32,19 +33,26 @@ use tokio::{
 const SERVED_WAIT: Duration = Duration::from_millis(1500);
 /// Between two looks at that, when nothing is said to have changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Why a relay gets no connection.
-const ATTACHMENT_ENDED: &str = "the volume is served by another attachment";
 /// Between two looks at whether a relay that is not offered any more is still used.
 const USAGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A node that relays, and what it knows of the volume.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RelayOrigin {
-    pub(crate) node: NodeId,
-    /// By which its clients came; zero if that has no number.
-    pub(crate) attachment: AttachmentNo,
-    /// Of its reservations.
-    pub(crate) fence: u64,
+/// Why a relay gets no connection to an engine.
+#[derive(Debug, thiserror::Error)]
+enum RelayError {
+    #[error("the volume is served by another attachment")]
+    AttachmentEnded,
+    #[error("the engine does not serve yet")]
+    NoEngine,
+    #[error("the volume is not served yet")]
+    NotServed,
+    #[error("the node does not relay the volume")]
+    NotARelay,
+    #[error("the volume is attached elsewhere")]
+    AttachedElsewhere,
+    #[error(transparent)]
+    Connection(#[from] greeting::GreetingError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
 }
 
 /// A relay of this node.
@@ -65,13 +73,13 @@ std::thread_local! {
 
 /// Has this node's clients of a volume served by the engine on that node.
 pub(crate) async fn relay_to(
-    member: &NodeContext,
+    cluster: &Cluster,
     id: VolumeId,
     engine: NodeId,
     export: Export,
     attachment: AttachmentNo,
 ) -> Result<(), ShardGone> {
-    let (me, geometry) = (member.me.id, export.geometry);
+    let (me, geometry) = (cluster.me.id, export.geometry);
     let begin = move |shard: Shard| async move {
         let known = ACTIVE_RELAYS.with_borrow(|all| {
             let passing = all.get(&id).filter(|passing| passing.attachment == attachment)?;
@@ -92,39 +100,42 @@ pub(crate) async fn relay_to(
         ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, passing));
         shard_exports::publish(id, relay.clone(), attachment);
         spawn_local(async move {
-            let connect = || connect(shard.clone(), me, engine.get(), (id, attachment));
+            let connect = || {
+                let connected = connect(shard.clone(), me, engine.get(), (id, attachment));
+                async { connected.await.map_err(|error| error.to_string()) }
+            };
             tokio::select! {
                 () = relay.run(connect) => {}
                 () = unused(&relay, withdrawn) => {}
             }
         });
     };
-    member.shard.run(begin).await
+    cluster.shard.run(begin).await
 }
 
 /// The engine is to be here: what the relay has under way goes to it, and those who use it change to
 /// the next device that is offered.
 pub(crate) async fn switch_to_local_engine(
-    member: &NodeContext,
+    cluster: &Cluster,
     volume: VolumeId,
 ) -> Result<(), ShardGone> {
-    let me = member.me.id;
+    let me = cluster.me.id;
     let end = move |_| async move {
         if let Some(passing) = ACTIVE_RELAYS.with_borrow_mut(|all| all.remove(&volume)) {
             passing.engine.set(me);
             passing.relay.engine_moved();
         }
     };
-    member.shard.run(end).await
+    cluster.shard.run(end).await
 }
 
 /// Whether the engine of a volume that is relayed here can be reached; `None` if it is not relayed.
-pub(crate) async fn is_connected(member: &NodeContext, volume: VolumeId) -> Option<bool> {
+pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<bool> {
     let is = move |_| async move {
         ACTIVE_RELAYS
             .with_borrow(|all| all.get(&volume).map(|passing| passing.relay.is_connected()))
     };
-    member.shard.run(is).await.ok().flatten()
+    cluster.shard.run(is).await.ok().flatten()
 }
 
 /// Resolves when nobody has the relay but the task that runs it.
@@ -141,21 +152,21 @@ async fn connect(
     me: NodeId,
     engine: NodeId,
     (volume, attachment): (VolumeId, AttachmentNo),
-) -> Result<Stream, String> {
+) -> Result<Stream, RelayError> {
     if engine != me {
         let purpose = match (attachment, reservations::fence(volume)) {
             (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { volume },
             (attachment, fence) => HelloPurpose::Reserved { volume, fence, attachment },
         };
         let connected = shard.connect(engine, purpose).await;
-        return connected.map_err(|error| error.to_string());
+        return Ok(connected?);
     }
     if !shard_exports::matches_attachment(volume, attachment) {
-        return Err(ATTACHMENT_ENDED.to_owned());
+        return Err(RelayError::AttachmentEnded);
     }
-    let device = shard.volume(volume).ok_or("the engine does not serve yet")?;
+    let device = shard.volume(volume).ok_or(RelayError::NoEngine)?;
     let pair = UnixStream::pair().and_then(|(a, b)| Ok((Stream::unix(a)?, Stream::unix(b)?)));
-    let (ours, theirs) = pair.map_err(|error| error.to_string())?;
+    let (ours, theirs) = pair?;
     let negotiated = negotiated(volume.to_string(), device.geometry());
     spawn_local(async move {
         let connections = shard_exports::connections();
@@ -179,23 +190,25 @@ fn negotiated(export: String, geometry: Geometry) -> Negotiated {
 
 /// Serves a node that relays a volume whose engine is here.
 pub(crate) async fn admit(
-    member: &NodeContext,
+    cluster: &Cluster,
+    exports: &ExportList,
     connections: &ConnectionLimiter,
     mut stream: Stream,
     passer: RelayOrigin,
     volume: VolumeId,
 ) {
     let RelayOrigin { node: from, attachment, fence } = passer;
-    let export = match served_here(member, from, volume).await {
+    let export = match served_here(cluster, exports, from, volume).await {
         Ok(export) => export,
-        Err(reason) => {
+        Err(error) => {
+            let reason = error.to_string();
             // Whoever does not wait for the reason does not get it.
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
             return;
         }
     };
-    let (me, socket, connections) = (member.me.id, stream.detach(), connections.clone());
-    let serving = member.shard.spawn(move |shard| async move {
+    let (me, socket, connections) = (cluster.me.id, stream.detach(), connections.clone());
+    let serving = cluster.shard.spawn(move |shard| async move {
         let mut stream = match socket.attach() {
             Ok(stream) => stream,
             Err(error) => return tracing::warn!(node = %from, %error, "cannot serve a relay"),
@@ -210,7 +223,7 @@ pub(crate) async fn admit(
             // Its clients came before the volume was taken over, or after, and this node has yet to hear of that.
             let _ = greeting::welcome(
                 &mut stream,
-                Welcome::Refused { reason: ATTACHMENT_ENDED.to_owned() },
+                Welcome::Refused { reason: RelayError::AttachmentEnded.to_string() },
             )
             .await;
             return;
@@ -219,7 +232,8 @@ pub(crate) async fn admit(
         // After the node's last connection has ended, which had a slot as well.
         let _slot = match connections.enter().await {
             Ok(slot) => slot,
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 tracing::warn!(node = %from, reason, "relay refused");
                 let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
                 return;
@@ -241,31 +255,32 @@ pub(crate) async fn admit(
 
 /// The volume, as soon as its engine serves here and that node relays it.
 async fn served_here(
-    member: &NodeContext,
+    cluster: &Cluster,
+    exports: &ExportList,
     from: NodeId,
     volume: VolumeId,
-) -> Result<Export, String> {
-    let mut changes = member.exports.changes();
+) -> Result<Export, RelayError> {
+    let mut changes = exports.changes();
     let until = Instant::now() + SERVED_WAIT;
     loop {
         changes.mark_unchanged();
-        let catalogue = member.catalogue();
+        let catalogue = cluster.catalogue();
         let attached = catalogue.volume(volume).and_then(|known| known.attached);
-        let here = attached.is_some_and(|attached| attached.node == member.me.id);
+        let here = attached.is_some_and(|attached| attached.node == cluster.me.id);
         let relays = catalogue.relays(volume).any(|node| node == from);
         if here
             && relays
-            && let Some(export) = member.exports.get(volume, catalogue.attachment_no(volume))
+            && let Some(export) = exports.get(volume, catalogue.attachment_no(volume))
         {
             return Ok(export);
         }
         if Instant::now() >= until {
             let reason = match here {
-                true if relays => "the volume is not served yet",
-                true => "the node does not relay the volume",
-                false => "the volume is attached elsewhere",
+                true if relays => RelayError::NotServed,
+                true => RelayError::NotARelay,
+                false => RelayError::AttachedElsewhere,
             };
-            return Err(reason.to_owned());
+            return Err(reason);
         }
         // Whether something changed or not: look again.
         let _ = timeout(POLL_INTERVAL, changes.changed()).await;

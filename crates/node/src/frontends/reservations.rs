@@ -6,10 +6,8 @@
 //! ([ADR 0026](../../../docs/adr/0026-reservations-are-enforced-where-writes-are-ordered.md)).
 
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
-    cluster::feature_gates::all_support_repair,
-    cluster::portals,
-    frontends::shard_exports,
+    cluster::{Cluster, PROPOSE_MAX, feature_gates::all_support_repair},
+    frontends::{portals, shard_exports},
 };
 use holdfast_block::{BlockDevice, Context, Op, Priority, Request};
 use holdfast_frontend::scsi::{DecisionCallback, DecisionError, ReservationRegistry, Unit};
@@ -55,8 +53,8 @@ pub(crate) fn fence(volume: VolumeId) -> u64 {
 }
 
 /// Takes over what the catalogue has. On the volume's shard, where it is read, so that what is older never comes later.
-pub(crate) fn refresh(member: &NodeContext, volume: VolumeId) -> u64 {
-    let catalogue = member.catalogue();
+pub(crate) fn refresh(cluster: &Cluster, volume: VolumeId) -> u64 {
+    let catalogue = cluster.catalogue();
     let now = catalogue.reservations(volume);
     let (table, unit) = VOLUME_RESERVATIONS.with_borrow_mut(|all| {
         let known = all.entry(volume).or_default();
@@ -68,22 +66,22 @@ pub(crate) fn refresh(member: &NodeContext, volume: VolumeId) -> u64 {
     let fence = table.fence;
     if let Some(unit) = unit {
         unit.set_reservations(table);
-        unit.set_paths(portals::paths(&catalogue, volume, member.me.id));
+        unit.set_paths(portals::paths(&catalogue, volume, cluster.me.id));
     }
     fence
 }
 
 /// The first initiator has come to a volume. On its shard.
-pub(crate) fn open(member: &NodeContext, control: Handle, volume: VolumeId, unit: &Rc<Unit>) {
+pub(crate) fn open(cluster: &Cluster, control: Handle, volume: VolumeId, unit: &Rc<Unit>) {
     VOLUME_RESERVATIONS
         .with_borrow_mut(|all| all.entry(volume).or_default().unit = Rc::downgrade(unit));
-    unit.set_registry(Rc::new(ReservationProposer { member: member.clone(), control, volume }));
-    refresh(member, volume);
+    unit.set_registry(Rc::new(ReservationProposer { cluster: cluster.clone(), control, volume }));
+    refresh(cluster, volume);
 }
 
 /// Passes initiators' questions on to the metadata group.
 struct ReservationProposer {
-    member: NodeContext,
+    cluster: Cluster,
     /// Where the control plane runs.
     control: Handle,
     volume: VolumeId,
@@ -96,49 +94,49 @@ impl ReservationRegistry for ReservationProposer {
         change: Option<ReservationChange>,
         done: DecisionCallback,
     ) {
-        let decided = self.control.spawn(decide(self.member.clone(), self.volume, by, change));
+        let decided = self.control.spawn(decide(self.cluster.clone(), self.volume, by, change));
         spawn_local(async move { done(decided.await.unwrap_or(Err(DecisionError::Unavailable))) });
     }
 }
 
 async fn decide(
-    member: NodeContext,
+    cluster: Cluster,
     volume: VolumeId,
     by: InitiatorNexus,
     change: Option<ReservationChange>,
 ) -> Result<(), DecisionError> {
     let fence = match change {
-        Some(change) => reserve(&member, volume, by, change).await?,
+        Some(change) => reserve(&cluster, volume, by, change).await?,
         None => 0,
     };
     // As of now: this node may not have heard yet.
-    member.meta.read_barrier(PROPOSE_MAX).await.map_err(|_| DecisionError::Unavailable)?;
-    let mut catalogues = member.meta.catalogue();
+    cluster.meta.read_barrier(PROPOSE_MAX).await.map_err(|_| DecisionError::Unavailable)?;
+    let mut catalogues = cluster.meta.catalogue();
     let enforced = catalogues.wait_for(|now| now.enforces(volume, fence));
     if timeout(ENFORCE_MAX, enforced).await.is_err() {
         tracing::warn!(%volume, "the volume's engine did not enforce a reservation in time");
         return Err(DecisionError::Unavailable);
     }
-    let told = member.clone();
-    let tell = member.shard.run(move |_| async move { refresh(&told, volume) });
+    let told = cluster.clone();
+    let tell = cluster.shard.run(move |_| async move { refresh(&told, volume) });
     tell.await.map_err(|_| DecisionError::Unavailable)?;
     Ok(())
 }
 
 /// The fence of what was decided.
 async fn reserve(
-    member: &NodeContext,
+    cluster: &Cluster,
     volume: VolumeId,
     by: InitiatorNexus,
     change: ReservationChange,
 ) -> Result<u64, DecisionError> {
-    if *member.catalogue().reservations(volume) == Reservations::default()
-        && let Err(old) = all_support_repair(member.reports().await.values())
+    if *cluster.catalogue().reservations(volume) == Reservations::default()
+        && let Err(old) = all_support_repair(cluster.reports().await.values())
     {
-        tracing::warn!(%volume, old, "reservations require a later release on all nodes");
+        tracing::warn!(%volume, %old, "reservations require a later release on all nodes");
         return Err(DecisionError::Unavailable);
     }
-    match member.propose(Command::Reserve { volume, by, change }).await {
+    match cluster.propose(Command::Reserve { volume, by, change }).await {
         Ok(CommandOutcome::Reserved { fence }) => Ok(fence),
         Err(ProposeError::Rejected(Rejected::Reservation(refused))) => {
             Err(DecisionError::Refused(refused))
@@ -152,35 +150,35 @@ async fn reserve(
 
 /// Returns when this node knows what was decided before that epoch was granted: an engine serves nobody
 /// before that.
-pub(crate) async fn sync_catalogue(member: &NodeContext, volume: VolumeId, epoch: Epoch) {
+pub(crate) async fn sync_catalogue(cluster: &Cluster, volume: VolumeId, epoch: Epoch) {
     let knows = |held: &holdfast_meta::Volume| held.epoch >= epoch;
     // The sender lives as long as the group.
-    let _ = member.meta.catalogue().wait_for(|now| now.volume(volume).is_none_or(knows)).await;
+    let _ = cluster.meta.catalogue().wait_for(|now| now.volume(volume).is_none_or(knows)).await;
 }
 
 /// Follows the catalogue while a volume is served here. `engine` is the epoch of its engine, if that is here.
-pub(crate) async fn follow(member: &NodeContext, volume: VolumeId, engine: Option<Epoch>) {
-    let mut catalogues = member.meta.catalogue();
+pub(crate) async fn follow(cluster: &Cluster, volume: VolumeId, engine: Option<Epoch>) {
+    let mut catalogues = cluster.meta.catalogue();
     let (mut last, mut enforced) = (None, 0);
     loop {
         let now = {
             let catalogue = catalogues.borrow_and_update();
             (
                 catalogue.reservations(volume).clone(),
-                portals::paths(&catalogue, volume, member.me.id),
+                portals::paths(&catalogue, volume, cluster.me.id),
             )
         };
         let fence = now.0.fence;
         if last.as_ref() != Some(&now) {
-            let told = member.clone();
-            let tell = member.shard.run(move |_| async move { refresh(&told, volume) });
+            let told = cluster.clone();
+            let tell = cluster.shard.run(move |_| async move { refresh(&told, volume) });
             if tell.await.is_err() {
                 return std::future::pending().await;
             }
             last = Some(now);
         }
         let behind = match engine {
-            Some(epoch) if fence > enforced => match enforce(member, volume, epoch).await {
+            Some(epoch) if fence > enforced => match enforce(cluster, volume, epoch).await {
                 Some(up_to) => {
                     enforced = up_to;
                     false
@@ -197,9 +195,9 @@ pub(crate) async fn follow(member: &NodeContext, volume: VolumeId, engine: Optio
 }
 
 /// Ends what reservations do not allow any more, and says so; up to which fence.
-async fn enforce(member: &NodeContext, volume: VolumeId, epoch: Epoch) -> Option<u64> {
-    let here = member.clone();
-    let end = member.shard.run(move |_| async move {
+async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u64> {
+    let here = cluster.clone();
+    let end = cluster.shard.run(move |_| async move {
         let fence = refresh(&here, volume);
         // Nodes that relay come back when they know as much.
         shard_exports::retain_relays(volume, &BTreeSet::new());
@@ -207,7 +205,7 @@ async fn enforce(member: &NodeContext, volume: VolumeId, epoch: Epoch) -> Option
         drain_in_flight(&device).await.then_some(fence)
     });
     let fence = end.await.ok().flatten()?;
-    match member.propose(Command::Enforce { volume, epoch, fence }).await {
+    match cluster.propose(Command::Enforce { volume, epoch, fence }).await {
         Ok(_) => Some(fence),
         // Another engine is in force, or about to be.
         Err(error) => {

@@ -1,7 +1,6 @@
 //! Takes the connections of other nodes.
 
 use super::{NodeIdentity, query};
-use crate::{frontends::acceptor::until_stopped, frontends::relay::RelayOrigin};
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_io::net::{Address, Listener, Stream};
 use holdfast_link::{
@@ -27,6 +26,16 @@ use tokio::sync::{Semaphore, watch};
 const CONNECTIONS_MAX: usize = 8192;
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// A node that relays, and what it knows of the volume.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RelayOrigin {
+    pub(crate) node: NodeId,
+    /// By which its clients came; zero if that has no number.
+    pub(crate) attachment: AttachmentNo,
+    /// Of its reservations.
+    pub(crate) fence: u64,
+}
 
 /// Who answers what other nodes ask on the control plane.
 pub(crate) trait PeerHandler: Send + Sync + 'static {
@@ -176,4 +185,10 @@ impl PeerListener {
             }
         }
     }
+}
+
+/// Resolves when the node stops.
+pub(crate) async fn until_stopped(mut stopped: watch::Receiver<bool>) {
+    // An error means that the sender is gone, and so is the node.
+    let _ = stopped.wait_for(|stopped| *stopped).await;
 }

@@ -1,7 +1,7 @@
 //! Asks other nodes: one request, one answer, over connections that are kept. Each
 //! connection carries one request at a time, so that a slow answer holds up no other.
 
-use super::{NodeIdentity, PeerQuery, PeerResponse, query};
+use super::{NodeIdentity, PeerQuery, PeerResponse, QueryError, query};
 use holdfast_io::net::Stream;
 use holdfast_link::greeting;
 use holdfast_meta::{BoxFuture, Transport};
@@ -54,11 +54,11 @@ impl PeerPool {
         address: &str,
         question: &PeerQuery,
         within: Duration,
-    ) -> Result<PeerResponse, String> {
+    ) -> Result<PeerResponse, QueryError> {
         let request = query::encode_query(question);
         match timeout(within, self.exchange(Some(node), address, request)).await {
             Ok(answer) => query::decode_response(&answer?),
-            Err(_) => Err(format!("no answer within {} ms", within.as_millis())),
+            Err(_) => Err(QueryError::TimedOut { within_ms: within.as_millis() }),
         }
     }
 
@@ -67,7 +67,7 @@ impl PeerPool {
         to: Option<NodeId>,
         address: &str,
         request: Vec<u8>,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, QueryError> {
         // The peer may have restarted since; then a fresh connection is tried, once.
         if let Some(mut idle) = self.take_idle(to, address)
             && let Ok(answer) = once(&mut idle.stream, &request).await
@@ -83,7 +83,7 @@ impl PeerPool {
 
     /// Goes on when the caller gives up, for the next one: Raft waits no longer than a heartbeat, and with TLS a
     /// connection takes four round trips.
-    async fn dial(&self, to: Option<NodeId>, address: &str) -> Result<IdleConnection, String> {
+    async fn dial(&self, to: Option<NodeId>, address: &str) -> Result<IdleConnection, QueryError> {
         let cluster = self.identity.cluster();
         let hello = Hello {
             version: PROTOCOL_VERSION,
@@ -96,11 +96,11 @@ impl PeerPool {
         tokio::spawn(async move {
             let dialled = links.identity.gate.dial(&address, &hello).await;
             let dialled = dialled.map(|(stream, node)| IdleConnection { stream, node, cluster });
-            if let Err(Ok(unused)) = tell.send(dialled.map_err(|error| error.to_string())) {
+            if let Err(Ok(unused)) = tell.send(dialled.map_err(QueryError::from)) {
                 links.put_idle(&address, unused);
             }
         });
-        told.await.map_err(|_| "the node is shutting down")?
+        told.await.map_err(|_| QueryError::ShuttingDown)?
     }
 
     fn idle(&self) -> MutexGuard<'_, HashMap<String, Vec<IdleConnection>>> {
@@ -134,7 +134,7 @@ impl PeerPool {
     }
 }
 
-async fn once(stream: &mut Stream, request: &[u8]) -> Result<Vec<u8>, String> {
+async fn once(stream: &mut Stream, request: &[u8]) -> Result<Vec<u8>, QueryError> {
     let exchanged = async {
         let sent = greeting::send(stream, &Frame::Meta(request.to_vec()));
         sent.await?;
@@ -143,7 +143,7 @@ async fn once(stream: &mut Stream, request: &[u8]) -> Result<Vec<u8>, String> {
     match exchanged.await {
         Ok(Frame::Meta(answer)) => Ok(answer),
         Ok(_) => unreachable!("no other kind was asked for"),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -155,6 +155,9 @@ impl Transport for PeerPool {
         request: Vec<u8>,
     ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         let (links, address) = (self.clone(), address.to_owned());
-        Box::pin(async move { links.exchange(to, &address, query::wrap_meta(request)).await })
+        Box::pin(async move {
+            let answer = links.exchange(to, &address, query::wrap_meta(request)).await;
+            answer.map_err(|error| error.to_string())
+        })
     }
 }

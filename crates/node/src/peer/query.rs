@@ -1,11 +1,11 @@
 //! What nodes ask each other beside the metadata group's messages: how things stand, and
 //! what replicas hold. Behind one byte that says which of the two a request is.
 
-use crate::{
-    cluster::events::LocalEvent, controllers::scrub::ScrubRecord, storage::space::SpaceReport,
-};
+use super::QueryError;
+use crate::storage::space::SpaceReport;
 use holdfast_api::types::{AuditEntry, Counters, RecoveryStatus};
 use holdfast_meta::LabelReport;
+use holdfast_replica::VolumeReport;
 use holdfast_types::{
     BlockMask, DiskId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo,
     VolumeId, codec,
@@ -64,7 +64,7 @@ pub(crate) enum PeerQuery {
     Audit { since_ms: u64 },
     /// Asks whether the node can unwrap this volume key. Older releases reject this request.
     CanUnwrapKey { volume: VolumeId, wrapped: String },
-    /// Does this node enforce [reader tags](crate::readers)? Earlier releases cannot decode the question.
+    /// Does this node enforce [reader tags](crate::cluster::readers)? Earlier releases cannot decode the question.
     Readers,
     /// Reports the node's wall clock. Older releases reject this request.
     Clock,
@@ -266,11 +266,54 @@ pub(crate) struct SurvivingState {
     pub(crate) mixed: bool,
 }
 
+impl SurvivingState {
+    pub(crate) fn of(held: &VolumeReport) -> Self {
+        let end = |lsn: Lsn| {
+            let span = held.epochs.iter().rev().find(|span| span.first <= lsn);
+            LogEnd { epoch: span.map_or(Epoch::ZERO, |span| span.epoch), lsn }
+        };
+        Self {
+            history: held.history,
+            last: end(held.last_lsn),
+            recoverable: end(if held.suspect { held.commit_lsn } else { held.last_lsn }),
+            commit: held.commit_lsn,
+            damaged: held.suspect,
+            mixed: held.fetched_lsn > held.last_lsn || held.map_lost,
+        }
+    }
+}
+
 /// A record, by what decides which log is the better one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LogEnd {
     pub(crate) epoch: Epoch,
     pub(crate) lsn: Lsn,
+}
+
+/// Something that happened.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalEvent {
+    /// Counts the events of its node.
+    pub(crate) number: u64,
+    /// Milliseconds since 1970.
+    pub(crate) at_ms: u64,
+    /// One sentence that begins with what it is about.
+    pub(crate) what: String,
+}
+
+/// What is known of a volume's scrubs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScrubRecord {
+    /// When the last one ended, in seconds since 1970, or when the volume was first seen here.
+    pub(crate) at_s: u64,
+    /// Blocks that were compared; 0: there was none yet.
+    pub(crate) blocks: u64,
+    /// Bad copies of blocks that were written anew.
+    pub(crate) repaired: u64,
+    /// Other differences between replicas, and bad blocks that could not be written anew.
+    pub(crate) different: u64,
+    /// How much of the present one is done.
+    pub(crate) percent: Option<u8>,
 }
 
 /// A request taken apart.
@@ -309,11 +352,11 @@ pub(super) fn encode_response(answer: &PeerResponse) -> Vec<u8> {
     codec::encode(answer)
 }
 
-pub(super) fn decode_response(bytes: &[u8]) -> Result<PeerResponse, String> {
+pub(super) fn decode_response(bytes: &[u8]) -> Result<PeerResponse, QueryError> {
     match codec::decode::<_, RESPONSE_BYTES_MAX>(bytes) {
-        Ok(PeerResponse::Failed(reason)) => Err(reason),
+        Ok(PeerResponse::Failed(reason)) => Err(QueryError::Failed(reason)),
         Ok(answer) => Ok(answer),
-        Err(error) => Err(format!("cannot decode the response: {error}")),
+        Err(error) => Err(QueryError::Malformed(error.to_string())),
     }
 }
 
@@ -333,7 +376,7 @@ mod tests {
         let answer = PeerResponse::Corrupt(7);
         assert_eq!(decode_response(&encode_response(&answer)), Ok(answer));
         let failed = encode_response(&PeerResponse::Failed("no".to_owned()));
-        assert_eq!(decode_response(&failed), Err("no".to_owned()));
+        assert_eq!(decode_response(&failed), Err(QueryError::Failed("no".to_owned())));
         assert!(decode_response(&[200]).is_err());
     }
 

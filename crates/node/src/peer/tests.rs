@@ -1,7 +1,7 @@
 //! Links and listener over real sockets.
 
 use super::*;
-use crate::frontends::relay::RelayOrigin;
+
 use holdfast_engine::runtime::{Shard, ShardHandle, ShardParts};
 use holdfast_io::{
     BufPool,
@@ -141,7 +141,7 @@ async fn questions_of_both_kinds_are_answered_over_connections_that_are_kept() {
     assert!(links.idle_connections(&other.address) <= 4, "few are kept");
     assert_eq!(other.echo.asked.load(Ordering::Relaxed), 50);
     let refused = links.query(node, &other.address, &PeerQuery::Report, SOON).await;
-    assert_eq!(refused, Err("asked for it".to_owned()));
+    assert_eq!(refused, Err(QueryError::Failed("asked for it".to_owned())));
     other.stop().await;
 }
 
@@ -177,7 +177,7 @@ async fn nobody_answers_for_another_node_or_cluster() {
     let newcomer = PeerPool::new(identity(3, None));
     assert_eq!(newcomer.call(None, address, vec![1, 2]).await.unwrap(), [2, 1]);
     let node = other.identity.node;
-    let refused = newcomer.query(node, address, &question(1), SOON).await.unwrap_err();
+    let refused = newcomer.query(node, address, &question(1), SOON).await.unwrap_err().to_string();
     assert!(refused.contains("must join the cluster first"), "{refused}");
     other.stop().await;
 }

@@ -94,7 +94,7 @@ pub(super) fn catalogue_from_labels(
     let place = "the labels of the replicas on the node's disks".to_owned();
     let found = match recover::catalogue_from_labels(node, &disks) {
         Ok(export) => Ok(export?),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     };
     Some(CatalogueSource { place, found })
 }

@@ -3,7 +3,7 @@
 //! A change is on disk before it is made, and again with its outcome. Each kind has files of its own, so that no
 //! stranger's tries push out what somebody did.
 
-use crate::{api::format_time, controllers::scrub::now};
+use crate::clock::{format_time, now};
 use holdfast_api::{AuditEvent, types::AuditEntry};
 use holdfast_io::crashsafe;
 use holdfast_trust::redact;

@@ -1,14 +1,14 @@
 //! Which volumes a client of NBD may open, and for how long.
 
-use crate::cluster::context::NodeContext;
+use super::Security;
 use holdfast_io::net::{Address, ShutdownHandle, Stream};
 use holdfast_trust::{Fingerprint, Grants, Right, TrustError, key_of, now_s};
 use holdfast_types::VolumeId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Whether a client of NBD has to begin TLS.
-pub(crate) fn needs_tls(member: &NodeContext, peer: &Address) -> bool {
-    member.security.gate.is_secure() && !peer.is_local() && !member.security.exposure.nbd_plain
+pub(crate) fn needs_tls(security: &Security, peer: &Address) -> bool {
+    security.gate.is_secure() && !peer.is_local() && !security.exposure.nbd_plain
 }
 
 /// What a client has shown that has begun TLS. From then on that alone counts, wherever it comes from.
@@ -36,16 +36,16 @@ impl ClientCertificate {
         &self,
         grants: &Grants,
         volume: Option<VolumeId>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, TrustError> {
         match self.grant(grants)? {
             (_, Right::Open { volumes, read_only })
                 if volume.is_some_and(|it| volumes.contains(&it)) =>
             {
                 Ok(*read_only)
             }
-            (name, _) => Err(format!(
+            (name, _) => Err(TrustError(format!(
                 "the certificate of client {name} is not for this volume; see `holdfast client list`"
-            )),
+            ))),
         }
     }
 }
@@ -69,8 +69,8 @@ impl CertifiedConnections {
 }
 
 /// Has a connection end with its grant, if it has begun TLS.
-pub(crate) fn watch(member: &NodeContext, stream: &Stream) {
+pub(crate) fn watch(security: &Security, stream: &Stream) {
     if stream.is_tls() {
-        member.security.certified.all().push((ClientCertificate::of(stream), stream.cutter()));
+        security.certified.all().push((ClientCertificate::of(stream), stream.cutter()));
     }
 }

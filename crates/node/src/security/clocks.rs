@@ -1,9 +1,10 @@
 //! The date for new tokens and client certificates. Adding a grant deletes expired ones, so that date
 //! must not come from one node's wall clock (ADR 0042).
 
+use super::Security;
 use crate::{
-    cluster::context::{NodeContext, REPORT_MAX},
-    controllers::scrub::now,
+    clock::now,
+    cluster::REPORT_MAX,
     peer::{PeerQuery, PeerResponse},
 };
 use holdfast_trust::Clocks;
@@ -23,11 +24,11 @@ impl SteadyClock {
 }
 
 /// Reads the clock of every node that answers. Nodes of earlier releases do not.
-pub(crate) async fn read(member: &NodeContext) -> Clocks {
-    let answers = member.query_all(PeerQuery::Clock, REPORT_MAX).await.into_iter();
+pub(crate) async fn read(security: &Security) -> Clocks {
+    let answers = security.cluster.query_all(PeerQuery::Clock, REPORT_MAX).await.into_iter();
     let others = answers.filter_map(|(node, answer)| match answer {
-        Ok(PeerResponse::Clock(now_s)) if node != member.me.id => Some(now_s),
+        Ok(PeerResponse::Clock(now_s)) if node != security.cluster.me.id => Some(now_s),
         _ => None,
     });
-    Clocks::new(now().as_secs(), member.security.steady.now_s(), others.collect())
+    Clocks::new(now().as_secs(), security.steady.now_s(), others.collect())
 }

@@ -1,8 +1,11 @@
 //! How a node comes by the roll and the authority's key, on either side: when it joins, when keys are renewed, and when
 //! it was away while others joined.
 
-use super::{BARRIER_MAX, TokenRejection, catch_up, follow};
-use crate::{NodeError, cluster::context::NodeContext, peer::PeerQuery};
+use super::{BARRIER_MAX, Security, SecurityError, TokenRejection, catch_up, follow};
+use crate::{
+    NodeError,
+    peer::{PeerQuery, QueryError},
+};
 use holdfast_api::AuditEvent;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_meta::{Command, Node, ProposeError, SecurityChange};
@@ -18,38 +21,38 @@ const CAUSES_MAX: usize = 64;
 
 /// Returns when this node's key is listed in the token's cluster.
 pub(crate) async fn join(
-    member: &NodeContext,
+    security: &Security,
     token: &Result<Token, String>,
     seeds: &[String],
 ) -> Result<(), NodeError> {
-    let (me, security) = (&member.me, &member.security);
+    let me = &security.cluster.me;
     if security.gate.key_store().is_enrolled(me.id) {
         return Ok(());
     }
     let token = token.clone().map_err(NodeError::Security)?;
-    if addresses(member, seeds).is_empty() {
+    if addresses(security, seeds).is_empty() {
         return Err(NodeError::Security(
             "a join token needs the address of a node of the cluster; specify one with --seed"
                 .to_owned(),
         ));
     }
     // Durable before it is listed.
-    security
-        .change(|key_store| key_store.replace_conflicting_key(me.id))
-        .await
-        .map_err(NodeError::Security)?;
-    let (name, address, cluster) = (me.name.clone(), me.peer.clone(), member.meta.cluster());
+    security.change(|key_store| key_store.replace_conflicting_key(me.id)).await?;
+    let (name, address, cluster) =
+        (me.name.clone(), me.peer.clone(), security.cluster.meta.cluster());
     let applicant = Applicant { token, cluster, node: me.id, name, address };
     let mut said = BTreeSet::new();
     loop {
-        for seed in addresses(member, seeds) {
+        for seed in addresses(security, seeds) {
             let cause = match security.gate.apply(&seed, Some(applicant.clone())).await {
                 Ok(AdmissionReply::No(cause)) => {
                     return Err(NodeError::Security(format!(
                         "{seed} does not let this node join: {cause}"
                     )));
                 }
-                Ok(reply) => take(member, reply).await.err().unwrap_or_default(),
+                Ok(reply) => {
+                    take(security, reply).await.err().map(|it| it.to_string()).unwrap_or_default()
+                }
                 Err(error) => error.to_string(),
             };
             if security.gate.key_store().is_enrolled(me.id) {
@@ -64,42 +67,44 @@ pub(crate) async fn join(
 }
 
 /// Where other nodes may be.
-fn addresses(member: &NodeContext, seeds: &[String]) -> BTreeSet<String> {
-    let all = member.meta.status().addresses.into_values().chain(seeds.iter().cloned());
-    all.filter(|at| !at.is_empty() && *at != member.me.peer).collect()
+fn addresses(security: &Security, seeds: &[String]) -> BTreeSet<String> {
+    let all = security.cluster.meta.status().addresses.into_values().chain(seeds.iter().cloned());
+    all.filter(|at| !at.is_empty() && *at != security.cluster.me.peer).collect()
 }
 
-async fn take(member: &NodeContext, reply: AdmissionReply) -> Result<(), String> {
+async fn take(security: &Security, reply: AdmissionReply) -> Result<(), SecurityError> {
     let (roll, keys) = match reply {
         AdmissionReply::Keys(roll, keys) => (roll, keys),
-        AdmissionReply::No(cause) | AdmissionReply::Later(cause) => return Err(cause),
-        AdmissionReply::Yes => return Err("the node sent an unexpected response".to_owned()),
+        AdmissionReply::No(cause) | AdmissionReply::Later(cause) => {
+            return Err(SecurityError::Withheld(cause));
+        }
+        AdmissionReply::Yes => return Err(QueryError::Unexpected.into()),
     };
     let keep = |key_store: &mut KeyStore| {
         if roll.version() > key_store.trust_store().version() {
-            key_store.follow(member.me.id, &roll);
+            key_store.follow(security.cluster.me.id, &roll);
         }
         key_store.take_keys(keys);
         Ok(())
     };
-    member.security.change(keep).await
+    security.change(keep).await
 }
 
-async fn fetch(member: &NodeContext, address: &str) -> Result<(), String> {
-    let reply = member.security.gate.apply(address, None).await;
-    take(member, reply.map_err(|error| error.to_string())?).await
+async fn fetch(security: &Security, address: &str) -> Result<(), SecurityError> {
+    let reply = security.gate.apply(address, None).await;
+    take(security, reply?).await
 }
 
 /// Asks one of these nodes.
 pub(super) async fn fetch_authority(
-    member: &NodeContext,
+    security: &Security,
     holders: Vec<NodeId>,
-) -> Result<(), String> {
-    let (catalogue, mut fetched) = (member.catalogue(), Ok(()));
+) -> Result<(), SecurityError> {
+    let (catalogue, mut fetched) = (security.cluster.catalogue(), Ok(()));
     for holder in holders.into_iter().filter_map(|holder| catalogue.node(holder)) {
         // It may not have heard of this node's key yet.
-        let _ = member.query(holder.id, PeerQuery::CatchUp, BARRIER_MAX).await;
-        fetched = fetch(member, &holder.peer).await;
+        let _ = security.cluster.query(holder.id, PeerQuery::CatchUp, BARRIER_MAX).await;
+        fetched = fetch(security, &holder.peer).await;
         if fetched.is_ok() {
             break;
         }
@@ -108,15 +113,15 @@ pub(super) async fn fetch_authority(
 }
 
 /// A stranger may be the leader, and have joined while this node was away: then those are asked that it does know.
-pub(super) async fn refresh(member: &NodeContext, seeds: &[String]) -> Result<(), String> {
-    let gate = &member.security.gate;
+pub(super) async fn refresh(security: &Security, seeds: &[String]) -> Result<(), SecurityError> {
+    let gate = &security.gate;
     if gate.has_met_stranger()
-        && gate.key_store().is_enrolled(member.me.id)
-        && catch_up(member).await.is_err()
+        && gate.key_store().is_enrolled(security.cluster.me.id)
+        && catch_up(security).await.is_err()
     {
-        for address in addresses(member, seeds) {
-            if let Err(cause) = fetch(member, &address).await {
-                tracing::debug!(address, cause, "cannot fetch the trust store from a node");
+        for address in addresses(security, seeds) {
+            if let Err(cause) = fetch(security, &address).await {
+                tracing::debug!(address, %cause, "cannot fetch the trust store from a node");
             }
         }
     }
@@ -125,17 +130,17 @@ pub(super) async fn refresh(member: &NodeContext, seeds: &[String]) -> Result<()
 
 /// What somebody with this key is told who asks for the cluster's keys.
 pub(crate) async fn answer(
-    member: &NodeContext,
+    security: &Security,
     key: Fingerprint,
     applicant: Option<Box<Applicant>>,
     from: SocketAddr,
 ) -> AdmissionReply {
     if let Some(applicant) = applicant
-        && let Err(refusal) = admit(member, key, *applicant, from).await
+        && let Err(refusal) = admit(security, key, *applicant, from).await
     {
         return refusal;
     }
-    let key_store = member.security.gate.key_store();
+    let key_store = security.gate.key_store();
     match key_store.trust_store().owner(key) {
         Some(_) => {
             AdmissionReply::Keys(Box::new(key_store.trust_store().clone()), key_store.shared_keys())
@@ -145,13 +150,13 @@ pub(crate) async fn answer(
 }
 
 async fn admit(
-    member: &NodeContext,
+    security: &Security,
     key: Fingerprint,
     applicant: Applicant,
     from: SocketAddr,
 ) -> Result<(), AdmissionReply> {
     let Applicant { token, cluster, node, name, address } = applicant;
-    let (security, catalogue) = (&member.security, member.catalogue());
+    let catalogue = security.cluster.catalogue();
     let what = format!("join as node {name} ({node}) at {address}");
     let deed =
         |who: &str| AuditEvent { who: who.to_owned(), from: from.to_string(), what: what.clone() };
@@ -186,7 +191,7 @@ async fn admit(
             ),
         );
     }
-    let changing = || member.catalogue().trust_store().next_authority().is_some();
+    let changing = || security.cluster.catalogue().trust_store().next_authority().is_some();
     if changing() && !catalogue.trust_store().lists(node, key) {
         return Err(AdmissionReply::Later("the cluster's keys are being rotated".to_owned()));
     }
@@ -194,12 +199,12 @@ async fn admit(
     // It says the rest when it registers.
     let (zone, api, nbd) = Default::default();
     let enrol = SecurityChange::Enrol(Node { id: node, name, zone, peer: address, api, nbd }, key);
-    let enrolled = member.propose(Command::Security(enrol)).await;
+    let enrolled = security.cluster.propose(Command::Security(enrol)).await;
     entry.outcome =
         enrolled.as_ref().map_or_else(|error| format!("failed: {error}"), |_| "done".to_owned());
     security.audit.ended(entry).await;
     match enrolled {
-        Ok(_) => follow(member).await.map_err(AdmissionReply::Later),
+        Ok(_) => follow(security).await.map_err(|error| AdmissionReply::Later(error.to_string())),
         Err(ProposeError::Rejected(cause)) if !changing() => {
             Err(AdmissionReply::No(cause.to_string()))
         }

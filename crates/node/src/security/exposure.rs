@@ -1,6 +1,6 @@
 //! Where this node lets in anybody who reaches it.
 
-use crate::{Config, startup::listeners::Listeners};
+use crate::Config;
 use holdfast_io::net::{Address, Listener, ShutdownHandle, Stream};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -19,15 +19,15 @@ pub(crate) struct Exposure {
 }
 
 impl Exposure {
-    pub(crate) fn of(listeners: &Listeners, config: &Config) -> Self {
+    pub(crate) fn of([nbd, api, peer, iscsi]: [&[Listener]; 4], config: &Config) -> Self {
         let exposed = |all: &[Listener]| {
             all.iter().map(Listener::local_addr).find(|at| !at.is_local()).cloned()
         };
         Self {
-            nbd: exposed(&listeners.nbd),
-            api: exposed(&listeners.api),
-            peer: exposed(listeners.peer.as_slice()),
-            iscsi: exposed(listeners.iscsi.as_slice()).filter(|_| config.iscsi.secrets.is_none()),
+            nbd: exposed(nbd),
+            api: exposed(api),
+            peer: exposed(peer),
+            iscsi: exposed(iscsi).filter(|_| config.iscsi.secrets.is_none()),
             nbd_plain: config.security.nbd_plain,
             unauthenticated: Mutex::default(),
         }

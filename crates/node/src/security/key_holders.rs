@@ -1,6 +1,7 @@
 //! Which nodes can unwrap a volume's key, for the repair controller. It looks after all volumes in one loop, so
 //! a server of keys that hangs must not hold it up: questions run beside it, and answers are kept for a while.
 
+use super::KeyUnavailable;
 use holdfast_types::{NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,7 @@ type VolumeOnNode = (VolumeId, NodeId);
 struct KeyProbe {
     asked: Instant,
     /// Why it cannot, if so.
-    lacks: Option<String>,
+    lacks: Option<KeyUnavailable>,
 }
 
 /// Caches which nodes can unwrap a volume's key, so that a slow key server cannot stall the repair
@@ -42,7 +43,7 @@ impl KeyHolders {
         ask: impl Fn(VolumeOnNode) -> F,
     ) -> Vec<VolumeOnNode>
     where
-        F: Future<Output = Result<(), String>> + Send + 'static,
+        F: Future<Output = Result<(), KeyUnavailable>> + Send + 'static,
     {
         while let Some(Ok(answered)) = self.probes.try_join_next() {
             self.note(answered);
@@ -116,7 +117,10 @@ mod tests {
                 let answers = self.answers.clone();
                 async move {
                     answers.acquire().await.unwrap().forget();
-                    has.then_some(()).ok_or_else(|| "no key".to_owned())
+                    has.then_some(()).ok_or_else(|| KeyUnavailable {
+                        node: "n".to_owned(),
+                        cause: crate::peer::QueryError::Unexpected,
+                    })
                 }
             };
             self.holders.lacking(&[HOME], self.now, ask).await.is_empty()

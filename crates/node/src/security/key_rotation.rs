@@ -1,7 +1,6 @@
 //! This node's part in changing the keys of all ([`holdfast_trust::TrustStore`]), and in shutting removed nodes out.
 
-use super::{enrol, follow};
-use crate::cluster::context::NodeContext;
+use super::{Security, SecurityError, enrol, follow};
 use holdfast_meta::{Command, SecurityChange};
 use holdfast_trust::{KeyStore, RotationStep, TrustStoreChange};
 use holdfast_types::NodeId;
@@ -12,46 +11,50 @@ use tokio::time::sleep;
 /// its quorum.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(750);
 
-async fn propose(member: &NodeContext, change: TrustStoreChange) -> Result<(), String> {
-    let proposed = member.propose(Command::Security(SecurityChange::TrustStore(change))).await;
-    proposed.map(drop).map_err(|error| error.to_string())
+async fn propose(security: &Security, change: TrustStoreChange) -> Result<(), SecurityError> {
+    let proposed =
+        security.cluster.propose(Command::Security(SecurityChange::TrustStore(change))).await;
+    Ok(proposed.map(drop)?)
 }
 
 /// Begins a renewal unless one is under way, and returns when a later generation than `from` is in force here.
-pub(crate) async fn renew(member: &NodeContext, from: u64) -> Result<(), String> {
+pub(crate) async fn renew(security: &Security, from: u64) -> Result<(), SecurityError> {
     let begin = |key_store: &mut KeyStore| {
         let is_due = key_store.trust_store().generation() == from
             && key_store.trust_store().next_authority().is_none();
-        is_due.then(|| key_store.renew(member.me.id)).transpose()
+        is_due.then(|| key_store.renew(security.cluster.me.id)).transpose()
     };
-    if let Some(change) = member.security.change(begin).await? {
-        propose(member, change).await?;
+    if let Some(change) = security.change(begin).await? {
+        propose(security, change).await?;
     }
-    let mut catalogues = member.meta.catalogue();
+    let mut catalogues = security.cluster.meta.catalogue();
     let done = catalogues
         .wait_for(|catalogue| catalogue.trust_store().generation() > from)
         .await
         .map(drop);
-    done.map_err(|_| "the node is shutting down")?;
-    follow(member).await
+    done.map_err(|_| SecurityError::ShuttingDown)?;
+    follow(security).await
 }
 
 /// Takes the key of a node off the roll.
-pub(crate) async fn revoke_node_key(member: &NodeContext, node: NodeId) -> Result<(), String> {
-    propose(member, TrustStoreChange::RemoveNode(node)).await
+pub(crate) async fn revoke_node_key(
+    security: &Security,
+    node: NodeId,
+) -> Result<(), SecurityError> {
+    propose(security, TrustStoreChange::RemoveNode(node)).await
 }
 
 /// Does what the cluster waits for.
-pub(super) async fn advance_rotation(member: &NodeContext) -> Result<(), String> {
-    let (me, security) = (member.me.id, &member.security);
-    let (catalogue, group) = (member.catalogue(), member.meta.status());
+pub(super) async fn advance_rotation(security: &Security) -> Result<(), SecurityError> {
+    let me = security.cluster.me.id;
+    let (catalogue, group) = (security.cluster.catalogue(), security.cluster.meta.status());
     for node in catalogue.trust_store().nodes() {
         // Until it has left the group, that may need its vote to let it go.
         if catalogue.was_removed(node) && !group.changing && !group.addresses.contains_key(&node) {
-            revoke_node_key(member, node).await?;
+            revoke_node_key(security, node).await?;
         }
     }
-    follow(member).await?;
+    follow(security).await?;
     let key_store = security.gate.key_store();
     let roll = key_store.trust_store();
     let (Some(step), Some(authority)) = (roll.due(me), roll.next_authority()) else {
@@ -59,12 +62,8 @@ pub(super) async fn advance_rotation(member: &NodeContext) -> Result<(), String>
     };
     match step {
         RotationStep::Ready if key_store.key_of(authority).is_none() => {
-            enrol::fetch_authority(member, roll.holders()).await?;
-            security
-                .gate
-                .key_store()
-                .key_of(authority)
-                .ok_or("the key of the new certificate authority has not arrived")?;
+            enrol::fetch_authority(security, roll.holders()).await?;
+            security.gate.key_store().key_of(authority).ok_or(SecurityError::NoAuthorityKey)?;
         }
         RotationStep::Moved => {
             for peer in roll.nodes() {
@@ -77,6 +76,6 @@ pub(super) async fn advance_rotation(member: &NodeContext) -> Result<(), String>
     }
     // Persist before promise: the key, and a roll no older than the one that made this step due.
     let key = security.change(KeyStore::next_key).await?;
-    propose(member, TrustStoreChange::Advance { authority: authority.key, node: me, key, step })
+    propose(security, TrustStoreChange::Advance { authority: authority.key, node: me, key, step })
         .await
 }

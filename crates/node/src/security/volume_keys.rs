@@ -1,6 +1,10 @@
 //! The keys of encrypted volumes. The catalogue has them wrapped; a node unwraps one to serve clients, and sends it nowhere.
 
-use crate::{cluster::context::NodeContext, peer::PeerQuery, startup::lifecycle::name_of};
+use super::{KeyUnavailable, RewrapError, Security};
+use crate::{
+    cluster::{Cluster, name_of},
+    peer::PeerQuery,
+};
 use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
 use holdfast_meta::{Command, SecurityChange};
@@ -20,18 +24,18 @@ impl CachedVolumeKey {
     /// An engine without clients gets none.
     pub(crate) async fn for_engine(
         &mut self,
-        member: &NodeContext,
+        security: &Security,
         volume: VolumeId,
         for_clients: bool,
-    ) -> Result<Encryption, String> {
-        let (held, catalogue) = (self.0.take(), member.catalogue());
+    ) -> Result<Encryption, KeyError> {
+        let (held, catalogue) = (self.0.take(), security.cluster.catalogue());
         let key = match (catalogue.wrapped_key(volume), held) {
             (None, _) => return Ok(Encryption::Plain),
             _ if !for_clients => return Ok(Encryption::Locked),
             (_, Some(key)) => key,
             (Some(wrapped), None) => {
-                let key = unwrap(member, volume, wrapped).await;
-                VolumeKey::new(&*key.map_err(|cause| format!("is waiting for its key: {cause}"))?)
+                let key = unwrap(security, volume, wrapped).await;
+                VolumeKey::new(&*key?)
             }
         };
         Ok(Encryption::Key(self.0.insert(key).clone()))
@@ -39,62 +43,60 @@ impl CachedVolumeKey {
 }
 
 /// A new key, wrapped.
-pub(crate) async fn generate(member: &NodeContext, volume: VolumeId) -> Result<String, KeyError> {
-    wrap(member, volume, &*holdfast_keys::generate()?).await
+pub(crate) async fn generate(security: &Security, volume: VolumeId) -> Result<String, KeyError> {
+    wrap(security, volume, &*holdfast_keys::generate()?).await
 }
 
 /// A server may wrap for somebody and refuse to unwrap: that is found out before anything depends on it.
-async fn wrap(member: &NodeContext, volume: VolumeId, key: &[u8; 32]) -> Result<String, KeyError> {
-    let wrapped = member.security.keyring.wrap(u128::from_be_bytes(volume.to_bytes()), key).await?;
-    unwrap(member, volume, &wrapped).await?;
+async fn wrap(security: &Security, volume: VolumeId, key: &[u8; 32]) -> Result<String, KeyError> {
+    let wrapped = security.keyring.wrap(u128::from_be_bytes(volume.to_bytes()), key).await?;
+    unwrap(security, volume, &wrapped).await?;
     Ok(wrapped)
 }
 
 pub(crate) async fn unwrap(
-    member: &NodeContext,
+    security: &Security,
     volume: VolumeId,
     wrapped: &str,
 ) -> Result<Zeroizing<[u8; 32]>, KeyError> {
-    member.security.keyring.unwrap(u128::from_be_bytes(volume.to_bytes()), wrapped).await
+    security.keyring.unwrap(u128::from_be_bytes(volume.to_bytes()), wrapped).await
 }
 
 async fn can_unwrap(
-    member: &NodeContext,
+    cluster: &Cluster,
     node: NodeId,
     volume: VolumeId,
     wrapped: &str,
-) -> Result<(), String> {
-    let asked = member
+) -> Result<(), KeyUnavailable> {
+    let asked = cluster
         .query(node, PeerQuery::CanUnwrapKey { volume, wrapped: wrapped.to_owned() }, QUERY_TIMEOUT)
         .await;
-    asked.map(drop).map_err(|cause| {
-        format!("node {} cannot unwrap the volume's key: {cause}", name_of(member, node))
-    })
+    asked.map(drop).map_err(|cause| KeyUnavailable { node: name_of(cluster, node), cause })
 }
 
 /// Whether a node could serve a volume, as far as keys go: asked before it is taken from one that can.
 pub(crate) async fn can_serve(
-    member: &NodeContext,
+    cluster: &Cluster,
     node: NodeId,
     volume: VolumeId,
-) -> Result<(), String> {
-    match member.catalogue().wrapped_key(volume) {
-        Some(wrapped) => can_unwrap(member, node, volume, wrapped).await,
+) -> Result<(), KeyUnavailable> {
+    match cluster.catalogue().wrapped_key(volume) {
+        Some(wrapped) => can_unwrap(cluster, node, volume, wrapped).await,
         None => Ok(()),
     }
 }
 
 /// Those of the nodes that could not serve the volume named with them. All are asked at once.
 pub(crate) async fn nodes_without_key(
-    member: &NodeContext,
+    cluster: &Cluster,
     homes: impl IntoIterator<Item = (VolumeId, NodeId)>,
 ) -> BTreeSet<(VolumeId, NodeId)> {
-    let (catalogue, mut asked) = (member.catalogue(), JoinSet::new());
+    let (catalogue, mut asked) = (cluster.catalogue(), JoinSet::new());
     for (volume, node) in homes {
         if catalogue.wrapped_key(volume).is_some() {
-            let member = member.clone();
+            let cluster = cluster.clone();
             asked.spawn(async move {
-                let cause = can_serve(&member, node, volume).await.err()?;
+                let cause = can_serve(&cluster, node, volume).await.err()?;
                 tracing::warn!(%volume, "the volume's engine cannot move to a node: {cause}");
                 Some((volume, node))
             });
@@ -105,21 +107,21 @@ pub(crate) async fn nodes_without_key(
 
 /// Wraps a volume's key by this node's first wrapping key, unless one of `nodes` would lose the volume by that.
 pub(crate) async fn rewrap(
-    member: &NodeContext,
+    security: &Security,
     volume: VolumeId,
     old: &str,
     nodes: &[NodeId],
-) -> Result<String, String> {
-    let new = async { wrap(member, volume, &*unwrap(member, volume, old).await?).await };
-    let new = new.await.map_err(|error| error.to_string())?;
+) -> Result<String, RewrapError> {
+    let new = async { wrap(security, volume, &*unwrap(security, volume, old).await?).await };
+    let new = new.await?;
     for &node in nodes {
-        if let Err(cause) = can_unwrap(member, node, volume, &new).await
-            && can_unwrap(member, node, volume, old).await.is_ok()
+        if let Err(cause) = can_unwrap(&security.cluster, node, volume, &new).await
+            && can_unwrap(&security.cluster, node, volume, old).await.is_ok()
         {
-            return Err(format!("give every node the new key first: {cause}"));
+            return Err(RewrapError::NodeWouldLoseKey(cause));
         }
     }
     let change = SecurityChange::Rewrap { volume, old: old.to_owned(), new: new.clone() };
-    member.propose(Command::Security(change)).await.map_err(|error| error.to_string())?;
+    security.cluster.propose(Command::Security(change)).await?;
     Ok(new)
 }

@@ -1,35 +1,41 @@
 //! Bring-up, service and take-down of a node.
 
-use crate::startup::quick_start::foreign_disk;
 use crate::{
     Config, DataDir, NodeError, Ready,
     api::ApiService,
-    cluster::context::{NodeContext, NodeContextInner},
-    cluster::events::{self, EventLog},
-    cluster::portals::Portals,
-    cluster::set_proposals::{self, PROPOSALS_MAX},
-    controllers::attachments::Attachments,
-    controllers::handover,
-    controllers::reconcile::Reconciler,
-    controllers::repair::{self, RepairController},
-    controllers::scrub::{self, ScrubSchedule},
-    controllers::voter_events,
-    frontends::acceptor::{Acceptor, ClientProtocol, until_stopped},
-    frontends::admission::ConnectionLimiter,
-    frontends::client_limits::ClientLimits,
-    frontends::clients::ClientRegistry,
-    frontends::exports::ExportList,
-    frontends::iscsi_sessions,
-    frontends::partition_check::SectorSizeMismatches,
-    peer::{NodeIdentity, NodePeerHandler, PeerListener, PeerPool},
+    cluster::{
+        Cluster,
+        events::{self, EventLog},
+    },
+    context::{NodeContext, NodeHandles},
+    controllers::{
+        handover, repair,
+        scrub::{self, ScrubSchedule},
+        set_proposals::{self, PROPOSALS_MAX},
+    },
+    frontends::{
+        acceptor::{Acceptor, ClientProtocol},
+        admission::{AdmissionControl, ConnectionLimiter},
+        attach_failures::AttachFailures,
+        client_limits::ClientLimits,
+        clients::ClientRegistry,
+        exports::ExportList,
+        iscsi_sessions,
+        partition_check::SectorSizeMismatches,
+        portals::Portals,
+    },
+    peer::{NodeIdentity, PeerHandler, PeerListener, PeerPool, until_stopped},
+    peer_service::NodePeerHandler,
     security::{self, Security, enrol, exposure::Exposure, key_rotation},
-    startup::listeners::Listeners,
-    startup::quick_start,
-    storage::added_disks::{self, AddedDisks},
-    storage::catalogue_backups,
-    storage::data_dir,
-    storage::disks::{self, DiskInventory, ShardSettings},
-    storage::known_disks::{self, KnownDisks},
+    startup::{
+        listeners::Listeners,
+        quick_start::{self, foreign_disk},
+    },
+    storage::{
+        added_disks::{self, AddedDisks},
+        disks::{self, DiskInventory, ShardSettings},
+        known_disks::{self, KnownDisks},
+    },
     uri,
 };
 use holdfast_engine::runtime::{SetProposal, Shard, SpawnError};
@@ -37,7 +43,6 @@ use holdfast_io::net::Address;
 use holdfast_meta::{
     BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaGroup, Node, ReplicaLabel,
 };
-use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
@@ -112,6 +117,8 @@ struct RunningNode {
     /// Holds the directory's lock.
     data: DataDir,
     member: NodeContext,
+    /// Keeps the handler of the node's queries to itself alive.
+    _peer_handler: Arc<dyn PeerHandler>,
     identity: NodeIdentity,
     /// Bound, and served when the node has come up.
     nbd: Vec<holdfast_io::net::Listener>,
@@ -145,7 +152,8 @@ impl RunningNode {
         let advertised = listeners.advertised(config)?;
         if let Some(file) = &config.iscsi.secrets {
             // What is wrong with it is said now, and not to the first initiator.
-            iscsi_sessions::credentials(file).map_err(|reason| NodeError::Secrets { reason })?;
+            iscsi_sessions::credentials(file)
+                .map_err(|error| NodeError::Secrets { reason: error.to_string() })?;
         }
         let cannot = |source| NodeError::DirectoryAccess { path: config.data_dir.clone(), source };
         let opened = KnownDisks::load(data.join(known_disks::FILE)).map_err(cannot)?;
@@ -183,12 +191,11 @@ impl RunningNode {
             api: advertised.api,
             nbd: advertised.nbd,
         };
-        let security =
-            Security::open(&config.security, &data, &me, Exposure::of(&listeners, config))?;
-        let gate = security.gate.clone();
+        let gate = security::open_gate(&config.security, &data, &me)?;
         let identity = NodeIdentity::new(data.node(), gate.clone());
+        let shard_gate = gate.clone();
         shard
-            .run(move |shard| async move { shard.set_gate(gate) })
+            .run(move |shard| async move { shard.set_gate(shard_gate) })
             .await
             .map_err(|_| NodeError::shard_gone())?;
         let links = PeerPool::new(identity.clone());
@@ -225,28 +232,34 @@ impl RunningNode {
         }
         quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
 
-        let member = NodeContext::new(NodeContextInner {
-            me,
-            security,
-            meta,
-            shard,
-            links,
+        let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
+        let cluster = Cluster::new(me, meta, shard, links, events);
+        let Listeners { nbd, api, peer, iscsi } = listeners;
+        let exposure = Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice()], config);
+        let security = Security::new(cluster.clone(), gate, &config.security, &data, exposure);
+        let member = NodeContext::new(NodeHandles {
+            cluster,
+            security: Arc::new(security),
             exports: ExportList::default(),
-            portals: Portals::new(advertised.iscsi),
+            portals: Arc::new(Portals::new(advertised.iscsi)),
             clients: ClientRegistry::default(),
             sector_mismatches: SectorSizeMismatches::default(),
-            attachments: Attachments::default(),
+            attachments: AttachFailures::default(),
             disks: inventory,
-            data_dir_fault: std::sync::Mutex::default(),
+            data_dir_fault: Arc::default(),
             added_disks: added,
             known_disks: opened,
             scrubs: ScrubSchedule::load(data.join(scrub::FILE)).map_err(cannot)?,
-            events: EventLog::load(data.join(events::FILE)).map_err(cannot)?,
+
             rules: repair::rules(config),
             placement: config.placement.clone(),
             seed_count: config.seeds.iter().collect::<std::collections::BTreeSet<_>>().len(),
         });
-        security::start(&member, config).await?;
+        let connections = ConnectionLimiter::new(capacity);
+        let peer_handler: Arc<dyn PeerHandler> =
+            Arc::new(NodePeerHandler { member: member.clone(), connections: connections.clone() });
+        member.set_local_handler(&peer_handler);
+        security::start(&member.security, config).await?;
         let (stopping, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let events = member.events.clone();
@@ -258,7 +271,7 @@ impl RunningNode {
             }
             Ok(())
         });
-        let answering = member.clone();
+        let answering = member.cluster.clone();
         tasks.spawn(async move {
             set_proposals::forward(answering, proposed).await;
             Ok(())
@@ -266,20 +279,16 @@ impl RunningNode {
         let local = |all: &[holdfast_io::net::Listener]| {
             all.iter().map(|listener| listener.local_addr().clone()).collect::<Vec<_>>()
         };
-        let Listeners { nbd, api, peer, iscsi } = listeners;
-        let connections = ConnectionLimiter::new(capacity);
+
         let addresses = ListenAddresses {
             nbd: local(&nbd),
             api: local(&api),
             peer: peer.as_ref().map(|listener| listener.local_addr().clone()),
         };
         if let Some(listener) = peer {
-            let answers = Arc::new(NodePeerHandler {
-                member: member.clone(),
-                connections: connections.clone(),
-            });
             let shard = member.shard.clone();
-            let peers = PeerListener::new(identity.clone(), shard, answers, stopped.clone());
+            let peers =
+                PeerListener::new(identity.clone(), shard, peer_handler.clone(), stopped.clone());
             tasks.spawn(async move {
                 peers.accept(listener).await;
                 Ok(())
@@ -308,11 +317,21 @@ impl RunningNode {
             ms => Some(Duration::from_millis(ms)),
         };
         let iscsi_config = config.iscsi.clone();
+        let control = AdmissionControl {
+            cluster: member.cluster.clone(),
+            security: member.security.clone(),
+            exports: member.exports.clone(),
+            clients: member.clients.clone(),
+            failures: member.attachments.clone(),
+            connections,
+        };
+        let (portals, mismatches) = (member.portals.clone(), member.sector_mismatches.clone());
         let acceptor =
-            Acceptor::new(member.clone(), connections, io_timeout, iscsi_config, stopped);
+            Acceptor::new(control, portals, mismatches, io_timeout, iscsi_config, stopped);
         Ok(Self {
             data,
             member,
+            _peer_handler: peer_handler,
             identity,
             nbd,
             iscsi,
@@ -328,24 +347,21 @@ impl RunningNode {
 
     /// Becomes part of a cluster and begins to do what it wants of this node.
     async fn start(&mut self, config: &Config) -> Result<Ready, NodeError> {
-        self.spawn_controller(security::run(self.member.clone(), config.seeds.clone()));
+        let keys = security::run(self.member.security.clone(), config.seeds.clone());
+        self.reconciling.spawn(super::controllers::infallible(keys));
         if let Some(token) = &config.security.join_token {
-            enrol::join(&self.member, token, &config.seeds).await?;
+            enrol::join(&self.member.security, token, &config.seeds).await?;
         }
         self.join().await?;
         let looks = self.acceptor.monitor_clients().await;
         looks.map_err(|_| NodeError::shard_gone())?;
-        let reconciler = Reconciler::new(self.member.clone(), self.registered.clone());
-        self.reconciling.spawn(reconciler.run());
-        self.spawn_controller(RepairController::new(self.member.clone()).run());
-        self.spawn_controller(scrub::run(self.member.clone(), config.timing.scrub));
-        self.spawn_controller(disks::monitor::run(self.member.clone(), config.store.clone()));
-        self.spawn_controller(data_dir::monitor::run(self.member.clone(), &self.data));
-        self.spawn_controller(voter_events::run(self.member.clone()));
-        self.spawn_controller(catalogue_backups::run(
-            self.member.clone(),
-            catalogue_backups::dir(&self.data),
-        ));
+        super::controllers::spawn(
+            &mut self.reconciling,
+            &self.member,
+            config,
+            &self.data,
+            self.registered.clone(),
+        );
         let meta = self.member.meta.clone();
         self.reconciling.spawn(async move {
             tokio::select! {
@@ -376,7 +392,7 @@ impl RunningNode {
             }
         };
         if config.security.secure {
-            key_rotation::renew(&self.member, 0).await.map_err(NodeError::Security)?;
+            key_rotation::renew(&self.member.security, 0).await?;
         }
         let Ok(shard) = self.member.shard.status().await else {
             return Err(NodeError::shard_gone());
@@ -393,14 +409,6 @@ impl RunningNode {
             backend: shard.disks.first().map(|disk| disk.backend.clone()).unwrap_or_default(),
             volume,
         })
-    }
-
-    /// Runs something that acts by itself, and cannot fail.
-    fn spawn_controller(&mut self, work: impl Future<Output = ()> + Send + 'static) {
-        self.reconciling.spawn(async {
-            work.await;
-            Ok(())
-        });
     }
 
     /// Forms a cluster or joins one, by the seeds that it was started with or by those that
@@ -487,12 +495,4 @@ fn host_name() -> Result<String, NodeError> {
         what: "cannot read the host's name; name the node with --name",
         source,
     })
-}
-
-/// A node's id in words.
-pub(crate) fn name_of(member: &NodeContext, node: NodeId) -> String {
-    match member.catalogue().node(node) {
-        Some(node) => node.name.clone(),
-        None => node.to_string(),
-    }
 }

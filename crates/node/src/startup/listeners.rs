@@ -1,6 +1,6 @@
 //! Where a node listens, and what it tells others to connect to.
 
-use crate::{Config, DataDir, NodeError};
+use crate::{Config, DataDir, NodeError, frontends::portals::LocalPortal};
 use holdfast_io::{
     group_id,
     net::{Address, Listener},
@@ -91,16 +91,6 @@ impl Listeners {
             peer,
         })
     }
-}
-
-/// Where initiators connect.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LocalPortal {
-    /// `HOST:PORT`; empty where nothing listens.
-    pub(crate) address: String,
-    /// The port, where it is every address of this machine and nobody has said which to tell: initiators are told the one that
-    /// they came by.
-    pub(crate) wildcard_port: Option<u16>,
 }
 
 async fn listen(address: &Address, option: &'static str) -> Result<Listener, NodeError> {

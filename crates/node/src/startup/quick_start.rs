@@ -1,7 +1,7 @@
 //! The volume that a quick start on one node creates, attaches and waits for.
 
 use crate::{
-    NodeError, ReadyVolume, VolumeConfig, api, cluster::context::NodeContext, cluster::portals,
+    NodeError, ReadyVolume, VolumeConfig, api, context::NodeContext, frontends::portals,
     storage::disk_format, uri,
 };
 use holdfast_api::types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, Expect};
@@ -77,8 +77,9 @@ pub(crate) async fn start(
     // As it is attached now.
     let catalogue = member.catalogue();
     let attached = catalogue.volume(volume.id);
-    let iscsi =
-        attached.and_then(|volume| uri::of_target(&portals::target(member, &catalogue, volume)));
+    let iscsi = attached.and_then(|volume| {
+        uri::of_target(&portals::target(&member.portals, member.me.id, &catalogue, volume))
+    });
     Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, created }))
 }
 

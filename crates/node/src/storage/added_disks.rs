@@ -3,7 +3,7 @@
 //! The file `disks` in the data directory: its version, then a line for each disk with the
 //! most bytes that data may take (0: all) and the path.
 
-use crate::{DiskConfig, storage::data_dir::monitor::restore_file};
+use crate::{DiskConfig, storage::data_dir::restore_file};
 use holdfast_io::{crashsafe, text};
 use std::{
     io,

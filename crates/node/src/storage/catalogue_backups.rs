@@ -3,9 +3,10 @@
 
 mod erase;
 
-use crate::{cluster::context::NodeContext, storage::data_dir::DataDir};
+use crate::storage::data_dir::DataDir;
 use chrono::{DateTime, SecondsFormat};
 use holdfast_io::crashsafe;
+use holdfast_meta::MetaGroup;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -101,22 +102,22 @@ fn day_of(copy: &Path) -> Option<String> {
 /// The time now, as text.
 #[must_use]
 pub(crate) fn now_text() -> String {
-    let now = i64::try_from(crate::controllers::scrub::now_s()).unwrap_or(i64::MAX);
+    let now = i64::try_from(crate::clock::now_s()).unwrap_or(i64::MAX);
     let now = DateTime::from_timestamp(now, 0).unwrap_or_default();
     now.to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
 /// Writes a copy after each change, and each day, until it is dropped.
-pub(crate) async fn run(member: NodeContext, dir: PathBuf) {
-    let mut changes = member.meta.catalogue();
+pub(crate) async fn run(meta: MetaGroup, dir: PathBuf) {
+    let mut changes = meta.catalogue();
     let (mut day, mut failed) = (String::new(), false);
     let mut rotated: Option<Instant> = None;
     let mut eraser = erase::KeyEraser::default();
     loop {
         changes.mark_unchanged();
-        let is_erased = eraser.run_pass(&member.meta, &dir).await;
+        let is_erased = eraser.run_pass(&meta, &dir).await;
         let at = now_text();
-        if let Some(export) = member.meta.export(at.clone()) {
+        if let Some(export) = meta.export(at.clone()) {
             eraser.note(&export);
             let (dir, text) = (dir.clone(), at.clone());
             let may_rotate = rotated.is_none_or(|at| at.elapsed() >= ROTATE_MIN);

@@ -7,9 +7,7 @@
 //! to the next start. A directory with other things in it is left alone, and so is one on which
 //! a file system belongs that is not mounted.
 
-pub(crate) mod monitor;
-
-use crate::{NodeError, check_path, storage::mounts};
+use crate::{FORMAT_VERSION, NodeError, check_path, storage::mounts};
 use holdfast_io::{DirLock, FileIdentity, crashsafe, dirlock::LOCK_FILE};
 use holdfast_types::NodeId;
 use std::{
@@ -17,9 +15,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Format of the directory as a whole; its parts carry versions of their own.
-/// 1 was a node by itself, whose catalogue was one file.
-pub const FORMAT_VERSION: u32 = 2;
 /// The file that says whose directory it is.
 pub const MARKER: &str = "holdfast";
 const MARKER_START: &str = "holdfast data format ";
@@ -31,9 +26,9 @@ const META: &str = "meta";
 /// An open, locked data directory.
 #[derive(Debug)]
 pub struct DataDir {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     node: NodeId,
-    identity: FileIdentity,
+    pub(crate) identity: FileIdentity,
     _lock: DirLock,
 }
 
@@ -181,8 +176,21 @@ fn create(path: &Path) -> io::Result<NodeId> {
     Ok(node)
 }
 
-fn marker_text(node: NodeId) -> String {
+pub(crate) fn marker_text(node: NodeId) -> String {
     format!("{MARKER_START}{FORMAT_VERSION}\n{node}\n")
+}
+
+/// Writes `content` to `file` if the file is missing or empty. Returns whether it did. Blocks.
+pub(crate) fn restore_file(file: &Path, content: &[u8]) -> io::Result<bool> {
+    let is_lost = match file.metadata() {
+        Ok(found) => found.len() == 0,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+        Err(error) => return Err(error),
+    };
+    if is_lost {
+        crashsafe::atomic_write(file, content)?;
+    }
+    Ok(is_lost)
 }
 
 #[cfg(test)]

@@ -1,11 +1,10 @@
 //! A node's disks: whose they are, that one process at a time uses them, and how the
 //! shard opens them.
 
-pub(crate) mod monitor;
 mod prepare;
 
 pub use prepare::check_path;
-pub(crate) use prepare::{prepare, prepare_all};
+pub(crate) use prepare::{log_disk, prepare, prepare_all, prepare_known};
 
 use self::prepare::{CandidateDisk, PreparedDisk};
 use crate::{
@@ -114,15 +113,15 @@ impl DiskInventory {
         self.entries().get(&disk).and_then(|held| held.fault.clone())
     }
 
-    fn set_fault(&self, disk: DiskId, fault: Option<String>) {
+    pub(crate) fn set_fault(&self, disk: DiskId, fault: Option<String>) {
         self.entries().entry(disk).and_modify(|held| held.fault = fault);
     }
 
-    fn set_capacity(&self, disk: DiskId, bytes: u64) {
+    pub(crate) fn set_capacity(&self, disk: DiskId, bytes: u64) {
         self.entries().entry(disk).and_modify(|held| held.capacity_bytes = bytes);
     }
 
-    fn open_disks(&self) -> Vec<(DiskId, DiskConfig)> {
+    pub(crate) fn open_disks(&self) -> Vec<(DiskId, DiskConfig)> {
         self.entries().iter().map(|(disk, held)| (*disk, held.config.clone())).collect()
     }
 
@@ -179,16 +178,16 @@ pub(crate) fn format_if_needed(
 }
 
 /// Bytes that there are for a disk, and how many of them are free.
-struct DiskSize {
-    capacity_bytes: u64,
+pub(crate) struct DiskSize {
+    pub(crate) capacity_bytes: u64,
     free_bytes: u64,
     /// The size of a device; `None` for a directory.
-    device_bytes: Option<u64>,
+    pub(crate) device_bytes: Option<u64>,
 }
 
 impl DiskSize {
     /// Of the file system that a directory is in, or of a device.
-    fn of(config: &DiskConfig) -> io::Result<Self> {
+    pub(crate) fn of(config: &DiskConfig) -> io::Result<Self> {
         let is_directory = config.path.is_dir();
         let (size_bytes, free_bytes) = match is_directory {
             true => size_and_free(&config.path)?,

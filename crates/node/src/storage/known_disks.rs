@@ -5,8 +5,8 @@
 //! and its absolute path.
 
 use crate::{
-    NodeError, storage::added_disks::read_list, storage::data_dir::monitor::restore_file,
-    storage::mounts,
+    NodeError,
+    storage::{added_disks::read_list, data_dir::restore_file, mounts},
 };
 use holdfast_io::crashsafe;
 use holdfast_types::DiskId;

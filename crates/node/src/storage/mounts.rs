@@ -7,6 +7,7 @@
 //! - a mark stands beside it: `/srv/.disk.holdfast` for `/srv/disk`. A node whose data is on a file
 //!   system that that table does not mount leaves one there, if it may write there.
 
+use crate::NotMounted;
 use holdfast_io::{
     crashsafe,
     mountinfo::{self, MountEntry, unescaped},
@@ -25,16 +26,6 @@ begins anew in its place. Delete this file when that data is gone for good.
 const FSTAB: &str = "/etc/fstab";
 /// File systems that are empty after each boot: what is on them is not meant to last.
 const VOLATILE_FILE_SYSTEMS: [&str; 2] = ["tmpfs", "ramfs"];
-
-/// A file system that is not where it belongs.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("nothing is mounted on {}: {remedy}", mount_point.display())]
-pub struct NotMounted {
-    /// Where it belongs.
-    pub mount_point: PathBuf,
-    /// How that is known, and what to do.
-    pub remedy: String,
-}
 
 /// What should be mounted at `path` or above, and is not.
 pub(crate) fn missing(path: &Path) -> Option<NotMounted> {

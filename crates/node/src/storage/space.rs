@@ -1,6 +1,7 @@
 //! How much this node's disks have left for data: what they have at hand, and what is free below them.
 
-use crate::{cluster::context::NodeContext, storage::disks::size_and_free};
+use crate::storage::disks::size_and_free;
+use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_meta::repair_controller::DiskUtilization;
 use holdfast_types::{DiskId, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -29,8 +30,8 @@ impl SpaceReport {
 }
 
 /// Of all disks here that work.
-pub(crate) async fn of_disks(member: &NodeContext) -> Result<Vec<SpaceReport>, String> {
-    let status = member.shard.status().await.map_err(|gone| gone.to_string())?;
+pub(crate) async fn of_disks(shard: &ShardHandle) -> Result<Vec<SpaceReport>, ShardGone> {
+    let status = shard.status().await?;
     let mut found = Vec::new();
     for disk in status.disks.into_iter().filter(|disk| disk.failure.is_none()) {
         let space = disk.space;

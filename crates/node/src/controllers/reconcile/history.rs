@@ -2,7 +2,7 @@
 //! replica takes the new history, in a step of its own on its disk, before any engine can have it.
 
 use super::Reconciler;
-use crate::cluster::context::PROPOSE_MAX;
+use crate::cluster::PROPOSE_MAX;
 use holdfast_meta::{ReplicaMember, Volume};
 use holdfast_replica::VolumeReport;
 
@@ -21,12 +21,12 @@ impl Reconciler {
         }
         // As of now: after a start this node may have heard of an earlier history last, and a replica
         // never goes back to one.
-        if self.member.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+        if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return false;
         }
-        let now = self.member.volume(id).filter(|now| needs_new_history(now, held));
+        let now = self.cluster.volume(id).filter(|now| needs_new_history(now, held));
         let Some(now) = now else { return true };
-        let shard = self.member.shard.clone();
+        let shard = self.cluster.shard.clone();
         self.heal(replica, async move {
             let (name, history) = (now.name, now.history);
             match shard.begin_history(disk, (id, replica), now.epoch, history).await {

@@ -53,7 +53,7 @@ impl Reconciler {
         catalogue: &Catalogue,
         status: &ShardStatus,
     ) -> bool {
-        let incarnation = self.member.meta.status().incarnation;
+        let incarnation = self.cluster.meta.status().incarnation;
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
             let mut reminders = Vec::new();
             for held in &disk.replicas {
@@ -77,7 +77,7 @@ impl Reconciler {
                 {
                     let copy = (held.volume, held.replica);
                     if let Err(error) = self
-                        .member
+                        .cluster
                         .shard
                         .set_replica_label(disk.disk, copy, replica_label.into())
                         .await
@@ -100,10 +100,9 @@ impl Reconciler {
     ) -> bool {
         let known = Disk {
             id: disk.disk,
-            node: self.member.me.id,
+            node: self.cluster.me.id,
             path: disk.label.clone(),
             capacity_bytes: self
-                .member
                 .disks
                 .capacity_and_open_time(disk.disk)
                 .map_or(0, |(capacity, _)| capacity),

@@ -20,16 +20,16 @@ impl Reconciler {
                 false => "a replacement is built from the other replicas",
             };
             tracing::error!(volume = %id, %name, %replica, disk = %copy.disk, "a page of the replica's map is damaged; {next}");
-            self.member.events.record(format!(
+            self.cluster.events.record(format!(
                 "volume {name}: a page of the map of this node's replica is damaged; {next}"
             ));
         }
-        if all_support_repair(self.member.reports().await.values()).is_err() {
+        if all_support_repair(self.cluster.reports().await.values()).is_err() {
             return true;
         }
         // Its engine has it leave the set first, as soon as that can do without it.
         if !volume.set.learners.iter().any(|learner| learner.replica == replica) {
-            let unused = self.member.catalogue().engine_node(volume).is_none();
+            let unused = self.cluster.catalogue().engine_node(volume).is_none();
             let mut others = volume.set.members.iter().filter(|other| other.replica != replica);
             return match others.next() {
                 Some(other) if unused => {

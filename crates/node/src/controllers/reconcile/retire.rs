@@ -3,11 +3,11 @@
 
 use super::Reconciler;
 use crate::{
-    cluster::context::{NodeContext, PROPOSE_MAX},
+    cluster::{Cluster, PROPOSE_MAX},
     peer::SurvivingState,
 };
-use holdfast_engine::runtime::{DiskStatus, ShardStatus};
-use holdfast_meta::{Catalogue, Command, DroppedReplica, ReplicaState, RetainReason};
+use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus};
+use holdfast_meta::{Catalogue, Command, DroppedReplica, ProposeError, ReplicaState, RetainReason};
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use std::{
     collections::BTreeSet,
@@ -18,15 +18,28 @@ use tokio::task::JoinSet;
 /// The retained replicas that an event has reported.
 pub(super) type ReportedReplicas = Arc<Mutex<BTreeSet<ReplicaId>>>;
 
+/// Why a retired replica was not deleted in this round.
+#[derive(Debug, thiserror::Error)]
+enum RetireError {
+    #[error("its disk has failed or was removed")]
+    NoDisk,
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Shard(#[from] ShardGone),
+}
+
 impl Reconciler {
     /// Starts one task for each disk that has retired replicas. The task waits for other nodes and for
     /// the disk, which must not delay the reconciler.
     pub(super) fn retire(&mut self, catalogue: &Catalogue, status: &ShardStatus) {
         self.retiring.retain(|_, task| !task.is_finished());
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
-            let retired = candidates(catalogue, disk, self.member.me.id);
+            let retired = candidates(catalogue, disk, self.cluster.me.id);
             if !retired.is_empty() && !self.retiring.contains_key(&disk.disk) {
-                let task = retire_all(self.member.clone(), retired, self.reported.clone());
+                let task = retire_all(self.cluster.clone(), retired, self.reported.clone());
                 self.retiring.insert(disk.disk, self.tasks.spawn(task));
             }
         }
@@ -42,42 +55,42 @@ fn candidates(catalogue: &Catalogue, disk: &DiskStatus, me: NodeId) -> Vec<Dropp
     dropped.chain(revenants).filter(|retired| retired.copy.node == me).collect()
 }
 
-async fn retire_all(member: NodeContext, retired: Vec<DroppedReplica>, reported: ReportedReplicas) {
+async fn retire_all(cluster: Cluster, retired: Vec<DroppedReplica>, reported: ReportedReplicas) {
     // A node that is down then costs one timeout, not one for each replica.
-    let reachable: BTreeSet<NodeId> = member.reports().await.into_keys().collect();
+    let reachable: BTreeSet<NodeId> = cluster.reports().await.into_keys().collect();
     for retired in retired {
         let DroppedReplica { volume, copy } = retired;
-        let others = query_members(&member, volume, &reachable).await;
-        let outcome = retire(&member, retired, &others).await;
+        let others = query_members(&cluster, volume, &reachable).await;
+        let outcome = retire(&cluster, retired, &others).await;
         let mut reported = reported.lock().unwrap_or_else(PoisonError::into_inner);
         match outcome {
             Ok(None) => drop(reported.remove(&copy.replica)),
             Ok(Some(reason)) if reported.insert(copy.replica) => {
-                let name = member.volume(volume).map(|it| it.name.to_string()).unwrap_or_default();
+                let name = cluster.volume(volume).map(|it| it.name.to_string()).unwrap_or_default();
                 tracing::info!(%volume, name, replica = %copy.replica, %reason, "superseded replica kept");
-                member.events.record(format!(
+                cluster.events.record(format!(
                     "volume {name}: the superseded replica on {} is kept for now, because {reason}",
-                    member.me.name
+                    cluster.me.name
                 ));
             }
             Ok(Some(_)) => {}
             Err(error) => {
-                tracing::debug!(%volume, replica = %copy.replica, error, "cannot delete a replica yet");
+                tracing::debug!(%volume, replica = %copy.replica, %error, "cannot delete a replica yet");
             }
         }
     }
 }
 
 async fn query_members(
-    member: &NodeContext,
+    cluster: &Cluster,
     volume: VolumeId,
     reachable: &BTreeSet<NodeId>,
 ) -> Vec<ReplicaState> {
-    let members = member.volume(volume).map(|it| it.set.members).unwrap_or_default();
+    let members = cluster.volume(volume).map(|it| it.set.members).unwrap_or_default();
     let ask = |copy: holdfast_meta::ReplicaMember| {
-        let member = member.clone();
+        let cluster = cluster.clone();
         async move {
-            let remains = member.surviving_state(copy.node, volume, copy.replica).await;
+            let remains = cluster.surviving_state(copy.node, volume, copy.replica).await;
             Some(state(copy.replica, &remains.ok()?))
         }
     };
@@ -93,29 +106,29 @@ fn state(replica: ReplicaId, remains: &SurvivingState) -> ReplicaState {
 
 /// Deletes one replica, or returns the reason to keep it. The next round retries after an error.
 async fn retire(
-    member: &NodeContext,
+    cluster: &Cluster,
     DroppedReplica { volume, copy }: DroppedReplica,
     others: &[ReplicaState],
-) -> Result<Option<RetainReason>, String> {
+) -> Result<Option<RetainReason>, RetireError> {
     // The local catalogue may be stale, and the volume may have been recovered from this very replica.
-    member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| error.to_string())?;
-    let status = member.shard.status().await.map_err(|error| error.to_string())?;
+    cluster.meta.read_barrier(PROPOSE_MAX).await?;
+    let status = cluster.shard.status().await?;
     let disk = status.disks.iter().find(|disk| disk.disk == copy.disk && disk.failure.is_none());
-    let disk = disk.ok_or("its disk has failed or was removed")?;
-    let (catalogue, replica) = (member.catalogue(), copy.replica);
+    let disk = disk.ok_or(RetireError::NoDisk)?;
+    let (catalogue, replica) = (cluster.catalogue(), copy.replica);
     if let Some(held) = disk.replicas.iter().find(|held| held.replica == replica) {
         if catalogue.retired(copy.disk, (volume, replica), held.suspect).is_none() {
             return Ok(None);
         }
-        let own = state(replica, &crate::cluster::reports::surviving_state_of(held));
+        let own = state(replica, &SurvivingState::of(held));
         match catalogue.may_delete(volume, &own, others) {
             Ok(()) => {
                 let deleted = match held.suspect {
-                    true => member.shard.discard_replica(copy.disk, volume, replica).await,
-                    false => member.shard.delete_replica(copy.disk, volume).await,
+                    true => cluster.shard.discard_replica(copy.disk, volume, replica).await,
+                    false => cluster.shard.delete_replica(copy.disk, volume).await,
                 };
                 // An engine on this node may not have released the replica yet.
-                deleted.map_err(|error| error.to_string())?;
+                deleted?;
                 tracing::info!(%volume, %replica, disk = %copy.disk, "superseded replica deleted");
             }
             // Only its entry among the dropped replicas is obsolete.
@@ -124,8 +137,8 @@ async fn retire(
         }
     }
     if catalogue.dropped().any(|dropped| dropped.copy.replica == replica) {
-        let gone = member.propose(Command::ReplicaGone { volume, replica }).await;
-        gone.map_err(|error| error.to_string())?;
+        let gone = cluster.propose(Command::ReplicaGone { volume, replica }).await;
+        gone?;
     }
     Ok(None)
 }

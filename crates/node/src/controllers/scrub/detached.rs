@@ -1,7 +1,7 @@
 //! Volumes that nobody uses are read and compared, too: by the node of their first replica, without an engine.
 //! One is begun only when a block has to be written anew, or a replica is behind the others.
 
-use crate::cluster::context::NodeContext;
+use crate::cluster::Cluster;
 use holdfast_meta::{Catalogue, Command, LifecyclePhase, Volume};
 use holdfast_types::{BlockNo, NodeId, VolumeId};
 use std::time::Duration;
@@ -30,27 +30,23 @@ pub(super) fn volumes(catalogue: &Catalogue, me: NodeId) -> impl Iterator<Item =
 }
 
 /// Has blocks written anew, by an engine without clients if there is none. Whether they will be.
-pub(super) async fn repair_blocks(
-    member: &NodeContext,
-    volume: VolumeId,
-    bad: Vec<BlockNo>,
-) -> bool {
+pub(super) async fn repair_blocks(cluster: &Cluster, volume: VolumeId, bad: Vec<BlockNo>) -> bool {
     let began = Instant::now();
     loop {
-        if matches!(member.shard.repair(volume, bad.clone()).await, Ok(true)) {
+        if matches!(cluster.shard.repair(volume, bad.clone()).await, Ok(true)) {
             return true;
         }
-        let catalogue = member.catalogue();
+        let catalogue = cluster.catalogue();
         let Some(known) = catalogue.volume(volume) else { return false };
         match catalogue.engine_node(known) {
             // Whoever serves it will find them.
-            Some(node) if node != member.me.id => return false,
+            Some(node) if node != cluster.me.id => return false,
             Some(_) => {}
             None => {
                 // The repair controller ends that when nothing is missing.
-                let (epoch, node) = (known.epoch, Some(member.me.id));
+                let (epoch, node) = (known.epoch, Some(cluster.me.id));
                 let tend = Command::MaintenanceAttach { volume, epoch, node };
-                if member.propose(tend).await.is_err() {
+                if cluster.propose(tend).await.is_err() {
                     return false;
                 }
             }

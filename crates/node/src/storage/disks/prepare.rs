@@ -63,7 +63,7 @@ pub(crate) fn prepare_all(
 }
 
 /// Prepares a path where the node had a disk before. Blocks.
-pub(super) fn prepare_known(
+pub(crate) fn prepare_known(
     config: &DiskConfig,
     store: &StoreConfig,
 ) -> Result<PreparedDisk, NodeError> {
@@ -119,7 +119,7 @@ fn lock(config: DiskConfig, may_format: bool) -> Result<PreparedDisk, NodeError>
 ///
 /// # Errors
 /// It is configured and cannot be used.
-pub(super) fn log_disk(store: &StoreConfig) -> Result<Option<&LogDisk>, NodeError> {
+pub(crate) fn log_disk(store: &StoreConfig) -> Result<Option<&LogDisk>, NodeError> {
     let Some(log_disk @ LogDisk { path, .. }) = &store.log_disk else { return Ok(None) };
     let entries = std::fs::read_dir(path);
     let entries = entries.map_err(|source| NodeError::LogDisk { path: path.clone(), source })?;

@@ -1,9 +1,12 @@
-//! Which part of the node answers what.
+//! Answers other nodes' requests, and this node's queries to itself.
 
-use super::{PeerHandler, PeerQuery, PeerResponse};
+mod reports;
+
 use crate::{
-    cluster::context::NodeContext, cluster::reports, frontends::admission::ConnectionLimiter,
-    frontends::relay, security::enrol,
+    context::NodeContext,
+    frontends::{admission::ConnectionLimiter, relay},
+    peer::{PeerHandler, PeerQuery, PeerResponse, RelayOrigin},
+    security::enrol,
 };
 use holdfast_io::net::Stream;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
@@ -34,15 +37,22 @@ impl PeerHandler for NodePeerHandler {
         applicant: Option<Box<Applicant>>,
         from: SocketAddr,
     ) -> BoxFuture<'_, AdmissionReply> {
-        Box::pin(enrol::answer(&self.member, key, applicant, from))
+        Box::pin(enrol::answer(&self.member.security, key, applicant, from))
     }
 
     fn admit_relay(
         &self,
         stream: Stream,
-        from: relay::RelayOrigin,
+        from: RelayOrigin,
         volume: VolumeId,
     ) -> BoxFuture<'_, ()> {
-        Box::pin(relay::admit(&self.member, &self.connections, stream, from, volume))
+        Box::pin(relay::admit(
+            &self.member,
+            &self.member.exports,
+            &self.connections,
+            stream,
+            from,
+            volume,
+        ))
     }
 }

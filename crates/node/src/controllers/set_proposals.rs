@@ -2,7 +2,7 @@
 //! counts with both sets from its question to the answer, so a question is repeated
 //! until its answer is *known*; that it timed out is no answer.
 
-use crate::{cluster::context::NodeContext, startup::lifecycle::name_of};
+use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_types::{Epoch, Generation, ReplicaId, VolumeId};
@@ -23,20 +23,20 @@ struct ProposedSet {
 }
 
 /// Answers engines until the shard is gone.
-pub(crate) async fn forward(member: NodeContext, mut proposals: mpsc::Receiver<SetProposal>) {
+pub(crate) async fn forward(cluster: Cluster, mut proposals: mpsc::Receiver<SetProposal>) {
     let mut asking = JoinSet::new();
     while let Some(proposal) = proposals.recv().await {
-        asking.spawn(propose(member.clone(), proposal));
+        asking.spawn(propose(cluster.clone(), proposal));
         while asking.try_join_next().is_some() {}
     }
 }
 
-async fn propose(member: NodeContext, proposal: SetProposal) {
+async fn propose(cluster: Cluster, proposal: SetProposal) {
     let SetProposal { volume, epoch, generation, members, mut answer } = proposal;
     let wanted = ProposedSet { volume, epoch, generation, members };
     let asked = async {
         loop {
-            if let Some(answer) = propose_once(&member, &wanted).await {
+            if let Some(answer) = propose_once(&cluster, &wanted).await {
                 return answer;
             }
             tokio::time::sleep(RETRY).await;
@@ -49,30 +49,30 @@ async fn propose(member: NodeContext, proposal: SetProposal) {
     };
     tracing::info!(%volume, %epoch, %generation, wanted = ?wanted.members, ?said, "replica set changed");
     if let SetAnswer::InForce { members, .. } = &said {
-        record_event(&member, volume, members);
+        record_event(&cluster, volume, members);
     }
     // Gone in this instant, it is as above.
     let _ = answer.send(said);
 }
 
 /// Says on which nodes the replicas are that count now.
-fn record_event(member: &NodeContext, volume: VolumeId, members: &[ReplicaId]) {
-    let Some(volume) = member.volume(volume) else { return };
+fn record_event(cluster: &Cluster, volume: VolumeId, members: &[ReplicaId]) {
+    let Some(volume) = cluster.volume(volume) else { return };
     let counts = volume.set.all().filter(|copy| members.contains(&copy.replica));
-    let nodes: Vec<String> = counts.map(|copy| name_of(member, copy.node)).collect();
+    let nodes: Vec<String> = counts.map(|copy| name_of(cluster, copy.node)).collect();
     let text = format!("volume {}: voting replicas are now on {}", volume.name, nodes.join(", "));
-    member.events.record(text);
+    cluster.events.record(text);
 }
 
 /// The answer, if one is known after asking once.
-async fn propose_once(member: &NodeContext, wanted: &ProposedSet) -> Option<SetAnswer> {
+async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnswer> {
     let command = Command::ChangeSet {
         volume: wanted.volume,
         epoch: wanted.epoch,
         generation: wanted.generation,
         members: wanted.members.clone(),
     };
-    match member.propose(command).await {
+    match cluster.propose(command).await {
         Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume, wanted)),
         Ok(other) => {
             tracing::error!(volume = %wanted.volume, ?other, "unexpected response to a replica set change");
@@ -88,10 +88,10 @@ async fn propose_once(member: &NodeContext, wanted: &ProposedSet) -> Option<SetA
         Err(ProposeError::Rejected(reason)) => {
             tracing::debug!(volume = %wanted.volume, %reason, "replica set not changed");
             // Which set is in force instead: as of now, not as of what this node has heard.
-            member.meta.read_barrier(crate::cluster::context::PROPOSE_MAX).await.ok()?;
-            match member.volume(wanted.volume) {
+            cluster.meta.read_barrier(PROPOSE_MAX).await.ok()?;
+            match cluster.volume(wanted.volume) {
                 Some(volume) if is_undecided(&volume, wanted) => {
-                    finalize_refusal(member, wanted, &volume).await
+                    finalize_refusal(cluster, wanted, &volume).await
                 }
                 Some(volume) => Some(current_set(&volume, wanted)),
                 None => Some(SetAnswer::Fenced { epoch: wanted.epoch.next() }),
@@ -114,7 +114,7 @@ fn is_undecided(volume: &Volume, wanted: &ProposedSet) -> bool {
 /// change before it arrives: then the set would be another one than its engine counts with.
 /// The same set under the next generation leaves no room for that.
 async fn finalize_refusal(
-    member: &NodeContext,
+    cluster: &Cluster,
     wanted: &ProposedSet,
     volume: &Volume,
 ) -> Option<SetAnswer> {
@@ -124,7 +124,7 @@ async fn finalize_refusal(
         generation: wanted.generation,
         members: volume.set.members.iter().map(|member| member.replica).collect(),
     };
-    match member.propose(command).await {
+    match cluster.propose(command).await {
         Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume, wanted)),
         // Whatever it is, asking from the start finds it.
         Ok(_) | Err(_) => None,

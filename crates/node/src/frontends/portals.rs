@@ -5,10 +5,8 @@
 //! else, also while they are away.
 
 use crate::{
-    cluster::context::NodeContext,
-    cluster::readers,
+    cluster::{Cluster, readers},
     peer::{PeerQuery, PeerResponse},
-    startup::listeners::LocalPortal,
 };
 use holdfast_frontend::{
     iscsi::{Portal, Target},
@@ -18,7 +16,7 @@ use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::{task::JoinSet, time::Instant};
@@ -32,6 +30,16 @@ const CLUSTER_DIGITS: usize = 12;
 const CACHE_TTL: Duration = Duration::from_secs(2);
 /// Longest wait for nodes to say where they listen: an initiator's login waits as well.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Where initiators connect.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LocalPortal {
+    /// `HOST:PORT`; empty where nothing listens.
+    pub(crate) address: String,
+    /// The port, where it is every address of this machine and nobody has said which to tell: initiators are told the one that
+    /// they came by.
+    pub(crate) wildcard_port: Option<u16>,
+}
 
 /// Where nodes listen for initiators.
 #[derive(Debug, Default)]
@@ -75,20 +83,20 @@ impl Portals {
 }
 
 /// Asks all nodes where they listen for initiators, unless they said so just now.
-pub(crate) async fn refresh(member: &NodeContext) {
-    let catalogue = member.catalogue();
+pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>) {
+    let catalogue = cluster.catalogue();
     let is_asked = |node: &NodeId| {
-        let others = member.portals.others();
-        *node != member.me.id && others.get(node).is_none_or(|said| said.at.elapsed() > CACHE_TTL)
+        let others = portals.others();
+        *node != cluster.me.id && others.get(node).is_none_or(|said| said.at.elapsed() > CACHE_TTL)
     };
     let nodes: Vec<NodeId> = catalogue.nodes().map(|node| node.id).filter(is_asked).collect();
     let mut asked = JoinSet::new();
     for node in nodes {
-        let member = member.clone();
+        let (cluster, portals) = (cluster.clone(), portals.clone());
         asked.spawn(async move {
-            let answer = member.query(node, PeerQuery::Portal, QUERY_TIMEOUT).await;
+            let answer = cluster.query(node, PeerQuery::Portal, QUERY_TIMEOUT).await;
             let at = Instant::now();
-            let mut others = member.portals.others();
+            let mut others = portals.others();
             match answer {
                 Ok(PeerResponse::Portal(address)) => {
                     others.insert(node, CachedPortal { address, at });
@@ -129,9 +137,14 @@ pub(crate) fn target_name(catalogue: &Catalogue, volume: &Volume) -> String {
 }
 
 /// A volume as a target.
-pub(crate) fn target(member: &NodeContext, catalogue: &Catalogue, volume: &Volume) -> Target {
-    let portals = serving(catalogue, volume, member.me.id).into_iter().filter_map(|node| {
-        let address = member.portals.address(member.me.id, node)?;
+pub(crate) fn target(
+    portals: &Portals,
+    me: NodeId,
+    catalogue: &Catalogue,
+    volume: &Volume,
+) -> Target {
+    let portals = serving(catalogue, volume, me).into_iter().filter_map(|node| {
+        let address = portals.address(me, node)?;
         Some(Portal { address, group: portal_group_tag(catalogue, node) })
     });
     Target { name: target_name(catalogue, volume), portals: portals.collect() }

@@ -2,29 +2,56 @@
 
 use crate::{
     api,
-    cluster::context::NodeContext,
-    cluster::unavailability,
+    context::NodeContext,
     controllers::reconcile::label_report,
-    frontends::clients::HostConnections,
+    frontends::{clients::HostConnections, unavailability},
     peer::{
-        ClientReport, DiskReport, EngineReport, LogEnd, MemberReport, NodeReport, OrphanReplica,
-        PeerQuery, PeerResponse, RebuildReport, ReplicaReport, SlotChecksums, SurvivingState,
-        UsageReport,
+        ClientReport, DiskReport, EngineReport, MemberReport, NodeReport, OrphanReplica, PeerQuery,
+        PeerResponse, RebuildReport, ReplicaReport, SlotChecksums, SurvivingState, UsageReport,
     },
     security::{self, volume_keys},
     storage::space,
 };
-use holdfast_api::types::{Counters, RecoveryStatus};
-use holdfast_engine::runtime::{DiskStatus, ShardStatus, VolumeStatus};
+use holdfast_api::types::{Counters, ErrorBody, RecoveryStatus};
+use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus, VolumeStatus};
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Incarnation;
 use holdfast_replica::{CatchUpProgress, ReadError, SlotDigest, VolumeReport};
-use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
+use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
 use std::{collections::BTreeMap, sync::PoisonError};
+
+/// Why a query fails. The node that asked receives the text.
+#[derive(Debug, thiserror::Error)]
+enum AnswerError {
+    #[error("its node does not have the disk that holds it")]
+    NoDisk,
+    #[error("its disk has failed: {0}")]
+    DiskFailed(String),
+    #[error("the replica is not on its disk")]
+    NoReplica,
+    #[error("{0}")]
+    RemoveDisk(ErrorBody),
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Security(#[from] security::SecurityError),
+    #[error(transparent)]
+    Key(#[from] holdfast_keys::KeyError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Shard(#[from] ShardGone),
+}
 
 /// Answers a question about this node.
 pub(crate) async fn handle_query(member: &NodeContext, question: PeerQuery) -> PeerResponse {
-    let answered = match question {
+    answer(member, question).await.unwrap_or_else(|error| PeerResponse::Failed(error.to_string()))
+}
+
+async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerResponse, AnswerError> {
+    match question {
         PeerQuery::Report => {
             report(member).await.map(|report| PeerResponse::Report(Box::new(report)))
         }
@@ -51,23 +78,25 @@ pub(crate) async fn handle_query(member: &NodeContext, question: PeerQuery) -> P
             Ok(PeerResponse::MetadataFault(fault.clone().or(member.meta.status().failed)))
         }
         PeerQuery::Portal => Ok(PeerResponse::Portal(member.portals.own.address.clone())),
-        PeerQuery::Space => space::of_disks(member).await.map(PeerResponse::Space),
-        PeerQuery::CatchUp => security::catch_up(member).await.map(|()| PeerResponse::Done),
+        PeerQuery::Space => Ok(PeerResponse::Space(space::of_disks(&member.shard).await?)),
+        PeerQuery::CatchUp => {
+            Ok(security::catch_up(&member.security).await.map(|()| PeerResponse::Done)?)
+        }
         PeerQuery::Exposure => Ok(PeerResponse::Exposure(
             member.security.exposure.warnings(member.security.gate.is_secure()),
         )),
         PeerQuery::Audit { since_ms } => {
             let entries = member.security.audit.since(since_ms).await;
-            entries.map(PeerResponse::Audit).map_err(|error| error.to_string())
+            Ok(PeerResponse::Audit(entries?))
         }
         PeerQuery::CanUnwrapKey { volume, wrapped } => {
-            let key = volume_keys::unwrap(member, volume, &wrapped).await;
-            key.map(|_| PeerResponse::Done).map_err(|error| error.to_string())
+            let key = volume_keys::unwrap(&member.security, volume, &wrapped).await;
+            Ok(key.map(|_| PeerResponse::Done)?)
         }
         PeerQuery::DiskMoves => Ok(PeerResponse::Done),
         PeerQuery::RemoveDisk { disk } => {
             let removed = api::nodes::remove_own_disk(member, disk).await;
-            removed.map(|()| PeerResponse::Done).map_err(|error| error.to_string())
+            removed.map(|()| PeerResponse::Done).map_err(AnswerError::RemoveDisk)
         }
         PeerQuery::Scrub { volume, begin } => {
             if begin {
@@ -75,13 +104,12 @@ pub(crate) async fn handle_query(member: &NodeContext, question: PeerQuery) -> P
             }
             Ok(PeerResponse::Scrub(member.scrubs.of(volume)))
         }
-    };
-    answered.unwrap_or_else(PeerResponse::Failed)
+    }
 }
 
 /// In a cluster whose catalogue was never brought back, what that does not know was deleted.
-async fn orphans(member: &NodeContext) -> Result<Vec<OrphanReplica>, String> {
-    let status = member.shard.status().await.map_err(|gone| gone.to_string())?;
+async fn orphans(member: &NodeContext) -> Result<Vec<OrphanReplica>, AnswerError> {
+    let status = member.shard.status().await?;
     let catalogue = member.catalogue();
     let is_dropped = |held: &VolumeReport| {
         catalogue.dropped().any(|dropped| dropped.copy.replica == held.replica)
@@ -111,15 +139,11 @@ fn usage(member: &NodeContext, volume: VolumeId) -> UsageReport {
     }
 }
 
-async fn status(member: &NodeContext) -> Result<ShardStatus, String> {
-    member.shard.status().await.map_err(|gone| gone.to_string())
-}
-
 async fn rebuild_progress(
     member: &NodeContext,
     volume: VolumeId,
-) -> Result<Option<RebuildReport>, String> {
-    let shard = status(member).await?;
+) -> Result<Option<RebuildReport>, AnswerError> {
+    let shard = member.shard.status().await?;
     let found = shard.catch_ups.iter().find(|catch_up| catch_up.volume == volume);
     Ok(found.map(|catch_up| {
         let CatchUpProgress { passed, of, bytes, .. } = catch_up.progress;
@@ -131,38 +155,23 @@ async fn surviving_state(
     member: &NodeContext,
     volume: VolumeId,
     replica: ReplicaId,
-) -> Result<SurvivingState, String> {
-    let shard = status(member).await?;
+) -> Result<SurvivingState, AnswerError> {
+    let shard = member.shard.status().await?;
     let held = shard.disks.iter().find_map(|disk| {
         let mut held = disk.replicas.iter();
         Some((disk, held.find(|held| (held.volume, held.replica) == (volume, replica))?))
     });
     let Some((disk, held)) = held else {
-        return Err("its node does not have the disk that holds it".to_owned());
+        return Err(AnswerError::NoDisk);
     };
     match &disk.failure {
-        Some(failure) => Err(format!("its disk has failed: {failure}")),
-        None => Ok(surviving_state_of(held)),
+        Some(failure) => Err(AnswerError::DiskFailed(failure.clone())),
+        None => Ok(SurvivingState::of(held)),
     }
 }
 
-pub(crate) fn surviving_state_of(held: &VolumeReport) -> SurvivingState {
-    let end = |lsn: Lsn| {
-        let span = held.epochs.iter().rev().find(|span| span.first <= lsn);
-        LogEnd { epoch: span.map_or(Epoch::ZERO, |span| span.epoch), lsn }
-    };
-    SurvivingState {
-        history: held.history,
-        last: end(held.last_lsn),
-        recoverable: end(if held.suspect { held.commit_lsn } else { held.last_lsn }),
-        commit: held.commit_lsn,
-        damaged: held.suspect,
-        mixed: held.fetched_lsn > held.last_lsn || held.map_lost,
-    }
-}
-
-async fn report(member: &NodeContext) -> Result<NodeReport, String> {
-    let shard = status(member).await?;
+async fn report(member: &NodeContext) -> Result<NodeReport, AnswerError> {
+    let shard = member.shard.status().await?;
     let disks = shard.disks.iter().map(|disk| local_disk(member, disk)).collect();
     let replicas = shard.disks.iter().flat_map(local_replicas).collect();
     let engines = shard.volumes.iter().map(|volume| local_engine(member, volume)).collect();
@@ -180,10 +189,12 @@ async fn report(member: &NodeContext) -> Result<NodeReport, String> {
 fn unavailable_volumes(member: &NodeContext, shard: &ShardStatus) -> Vec<(VolumeId, String)> {
     let failed = member.attachments.waiting().into_iter();
     let mut waiting: BTreeMap<VolumeId, String> = failed
-        .map(|volume| (volume, unavailability::no_engine_reason(member, shard, volume)))
+        .map(|volume| {
+            (volume, unavailability::no_engine_reason(member, &member.attachments, shard, volume))
+        })
         .collect();
     for volume in shard.volumes.iter().filter(|volume| volume.stopped.is_none()) {
-        if let Some(obstacle) = unavailability::engine_reason(member, volume) {
+        if let Some(obstacle) = unavailability::engine_reason(member, &member.attachments, volume) {
             waiting.insert(volume.volume, obstacle);
         }
     }
@@ -273,11 +284,10 @@ async fn disk_of(
     member: &NodeContext,
     volume: VolumeId,
     replica: ReplicaId,
-) -> Result<ReplicaReport, String> {
-    let shard = status(member).await?;
+) -> Result<ReplicaReport, AnswerError> {
+    let shard = member.shard.status().await?;
     let mut held = shard.disks.iter().flat_map(local_replicas);
-    held.find(|held| (held.volume, held.replica) == (volume, replica))
-        .ok_or_else(|| "the replica is not on its disk".to_owned())
+    held.find(|held| (held.volume, held.replica) == (volume, replica)).ok_or(AnswerError::NoReplica)
 }
 
 async fn hold(
@@ -285,10 +295,10 @@ async fn hold(
     volume: VolumeId,
     replica: ReplicaId,
     for_ms: u64,
-) -> Result<PeerResponse, String> {
+) -> Result<PeerResponse, AnswerError> {
     let disk = disk_of(member, volume, replica).await?.disk;
     let held = member.shard.hold(disk, volume, for_ms).await;
-    held.map_err(|error| error.to_string())?;
+    held?;
     Ok(PeerResponse::Held(disk_of(member, volume, replica).await?))
 }
 
@@ -296,10 +306,10 @@ async fn release(
     member: &NodeContext,
     volume: VolumeId,
     replica: ReplicaId,
-) -> Result<PeerResponse, String> {
+) -> Result<PeerResponse, AnswerError> {
     let disk: DiskId = disk_of(member, volume, replica).await?.disk;
     let released = member.shard.release(disk, volume).await;
-    released.map_err(|error| error.to_string())?;
+    released?;
     Ok(PeerResponse::Done)
 }
 
@@ -310,13 +320,13 @@ async fn digest(
     at: Lsn,
     from: SlotNo,
     count: u64,
-) -> Result<PeerResponse, String> {
+) -> Result<PeerResponse, AnswerError> {
     let disk = disk_of(member, volume, replica).await?.disk;
     match member.shard.digest(disk, volume, at, from, count.min(DIGEST_SLOTS)).await {
         Ok(Ok(slots)) => Ok(PeerResponse::Digest(slots.iter().map(slot_checksums).collect())),
         Ok(Err(ReadError::Corrupt { block })) => Ok(PeerResponse::Corrupt(block)),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(error) => Err(error.to_string()),
+        Ok(Err(error)) => Err(error.into()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -1,24 +1,31 @@
 //! What keeps a volume from being served, in words that name the cause: for clients that ask
 //! for it, and for whoever looks at its state.
 
-use crate::{cluster::context::NodeContext, frontends::relay, startup::lifecycle::name_of};
+use crate::{
+    cluster::{Cluster, name_of},
+    frontends::{attach_failures::AttachFailures, relay},
+};
 use holdfast_engine::runtime::{MemberState, ShardStatus, StateName, VolumeStatus};
 use holdfast_types::{NodeId, VolumeId};
 use std::collections::BTreeSet;
 
 /// What keeps a volume that is attached here from answering reads and writes now, if
 /// anything does.
-pub(crate) async fn reason(member: &NodeContext, volume: VolumeId) -> Option<String> {
-    match relay::is_connected(member, volume).await {
+pub(crate) async fn reason(
+    cluster: &Cluster,
+    failures: &AttachFailures,
+    volume: VolumeId,
+) -> Option<String> {
+    match relay::is_connected(cluster, volume).await {
         Some(true) => return None,
         Some(false) => return Some("is waiting for the node that runs its engine".to_owned()),
         None => {}
     }
-    let status = member.shard.run(move |shard| async move { shard.volume_status(volume) }).await;
+    let status = cluster.shard.run(move |shard| async move { shard.volume_status(volume) }).await;
     match status {
-        Ok(Some(status)) => engine_reason(member, &status),
-        Ok(None) => Some(match member.shard.status().await {
-            Ok(shard) => no_engine_reason(member, &shard, volume),
+        Ok(Some(status)) => engine_reason(cluster, failures, &status),
+        Ok(None) => Some(match cluster.shard.status().await {
+            Ok(shard) => no_engine_reason(cluster, failures, &shard, volume),
             Err(gone) => gone.to_string(),
         }),
         Err(gone) => Some(gone.to_string()),
@@ -26,7 +33,11 @@ pub(crate) async fn reason(member: &NodeContext, volume: VolumeId) -> Option<Str
 }
 
 /// As [`reason`], by what its engine says.
-pub(crate) fn engine_reason(member: &NodeContext, status: &VolumeStatus) -> Option<String> {
+pub(crate) fn engine_reason(
+    cluster: &Cluster,
+    failures: &AttachFailures,
+    status: &VolumeStatus,
+) -> Option<String> {
     if status.state == StateName::Serving && status.has_lease && status.has_quorum {
         return None;
     }
@@ -35,7 +46,7 @@ pub(crate) fn engine_reason(member: &NodeContext, status: &VolumeStatus) -> Opti
         voters.clone().filter(|copy| matches!(copy.state, MemberState::Down | MemberState::Lost));
     let absent: Vec<NodeId> = absent.map(|copy| copy.node).collect();
     if is_majority_without(&absent, voters.count()) {
-        let why = member.attachments.failure_reason(status.volume);
+        let why = failures.failure_reason(status.volume);
         return Some(why.unwrap_or_else(|| match status.state {
             StateName::Serving => {
                 "is waiting for its replicas' nodes to renew their leases".to_owned()
@@ -46,28 +57,29 @@ pub(crate) fn engine_reason(member: &NodeContext, status: &VolumeStatus) -> Opti
             _ => "is being recovered from its replicas' logs".to_owned(),
         }));
     }
-    Some(waits_for(member, &absent))
+    Some(waits_for(cluster, &absent))
 }
 
 /// Why there is no engine: an attempt has failed, and the next one has not begun.
 pub(crate) fn no_engine_reason(
-    member: &NodeContext,
+    cluster: &Cluster,
+    failures: &AttachFailures,
     shard: &ShardStatus,
     volume: VolumeId,
 ) -> String {
-    let why = || member.attachments.failure_reason(volume);
+    let why = || failures.failure_reason(volume);
     let other = || why().unwrap_or_else(|| "is being attached".to_owned());
-    let Some(known) = member.volume(volume) else {
+    let Some(known) = cluster.volume(volume) else {
         return other();
     };
     let alive = shard.peers.iter().filter(|peer| peer.alive).map(|peer| peer.node);
-    let alive: BTreeSet<NodeId> = alive.chain([member.me.id]).collect();
+    let alive: BTreeSet<NodeId> = alive.chain([cluster.me.id]).collect();
     let voters = &known.set.members;
     let absent = voters.iter().map(|copy| copy.node).filter(|node| !alive.contains(node));
     let absent: Vec<NodeId> = absent.collect();
     match is_majority_without(&absent, voters.len()) {
         true => other(),
-        false => waits_for(member, &absent),
+        false => waits_for(cluster, &absent),
     }
 }
 
@@ -75,8 +87,8 @@ fn is_majority_without(absent: &[NodeId], voters: usize) -> bool {
     voters - absent.len() > voters / 2
 }
 
-fn waits_for(member: &NodeContext, absent: &[NodeId]) -> String {
-    let mut names: Vec<String> = absent.iter().map(|node| name_of(member, *node)).collect();
+fn waits_for(cluster: &Cluster, absent: &[NodeId]) -> String {
+    let mut names: Vec<String> = absent.iter().map(|node| name_of(cluster, *node)).collect();
     names.sort();
     let are = if names.len() == 1 { "is" } else { "are" };
     format!("is waiting for a majority of its replicas: {} {are} unavailable", names.join(", "))

@@ -1,0 +1,64 @@
+//! The handles of the layers that answer for the whole node: the management API, the metrics page
+//! and the peer service. Controllers and frontends cannot import it; each takes what it needs.
+
+use crate::{
+    cluster::Cluster,
+    config::PlacementConfig,
+    controllers::{data_dir_monitor::DataDirFault, scrub::ScrubSchedule},
+    frontends::{
+        attach_failures::AttachFailures, clients::ClientRegistry, exports::ExportList,
+        partition_check::SectorSizeMismatches, portals::Portals,
+    },
+    security::Security,
+    storage::{added_disks::AddedDisks, disks::DiskInventory, known_disks::KnownDisks},
+};
+use holdfast_meta::repair_controller::RepairPolicy;
+use std::{ops::Deref, sync::Arc};
+
+/// Every shared handle of a node. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct NodeContext(Arc<NodeHandles>);
+
+/// The fields of a [`NodeContext`], which also dereferences to its [`Cluster`].
+pub(crate) struct NodeHandles {
+    pub(crate) cluster: Cluster,
+    pub(crate) security: Arc<Security>,
+    pub(crate) exports: ExportList,
+    pub(crate) portals: Arc<Portals>,
+    pub(crate) clients: ClientRegistry,
+    pub(crate) sector_mismatches: SectorSizeMismatches,
+    pub(crate) attachments: AttachFailures,
+    pub(crate) disks: DiskInventory,
+    pub(crate) data_dir_fault: DataDirFault,
+    pub(crate) added_disks: AddedDisks,
+    pub(crate) known_disks: KnownDisks,
+    pub(crate) scrubs: ScrubSchedule,
+    /// The policy for placing and replacing replicas.
+    pub(crate) rules: RepairPolicy,
+    /// The tags of this node and its disks.
+    pub(crate) placement: PlacementConfig,
+    /// How many distinct seeds this node was started with.
+    pub(crate) seed_count: usize,
+}
+
+impl NodeContext {
+    pub(crate) fn new(handles: NodeHandles) -> Self {
+        Self(Arc::new(handles))
+    }
+}
+
+impl Deref for NodeContext {
+    type Target = NodeHandles;
+
+    fn deref(&self) -> &NodeHandles {
+        &self.0
+    }
+}
+
+impl Deref for NodeHandles {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}

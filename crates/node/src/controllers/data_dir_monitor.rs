@@ -1,0 +1,86 @@
+//! Keeps the data directory fit for the next start (ADR 0041).
+//!
+//! The node has the content of the marker, the disk lists, the keys and the metadata store in
+//! memory or open, so it writes back whichever of them is deleted. It writes nothing if the path no
+//! longer names the directory that it locked, and reports a fault instead.
+
+use super::disk_monitor::CHECK_INTERVAL;
+use crate::{
+    cluster::Cluster,
+    security::Security,
+    storage::{
+        added_disks::AddedDisks,
+        data_dir::{DataDir, MARKER, marker_text, restore_file},
+        known_disks::KnownDisks,
+    },
+};
+use holdfast_io::FileIdentity;
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+};
+use tokio::{task::spawn_blocking, time::sleep};
+
+/// Why the next start would not find the data directory as it is now, if so.
+pub(crate) type DataDirFault = Arc<Mutex<Option<String>>>;
+
+/// The data directory monitor's handles.
+#[derive(Clone)]
+pub(crate) struct DataDirMonitor {
+    pub(crate) cluster: Cluster,
+    pub(crate) security: Arc<Security>,
+    pub(crate) added_disks: AddedDisks,
+    pub(crate) known_disks: KnownDisks,
+    pub(crate) fault: DataDirFault,
+}
+
+impl DataDirMonitor {
+    /// Returns a future that runs until it is dropped.
+    pub(crate) fn run(self, data: &DataDir) -> impl Future<Output = ()> + use<> {
+        let (path, identity) = (data.path.clone(), data.identity);
+        async move {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                let restored = self.restore(&path, identity).await;
+                let path = path.display();
+                if matches!(restored, Ok(true)) {
+                    tracing::warn!(%path, "restored files that had vanished from the data directory");
+                    self.cluster
+                        .events
+                        .record(format!("data directory {path}: restored missing files"));
+                }
+                let fault = restored.err().map(|cause| {
+                format!(
+                    "its data directory {path} would not survive a restart: {cause}; put it back, or drain the node \
+                     before it restarts"
+                )
+            });
+                let mut known = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
+                if let (None, Some(fault)) = (&*known, &fault) {
+                    tracing::error!("{fault}");
+                    self.cluster.events.record(format!("node {}: {fault}", self.cluster.me.name));
+                }
+                *known = fault;
+            }
+        }
+    }
+
+    /// Returns whether any file had to be written.
+    async fn restore(&self, path: &Path, identity: FileIdentity) -> io::Result<bool> {
+        let (node, path) = (self.clone(), path.to_owned());
+        let files = spawn_blocking(move || {
+            if FileIdentity::at(&path)? != identity {
+                return Err(io::Error::other("the path now names another directory"));
+            }
+            let marker =
+                restore_file(&path.join(MARKER), marker_text(node.cluster.me.id).as_bytes())?;
+            Ok(marker
+                | node.added_disks.restore()?
+                | node.known_disks.restore()?
+                | node.security.restore()?)
+        });
+        let files = files.await.map_err(io::Error::from).flatten()?;
+        Ok(files | self.cluster.meta.restore_store().await.map_err(io::Error::other)?)
+    }
+}

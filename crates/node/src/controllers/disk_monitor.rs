@@ -1,0 +1,252 @@
+//! Compares each disk with what its path leads to, every two seconds (ADR 0041).
+//!
+//! The monitor reports a disk that the next start could not open, follows the size of devices and
+//! file systems, and opens a disk that was unavailable at the start once it is back.
+
+use crate::{
+    DiskConfig, NodeError, StoreConfig,
+    cluster::Cluster,
+    peer::NodeReport,
+    storage::{
+        disks::{DiskInventory, DiskSize, UnopenedDisk, log_disk, open, prepare_known},
+        known_disks::KnownDisks,
+    },
+};
+use holdfast_engine::runtime::DiskChangeError;
+use holdfast_io::{BackendChoice, BackingFault, BackingFile, BufPool};
+use holdfast_replica::{disk_ids_at, inspect::InspectError, inventory::left_on};
+use holdfast_types::DiskId;
+use rustix::io::Errno;
+use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
+use tokio::{
+    task::{AbortHandle, JoinSet, spawn_blocking},
+    time::sleep,
+};
+
+/// The time between two checks. A check costs a few system calls and one 8 KiB read.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a disk was present and still did not open. An attempt reads its whole log.
+const REOPEN_BACKOFF: Duration = Duration::from_secs(30);
+/// A file system's size counts as changed when it differs by one part in this many. The size of a
+/// ZFS dataset changes with every write to its pool, and each change is a metadata log entry.
+const RESIZE_DIVISOR: u64 = 64;
+
+/// The disk monitor's handles.
+#[derive(Clone)]
+pub(crate) struct DiskMonitor {
+    pub(crate) cluster: Cluster,
+    pub(crate) disks: DiskInventory,
+    pub(crate) known_disks: KnownDisks,
+}
+
+/// Why a disk that is present again cannot be opened.
+#[derive(Debug, thiserror::Error)]
+enum ReopenError {
+    #[error(transparent)]
+    Prepare(#[from] NodeError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Inspect(#[from] InspectError),
+    #[error(transparent)]
+    Add(#[from] DiskChangeError<NodeError>),
+}
+
+impl DiskMonitor {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self, store: StoreConfig) {
+        for UnopenedDisk { config, cause } in self.disks.unopened() {
+            self.cluster
+                .events
+                .record(format!("disk {}: is out of service: {cause}", config.path.display()));
+        }
+        // Each disk has at most one task, so a disk that hangs delays no other and takes one thread.
+        let mut tasks = JoinSet::new();
+        let mut checks: BTreeMap<DiskId, AbortHandle> = BTreeMap::new();
+        let mut reopens: BTreeMap<PathBuf, AbortHandle> = BTreeMap::new();
+        loop {
+            while tasks.try_join_next().is_some() {}
+            checks.retain(|_, task| !task.is_finished());
+            reopens.retain(|_, task| !task.is_finished());
+            for (disk, config) in self.disks.open_disks() {
+                checks.entry(disk).or_insert_with(|| tasks.spawn(self.clone().check(disk, config)));
+            }
+            for UnopenedDisk { config, .. } in self.disks.unopened() {
+                reopens
+                    .entry(config.path.clone())
+                    .or_insert_with(|| tasks.spawn(self.clone().reopen(config, store.clone())));
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn check(self, disk: DiskId, config: DiskConfig) {
+        let was_reported = self.disks.fault(disk).is_some();
+        let mut found = self.probe(disk, &config).await;
+        if matches!(found, Some(Err(_))) && !was_reported {
+            // A fault must be seen twice, because udev removes and recreates links.
+            sleep(CHECK_INTERVAL).await;
+            found = self.probe(disk, &config).await;
+        }
+        let path = config.path.display();
+        let fault = match found {
+            None => return,
+            Some(Ok(extent)) => {
+                if was_reported {
+                    self.disks.set_fault(disk, None);
+                    tracing::info!(%disk, %path, "the disk's files are back in place");
+                    self.cluster.events.record(format!("disk {path}: its files are back in place"));
+                }
+                return self.resize(disk, &config, &extent).await;
+            }
+            Some(Err(fault)) => fault,
+        };
+        let cause = format!("it would not survive a restart: {fault}");
+        if !was_reported {
+            let remedy = "put it back, or copy its volumes elsewhere before the node restarts";
+            tracing::error!(%disk, %path, %fault, "the disk would not survive a restart; {remedy}");
+            self.cluster.events.record(format!("disk {path}: {cause}; {remedy}"));
+        }
+        self.disks.set_fault(disk, Some(cause.clone()));
+        // The fault is published before this node asks the others. Of several nodes that lose their
+        // files at once, the last to ask therefore sees all faults and keeps serving.
+        let has_lost_data = matches!(fault, BackingFault::Truncated { .. });
+        if has_lost_data || was_reported && self.is_dispensable(disk).await {
+            // The reconciler reports a shard that has stopped.
+            let _ = self
+                .cluster
+                .shard
+                .run(move |shard| async move { shard.fail_disk(disk, cause) })
+                .await;
+        }
+    }
+
+    /// Returns `None` if the disk is closed or has failed, or if the check was inconclusive.
+    async fn probe(
+        &self,
+        disk: DiskId,
+        config: &DiskConfig,
+    ) -> Option<Result<DiskSize, BackingFault>> {
+        let files = self
+            .cluster
+            .shard
+            .run(move |shard| async move { shard.backing(disk) })
+            .await
+            .ok()??;
+        let config = config.clone();
+        match spawn_blocking(move || inspect(&files, disk, &config)).await.ok()? {
+            Err(BackingFault::Inaccessible(_, error)) if is_exhaustion(&error) => None,
+            found => Some(found),
+        }
+    }
+
+    /// Whether the disk has voters, and each of their volumes keeps a quorum of healthy voters without
+    /// it. Otherwise its open files may be the last way to read a volume.
+    async fn is_dispensable(&self, disk: DiskId) -> bool {
+        let (catalogue, reports) = (self.cluster.catalogue(), self.cluster.reports().await);
+        let is_healthy = |copy: &&holdfast_meta::ReplicaMember| {
+            let holds = |report: &NodeReport| {
+                report.disks.iter().any(|held| held.disk == copy.disk && held.failure.is_none())
+                    && report
+                        .replicas
+                        .iter()
+                        .any(|held| held.replica == copy.replica && !held.suspect)
+            };
+            copy.disk != disk && reports.get(&copy.node).is_some_and(holds)
+        };
+        let sets = catalogue.volumes().map(|volume| &volume.set.members);
+        let mut sets = sets.filter(|voters| voters.iter().any(|copy| copy.disk == disk)).peekable();
+        sets.peek().is_some()
+            && sets.all(|voters| 2 * voters.iter().filter(is_healthy).count() > voters.len())
+    }
+
+    /// Follows the size of the device or file system. The reconciler registers the new capacity.
+    async fn resize(&self, disk: DiskId, config: &DiskConfig, extent: &DiskSize) {
+        let Some((before, _)) = self.disks.capacity_and_open_time(disk) else { return };
+        let tolerance = if extent.device_bytes.is_some() { 0 } else { before / RESIZE_DIVISOR };
+        if let (Some(bytes), limit) = (extent.device_bytes, config.capacity_bytes) {
+            let enlarged = self.cluster.shard.run(move |shard| async move {
+                shard.enlarge_disk(disk, bytes, limit);
+            });
+            // The reconciler reports a shard that has stopped.
+            let _ = enlarged.await;
+        }
+        if extent.capacity_bytes.abs_diff(before) > tolerance {
+            self.disks.set_capacity(disk, extent.capacity_bytes);
+            let (path, from, to) =
+                (config.path.display(), before >> 20, extent.capacity_bytes >> 20);
+            self.cluster
+                .events
+                .record(format!("disk {path}: its capacity changed from {from} to {to} MiB"));
+        }
+    }
+
+    /// Opens a disk that was unavailable at the start, if it is back.
+    async fn reopen(self, config: DiskConfig, store: StoreConfig) {
+        let (path, expected) = (config.path.clone(), self.known_disks.at(&config.path));
+        let probed = path.clone();
+        let Ok(Ok(ids)) = spawn_blocking(move || disk_ids_at(&probed)).await else { return };
+        let is_back = |id: &DiskId| {
+            expected.is_none_or(|expected| expected == *id)
+                && self.disks.capacity_and_open_time(*id).is_none()
+        };
+        if !ids.iter().any(is_back) {
+            return;
+        }
+        // Nothing is overwritten without a restart or a command.
+        let store = StoreConfig { overwrite: Vec::new(), ..store };
+        match self.try_open(config, store).await {
+            Ok(disk) => {
+                self.cluster.events.record(format!("disk {}: is back in service", path.display()));
+                let opened = self.known_disks.clone();
+                if let Ok(Err(error)) = spawn_blocking(move || opened.record([(path, disk)])).await
+                {
+                    tracing::warn!(%disk, %error, "cannot record the disk's path");
+                }
+            }
+            Err(error) => {
+                tracing::debug!(path = %path.display(), %error, "the disk still cannot be opened");
+                sleep(REOPEN_BACKOFF).await;
+            }
+        }
+    }
+
+    async fn try_open(
+        &self,
+        config: DiskConfig,
+        store: StoreConfig,
+    ) -> Result<DiskId, ReopenError> {
+        // Opening blocks the shard and all its volumes, so another thread reads the disk first.
+        let trial = spawn_blocking(move || {
+            let prepared = prepare_known(&config, &store)?;
+            let log = log_disk(&store).ok().flatten().map(|log| &*log.path);
+            let disk =
+                holdfast_io::open_disk_with_log(&config.path, log, BackendChoice::Threads, &[]);
+            left_on(&mut *disk?)?;
+            Ok::<_, ReopenError>((prepared, store))
+        });
+        let (prepared, store) = trial.await.map_err(io::Error::from)??;
+        let inventory = self.disks.clone();
+        let build = move |pool: &BufPool| open(prepared, &store, pool, &inventory);
+        Ok(self.cluster.shard.add_disk::<NodeError, _>(build).await?)
+    }
+}
+
+fn inspect(
+    files: &[BackingFile],
+    disk: DiskId,
+    config: &DiskConfig,
+) -> Result<DiskSize, BackingFault> {
+    files.iter().try_for_each(BackingFile::check)?;
+    let inaccessible = |error| BackingFault::Inaccessible(config.path.clone(), error);
+    if !disk_ids_at(&config.path).map_err(inaccessible)?.contains(&disk) {
+        return Err(inaccessible(io::Error::other("its superblocks were overwritten")));
+    }
+    DiskSize::of(config).map_err(inaccessible)
+}
+
+/// Whether the error describes this process rather than the disk.
+fn is_exhaustion(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::INTR))
+}

@@ -1,0 +1,60 @@
+//! Starts the controllers, each with the handles that it needs.
+
+use crate::{
+    Config, DataDir, NodeError,
+    context::NodeContext,
+    controllers::{
+        attachments::{AttachmentHandles, AttachmentSupervisor},
+        data_dir_monitor::DataDirMonitor,
+        disk_monitor::DiskMonitor,
+        reconcile::Reconciler,
+        repair::RepairController,
+        scrub, voter_events,
+    },
+    storage::catalogue_backups,
+};
+use tokio::{sync::watch, task::JoinSet};
+
+/// `registered` turns true when the catalogue knows this node and its disks.
+pub(super) fn spawn(
+    tasks: &mut JoinSet<Result<(), NodeError>>,
+    node: &NodeContext,
+    config: &Config,
+    data: &DataDir,
+    registered: watch::Sender<bool>,
+) {
+    let cluster = || node.cluster.clone();
+    let attachments = AttachmentSupervisor::new(AttachmentHandles {
+        cluster: cluster(),
+        security: node.security.clone(),
+        exports: node.exports.clone(),
+        failures: node.attachments.clone(),
+    });
+    let (disks, placement) = (node.disks.clone(), node.placement.clone());
+    tasks.spawn(Reconciler::new(cluster(), disks, placement, attachments, registered).run());
+    tasks.spawn(infallible(RepairController::new(cluster(), node.rules).run()));
+    tasks.spawn(infallible(scrub::run(cluster(), node.scrubs.clone(), config.timing.scrub)));
+    let disk_monitor = DiskMonitor {
+        cluster: cluster(),
+        disks: node.disks.clone(),
+        known_disks: node.known_disks.clone(),
+    };
+    tasks.spawn(infallible(disk_monitor.run(config.store.clone())));
+    let data_dir_monitor = DataDirMonitor {
+        cluster: cluster(),
+        security: node.security.clone(),
+        added_disks: node.added_disks.clone(),
+        known_disks: node.known_disks.clone(),
+        fault: node.data_dir_fault.clone(),
+    };
+    tasks.spawn(infallible(data_dir_monitor.run(data)));
+    tasks.spawn(infallible(voter_events::run(cluster())));
+    let backups = catalogue_backups::run(node.meta.clone(), catalogue_backups::dir(data));
+    tasks.spawn(infallible(backups));
+}
+
+/// Adapts a controller that cannot fail to the node's task set.
+pub(super) async fn infallible(controller: impl Future<Output = ()>) -> Result<(), NodeError> {
+    controller.await;
+    Ok(())
+}
