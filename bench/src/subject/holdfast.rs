@@ -64,7 +64,7 @@ fn write_key(path: &Path) -> io::Result<()> {
     let mut key = [0_u8; 32];
     getrandom::fill(&mut key)?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    key.iter().try_for_each(|byte| write!(file, "{byte:02x}"))
+    file.write_all(hex::encode(key).as_bytes())
 }
 
 impl Nodes {

@@ -12,7 +12,7 @@ mod session;
 
 pub use generations::{ClientIdentity, SessionGenerations};
 pub use late_writes::{ArrivalOrder, PeerProbe, Writer, Writers};
-pub use request::{BlockError, Context, Extent, Op, Payload, Priority, Reply, Request, Segments};
+pub use request::{BlockError, Context, Extent, Op, Payload, Reply, Request, Segments};
 pub use session::{Completion, Session, SessionId};
 
 use std::rc::Rc;

@@ -71,23 +71,11 @@ pub enum Op {
     },
 }
 
-/// The priority class of a request. The engine does not schedule by it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Priority {
-    /// Rebuilds, scrubs.
-    Background,
-    /// Client I/O.
-    #[default]
-    Normal,
-}
-
 /// The scheduling metadata of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Context {
     /// The time at which the frontend had received the complete request.
     pub arrived: Instant,
-    /// The priority class.
-    pub priority: Priority,
     /// The I/O timeout. The request fails with [`BlockError::TimedOut`] once the replicas that it
     /// needs have been unavailable for this long. With `None` it waits indefinitely.
     pub io_timeout: Option<Duration>,
@@ -98,7 +86,7 @@ pub struct Context {
 pub struct Request {
     /// An identifier that the frontend chooses. The completion carries the same tag.
     pub tag: u64,
-    /// The arrival time, priority and timeout.
+    /// The arrival time and timeout.
     pub context: Context,
     /// What to do.
     pub op: Op,

@@ -4,9 +4,7 @@ use crate::{
     Error, ListedDevice, luks,
     source::{ConnectFailure, Source},
 };
-use holdfast_block::{
-    BlockDevice as _, ClientIdentity, Context, Geometry, Op, Priority, Reply, Request,
-};
+use holdfast_block::{BlockDevice as _, ClientIdentity, Context, Geometry, Op, Reply, Request};
 use holdfast_frontend::{Relay, nbd::Mode};
 use holdfast_io::{
     BufPool,
@@ -73,11 +71,7 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
         let session = relay.open();
         let mut at = from;
         while at < agreed.size_bytes {
-            let context = Context {
-                arrived: Instant::now(),
-                priority: Priority::Normal,
-                io_timeout: Some(IO_TIMEOUT),
-            };
+            let context = Context { arrived: Instant::now(), io_timeout: Some(IO_TIMEOUT) };
             let op = Op::Status { offset: at, len: agreed.size_bytes - at, one: false };
             relay.submit(&session, Request { tag: 0, context, op });
             poll_fn(|cx| session.poll_ready(cx)).await;

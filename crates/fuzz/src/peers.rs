@@ -7,6 +7,7 @@ use holdfast_types::NodeId;
 use rustls::sign::CertifiedKey;
 use std::fmt::Debug;
 use std::sync::{Arc, LazyLock};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -57,4 +58,10 @@ pub(crate) fn connection() -> (Stream, Stream) {
     drop(sure(signal(SignalKind::pipe())));
     let (near, far) = sure(UnixStream::pair());
     (sure(Stream::unix(near)), sure(Stream::unix(far)))
+}
+
+/// Sends as much of `bytes` as the other side accepts, and then shuts down the write side.
+pub(crate) async fn say(stream: &mut Stream, bytes: &[u8]) {
+    let _ = stream.write_all(bytes).await;
+    let _ = stream.shutdown().await;
 }

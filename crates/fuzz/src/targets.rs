@@ -8,7 +8,6 @@ mod iscsi;
 mod nbd;
 mod scsi;
 mod store;
-mod tls;
 mod trust_store;
 mod wal;
 mod wire;
@@ -16,7 +15,7 @@ mod wire;
 use crate::Target;
 
 /// Every target.
-pub static TARGETS: [Target; 12] = [
+pub static TARGETS: [Target; 11] = [
     wire::TARGET,
     wal::TARGET,
     store::TARGET,
@@ -25,7 +24,6 @@ pub static TARGETS: [Target; 12] = [
     nbd::TARGET,
     scsi::TARGET,
     iscsi::TARGET,
-    tls::TARGET,
     gate::TARGET,
     credentials::TARGET,
     trust_store::TARGET,

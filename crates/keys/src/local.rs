@@ -58,10 +58,7 @@ pub(crate) async fn keys(
 pub(crate) fn decode(line: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     let mut key = Zeroizing::new([0; KEY_BYTES]);
     if line.len() == 2 * KEY_BYTES {
-        for (at, digit) in line.chars().enumerate() {
-            key[at / 2] = key[at / 2] << 4 | digit.to_digit(16)? as u8;
-        }
-        return Some(key);
+        return hex::decode_to_slice(line, &mut *key).is_ok().then_some(key);
     }
     (BASE64_STANDARD.decode_slice(line, &mut *key) == Ok(KEY_BYTES)).then_some(key)
 }

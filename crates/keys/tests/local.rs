@@ -76,7 +76,7 @@ async fn a_source_that_fails_stops_wrapping_and_not_unwrapping() {
 
 #[tokio::test]
 async fn weak_keys_are_refused_and_not_repeated() {
-    let counting: String = (0..32).map(|byte| format!("{byte:02x}")).collect();
+    let counting = hex::encode(Vec::from_iter(0..32));
     let text = "Y29ycmVjdCBob3JzZSBiYXR0ZXJ5IHN0YXBsZSAxMjM=";
     for weak in ["hunter2", &OLD[4..], &"deadbeef".repeat(8), &"ä".repeat(32), &counting, text] {
         let keys = keyring(&["env:KEYS"], &format!("{NEW}\n{weak}"));

@@ -4,6 +4,7 @@
 //!
 //! Nothing here does I/O.
 
+mod backoff;
 mod checksum;
 pub mod codec;
 mod counters;
@@ -14,6 +15,7 @@ mod range;
 pub mod reservations;
 pub mod text;
 
+pub use backoff::Backoff;
 pub use checksum::{block_crc, bound_crc, unbind_crc};
 pub use counters::{AttachmentNo, Epoch, EpochSpan, Generation, Lsn};
 pub use idmap::{IdHasher, IdMap, IdSet};

@@ -2,10 +2,11 @@
 
 use crate::{
     bounds,
-    frame::{self, Frame, FrameError, Header, KindSet},
+    frame::{self, Frame, FrameError, Header, Kind, KindSet},
     message,
     payload::PayloadReceiver,
 };
+use bytes::{Buf, BufMut as _};
 
 /// Length of a header.
 pub const HEADER_BYTES: usize = frame::HEADER_BYTES;
@@ -38,6 +39,19 @@ pub fn encode_into(frame: &Frame, bytes: &mut Vec<u8>) -> Result<(), FrameError>
     let header = Header::make(kind, body, 0)?;
     bytes[..HEADER_BYTES].copy_from_slice(&header);
     Ok(())
+}
+
+/// Encodes a [`Frame::Meta`] whose body may consist of several pieces, with a single copy.
+///
+/// # Errors
+/// The body is larger than such a frame may be.
+pub fn encode_meta(body: impl Buf) -> Result<Vec<u8>, FrameError> {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + body.remaining());
+    bytes.put_bytes(0, HEADER_BYTES);
+    bytes.put(body);
+    let header = Header::make(Kind::Meta, &bytes[HEADER_BYTES..], 0)?;
+    bytes[..HEADER_BYTES].copy_from_slice(&header);
+    Ok(bytes)
 }
 
 /// How many bytes of body follow a header.
@@ -76,4 +90,15 @@ pub fn decode(
         return Err(malformed("its payload is missing".to_owned()));
     }
     Ok(frame)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_in_pieces_encodes_like_the_whole_frame() {
+        let pieces = [1].as_slice().chain([2, 3].as_slice());
+        assert_eq!(encode_meta(pieces).unwrap(), encode(&Frame::Meta(vec![1, 2, 3])).unwrap());
+    }
 }

@@ -2,7 +2,7 @@
 //! timer.
 
 use super::{MemberId, lag::LagTracker};
-use holdfast_types::Lsn;
+use holdfast_types::{Backoff, Lsn};
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
 
@@ -106,7 +106,7 @@ pub(super) struct MemberProgress {
     pub(super) fetches: Option<Lsn>,
     /// The earliest time for the next fence or catch-up attempt.
     retry_at: Option<Instant>,
-    retries: u32,
+    backoff: Backoff,
     /// The member's last refusal, kept until it streams or its connection is lost.
     pub(super) refused: Option<Refusal>,
     /// Why it is lost.
@@ -136,7 +136,7 @@ impl MemberProgress {
             absent_since: Some(now),
             fetches: None,
             retry_at: None,
-            retries: 0,
+            backoff: Backoff::without_jitter(RETRY_FIRST, RETRY_MAX),
             refused: None,
             lost: None,
         }
@@ -215,19 +215,19 @@ impl MemberProgress {
 
     /// Schedules a retry with exponential backoff.
     pub(super) fn retry_later(&mut self, now: Option<Instant>) {
-        let wait = RETRY_FIRST.saturating_mul(1 << self.retries.min(8)).min(RETRY_MAX);
-        self.retries = self.retries.saturating_add(1);
+        let wait = self.backoff.next_delay();
         self.retry_at = now.map(|now| now + wait);
     }
 
     /// Returns whether the member has failed too often in a row for the cause to be transient.
     pub(super) fn keeps_failing(&self) -> bool {
-        self.retries >= TRANSIENT_RETRIES_MAX
+        self.backoff.failures() >= TRANSIENT_RETRIES_MAX
     }
 
     /// Resets the backoff after the member has made progress.
     pub(super) fn retry_now(&mut self) {
-        (self.retry_at, self.retries) = (None, 0);
+        self.retry_at = None;
+        self.backoff.reset();
     }
 
     /// Cancels the scheduled retry.

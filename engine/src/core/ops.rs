@@ -336,12 +336,12 @@ impl OpTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_block::{Context, Priority};
+    use holdfast_block::Context;
 
     fn op(tag: u64) -> InFlightOp {
         let kind = InFlightKind::Flush(Lsn::ZERO);
-        let (arrived, priority) = (std::time::Instant::now(), Priority::Normal);
-        let wait = Context { arrived, priority, io_timeout: None }.into();
+        let arrived = std::time::Instant::now();
+        let wait = Context { arrived, io_timeout: None }.into();
         InFlightOp { session: SessionId(1), tag, charge_bytes: 0, wait, answered: false, kind }
     }
 

@@ -5,7 +5,7 @@
 
 use super::ops::{Fetch, InFlightKind, InFlightOp, SpaceReservation, Write, WriteBody, WriteStage};
 use super::{Admission, EngineCommand};
-use holdfast_block::{Context, Priority, SessionId};
+use holdfast_block::{Context, SessionId};
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Lsn};
 use holdfast_wire::BlockAuths;
@@ -53,8 +53,7 @@ impl Admission<'_> {
         for _ in 0..CONCURRENT_REPAIRS_MAX {
             let Some(block) = self.requests.repairs.waiting.pop_front() else { return };
             let range = BlockRange::new(block, 1);
-            let context =
-                Context { arrived: now, priority: Priority::Background, io_timeout: None };
+            let context = Context { arrived: now, io_timeout: None };
             let good = Fetch::new(block.offset(), BLOCK_BYTES as u64);
             let write = Write {
                 body: WriteBody::Filling(

@@ -6,7 +6,7 @@
 use super::driver::ShardState;
 use crate::{
     lease::RENEWALS_PER_LEASE,
-    runtime::{PeerStatus, backoff::Backoff},
+    runtime::{PeerStatus, backoff::peer_backoff},
     shard::NoopObserver,
 };
 use holdfast_io::net::Stream;
@@ -217,7 +217,7 @@ impl ShardState {
 
 /// Keeps a connection to `node` and renews the leases that it grants.
 async fn hold(inner: Rc<ShardState>, node: NodeId) {
-    let mut backoff = Backoff::default();
+    let mut backoff = peer_backoff();
     let mut bytes = Vec::new();
     loop {
         let error = match inner.connect(node, HelloPurpose::Pair).await {
@@ -225,13 +225,13 @@ async fn hold(inner: Rc<ShardState>, node: NodeId) {
                 if let Err(error) = renew(&inner, &mut stream, node, &mut bytes).await {
                     break error;
                 }
-                backoff = Backoff::default();
+                backoff.reset();
             },
             Err(error) => error,
         };
         inner.core.borrow_mut().disconnected(node);
         inner.peer_is(node, false, Some(error.to_string()));
-        backoff.wait().await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! The stream to a remote member, which is reconnected whenever it ends.
 
-use super::{attached::VolumeRuntime, backoff::Backoff, driver::ShardState};
+use super::{attached::VolumeRuntime, backoff::peer_backoff, driver::ShardState};
 use crate::core::MemberId;
 use holdfast_link::Link;
 use holdfast_types::{NodeId, ReplicaId};
@@ -62,7 +62,7 @@ pub(super) async fn maintain_stream(
 ) {
     let (attached_volume, member) = (attached.attached_volume(), remote.member);
     let purpose = HelloPurpose::Stream { volume: attached.id(), replica: remote.replica };
-    let mut backoff = Backoff::default();
+    let mut backoff = peer_backoff();
     while !attached.is_stopped() && !remote.is_removed() {
         let connected = tokio::select! {
             connected = inner.connect(remote.node, purpose) => connected,
@@ -81,7 +81,7 @@ pub(super) async fn maintain_stream(
                         unreachable!("the link takes no other kinds");
                     };
                     if matches!(message, FromReplica::Promised(Ok(_))) {
-                        backoff = Backoff::default();
+                        backoff.reset();
                         remote.error.take();
                     }
                     inner.core.borrow_mut().deliver_member_message(attached_volume, member, message)
@@ -108,7 +108,7 @@ pub(super) async fn maintain_stream(
         };
         *remote.error.borrow_mut() = Some(why);
         tokio::select! {
-            () = backoff.wait() => {}
+            () = sleep(backoff.next_delay()) => {}
             () = attached.done_with(&remote) => return,
         }
     }

@@ -1,10 +1,10 @@
 //! Retries a replica set proposal until its outcome is known.
 
-use super::{SetProposal, attached::VolumeRuntime, backoff::Backoff, driver::ShardState};
+use super::{SetProposal, attached::VolumeRuntime, backoff::peer_backoff, driver::ShardState};
 use crate::shard::NoopObserver;
 use holdfast_types::{Generation, ReplicaId};
 use std::rc::Rc;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::sleep};
 
 /// Proposes a replica set on behalf of a volume's engine, and delivers the answer.
 pub(super) async fn ask(
@@ -13,7 +13,7 @@ pub(super) async fn ask(
     generation: Generation,
     members: Vec<ReplicaId>,
 ) {
-    let mut backoff = Backoff::default();
+    let mut backoff = peer_backoff();
     let volume = attached.id();
     tracing::info!(%volume, %generation, ?members, "proposing a replica set change");
     while !attached.is_stopped() {
@@ -34,7 +34,7 @@ pub(super) async fn ask(
                 let mut core = inner.core.borrow_mut();
                 return core.set_answered(attached.attached_volume(), &answer, &mut NoopObserver);
             }
-            None => backoff.wait().await,
+            None => sleep(backoff.next_delay()).await,
         }
     }
 }

@@ -4,7 +4,7 @@ mod copies;
 
 use super::*;
 use crate::core::{EngineCore, MemberId, StateName, StopReason};
-use holdfast_block::{BlockDevice as _, Context, Op, Priority, Request, Session};
+use holdfast_block::{BlockDevice as _, Context, Op, Request, Session};
 use holdfast_io::{Disk, DiskError};
 use holdfast_replica::{ConnId, PullId, ReadError, Tag};
 use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
@@ -131,7 +131,7 @@ impl Rig {
     }
 
     fn ask(&self, session: &Rc<Session>, tag: u64) {
-        let context = Context { arrived: self.start, priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: self.start, io_timeout: None };
         let op = Op::Read { offset: 0, len: 4096 };
         self.request_queue().submit(session, Request { tag, context, op });
     }
@@ -231,7 +231,7 @@ fn what_is_let_go_of_takes_nothing_more() {
     assert!(session.is_closed() && request_queue.waiting() == 0);
     assert_eq!((rig.turn(1), rig.core.attached_volume_of(VOLUME)), (TurnEnd::Quiet, None));
     let late = Rc::new(Session::new(session.id()));
-    let context = Context { arrived: rig.start, priority: Priority::Normal, io_timeout: None };
+    let context = Context { arrived: rig.start, io_timeout: None };
     request_queue.submit(&late, Request { tag: 2, context, op: Op::Flush });
     assert!(late.is_closed() && request_queue.waiting() == 0);
 }

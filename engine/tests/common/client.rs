@@ -1,8 +1,6 @@
 //! A client of a volume, on the volume's shard.
 
-use holdfast_block::{
-    BlockDevice as _, BlockError, Context, Op, Payload, Priority, Reply, Request, Session,
-};
+use holdfast_block::{BlockDevice as _, BlockError, Context, Op, Payload, Reply, Request, Session};
 use holdfast_engine::runtime::{RequestQueue, Shard};
 use holdfast_io::BufPool;
 use holdfast_types::VolumeId;
@@ -22,8 +20,7 @@ impl Client {
     }
 
     pub(crate) fn submit(&self, tag: u64, op: Op) {
-        let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: Instant::now(), io_timeout: None };
         self.device.submit(&self.session, Request { tag, context, op });
     }
 

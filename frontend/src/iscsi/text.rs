@@ -77,19 +77,10 @@ pub fn number(value: &str) -> Option<u32> {
 pub fn binary(value: &str) -> Option<Vec<u8>> {
     let (form, digits) = value.split_at_checked(2)?;
     match form {
-        "0x" | "0X" => hexadecimal(digits),
+        "0x" | "0X" => hex::decode(digits).ok(),
         "0b" | "0B" => base64(digits),
         _ => None,
     }
-}
-
-fn hexadecimal(digits: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let pairs = digits.as_bytes().chunks(2).map(|pair| match pair {
-        [high, low] => Some((digit(*high)? << 4 | digit(*low)?) as u8),
-        _ => None,
-    });
-    pairs.collect()
 }
 
 fn base64(digits: &str) -> Option<Vec<u8>> {
@@ -118,8 +109,7 @@ fn base64(digits: &str) -> Option<Vec<u8>> {
 /// Bytes as text: `0x` and hexadecimal digits.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().map(|byte| format!("{byte:02x}"));
-    std::iter::once("0x".to_owned()).chain(digits).collect()
+    format!("0x{}", hex::encode(bytes))
 }
 
 #[cfg(test)]

@@ -28,8 +28,8 @@ use crate::clients::{
     CloseReason, ConnectionRegistration, Connections, PartialPayload, ReadBuffers, ReceiveBuffer,
 };
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Context as RequestContext, Op, Payload, PeerProbe,
-    Priority, Reply, Request, Segments, Session,
+    BlockDevice, BlockError, Completion, Context as RequestContext, Op, Payload, PeerProbe, Reply,
+    Request, Segments, Session,
 };
 use holdfast_io::{
     Buf, BufPool,
@@ -453,7 +453,7 @@ impl Transmission {
             }
             Op::Read { .. } | Op::Flush | Op::Identify(_) | Op::Status { .. } => {}
         }
-        let context = RequestContext { arrived: now, priority: Priority::Normal, io_timeout: None };
+        let context = RequestContext { arrived: now, io_timeout: None };
         self.asked += 1;
         self.device.submit(&self.session, Request { tag: u64::from(tag), context, op });
     }

@@ -14,6 +14,7 @@ mod tests;
 pub use self::{chunk::BrokenReply, core::RelayCore};
 use holdfast_block::{BlockDevice, ClientIdentity, Geometry, Request, Session, SessionId};
 use holdfast_io::{BufPool, net::Stream};
+use holdfast_types::Backoff;
 use std::{
     cell::{Cell, RefCell},
     convert::Infallible,
@@ -125,7 +126,7 @@ impl Relay {
     where
         C: Future<Output = Result<Stream, String>>,
     {
-        let mut pause = RETRY_FIRST;
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
             self.moved.set(false);
             let connected = async {
@@ -152,11 +153,10 @@ impl Relay {
             };
             tracing::debug!(why, "not connected to the volume's engine");
             if admitted {
-                pause = RETRY_FIRST;
+                backoff.reset();
                 self.away.set(Instant::now());
             } else if !self.moved.get() {
-                self.wait_with_timeouts(sleep(pause)).await;
-                pause = (pause * 2).min(RETRY_MAX);
+                self.wait_with_timeouts(sleep(backoff.next_delay())).await;
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::nbd::{
 };
 use holdfast_block::{
     ArrivalOrder, BlockDevice, BlockError, ClientIdentity, Completion, Context, Extent, Geometry,
-    Op, Payload, PeerProbe, Priority, Reply, Request, Session, SessionId,
+    Op, Payload, PeerProbe, Reply, Request, Session, SessionId,
 };
 use holdfast_io::{BufPool, net::Hangup};
 use rand::{Rng, SeedableRng};
@@ -240,8 +240,7 @@ impl World {
             }
         };
         self.asked.insert(self.tags, Asked { at: self.now, block, blocks, value, compared });
-        let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: Instant::now(), io_timeout: None };
         self.core.submit(&self.session, Request { tag: self.tags, context, op });
     }
 
@@ -388,7 +387,7 @@ fn who_does_not_wait_for_ever_gets_an_error() {
     let session = Rc::new(Session::new(SessionId(1)));
     let (began, second) = (Instant::now(), Duration::from_secs(1));
     for (tag, max_wait) in [(1, None), (2, Some(second)), (3, Some(3 * second))] {
-        let context = Context { arrived: began, priority: Priority::Normal, io_timeout: max_wait };
+        let context = Context { arrived: began, io_timeout: max_wait };
         core.submit(&session, Request { tag, context, op: Op::Read { offset: 0, len: 4096 } });
     }
     core.expire(began + 2 * second, began);
@@ -407,8 +406,7 @@ fn a_client_that_has_left_gets_nothing_done() {
     let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let sessions = [1, 2].map(|id| Rc::new(Session::new(SessionId(id))));
     for session in &sessions {
-        let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: Instant::now(), io_timeout: None };
         let op = Op::Discard { offset: 0, len: 4096 };
         core.submit(session, Request { tag: 1, context, op });
     }
@@ -447,8 +445,7 @@ fn a_new_generation_waits_for_older_writes_and_ends_with_the_connection_to_the_e
     for error in [None, Some(Errno::Inval)] {
         let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
         let [old, new, anonymous] = [1, 2, 3].map(|id| Rc::new(Session::new(SessionId(id))));
-        let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: Instant::now(), io_timeout: None };
         let request = |op| Request { tag: 1, context, op };
         let identify = |generation| request(Op::Identify(ClientIdentity { client: 7, generation }));
         admit(&mut core, error);

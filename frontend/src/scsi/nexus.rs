@@ -16,8 +16,8 @@ use super::{
     tasks::{Aborted, CommandRefusal, Task, TaskStage, Tasks},
 };
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Context as RequestContext, Geometry, Op, Payload,
-    Priority, Reply, Request, Segments, Session,
+    BlockDevice, BlockError, Completion, Context as RequestContext, Geometry, Op, Payload, Reply,
+    Request, Segments, Session,
 };
 use holdfast_io::BufPool;
 use holdfast_types::reservations::ReservationChange;
@@ -290,7 +290,7 @@ impl Nexus {
             task.asked = true;
         }
         self.state.asked.set(self.state.asked.get() + 1);
-        let context = RequestContext { arrived: now, priority: Priority::Normal, io_timeout: None };
+        let context = RequestContext { arrived: now, io_timeout: None };
         self.device.submit(&self.session, Request { tag: u64::from(tag.0), context, op });
     }
 

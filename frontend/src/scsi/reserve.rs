@@ -118,7 +118,7 @@ fn full_status(table: &Reservations) -> Vec<u8> {
         body.extend([0, 0, 0, 0, u8::from(holds), kind, 0, 0, 0, 0]);
         body.extend(port.to_be_bytes());
         // The initiator's port, as iSCSI writes it (SPC-4, 7.6.4.6).
-        let isid: String = isid.iter().map(|byte| format!("{byte:02x}")).collect();
+        let isid = hex::encode(isid);
         let mut name = format!("{initiator},i,0x{isid}").into_bytes();
         name.resize((name.len() + 1).next_multiple_of(4).max(20), 0);
         body.extend((name.len() as u32 + 4).to_be_bytes());

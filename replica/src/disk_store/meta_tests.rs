@@ -104,15 +104,11 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
     ]
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-
 #[test]
 fn the_stored_form_is_pinned() {
     for (meta, golden) in samples() {
         let bytes = meta.encode(&mut Vec::new()).to_vec();
-        assert_eq!(hex(&bytes), golden, "{meta}");
+        assert_eq!(hex::encode(&bytes), golden, "{meta}");
         assert_eq!(EntryMeta::decode(&bytes), Ok(meta));
     }
 }

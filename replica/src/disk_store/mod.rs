@@ -38,7 +38,6 @@ mod recovery;
 mod replica;
 mod replica_label;
 mod replicas;
-mod slab;
 mod storage;
 mod token;
 mod turn;

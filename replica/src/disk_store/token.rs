@@ -28,14 +28,14 @@ pub(super) enum IoPurpose {
 
 const NUMBER_BITS: u32 = 24;
 
-pub(super) fn token(kind: IoPurpose, number: u32, part: u32) -> Token {
+pub(super) fn token(kind: IoPurpose, number: usize, part: u32) -> Token {
     assert!(number >> NUMBER_BITS == 0 && part >> NUMBER_BITS == 0, "{number}, {part}");
     let kind = u64::from(TOKEN_OWNER) << 56 | (kind as u64) << (2 * NUMBER_BITS);
-    Token(kind | u64::from(number) << NUMBER_BITS | u64::from(part))
+    Token(kind | (number as u64) << NUMBER_BITS | u64::from(part))
 }
 
 /// Decodes the kind, number and part that [`token`] encoded.
-pub(super) fn parts_of(token: Token) -> (IoPurpose, u32, u32) {
+pub(super) fn parts_of(token: Token) -> (IoPurpose, usize, u32) {
     let kind = match (token.0 >> (2 * NUMBER_BITS)) as u8 {
         1 => IoPurpose::Read,
         2 => IoPurpose::Fresh,
@@ -48,7 +48,7 @@ pub(super) fn parts_of(token: Token) -> (IoPurpose, u32, u32) {
         kind => unreachable!("a token of kind {kind}"),
     };
     let mask = (1 << NUMBER_BITS) - 1;
-    (kind, (token.0 >> NUMBER_BITS & mask) as u32, (token.0 & mask) as u32)
+    (kind, (token.0 >> NUMBER_BITS & mask) as usize, (token.0 & mask) as u32)
 }
 
 /// Whether a token of any owner belongs to the disk store and has this kind.

@@ -113,7 +113,7 @@ impl DiskStore {
         }
     }
 
-    fn fresh_written(&mut self, write: u32, result: Result<OpResult, DiskError>) {
+    fn fresh_written(&mut self, write: usize, result: Result<OpResult, DiskError>) {
         if let Err(error) = self.out.written(result) {
             return self.fail(error);
         }
@@ -129,7 +129,7 @@ impl DiskStore {
         }
     }
 
-    fn fill_written(&mut self, number: u32, result: Result<OpResult, DiskError>) {
+    fn fill_written(&mut self, number: usize, result: Result<OpResult, DiskError>) {
         if let Err(error) = self.out.written(result) {
             self.fail(error);
         }
@@ -188,7 +188,7 @@ impl DiskStore {
         self.storage.waiters.keep_woken(woken);
     }
 
-    fn resume_apply(&mut self, number: u32) {
+    fn resume_apply(&mut self, number: usize) {
         if let Err(error) = self.applier().start_apply(number) {
             self.fail(error);
         }

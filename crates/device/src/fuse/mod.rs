@@ -9,8 +9,8 @@ mod mount;
 pub(crate) use mount::{DetachedMount, tree};
 
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Context as Travels, Op, Payload, Priority, Reply, Request,
-    Segments, Session,
+    BlockDevice, BlockError, Completion, Context as Travels, Op, Payload, Reply, Request, Segments,
+    Session,
 };
 use holdfast_io::{BufMut, BufPool, watch};
 use holdfast_types::{IdMap, RECORD_BYTES_MAX};
@@ -169,8 +169,7 @@ impl Server {
             }
         };
         self.asked.borrow_mut().insert(unique, asked);
-        let context =
-            Travels { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
+        let context = Travels { arrived: Instant::now(), io_timeout: None };
         self.device.submit(&self.session, Request { tag: unique, context, op });
         Ok(true)
     }

@@ -4,8 +4,7 @@
 //! Checked: only the listed key is let in, and only under its own name; an applicant is known by
 //! the key that it showed.
 
-use super::tls::say;
-use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, sure};
+use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, say, sure};
 use crate::{Input, Labels, Target};
 use holdfast_io::net::tls;
 use holdfast_link::gate::admission::{self, AdmissionReply, AdmissionRequest, Applicant};
@@ -21,7 +20,7 @@ pub(super) const TARGET: Target = Target {
     name: "gate",
     about: "who connects to a secure node, or asks to join",
     run,
-    // The longest reply and what it may claim to hold, or the spools of two streams.
+    // The longest reply and what it may claim to hold, or the TLS buffers of two streams.
     heap_bytes_max: 4 << 20,
     seeds,
 };

@@ -11,11 +11,11 @@ use super::{
     ALIGN, ArenaId, PoolStats,
     buddy::{BuddyAllocator, RUN_PAGES_MAX},
 };
-use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+use memmap2::{Advice, MmapOptions, MmapRaw};
 use std::{
     alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error},
     cell::{Cell, RefCell},
-    ptr::{self, NonNull},
+    ptr::NonNull,
     rc::Rc,
     sync::{
         OnceLock,
@@ -26,8 +26,7 @@ use std::{
 /// One mapping, and who holds what of it.
 pub(super) struct Arena {
     id: ArenaId,
-    base: NonNull<u8>,
-    bytes: usize,
+    mapping: MmapRaw,
     buddy: RefCell<BuddyAllocator>,
     /// Indexed by a run's first page.
     runs: Box<[PageRun]>,
@@ -42,17 +41,12 @@ struct PageRun {
     pages: Cell<u32>,
 }
 
-/// A mapping of `bytes` > 0 zeroed, private, writable bytes.
-fn map(bytes: usize) -> NonNull<u8> {
-    let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-    // SAFETY: an anonymous mapping at an address that the kernel chooses
-    // overlaps nothing that exists.
-    let mapped = unsafe {
-        mmap_anonymous(ptr::null_mut(), bytes, ProtFlags::READ | ProtFlags::WRITE, flags)
-    };
-    match mapped.ok().and_then(|base| NonNull::new(base.cast())) {
-        Some(base) => base,
-        None => handle_alloc_error(layout(bytes)),
+/// Maps `bytes` of zeroed, private, writable memory. The mapping is raw because buffers and the
+/// kernel write to disjoint parts of it at the same time, so no slice may cover all of it.
+fn map(bytes: usize) -> MmapRaw {
+    match MmapOptions::new().len(bytes).no_reserve_swap().map_anon() {
+        Ok(mapping) => mapping.into(),
+        Err(_) => handle_alloc_error(layout(bytes)),
     }
 }
 
@@ -73,8 +67,7 @@ impl Arena {
         };
         Rc::new(Self {
             id: ArenaId(NEXT_ID.fetch_add(1, Ordering::Relaxed)),
-            base: if bytes == 0 { NonNull::dangling() } else { map(bytes) },
-            bytes,
+            mapping: map(bytes),
             buddy: RefCell::new(BuddyAllocator::new(page_count)),
             runs: (0..pages).map(|_| PageRun::default()).collect(),
             overflow_buffers: Cell::new(0),
@@ -88,17 +81,17 @@ impl Arena {
     }
 
     pub(super) fn region(&self) -> (*mut u8, usize) {
-        (self.base.as_ptr(), self.bytes)
+        (self.mapping.as_mut_ptr(), self.mapping.len())
     }
 
     pub(super) fn prefer_large_pages(&self) {
-        // SAFETY: the arena's own mapping, whose content this advice does not change. A kernel without them refuses.
-        let _ = unsafe { madvise(self.base.as_ptr().cast(), self.bytes, Advice::LinuxHugepage) };
+        // A kernel without transparent huge pages refuses the advice, which is harmless.
+        let _ = self.mapping.advise(Advice::HugePage);
     }
 
     pub(super) fn stats(&self) -> PoolStats {
         PoolStats {
-            arena_bytes: self.bytes,
+            arena_bytes: self.mapping.len(),
             arena_bytes_used: self.buddy.borrow().used() as usize * ALIGN,
             overflow_buffers: self.overflow_buffers.get(),
             overflow_bytes: self.overflow_bytes.get(),
@@ -126,13 +119,6 @@ impl Arena {
 impl Drop for Arena {
     fn drop(&mut self) {
         assert_eq!(self.buddy.get_mut().used(), 0, "every buffer holds its arena");
-        if self.bytes == 0 {
-            return;
-        }
-        // SAFETY: `base` and `bytes` are the mapping made in `new`; every buffer
-        // holds an `Rc` of its arena, so that none is left here.
-        let unmapped = unsafe { munmap(self.base.as_ptr().cast(), self.bytes) };
-        assert!(unmapped.is_ok(), "the mapping is ours to unmap");
     }
 }
 
@@ -168,17 +154,10 @@ impl Drop for HeapBuffer {
 /// Length of the region of zeroes: one record's payload.
 pub(super) const ZEROES_BYTES: usize = RUN_PAGES_MAX as usize * ALIGN;
 
-/// A mapping that is never written and never unmapped.
-struct ZeroMapping(NonNull<u8>);
-
-// SAFETY: nothing ever writes to the mapping, `BufferRef::is_unique` denies it.
-unsafe impl Send for ZeroMapping {}
-// SAFETY: as above.
-unsafe impl Sync for ZeroMapping {}
-
-fn zeroes() -> NonNull<u8> {
-    static ZEROES: OnceLock<ZeroMapping> = OnceLock::new();
-    ZEROES.get_or_init(|| ZeroMapping(map(ZEROES_BYTES))).0
+/// Returns a mapping that is never written, because [`BufferRef::is_unique`] denies it.
+fn zeroes() -> &'static MmapRaw {
+    static ZEROES: OnceLock<MmapRaw> = OnceLock::new();
+    ZEROES.get_or_init(|| map(ZEROES_BYTES))
 }
 
 /// One reference to a buffer. Cloning and dropping count, and never allocate.
@@ -200,10 +179,10 @@ impl BufferRef {
             // SAFETY: `first` is a page of the arena, so the sum stays inside
             // its mapping.
             BufferBacking::Arena { arena, first } => unsafe {
-                arena.base.as_ptr().add(*first as usize * ALIGN)
+                arena.mapping.as_mut_ptr().add(*first as usize * ALIGN)
             },
             BufferBacking::Heap(heap) => heap.base.as_ptr(),
-            BufferBacking::Zeroes => zeroes().as_ptr(),
+            BufferBacking::Zeroes => zeroes().as_mut_ptr(),
         }
     }
 

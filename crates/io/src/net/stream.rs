@@ -142,7 +142,7 @@ impl Stream {
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
     ) -> io::Result<()> {
-        self.tls = Some(Box::new(tls::connect(self, config, name).await?));
+        self.tls = Some(tls::connect(self, config, name).await?);
         Ok(())
     }
 
@@ -154,7 +154,7 @@ impl Stream {
     /// # Panics
     /// If the stream has TLS already.
     pub async fn accept_tls(&mut self, config: Arc<ServerConfig>) -> io::Result<()> {
-        self.tls = Some(Box::new(tls::accept(self, config).await?));
+        self.tls = Some(tls::accept(self, config).await?);
         Ok(())
     }
 

@@ -1,21 +1,14 @@
-//! TLS 1.3 (RFC 8446) inside a [`Stream`](super::Stream); for clients of NBD also TLS 1.2.
+//! TLS 1.3 (RFC 8446) inside a [`Stream`](super::Stream), and also TLS 1.2 for NBD clients.
 //!
-//! rustls carries out the handshake and derives every key. The records behind the handshake are
-//! sealed and opened here, as a kernel with TLS would: many for one system call, and
-//! without an allocation or a copy (ADR 0035).
+//! rustls performs the handshake, protects the records and updates the keys. This module configures
+//! it, and moves its records to and from the socket in large batches (ADR 0049).
 
-mod aead;
 mod handshake;
 mod incoming;
-mod keys;
 mod memory;
-mod messages;
 mod outgoing;
-mod record;
-mod record_buffer;
+mod receive_buffer;
 mod session;
-mod transport;
-mod vectored;
 
 pub(super) use handshake::{accept, connect};
 pub use memory::MemoryEndpoint;
@@ -35,6 +28,14 @@ use rustls::{
 };
 use std::{io, sync::Arc};
 
+/// The plaintext that is encrypted for one system call: seven full records. rustls allocates each
+/// record, and glibc keeps only 128 KiB of freed heap by default. A larger batch could be returned
+/// to the kernel after every write, and faulted in again for the next.
+const SEND_BYTES: usize = 7 << 14;
+/// The ciphertext that one system call receives. It holds the largest log record, 256 KiB, together
+/// with all headers.
+const RECEIVE_BYTES: usize = 17 << 14;
+
 /// For [`Stream::connect_tls`](super::Stream::connect_tls): TLS 1.3 only. No session is resumed,
 /// so `verifier` judges every connection. `own` is shown to a server that asks for a certificate.
 #[must_use]
@@ -50,7 +51,6 @@ pub fn client_config(
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
-    config.enable_secret_extraction = true;
     Arc::new(config)
 }
 
@@ -88,7 +88,6 @@ fn serving(
     config.send_tls13_tickets = 0;
     config.require_ems = true;
     config.ignore_client_order = true;
-    config.enable_secret_extraction = true;
     Arc::new(config)
 }
 

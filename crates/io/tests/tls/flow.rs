@@ -1,9 +1,10 @@
 //! What users of a stream count on holds with TLS too.
 
-use crate::peers::{pattern, secure};
+use crate::peers::{Party, name, pattern, secure};
+use holdfast_io::net::tls::MemoryEndpoint;
 use std::{
     future::poll_fn,
-    io::{ErrorKind, IoSlice, IoSliceMut},
+    io::{self, ErrorKind, IoSlice, IoSliceMut, Write},
     task::{Context, Waker},
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -97,18 +98,50 @@ async fn a_write_that_waits_for_room_is_not_complete() {
 }
 
 #[tokio::test]
-async fn connections_that_take_turns_allocate_nothing() {
-    let (first, second) = (secure().await, secure().await);
-    let (data, mut room) = (pattern(40_000), vec![0; 40_000]);
-    let mut pass = |from: &holdfast_io::net::Stream, to: &holdfast_io::net::Stream| {
-        assert_eq!(from.write_vectored(&[IoSlice::new(&data)]).unwrap(), data.len());
-        assert_eq!(to.read_vectored(&mut [IoSliceMut::new(&mut room)]).unwrap(), data.len());
-    };
-    pass(&first.0, &first.1);
+async fn buffers_stay_bounded_under_backpressure_and_are_released_afterwards() {
+    let (client, server) = secure().await;
+    let (data, mut room) = (pattern(8 << 20), vec![0; 8 << 20]);
     let taken = allocation_counter::measure(|| {
-        pass(&first.1, &first.0);
-        pass(&second.0, &second.1);
-        pass(&second.1, &second.0);
+        let (mut sent, mut read) = (0, 0);
+        while read < data.len() {
+            sent += client.write_vectored(&[IoSlice::new(&data[sent..])]).unwrap_or(0);
+            let end = data.len().min(read + 5000);
+            read += server.read_vectored(&mut [IoSliceMut::new(&mut room[read..end])]).unwrap();
+        }
     });
-    assert_eq!(taken.count_total, 0);
+    assert!(room == data);
+    // The peak is one batch in each direction. The thread keeps the receive buffer as a spare.
+    assert!(taken.bytes_max < 500 << 10 && taken.bytes_current < 330 << 10, "{taken:?}");
+}
+
+/// Notes the lengths of the records in each write call.
+#[derive(Default)]
+struct WriteCalls(Vec<Vec<usize>>);
+
+impl Write for WriteCalls {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        Write::write_vectored(self, &[IoSlice::new(record)])
+    }
+
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.push(records.iter().map(|record| record.len()).collect());
+        Ok(records.iter().map(|record| record.len()).sum())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_vectored_write_sends_full_records_in_few_calls() {
+    const OVERHEAD: usize = 22;
+    let party = Party::new();
+    let pair = MemoryEndpoint::pair(party.client_of(&party), name(), party.server_of(&party));
+    let ([mut client, _], mut calls) = (pair.unwrap(), WriteCalls::default());
+    let (header, block) = ([1; 16], [2; 4096]);
+    let replies = [IoSlice::new(&header), IoSlice::new(&block)].repeat(64);
+    assert_eq!(client.write(&replies, &mut calls).unwrap(), 64 * (16 + 4096));
+    assert_eq!(calls.0.iter().map(Vec::len).collect::<Vec<_>>(), [7, 7, 3]);
+    assert_eq!(calls.0.concat(), [vec![16_384 + OVERHEAD; 16], vec![64 * 16 + OVERHEAD]].concat());
 }

@@ -1,4 +1,4 @@
-//! Streams with TLS: against each other, against rustls's own records, and against bad ones.
+//! Streams with TLS: against each other, against a plain rustls peer, and with damaged records.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod ends;

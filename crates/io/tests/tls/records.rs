@@ -1,15 +1,13 @@
-//! Our records against those of rustls, and against records made by hand.
+//! Streams against a peer that uses rustls directly: ciphers, key updates, alerts and closing.
 
 use crate::peers::{Party, cause, foreign, name, pattern, plain, unix};
-use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use holdfast_io::net::{
-    Stream,
+    Hangup, Stream,
     tls::{nbd_server_config, provider},
 };
 use rustls::{
-    CipherSuiteCommon, ClientConfig, ConnectionTrafficSecrets, Error, InvalidMessage,
-    PeerMisbehaved, ServerConfig, ServerConnection, StreamOwned, SupportedCipherSuite,
-    Tls13CipherSuite,
+    AlertDescription, CipherSuiteCommon, ClientConfig, ClientConnection, Error, ServerConfig,
+    ServerConnection, StreamOwned, SupportedCipherSuite, Tls13CipherSuite,
     crypto::{CryptoProvider, aws_lc_rs::cipher_suite},
     server::NoClientAuth,
     sign::SingleCertAndKey,
@@ -21,16 +19,21 @@ use std::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+/// A client whose test may read its record counters.
+fn counting_client(party: &Party) -> Arc<ClientConfig> {
+    let mut config = party.client_of(party);
+    Arc::make_mut(&mut config).enable_secret_extraction = true;
+    config
+}
+
 /// With one cipher, and otherwise as rustls likes it: it sends tickets.
 fn server_with(party: &Party, suite: SupportedCipherSuite) -> ServerConfig {
     let provider = CryptoProvider { cipher_suites: vec![suite], ..(*provider()).clone() };
-    let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+    ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(party.0.clone())));
-    config.enable_secret_extraction = true;
-    config
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(party.0.clone())))
 }
 
 #[tokio::test]
@@ -38,7 +41,7 @@ async fn every_cipher_works_and_keys_change_when_the_peer_asks() {
     let (party, data) = (Party::new(), pattern(40_000));
     for suite in provider().cipher_suites.clone() {
         let config = server_with(&party, suite).into();
-        let (mut theirs, mut ours) = foreign(party.client_of(&party), config).await;
+        let (mut theirs, mut ours) = foreign(counting_client(&party), config).await;
         for _ in 0..3 {
             let (mut there, mut back) = (vec![0; data.len()], vec![0; data.len()]);
             theirs.conn.refresh_traffic_keys().unwrap();
@@ -62,7 +65,7 @@ async fn no_key_seals_more_than_its_cipher_allows() {
     let frail = Box::leak(Box::new(Tls13CipherSuite { common, ..*real }));
     let party = Party::new();
     let config = server_with(&party, SupportedCipherSuite::Tls13(frail)).into();
-    let (mut theirs, mut ours) = foreign(party.client_of(&party), config).await;
+    let (mut theirs, mut ours) = foreign(counting_client(&party), config).await;
     for _ in 0..200 {
         ours.write_all(b"x").await.unwrap();
         theirs.read_exact(&mut [0]).unwrap();
@@ -89,12 +92,11 @@ async fn a_server_may_cut_its_messages_small_and_send_tickets() {
 async fn only_nbd_speaks_the_older_version() {
     let (party, data) = (Party::new(), pattern(40_000));
     let nbd = nbd_server_config(Arc::new(NoClientAuth), party.0.clone());
-    let mut old = ClientConfig::builder_with_provider(nbd.crypto_provider().clone())
+    let old = ClientConfig::builder_with_provider(nbd.crypto_provider().clone())
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()
         .with_root_certificates(party.roots())
         .with_no_client_auth();
-    old.enable_secret_extraction = true;
     let (mut theirs, mut ours) = foreign(old.clone().into(), nbd).await;
     let (mut there, mut back) = (Vec::new(), Vec::new());
     theirs.write_all(&data).unwrap();
@@ -114,88 +116,84 @@ async fn only_nbd_speaks_the_older_version() {
     assert!(matches!(cause(accepted), Error::PeerIncompatible(_)));
 }
 
-/// Our server, its client's socket, and records for it with these insides: content, kind, padding.
-async fn by_hand(insides: &[&[u8]]) -> (Stream, UnixStream, Vec<Vec<u8>>) {
+type Peer = StreamOwned<ClientConnection, UnixStream>;
+
+/// Returns our server, its client, and a record for each of `contents` that is not sent yet.
+async fn unsent(contents: &[&[u8]]) -> (Stream, Peer, Vec<Vec<u8>>) {
     let party = Party::new();
-    let (theirs, ours) = foreign(party.client_of(&party), party.server_of(&party)).await;
-    let secrets = theirs.conn.dangerous_extract_secrets().unwrap();
-    let (0, ConnectionTrafficSecrets::Aes128Gcm { key, iv }) = secrets.tx else { panic!() };
-    let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, key.as_ref()).unwrap());
-    let seal = |(inside, number): (&&[u8], u64)| {
-        let nonce = Nonce::assume_unique_for_key(rustls::crypto::cipher::Nonce::new(&iv, number).0);
-        let header = [&[23, 3, 3][..], &(inside.len() as u16 + 16).to_be_bytes()].concat();
-        let mut body = inside.to_vec();
-        key.seal_in_place_append_tag(nonce, Aad::from(&header), &mut body).unwrap();
-        [header, body].concat()
+    let (mut theirs, ours) = foreign(party.client_of(&party), party.server_of(&party)).await;
+    let encrypt = |content: &&[u8]| {
+        let mut record = Vec::new();
+        theirs.conn.writer().write_all(content).unwrap();
+        theirs.conn.write_tls(&mut record).unwrap();
+        record
     };
-    (ours, theirs.sock, insides.iter().zip(0..).map(seal).collect())
+    let records = contents.iter().map(encrypt).collect();
+    (ours, theirs, records)
 }
 
 #[tokio::test]
-async fn records_may_be_padded_or_empty_and_come_byte_by_byte() {
-    let insides: [&[u8]; _] = [b"a\0\x17\0\0\0", b"\x17", b"b\x17", b"\x01\0\x15", b"late\x17"];
-    let (ours, mut socket, records) = by_hand(&insides).await;
+async fn records_may_arrive_byte_by_byte_and_close_notify_ends_the_stream() {
+    let (mut ours, mut theirs, records) = unsent(&[b"one", b"two"]).await;
     let (mut read, mut room) = (Vec::new(), [0; 9]);
     for byte in records.concat() {
-        socket.write_all(&[byte]).unwrap();
+        theirs.sock.write_all(&[byte]).unwrap();
         match ours.read_vectored(&mut [IoSliceMut::new(&mut room)]) {
             Ok(bytes) => read.extend_from_slice(&room[..bytes]),
             Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
         }
     }
-    assert_eq!(read, b"a\0b");
+    assert_eq!((&read[..], ours.hangup()), (&b"onetwo"[..], Hangup::No));
+    theirs.conn.send_close_notify();
+    theirs.flush().unwrap();
+    theirs.sock.write_all(&records[0].repeat(1000)).unwrap();
+    assert_eq!((ours.read(&mut room).await.unwrap(), ours.hangup()), (0, Hangup::Half));
 }
 
 #[tokio::test]
-async fn nothing_of_a_changed_repeated_or_torn_record_is_read() {
-    const RECORD_BYTES: usize = 25;
-    for at in 0..RECORD_BYTES + 2 {
-        let (mut ours, mut socket, mut records) = by_hand(&[b"one\x17", b"two\x17"]).await;
-        match at {
-            ..RECORD_BYTES => records[1][at] ^= 1,
-            RECORD_BYTES => records[1] = records[0].clone(),
-            _ => records[1].truncate(RECORD_BYTES - 1),
+async fn a_changed_or_repeated_record_fails_the_stream_after_the_data_before_it() {
+    for is_repeated in [false, true] {
+        let (mut ours, mut theirs, mut records) = unsent(&[b"one", b"two"]).await;
+        match is_repeated {
+            true => records[1] = records[0].clone(),
+            false => records[1][6] ^= 1,
         }
-        socket.write_all(&records.concat()).unwrap();
-        drop(socket);
+        theirs.sock.write_all(&records.concat()).unwrap();
         let mut read = Vec::new();
-        ours.read_to_end(&mut read).await.unwrap_err();
+        assert_eq!(cause(ours.read_to_end(&mut read).await), Error::DecryptError);
         assert_eq!(read, b"one");
+        assert_eq!(cause(ours.write(b"more").await), Error::DecryptError);
+        drop(ours);
+        let alert = Error::AlertReceived(AlertDescription::BadRecordMac);
+        assert_eq!(cause(theirs.read(&mut [0])), alert);
     }
 }
 
 #[tokio::test]
-async fn what_is_not_data_leaves_no_trace_in_the_readers_buffers() {
-    for (second, flip) in [(&b"forged\x17"[..], 1), (b"\x18\0\0\x01\0\x16", 0)] {
-        let (ours, mut socket, mut records) = by_hand(&[b"one\x17", second]).await;
-        *records[1].last_mut().unwrap() ^= flip;
-        socket.write_all(&records.concat()).unwrap();
-        let mut room = [0; 12];
-        let mut pieces: Vec<_> = room.chunks_mut(2).map(IoSliceMut::new).collect();
-        assert_eq!(ours.read_vectored(&mut pieces).unwrap(), 3);
-        assert_eq!(&room, b"one\0\0\0\0\0\0\0\0\0");
-    }
+async fn a_truncated_record_ends_the_stream_and_none_of_it_is_read() {
+    let (mut ours, mut theirs, mut records) = unsent(&[b"one", b"two"]).await;
+    records[1].pop();
+    theirs.sock.write_all(&records.concat()).unwrap();
+    drop(theirs);
+    let mut read = Vec::new();
+    ours.read_to_end(&mut read).await.unwrap();
+    assert_eq!(read, b"one");
 }
 
 #[tokio::test]
-async fn what_the_protocol_forbids_ends_the_connection() {
-    let cases: [(&[&[u8]], Error); _] = [
-        (&[b""], InvalidMessage::InvalidContentType.into()),
-        (&[b"\0\0"], InvalidMessage::InvalidContentType.into()),
-        (&[b"\x01\x14"], InvalidMessage::InvalidContentType.into()),
-        (&[&[23; 16_386]], Error::PeerSentOversizedRecord),
-        (&[&b"\x17"[..]; 33], PeerMisbehaved::TooManyEmptyFragments.into()),
-        (&[b"\x16"], InvalidMessage::InvalidEmptyPayload.into()),
-        (&[b"\x18\0\0\x01\x02\x16"], InvalidMessage::InvalidKeyUpdate.into()),
-        (&[b"\x18\0\0\x01\0\x18\x16"], PeerMisbehaved::KeyEpochWithPendingFragment.into()),
-        (&[b"\x18\0\x16", b"a\x17"], PeerMisbehaved::MessageInterleavedWithHandshakeMessage.into()),
-        (&[b"\x18\0\x16", b"\0\x01\0\x16", b"under the old key\x17"], Error::DecryptError),
-        (&[b"\x04\0\0\x01\0\x16"], InvalidMessage::UnexpectedMessage("after the handshake").into()),
-    ];
-    for (insides, error) in cases {
-        let (mut ours, mut socket, records) = by_hand(insides).await;
-        socket.write_all(&records.concat()).unwrap();
-        assert_eq!(cause(ours.read(&mut [0]).await), error);
-        assert_eq!(cause(ours.write(b"more").await), error);
-    }
+async fn data_that_arrives_with_the_end_of_the_handshake_is_kept() {
+    let (party, (mut theirs, ours)) = (Party::new(), UnixStream::pair().unwrap());
+    let mut client = ClientConnection::new(party.client_of(&party), name()).unwrap();
+    // rustls holds this back, and then writes it together with its last handshake messages.
+    client.writer().write_all(&pattern(40_000)).unwrap();
+    let client = std::thread::spawn(move || {
+        while client.is_handshaking() || client.wants_write() {
+            client.complete_io(&mut theirs).unwrap();
+        }
+    });
+    let (mut ours, mut read) = (unix(ours), Vec::new());
+    ours.accept_tls(party.server_of(&party)).await.unwrap();
+    ours.read_to_end(&mut read).await.unwrap();
+    assert!(read == pattern(40_000));
+    client.join().unwrap();
 }

@@ -40,7 +40,7 @@ impl BlockDevice for IoTimeoutDevice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_block::{Context, Op, Priority, SessionId};
+    use holdfast_block::{Context, Op, SessionId};
     use std::{cell::RefCell, time::Instant};
 
     #[derive(Default)]
@@ -71,8 +71,7 @@ mod tests {
         let session = device.open();
         let less = Duration::from_secs(1);
         for io_timeout in [None, Some(less), Some(Duration::from_secs(60))] {
-            let context =
-                Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout };
+            let context = Context { arrived: Instant::now(), io_timeout };
             device.submit(&session, Request { tag: 0, context, op: Op::Flush });
         }
         let most = Some(Duration::from_secs(7));

@@ -3,7 +3,7 @@
 //! then no partition is found. It is looked for when the last client has left, and shown with the
 //! volume.
 
-use holdfast_block::{BlockDevice, Context, Op, Priority, Reply, Request, Session};
+use holdfast_block::{BlockDevice, Context, Op, Reply, Request, Session};
 use holdfast_types::VolumeId;
 use std::{
     collections::BTreeMap,
@@ -68,11 +68,7 @@ impl SectorSizeMismatches {
 }
 
 async fn read_head(device: &Rc<dyn BlockDevice>, session: &Rc<Session>) -> Option<Vec<u8>> {
-    let context = Context {
-        arrived: Instant::now(),
-        priority: Priority::Background,
-        io_timeout: Some(READ_MAX),
-    };
+    let context = Context { arrived: Instant::now(), io_timeout: Some(READ_MAX) };
     let op = Op::Read { offset: 0, len: HEAD_BYTES };
     device.submit(session, Request { tag: 0, context, op });
     let answered = poll_fn(|cx| session.poll_ready(cx));

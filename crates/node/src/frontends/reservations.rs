@@ -9,7 +9,7 @@ use crate::{
     cluster::{Cluster, PROPOSE_MAX, feature_gates::all_support_repair},
     frontends::{portals, shard_exports},
 };
-use holdfast_block::{BlockDevice, Context, Op, Priority, Request};
+use holdfast_block::{BlockDevice, Context, Op, Request};
 use holdfast_frontend::scsi::{DecisionCallback, DecisionError, ReservationRegistry, Unit};
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected};
 use holdfast_types::{
@@ -220,7 +220,7 @@ async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u6
 async fn drain_in_flight(device: &Rc<dyn BlockDevice>) -> bool {
     let session = device.open();
     let arrived = std::time::Instant::now();
-    let context = Context { arrived, priority: Priority::Normal, io_timeout: None };
+    let context = Context { arrived, io_timeout: None };
     device.submit(&session, Request { tag: 0, context, op: Op::Flush });
     poll_fn(|cx| session.poll_ready(cx)).await;
     session.try_next().is_some_and(|flushed| flushed.result.is_ok())

@@ -2,10 +2,6 @@
 
 use super::*;
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Every sample's frame, as a checksum of its bytes; a kind that is added gets a line of
 /// its own, the others stay.
 #[test]
@@ -19,7 +15,7 @@ fn no_frame_changes_by_accident() {
 
 #[test]
 fn small_frames_byte_by_byte() {
-    let hex_of = |frame: &Frame| hex(&bytes_of(frame));
+    let hex_of = |frame: &Frame| hex::encode(&bytes_of(frame));
     let commit = Frame::ToReplica(ToReplica::Commit(Lsn::new(99)));
     let fence = &samples()[10];
     assert_eq!(fence.kind(), Kind::Fence);

@@ -5,7 +5,7 @@ use crate::core::{
     Attach, EngineCommand, EngineConfig, EngineCore, EngineEvent, MemberId, MemberSet, OpTag,
     ReplicaTarget, StateName,
 };
-use holdfast_block::{BlockError, Context, Op, Payload, Priority, Reply, Request, SessionId};
+use holdfast_block::{BlockError, Context, Op, Payload, Reply, Request, SessionId};
 use holdfast_io::{BufMut, BufPool};
 use holdfast_replica::{ReadError, ReadSegments};
 use holdfast_types::{
@@ -229,7 +229,7 @@ impl Rig {
     }
 
     pub(super) fn request_by(&mut self, session: u64, tag: u64, op: Op, within: Option<Duration>) {
-        let context = Context { arrived: self.now, priority: Priority::Normal, io_timeout: within };
+        let context = Context { arrived: self.now, io_timeout: within };
         let request = Request { tag, context, op };
         self.core.handle(EngineEvent::Request { session: SessionId(session), request });
     }

@@ -7,7 +7,7 @@ use crate::core::{
     Attach, EngineCommand, EngineConfig, EngineCore, EngineEvent, LinkState, MemberId, MemberSet,
     StateName, StopReason,
 };
-use holdfast_block::{BlockError, Context, Op, Payload, Priority, Reply, Request, SessionId};
+use holdfast_block::{BlockError, Context, Op, Payload, Reply, Request, SessionId};
 use holdfast_io::BufPool;
 use holdfast_types::{Epoch, Generation, HistoryId, Lsn, NodeId, VolumeId};
 use holdfast_wire::Credits;
@@ -413,8 +413,7 @@ impl World {
         self.next_value += 1;
         self.pending
             .insert(tag, Pending { start, epoch, session, first, sectors, value, compared: None });
-        let context =
-            Context { arrived: Instant::now(), priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: Instant::now(), io_timeout: None };
         let request = Request { tag, context, op };
         self.tell(at, EngineEvent::Request { session: SessionId(session), request });
     }

@@ -12,7 +12,6 @@ use crate::disk_store::{
     record::{LogOp, record_crcs, record_meta},
     replica::{VolIx, is_logged_upto},
     replicas::ReplicaTable,
-    slab::Slab,
     token::{IoPurpose, token},
     write::journal::Journal,
     write::wal_queue::PendingWalEntry,
@@ -23,6 +22,7 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 use holdfast_wal::{AppendError, Entry, EntryId};
+use slab::Slab;
 
 /// Maximum number of payloads being read back at once (4 MiB).
 const CARRY_READS_MAX: usize = 16;
@@ -39,7 +39,7 @@ pub(crate) struct CarryForward {
     lsn: Lsn,
     tasks: Slab<CarryTask>,
     /// Tasks whose payload has been read back.
-    ready: Vec<u32>,
+    ready: Vec<usize>,
 }
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ impl CarryForwarder<'_> {
                 self.carry.ready.push(number);
                 return Err(stuck);
             }
-            self.carry.tasks.remove(number);
+            self.carry.tasks.try_remove(number);
         }
         while self.replicas.has_had(VolIx(self.carry.volume)) {
             let at = VolIx(self.carry.volume);
@@ -154,7 +154,7 @@ impl CarryForwarder<'_> {
 
     pub(crate) fn carry_read(
         &mut self,
-        number: u32,
+        number: usize,
         result: Result<OpResult, DiskError>,
     ) -> Result<(), ApplyFailure> {
         let read = match result? {

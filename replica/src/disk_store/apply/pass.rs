@@ -37,13 +37,13 @@ use crate::disk_store::{
     recovery::rejoin::drop_logs,
     replica::Replica,
     replicas::ReplicaTable,
-    slab::Slab,
     storage::Storage,
     write::journal::Journal,
 };
 use crate::store::LogInfo;
 use holdfast_types::mutant::{self, Mutant};
 use holdfast_wal::{EntryId, RecoveryStart, Wal};
+use slab::Slab;
 
 /// The phase of an apply pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,6 @@ use crate::disk_store::{
     record::LogOp,
     replica::VolIx,
     replicas::ReplicaTable,
-    slab::Slab,
     storage::Storage,
     token::{IoPurpose, token},
 };
@@ -27,6 +26,7 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 use holdfast_wal::Ring;
+use slab::Slab;
 use smallvec::SmallVec;
 
 /// A slot that is being applied.
@@ -121,7 +121,7 @@ impl Applier<'_> {
 
     /// Merges the slot's settled records and starts the I/O. Suspends if the map leaf must be
     /// loaded.
-    pub(crate) fn start_apply(&mut self, number: u32) -> Result<(), DiskError> {
+    pub(crate) fn start_apply(&mut self, number: usize) -> Result<(), DiskError> {
         let Some(task) = self.tasks.get_mut(number) else { return Ok(()) };
         let (at, slot) = (task.volume, task.slot);
         let Some(volume) = self.replicas.get(at) else {
@@ -223,7 +223,7 @@ impl Applier<'_> {
     /// Verifies payload read back from the WAL, and writes the slot once all of it has arrived.
     pub(crate) fn apply_read(
         &mut self,
-        number: u32,
+        number: usize,
         nth: u32,
         result: Result<OpResult, DiskError>,
     ) -> Result<(), ApplyFailure> {
@@ -258,7 +258,7 @@ impl Applier<'_> {
     }
 
     /// Writes the slot's new blocks, merging adjacent ones into one operation.
-    fn write_slot(&mut self, number: u32) {
+    fn write_slot(&mut self, number: usize) {
         let Some(task) = self.tasks.get_mut(number) else { return };
         if let MapUpdate::Becomes(MapRecord { phys: Some(place), .. }) = task.outcome {
             let (file, base) = self.storage.store.location(place);
@@ -290,7 +290,7 @@ impl Applier<'_> {
 
     pub(crate) fn apply_written(
         &mut self,
-        number: u32,
+        number: usize,
         result: Result<OpResult, DiskError>,
     ) -> Result<(), DiskError> {
         self.out.written(result)?;
@@ -305,8 +305,8 @@ impl Applier<'_> {
     }
 
     /// Updates the map and the index together, once the slot's data has been written.
-    fn slot_applied(&mut self, number: u32) {
-        let Some(task) = self.tasks.remove(number) else { return };
+    fn slot_applied(&mut self, number: usize) {
+        let Some(task) = self.tasks.try_remove(number) else { return };
         let (at, slot) = (task.volume, task.slot);
         let stamps =
             self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, task.target, slot));

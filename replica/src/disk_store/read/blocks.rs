@@ -18,7 +18,6 @@ use crate::disk_store::{
     record::LogOp,
     replica::VolIx,
     replicas::ReplicaTable,
-    slab::Slab,
     storage::Storage,
     token::{IoPurpose, token},
 };
@@ -30,6 +29,7 @@ use holdfast_types::{
 };
 use holdfast_wal::Ring;
 use holdfast_wire::{BlockAuths, Refusal};
+use slab::Slab;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
@@ -117,7 +117,7 @@ pub(crate) struct Reads {
     #[expect(clippy::vec_box, reason = "a task changes its place four times in a read")]
     spare: Vec<Box<ReadTask>>,
     /// Queued disk reads, as task number and piece index.
-    queue: VecDeque<(u32, u32)>,
+    queue: VecDeque<(usize, u32)>,
     in_flight: usize,
 }
 
@@ -127,6 +127,11 @@ const SPARE_TASKS_MAX: usize = READS_IN_FLIGHT_MAX;
 impl Reads {
     pub(crate) fn is_empty(&self) -> bool {
         self.tasks.is_empty()
+    }
+
+    /// Reinserts the task that was removed last, under its old number.
+    fn put_back(&mut self, number: usize, task: Box<ReadTask>) {
+        assert_eq!(self.tasks.insert(task), number, "a slab reuses the last freed key first");
     }
 
     /// Returns the number of disk reads in flight.
@@ -197,8 +202,8 @@ impl ReadHandler<'_> {
 
     /// Looks up the remaining blocks and starts the disk reads. Suspends if a map leaf must be
     /// loaded.
-    pub(crate) fn resolve_read(&mut self, number: u32) {
-        let Some(mut task) = self.reads.tasks.lend(number) else { return };
+    pub(crate) fn resolve_read(&mut self, number: usize) {
+        let Some(mut task) = self.reads.tasks.try_remove(number) else { return };
         let encrypted = self.replicas.get(task.volume).filter(|volume| volume.encrypted);
         let stamps_at = encrypted.map(|volume| volume.seen(task.at));
         if stamps_at.is_some() && task.resolved == 0 {
@@ -215,7 +220,7 @@ impl ReadHandler<'_> {
                 Err(_) => {
                     let waiter = Waiter::Read(number);
                     self.storage.wait_for_leaf(self.replicas, task.volume, block.slot(), waiter);
-                    self.reads.tasks.put_back(number, task);
+                    self.reads.put_back(number, task);
                     return;
                 }
                 Ok(()) => {
@@ -246,7 +251,7 @@ impl ReadHandler<'_> {
             }
         }
         let done = task.waiting == 0;
-        self.reads.tasks.put_back(number, task);
+        self.reads.put_back(number, task);
         if done {
             self.answer_read(number);
         } else {
@@ -330,7 +335,12 @@ impl ReadHandler<'_> {
         }
     }
 
-    pub(crate) fn read_done(&mut self, number: u32, at: u32, result: Result<OpResult, DiskError>) {
+    pub(crate) fn read_done(
+        &mut self,
+        number: usize,
+        at: u32,
+        result: Result<OpResult, DiskError>,
+    ) {
         self.reads.in_flight -= 1;
         let Some(task) = self.reads.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
@@ -349,7 +359,7 @@ impl ReadHandler<'_> {
     }
 
     /// Replies once all disk reads have completed, or retries after a checksum mismatch.
-    fn answer_read(&mut self, number: u32) {
+    fn answer_read(&mut self, number: usize) {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
         let (volume, epoch) = (task.volume, task.epoch);
         if mutant::active(Mutant::ReusedSegmentRead) {
@@ -362,7 +372,7 @@ impl ReadHandler<'_> {
             return;
         }
         let promised = self.replicas.get(volume).map(|volume| volume.log.promised());
-        let Some(mut task) = self.reads.tasks.remove(number) else { return };
+        let Some(mut task) = self.reads.tasks.try_remove(number) else { return };
         let result = match (promised, task.error.take()) {
             (None, _) => Err(Refusal::Unknown.into()),
             (Some(promised), _) if epoch < promised => Err(Refusal::Fenced { promised }.into()),
@@ -384,7 +394,7 @@ impl ReadHandler<'_> {
 
     /// Retries a read after a mismatch. Returns `false` if the mismatch has repeated or no retries
     /// remain.
-    fn look_again(&mut self, number: u32) -> bool {
+    fn look_again(&mut self, number: usize) -> bool {
         let Some(task) = self.reads.tasks.get_mut(number) else { return false };
         task.retries += 1;
         if task.retries > READ_RETRIES_MAX || task.is_hopeless() {
@@ -400,7 +410,7 @@ impl ReadHandler<'_> {
     }
 
     /// Fails a read whose map leaf could not be loaded. An `error` of `None` means a corrupt leaf.
-    pub(crate) fn fail_read(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
+    pub(crate) fn fail_read(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
         match error {
             Some(error) => task.error = Some(error),

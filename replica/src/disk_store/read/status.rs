@@ -2,12 +2,13 @@
 
 use crate::disk_store::{
     Event, Extents, ReadError, Tag, output::OutputQueues, read::waiters::Waiter, replica::VolIx,
-    replicas::ReplicaTable, slab::Slab, storage::Storage,
+    replicas::ReplicaTable, storage::Storage,
 };
 use crate::store::MapLookup;
 use holdfast_io::DiskError;
 use holdfast_types::{BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::Refusal;
+use slab::Slab;
 
 /// Maximum number of extents in one reply, which bounds its memory for fragmented ranges. A longer
 /// reply is cut short, and the caller asks again for the rest.
@@ -59,8 +60,8 @@ impl StatusReader<'_> {
         }
     }
 
-    pub(crate) fn resolve_status(&mut self, number: u32) {
-        let Some(mut task) = self.statuses.tasks.remove(number) else { return };
+    pub(crate) fn resolve_status(&mut self, number: usize) {
+        let Some(mut task) = self.statuses.tasks.try_remove(number) else { return };
         while task.resolved < task.range.count && task.extents.len() < EXTENTS_MAX {
             let block = BlockNo::new(task.range.start.get() + task.resolved);
             let first = block.index_in_slot();
@@ -116,8 +117,8 @@ impl StatusReader<'_> {
         }
     }
 
-    pub(crate) fn fail_status(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
-        let Some(task) = self.statuses.tasks.remove(number) else { return };
+    pub(crate) fn fail_status(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
+        let Some(task) = self.statuses.tasks.try_remove(number) else { return };
         let gone = self.replicas.get(task.volume).is_none();
         let error = match error {
             Some(error) => error.into(),

@@ -7,12 +7,12 @@ use holdfast_types::{SlotNo, VolumeId};
 /// A waiting task, identified by its kind and its index in that kind's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waiter {
-    Read(u32),
-    Status(u32),
-    Reserve(u32),
-    Apply(u32),
-    Copy(u32),
-    Fill(u32),
+    Read(usize),
+    Status(usize),
+    Reserve(usize),
+    Apply(usize),
+    Copy(usize),
+    Fill(usize),
 }
 
 /// A waiter and what it waits for.

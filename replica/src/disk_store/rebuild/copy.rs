@@ -16,7 +16,6 @@ use crate::disk_store::{
     rebuild::source::{RecordsTask, SlotsTask},
     replica::VolIx,
     replicas::ReplicaTable,
-    slab::Slab,
     storage::Storage,
     token::{IoPurpose, token},
 };
@@ -24,6 +23,7 @@ use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
 use holdfast_types::{BLOCK_BYTES, SlotNo, block_crc};
 use holdfast_wal::Ring;
 use holdfast_wire::{BlockCrcs, Refusal};
+use slab::Slab;
 use std::collections::VecDeque;
 
 /// Maximum payload of one reply. A single record may exceed it.
@@ -106,7 +106,7 @@ struct CopyCrcMismatch {
 pub(crate) struct Copies {
     tasks: Slab<CopyTask>,
     /// Runs to be read: task and run.
-    queue: VecDeque<(u32, u32)>,
+    queue: VecDeque<(usize, u32)>,
     in_flight: usize,
     /// Maximum slot data in one reply. A single slot may exceed it.
     slots_bytes_max: usize,
@@ -164,8 +164,8 @@ impl Copier<'_> {
     }
 
     /// Looks up and reads the next blocks. Suspends if a map leaf must be loaded.
-    pub(crate) fn resume_copy(&mut self, number: u32) {
-        let Some(mut task) = self.copies.tasks.remove(number) else { return };
+    pub(crate) fn resume_copy(&mut self, number: usize) {
+        let Some(mut task) = self.copies.tasks.try_remove(number) else { return };
         if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
             return self.out.say(task.what.answer_error(task.tag, Refusal::Unknown.into()));
         }
@@ -210,7 +210,12 @@ impl Copier<'_> {
         }
     }
 
-    pub(crate) fn copy_read(&mut self, number: u32, at: u32, result: Result<OpResult, DiskError>) {
+    pub(crate) fn copy_read(
+        &mut self,
+        number: usize,
+        at: u32,
+        result: Result<OpResult, DiskError>,
+    ) {
         self.copies.in_flight -= 1;
         let Some(task) = self.copies.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
@@ -233,8 +238,8 @@ impl Copier<'_> {
 
     /// After all reads have completed, replies, continues with the next batch, or retries a
     /// mismatch.
-    fn copy_is_read(&mut self, number: u32) {
-        let Some(mut task) = self.copies.tasks.remove(number) else { return };
+    fn copy_is_read(&mut self, number: usize) {
+        let Some(mut task) = self.copies.tasks.try_remove(number) else { return };
         let bad: Vec<CopyCrcMismatch> = task.runs.iter().filter_map(|run| run.bad).collect();
         if task.error.is_none() && !bad.is_empty() {
             if self.gives_up_applied(&mut task) {
@@ -303,8 +308,8 @@ impl Copier<'_> {
     }
 
     /// Fails a request whose map leaf could not be loaded.
-    pub(crate) fn fail_copy(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
-        let Some(task) = self.copies.tasks.remove(number) else { return };
+    pub(crate) fn fail_copy(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
+        let Some(task) = self.copies.tasks.try_remove(number) else { return };
         let gone = self.replicas.get(task.volume).is_none();
         let error = match error {
             Some(error) => error.into(),

@@ -25,7 +25,6 @@ use crate::disk_store::{
     rebuild::jump::{Jumps, LSN_MAX},
     replica::VolIx,
     replicas::ReplicaTable,
-    slab::Slab,
     storage::{RESERVE_CHECKPOINTS, Storage},
     token::{IoPurpose, token},
 };
@@ -36,6 +35,7 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 use holdfast_wire::{BlockAuth, Refusal, catchup::SlotCopy};
+use slab::Slab;
 
 /// Maximum number of calls in progress. Each holds one reply from a source, up to 4 MiB.
 const FILLS_MAX: usize = 16;
@@ -89,12 +89,12 @@ impl Fills {
 
     /// Whether any call is waiting for free slots.
     pub(crate) fn is_short(&self) -> bool {
-        self.tasks.find(|task| task.is_short).is_some()
+        self.tasks.iter().any(|(_, task)| task.is_short)
     }
 
     /// Whether a call of this volume is open.
     pub(crate) fn is_filling(&self, at: VolIx) -> bool {
-        self.tasks.find(|task| task.volume == at).is_some()
+        self.tasks.iter().any(|(_, task)| task.volume == at)
     }
 
     /// Whether a checkpoint would save what was fetched.
@@ -178,7 +178,7 @@ impl FillHandler<'_> {
         if self.fills.tasks.is_empty() {
             return;
         }
-        for number in 0..self.fills.tasks.index_limit() {
+        for number in 0..self.fills.tasks.capacity() {
             let Some(task) = self.fills.tasks.get_mut(number) else { continue };
             task.checkpoints += u8::from(checkpointed);
             if !task.on_leaf {
@@ -187,7 +187,7 @@ impl FillHandler<'_> {
         }
     }
 
-    pub(crate) fn resume_fill(&mut self, number: u32) {
+    pub(crate) fn resume_fill(&mut self, number: usize) {
         if let Some(task) = self.fills.tasks.get_mut(number) {
             task.on_leaf = false;
             self.advance_fill(number);
@@ -195,7 +195,7 @@ impl FillHandler<'_> {
     }
 
     /// Fails a call whose map leaf could not be loaded.
-    pub(crate) fn fail_fill(&mut self, number: u32, slot: SlotNo, error: Option<DiskError>) {
+    pub(crate) fn fail_fill(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
         if let Some(task) = self.fills.tasks.get_mut(number) {
             task.on_leaf = false;
             let block = slot.first_block().get();
@@ -206,7 +206,7 @@ impl FillHandler<'_> {
     }
 
     /// Records that a write has completed. The caller has already handled any error.
-    pub(crate) fn fill_written(&mut self, number: u32) {
+    pub(crate) fn fill_written(&mut self, number: usize) {
         let Some(task) = self.fills.tasks.get_mut(number) else {
             unreachable!("a write without a task ended")
         };
@@ -214,8 +214,8 @@ impl FillHandler<'_> {
         self.advance_fill(number);
     }
 
-    fn advance_fill(&mut self, number: u32) {
-        let Some(mut task) = self.fills.tasks.remove(number) else { return };
+    fn advance_fill(&mut self, number: usize) {
+        let Some(mut task) = self.fills.tasks.try_remove(number) else { return };
         if task.failed.is_none() {
             let gone = self.replicas.get(task.volume).is_none_or(|volume| volume.closing);
             if gone {
@@ -268,7 +268,7 @@ impl FillHandler<'_> {
 
     /// Allocates physical slots and starts writing to them. Returns a slot if its map leaf must be
     /// loaded first.
-    fn allocate_slots(&mut self, number: u32, task: &mut FillTask) -> Option<SlotNo> {
+    fn allocate_slots(&mut self, number: usize, task: &mut FillTask) -> Option<SlotNo> {
         task.is_short = false;
         while let Some(copy) = task.slots.get(task.plans.len()) {
             let volume = self.replicas.get(task.volume)?.id;
@@ -311,7 +311,7 @@ impl FillHandler<'_> {
     }
 
     /// Starts writing a slot's blocks, and returns the number of writes.
-    fn write_copy(&mut self, number: u32, place: PhysSlot, copy: &SlotCopy) -> u32 {
+    fn write_copy(&mut self, number: usize, place: PhysSlot, copy: &SlotCopy) -> u32 {
         let (file, base) = self.storage.store.location(place);
         let mut left = BufCursor { bufs: &copy.data, at: 0 };
         let mut writes = 0;

@@ -12,7 +12,6 @@ use crate::disk_store::{
     record::LogOp,
     replica::VolIx,
     replicas::ReplicaTable,
-    slab::Slab,
     storage::Storage,
     token::{IoPurpose, token},
 };
@@ -24,6 +23,7 @@ use holdfast_types::{
 };
 use holdfast_wal::EntryId;
 use holdfast_wire::BlockCrcs;
+use slab::Slab;
 use std::collections::VecDeque;
 
 /// Adjacent writes are merged until the operation reaches this size.
@@ -40,13 +40,13 @@ struct FreshWrite {
     entry: Option<EntryId>,
     /// The next write, if it was merged entirely into an operation of this one and completes with
     /// it.
-    rider: Option<u32>,
+    rider: Option<usize>,
 }
 
 /// A queued part of a [`FreshWrite`] that covers consecutive slots.
 #[derive(Debug)]
 struct FreshRun {
-    write: u32,
+    write: usize,
     location: (FileId, u64),
     data: Buf,
     /// The write has no other part.
@@ -69,7 +69,7 @@ pub(crate) struct DurableFreshWrite {
     /// The WAL entry that can now be released.
     pub(crate) entry: Option<EntryId>,
     /// The next write, which was in the same operation.
-    pub(crate) rider: Option<u32>,
+    pub(crate) rider: Option<usize>,
 }
 
 impl FreshWrites {
@@ -97,7 +97,7 @@ impl FreshWrites {
     }
 
     /// Associates a write with its WAL entry.
-    pub(crate) fn logged(&mut self, write: u32, entry: EntryId) {
+    pub(crate) fn logged(&mut self, write: usize, entry: EntryId) {
         if let Some(write) = self.writes.get_mut(write) {
             write.entry = Some(entry);
         }
@@ -137,7 +137,7 @@ impl FreshWrites {
             }
             first = end;
         }
-        LogOp::Fresh { range, crcs, slots, payload: Some(data), writing: Some(write) }
+        LogOp::Fresh { range, crcs, slots, payload: Some(data), writing: Some(write as u32) }
     }
 
     /// Starts the queued data writes, stopping at one whose entry is above `framed` and so not yet
@@ -182,7 +182,7 @@ impl FreshWrites {
     /// Records that one run of a write is durable. Returns `None` while other runs are outstanding.
     pub(crate) fn run_written(
         &mut self,
-        write: u32,
+        write: usize,
         replicas: &mut ReplicaTable,
     ) -> Option<DurableFreshWrite> {
         let Some(state) = self.writes.get_mut(write) else {
@@ -192,11 +192,11 @@ impl FreshWrites {
         if state.ops > 0 {
             return None;
         }
-        let state = self.writes.remove(write)?;
+        let state = self.writes.try_remove(write)?;
         if let Some(volume) = replicas.get_mut(state.volume)
             && let Some(record) = volume.log.record_mut(state.lsn)
             && let LogOp::Fresh { payload, writing, .. } = &mut record.op
-            && *writing == Some(write)
+            && *writing == Some(write as u32)
         {
             *payload = None;
             *writing = None;

@@ -4,10 +4,11 @@
 use crate::disk_store::{
     Event, Tag, apply::pass::ApplyPass, health::DiskStoreHealth, index::SlotEntry,
     output::OutputQueues, read::waiters::Waiter, replica::VolIx, replicas::ReplicaTable,
-    slab::Slab, storage::Storage,
+    storage::Storage,
 };
 use crate::store::MapLookup;
 use holdfast_types::{BlockRange, VolumeId};
+use slab::Slab;
 
 /// A call of [`DiskStore::reserve`](crate::disk_store::DiskStore::reserve).
 #[derive(Debug)]
@@ -25,7 +26,7 @@ struct ReserveCall {
 pub(crate) struct ReserveCalls {
     calls: Slab<ReserveCall>,
     /// The calls that are waiting for free slots.
-    short: Vec<u32>,
+    short: Vec<usize>,
 }
 
 impl ReserveCalls {
@@ -55,7 +56,7 @@ impl ReserveHandler<'_> {
     }
 
     /// Continues reserving slots. Suspends if a map leaf must be loaded or no slot is free.
-    pub(crate) fn resolve_reserve(&mut self, number: u32) {
+    pub(crate) fn resolve_reserve(&mut self, number: usize) {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
         let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
         if self.health.full.is_starved(self.replicas.totals().unapplied) {
@@ -98,26 +99,26 @@ impl ReserveHandler<'_> {
             }
             volume.index.entry(slot).grants += 1;
         }
-        self.storage.reserves.calls.remove(number);
+        self.storage.reserves.calls.try_remove(number);
         self.out.say(Event::Reserved { tag, granted: true });
     }
 
-    fn note_granted(&mut self, number: u32, granted: usize) {
+    fn note_granted(&mut self, number: usize, granted: usize) {
         if let Some(call) = self.storage.reserves.calls.get_mut(number) {
             call.granted = granted;
         }
     }
 
     /// Whether waiting can help: something is being freed, or the disk can grow.
-    fn may_find_space(&mut self, number: u32) -> bool {
+    fn may_find_space(&mut self, number: usize) -> bool {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return false };
         let checkpoints = call.checkpoints;
         let applying = self.apply_pass.is_under_way(self.replicas);
         self.storage.may_free_space(self.health, applying, checkpoints)
     }
 
-    pub(crate) fn deny_reserve(&mut self, number: u32) {
-        let Some(call) = self.storage.reserves.calls.remove(number) else { return };
+    pub(crate) fn deny_reserve(&mut self, number: usize) {
+        let Some(call) = self.storage.reserves.calls.try_remove(number) else { return };
         let granted = call.range.slots().take(call.granted);
         for (slot, _) in granted {
             self.storage.space.take_grant_back(self.replicas, call.volume, slot);
@@ -127,8 +128,8 @@ impl ReserveHandler<'_> {
 
     pub(crate) fn take_unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
         let Ok(at) = self.replicas.serving(volume) else { return };
-        let call = self.storage.reserves.calls.find(|call| call.tag == tag && call.volume == at);
-        match call {
+        let mut calls = self.storage.reserves.calls.iter();
+        match calls.find(|(_, call)| call.tag == tag && call.volume == at).map(|(key, _)| key) {
             // Still looking: it ends here, with what it has set aside so far.
             Some(number) => {
                 self.storage.reserves.short.retain(|short| *short != number);

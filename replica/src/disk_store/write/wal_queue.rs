@@ -310,7 +310,7 @@ impl WalSubmitter<'_> {
         }?;
         record.logged = Some(WalLocation { entry, payload_at: None });
         if let Some(write) = writing {
-            self.journal.fresh.logged(write, entry);
+            self.journal.fresh.logged(write as usize, entry);
         }
         if lsn > settled {
             self.replicas.logged_unsettled(carry);

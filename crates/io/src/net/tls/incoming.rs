@@ -1,51 +1,32 @@
-//! From the socket to the reader: records are opened into its buffers, one at a time, and
-//! nothing of one counts as read before its tag has been checked.
+//! The read side: passes ciphertext from the socket to rustls, and plaintext to the caller.
 
-use super::{
-    invalid,
-    keys::TrafficKeys,
-    messages::PostHandshakeParser,
-    record::{DecryptedRecord, HEADER_BYTES},
-    record_buffer::RecordBuffer,
-    transport::RecordTransport,
-    vectored::ScatterCursor,
-};
+use super::{RECEIVE_BYTES, invalid, receive_buffer::ReceiveBuffer};
 use rustix::io::Errno;
-use rustls::{AlertDescription, ContentType, Error, InvalidMessage, PeerMisbehaved};
-use std::io::{self, IoSliceMut};
+use rustls::{Connection, Error};
+use std::io::{self, ErrorKind, IoSliceMut, Read};
 
-/// Records in a row without data. A peer that sends more only keeps us busy.
-const EMPTY_RECORDS_MAX: u32 = 32;
-/// System calls after which a read returns what it has, so that other connections get their turn.
+/// The number of system calls after which a read returns, so that other connections get their turn.
 const CALLS_MAX: u32 = 8;
 
-/// Why nothing more will be read.
+/// The reason why no more data will arrive.
 pub(super) enum ReadEnd {
-    /// By `close_notify`, or between two records without it, as when a process dies. What is
-    /// spoken here says its own lengths, and so notices what is missing.
+    /// The peer sent `close_notify`, or closed the socket without it, as a killed process does. The
+    /// protocols above TLS carry their own lengths, so they detect truncation.
     Closed,
-    /// Amid a record.
-    Torn,
     Socket(Errno),
     Protocol(Error),
 }
 
 #[derive(Default)]
-pub(super) struct RecordReader {
-    spool: RecordBuffer,
-    /// So much at the front of the spool is decrypted data that the reader had no room for,
-    data_bytes: usize,
-    /// and so much behind it is the rest of its record.
-    trailer_bytes: usize,
-    messages: PostHandshakeParser,
-    empty_records: u32,
-    /// The last read left the socket empty and no whole record in the spool.
+pub(super) struct Incoming {
+    buffer: ReceiveBuffer,
+    /// The last read emptied the socket, the buffer and rustls's plaintext.
     is_drained: bool,
     end: Option<ReadEnd>,
 }
 
-impl RecordReader {
-    /// Whether a read may yield something although the kernel has no news.
+impl Incoming {
+    /// Whether a read may return something even though the kernel reports no readiness.
     pub(super) fn has_more(&self) -> bool {
         !self.is_drained
     }
@@ -54,138 +35,97 @@ impl RecordReader {
         self.end.as_ref()
     }
 
-    /// As readv(2). An end is told when the data before it has been read.
+    /// Reads like readv(2). The end of the stream or an error follows all data that preceded it.
     pub(super) fn read(
         &mut self,
-        socket: &impl RecordTransport,
-        keys: &mut TrafficKeys,
+        socket: &mut impl Read,
+        connection: &mut Connection,
         bufs: &mut [IoSliceMut<'_>],
     ) -> io::Result<usize> {
-        let (mut room, mut calls, mut is_socket_empty) = (ScatterCursor::new(bufs), 0, false);
+        let mut pieces = bufs.iter_mut().map(|buf| &mut **buf).filter(|buf| !buf.is_empty());
+        let mut piece = pieces.next();
+        let (mut filled, mut calls, mut is_socket_empty) = (0, 0, false);
         self.is_drained = false;
-        while !room.is_full() && self.end.is_none() {
-            if self.data_bytes > 0 {
-                self.give(&mut room);
-            } else if !self.open_next(keys, &mut room) {
-                self.is_drained = is_socket_empty;
-                if is_socket_empty || (calls >= CALLS_MAX && room.filled() > 0) {
+        while let Some(free) = piece.take() {
+            match connection.reader().read(free) {
+                Ok(0) => {
+                    self.end.get_or_insert(ReadEnd::Closed);
                     break;
                 }
+                Ok(read) => {
+                    filled += read;
+                    piece = if read < free.len() { Some(&mut free[read..]) } else { pieces.next() };
+                    continue;
+                }
+                // rustls has no plaintext.
+                Err(_) => piece = Some(free),
+            }
+            if self.end.is_some() {
+                break;
+            } else if !self.buffer.is_empty() {
+                self.decrypt(connection);
+            } else if is_socket_empty {
+                self.is_drained = true;
+                break;
+            } else if calls < CALLS_MAX {
                 is_socket_empty = self.receive(socket);
                 calls += 1;
+            } else if filled > 0 {
+                break;
+            } else {
+                let message = "the peer sent megabytes of TLS records without data";
+                self.end = Some(ReadEnd::Protocol(Error::General(message.to_owned())));
             }
         }
-        self.spool.rest();
+        self.buffer.release_if_empty();
         match &self.end {
-            _ if room.filled() > 0 => Ok(room.filled()),
-            None if self.is_drained => Err(io::ErrorKind::WouldBlock.into()),
+            _ if filled > 0 => Ok(filled),
+            None if self.is_drained => Err(ErrorKind::WouldBlock.into()),
             None | Some(ReadEnd::Closed) => Ok(0),
-            Some(ReadEnd::Torn) => {
-                let message = "the connection was closed in the middle of a TLS record";
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, message))
-            }
             Some(ReadEnd::Socket(errno)) => Err((*errno).into()),
             Some(ReadEnd::Protocol(error)) => Err(invalid(error.clone())),
         }
     }
 
-    /// Finds an end that is next in the stream; data stays for the next read.
-    pub(super) fn look_ahead(&mut self, socket: &impl RecordTransport, keys: &mut TrafficKeys) {
+    /// Detects an alert that is next in the stream. Any data is kept for the next read.
+    pub(super) fn look_ahead(&mut self, socket: &mut impl Read, connection: &mut Connection) {
         self.is_drained = false;
-        if !self.has_data(keys) && self.end.is_none() {
-            self.receive(socket);
-            self.has_data(keys);
+        let mut has_received = false;
+        while self.end.is_none() && connection.wants_read() {
+            if !self.buffer.is_empty() {
+                self.decrypt(connection);
+            } else if has_received {
+                break;
+            } else {
+                self.receive(socket);
+                has_received = true;
+            }
         }
-        self.spool.rest();
+        self.buffer.release_if_empty();
     }
 
-    /// One system call; whether it left the socket empty.
-    fn receive(&mut self, socket: &impl RecordTransport) -> bool {
-        let room = self.spool.unfilled();
-        let wanted = room.len();
-        match socket.receive(room) {
-            Ok(0) if self.spool.is_empty() => self.end = Some(ReadEnd::Closed),
-            Ok(0) => self.end = Some(ReadEnd::Torn),
-            Ok(received) => {
-                self.spool.filled(received);
-                return received < wanted;
+    /// Makes one system call, and returns whether it emptied the socket.
+    fn receive(&mut self, socket: &mut impl Read) -> bool {
+        match self.buffer.refill(socket) {
+            Ok(0) => self.end = Some(ReadEnd::Closed),
+            Ok(received) => return received < RECEIVE_BYTES,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => {
+                let errno = Errno::from_io_error(&error).unwrap_or(Errno::IO);
+                self.end = Some(ReadEnd::Socket(errno));
             }
-            Err(Errno::AGAIN) => {}
-            Err(errno) => self.end = Some(ReadEnd::Socket(errno)),
         }
         true
     }
 
-    fn give(&mut self, room: &mut ScatterCursor<'_, '_>) {
-        let data = &mut self.spool.bytes()[..self.data_bytes];
-        let given = room.beside(data, |data, free| free.copy_from_slice(data));
-        room.advance(given);
-        self.consume_data(given);
-    }
-
-    fn consume_data(&mut self, bytes: usize) {
-        self.data_bytes -= bytes;
-        self.spool.consume(bytes + if self.data_bytes == 0 { self.trailer_bytes } else { 0 });
-    }
-
-    /// Opens the spool's records up to the first with data.
-    fn has_data(&mut self, keys: &mut TrafficKeys) -> bool {
-        let mut none = ScatterCursor::new(&mut []);
-        while self.data_bytes == 0 && self.end.is_none() && self.open_next(keys, &mut none) {}
-        self.data_bytes > 0
-    }
-
-    /// Whether the spool had enough for a step: a whole record, or what ends the stream.
-    fn open_next(&mut self, keys: &mut TrafficKeys, room: &mut ScatterCursor<'_, '_>) -> bool {
-        let mut none = ScatterCursor::new(&mut []);
-        // Amid a message, data is refused: none of it may reach the reader.
-        let opened = if self.messages.is_amid() {
-            self.open(keys, &mut none)
-        } else {
-            self.open(keys, room)
-        };
-        opened.unwrap_or_else(|error| {
-            self.end = Some(ReadEnd::Protocol(error));
-            true
-        })
-    }
-
-    /// Whether there was a whole record.
-    fn open(
-        &mut self,
-        keys: &mut TrafficKeys,
-        room: &mut ScatterCursor<'_, '_>,
-    ) -> Result<bool, Error> {
-        let bytes = self.spool.bytes();
-        let Some(len) = keys.opening.complete_record_len(bytes)? else { return Ok(false) };
-        let DecryptedRecord { kind, given, rest } = keys.opening.open(&mut bytes[..len], room)?;
-        match (kind, rest) {
-            (ContentType::Handshake, content) => self.messages.take(content, keys)?,
-            _ if self.messages.is_amid() => {
-                return Err(PeerMisbehaved::MessageInterleavedWithHandshakeMessage.into());
-            }
-            (ContentType::ApplicationData, []) if given == 0 => {}
-            (ContentType::ApplicationData, data) => {
-                self.data_bytes = given + data.len();
-                self.trailer_bytes = len - HEADER_BYTES - self.data_bytes;
-                self.empty_records = 0;
-                self.spool.consume(HEADER_BYTES);
-                self.consume_data(given);
-                return Ok(true);
-            }
-            (ContentType::Alert, &[_level, alert]) => match AlertDescription::from(alert) {
-                AlertDescription::CloseNotify => self.end = Some(ReadEnd::Closed),
-                // A `close_notify` follows (RFC 8446, 6.1).
-                AlertDescription::UserCanceled => {}
-                alert => return Err(Error::AlertReceived(alert)),
-            },
-            _ => return Err(InvalidMessage::InvalidContentType.into()),
+    /// Passes rustls as much ciphertext as it takes at once, which is about one full record.
+    fn decrypt(&mut self, connection: &mut Connection) {
+        let taken = connection.read_tls(&mut self.buffer);
+        let taken = taken.map_err(|error| Error::General(error.to_string()));
+        match taken.and_then(|_| connection.process_new_packets()) {
+            Ok(state) if state.peer_has_closed() => self.end = Some(ReadEnd::Closed),
+            Ok(_) => {}
+            Err(error) => self.end = Some(ReadEnd::Protocol(error)),
         }
-        self.spool.consume(len);
-        self.empty_records += 1;
-        if self.empty_records > EMPTY_RECORDS_MAX {
-            return Err(PeerMisbehaved::TooManyEmptyFragments.into());
-        }
-        Ok(true)
     }
 }

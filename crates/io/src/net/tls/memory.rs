@@ -1,73 +1,80 @@
-//! The same handshake and records without a socket, for the simulator.
+//! A TLS connection without a socket, for the simulator and for tests.
 
 use super::{
-    handshake, incoming::RecordReader, invalid, keys::TrafficKeys, outgoing::RecordWriter,
-    transport::RecordTransport,
+    SEND_BYTES,
+    handshake::{output, process},
+    incoming::Incoming,
+    invalid,
+    outgoing::Outgoing,
 };
-use rustix::io::Errno;
-use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
+use rustls::{
+    ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection,
+    pki_types::ServerName,
+};
 use std::{
-    cell::RefCell,
     collections::VecDeque,
-    io::{self, IoSlice, IoSliceMut, Read as _},
+    io::{self, IoSlice, IoSliceMut, Read, Write},
     sync::Arc,
 };
 
 /// One end of a connection whose records the caller carries.
 pub struct MemoryEndpoint {
-    keys: TrafficKeys,
-    incoming: RecordReader,
-    outgoing: RecordWriter,
+    connection: Connection,
+    incoming: Incoming,
+    outgoing: Outgoing,
 }
 
 impl MemoryEndpoint {
-    /// Client and server behind their handshake.
+    /// Returns a client and a server that have completed their handshake.
     ///
     /// # Errors
-    /// One has refused the other.
+    /// One side refused the other.
     pub fn pair(
         client: Arc<ClientConfig>,
         name: ServerName<'static>,
         server: Arc<ServerConfig>,
     ) -> io::Result<[Self; 2]> {
-        let keys = handshake::face_to_face(client, name, server).map_err(invalid)?;
-        Ok(keys.map(|keys| Self {
-            keys,
-            incoming: RecordReader::default(),
-            outgoing: RecordWriter::default(),
+        let mut client = Connection::from(ClientConnection::new(client, name).map_err(invalid)?);
+        let mut server = Connection::from(ServerConnection::new(server).map_err(invalid)?);
+        while client.wants_write() {
+            process(&mut server, &output(&mut client)?)?;
+            process(&mut client, &output(&mut server)?)?;
+        }
+        Ok([client, server].map(|mut connection| {
+            connection.set_buffer_limit(Some(SEND_BYTES));
+            Self { connection, incoming: Incoming::default(), outgoing: Outgoing::default() }
         }))
     }
 
-    /// Adds all of `bufs` to `wire`, as records.
+    /// Encrypts `bufs` and writes the records to `wire`.
     ///
     /// # Errors
-    /// As those of a stream.
-    pub fn write(&mut self, bufs: &[IoSlice<'_>], wire: &mut VecDeque<u8>) -> io::Result<usize> {
-        self.outgoing.write(&RefCell::new(wire), &mut self.keys, bufs)
+    /// The same as for a stream.
+    pub fn write(&mut self, bufs: &[IoSlice<'_>], wire: &mut impl Write) -> io::Result<usize> {
+        self.outgoing.write(wire, &mut self.connection, bufs)
     }
 
-    /// Reads from the records at the front of `wire`.
+    /// Decrypts the records at the front of `wire`.
     ///
     /// # Errors
-    /// As those of a stream: it would block if no record is whole.
+    /// The same as for a stream, including `WouldBlock` if no record is complete.
     pub fn read(
         &mut self,
         wire: &mut VecDeque<u8>,
         bufs: &mut [IoSliceMut<'_>],
     ) -> io::Result<usize> {
-        self.incoming.read(&RefCell::new(wire), &mut self.keys, bufs)
+        self.incoming.read(&mut OpenWire(wire), &mut self.connection, bufs)
     }
 }
 
-impl RecordTransport for RefCell<&mut VecDeque<u8>> {
-    fn send(&self, bytes: &[u8]) -> Result<usize, Errno> {
-        self.borrow_mut().extend(bytes);
-        Ok(bytes.len())
-    }
+/// A queue that reads like an open socket: it would block when it is empty.
+struct OpenWire<'a>(&'a mut VecDeque<u8>);
 
-    fn receive(&self, room: &mut [u8]) -> Result<usize, Errno> {
-        let mut wire = self.borrow_mut();
-        wire.make_contiguous();
-        wire.read(room).ok().filter(|read| *read > 0).ok_or(Errno::AGAIN)
+impl Read for OpenWire<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.0.make_contiguous().is_empty() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.0.read(buf)
     }
 }

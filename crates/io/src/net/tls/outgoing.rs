@@ -1,122 +1,81 @@
-//! From the writer to the socket.
+//! The write side: passes plaintext to rustls, and its records to the socket.
 //!
-//! A sealed record cannot be taken back, and the socket may take only a part of it. While any of
-//! it waits here, the last byte that was sealed is not counted as written. So the writer sees a
-//! short write, waits for room and comes back with that byte, as with any socket: who has written
-//! everything has nothing to flush.
+//! An encrypted record cannot be taken back, and the socket may accept only part of it. While any
+//! ciphertext is pending, the last encrypted byte is not reported as written. The caller therefore
+//! sees a short write, waits for the socket and retries from that byte, as with any socket. A
+//! caller that has written everything never needs to flush.
 
-use super::{
-    invalid, keys::TrafficKeys, messages::OWN_KEY_UPDATE, record::CONTENT_BYTES_MAX,
-    record_buffer::RecordBuffer, transport::RecordTransport, vectored::GatherCursor,
-};
-use rustls::{AlertDescription, ContentType, Error};
-use std::{
-    io::{self, IoSlice},
-    mem,
-};
-
-/// The levels of alerts (RFC 8446, 6).
-const WARNING: u8 = 1;
-const FATAL: u8 = 2;
+use crate::net::WriteSlices;
+use rustls::Connection;
+use std::io::{self, ErrorKind, IoSlice, Write};
 
 #[derive(Default)]
-pub(super) struct RecordWriter {
-    spool: RecordBuffer,
-    /// The byte that is sealed and not yet counted as written.
+pub(super) struct Outgoing {
+    /// The byte that is encrypted but not yet reported as written.
     withheld: Option<u8>,
-    /// Nothing more is sealed.
     is_closed: bool,
 }
 
-impl RecordWriter {
-    /// As writev(2): it takes less than all only if the socket is full or broken.
+impl Outgoing {
+    /// Writes like writev(2). The write is short only if the socket is full.
     pub(super) fn write(
         &mut self,
-        socket: &impl RecordTransport,
-        keys: &mut TrafficKeys,
+        socket: &mut impl Write,
+        connection: &mut Connection,
         bufs: &[IoSlice<'_>],
     ) -> io::Result<usize> {
         if self.is_closed {
-            return Err(io::ErrorKind::BrokenPipe.into());
+            return Err(ErrorKind::BrokenPipe.into());
         }
-        let mut source = GatherCursor::new(bufs);
-        let total = source.bytes();
-        if let Some(withheld) = self.withheld.filter(|_| total > 0) {
-            if source.take(1) != [withheld] {
+        let mut pieces: WriteSlices<'_> =
+            bufs.iter().copied().filter(|buf| !buf.is_empty()).collect();
+        let (mut rest, mut written) = (&mut pieces[..], 0);
+        if let (Some(withheld), Some(first)) = (self.withheld, rest.first()) {
+            if first[0] != withheld {
                 let message = "an earlier write was cancelled partway, so the TLS stream cannot accept different data";
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+                return Err(io::Error::new(ErrorKind::InvalidInput, message));
             }
-            self.flush(socket)?;
+            flush(socket, connection)?;
             self.withheld = None;
+            IoSlice::advance_slices(&mut rest, 1);
+            written = 1;
         }
-        while source.bytes() > 0 {
-            let sealed = self.seal_data(keys, &mut source);
-            sealed.inspect_err(|_| self.is_closed = true).map_err(invalid)?;
-            if let Err(error) = self.flush(socket) {
-                self.withheld = source.last_taken();
-                let written = total - source.bytes() - 1;
-                let is_short = written > 0 && error.kind() == io::ErrorKind::WouldBlock;
+        while !rest.is_empty() {
+            // rustls takes one batch, and packs it into full records across the pieces.
+            let Some(all_but_last) = connection.writer().write_vectored(rest)?.checked_sub(1)
+            else {
+                return Err(ErrorKind::WriteZero.into());
+            };
+            IoSlice::advance_slices(&mut rest, all_but_last);
+            written += all_but_last;
+            if let Err(error) = flush(socket, connection) {
+                self.withheld = Some(rest[0][0]);
+                let is_short = written > 0 && error.kind() == ErrorKind::WouldBlock;
                 return if is_short { Ok(written) } else { Err(error) };
             }
+            IoSlice::advance_slices(&mut rest, 1);
+            written += 1;
         }
-        Ok(total)
+        Ok(written)
     }
 
-    /// Says the last word, once. To be called again if it would block.
+    /// Sends what rustls has queued, and refuses further writes. Call it again if it would block.
     pub(super) fn close(
         &mut self,
-        socket: &impl RecordTransport,
-        keys: &mut TrafficKeys,
-        alert: AlertDescription,
+        socket: &mut impl Write,
+        connection: &mut Connection,
     ) -> io::Result<()> {
-        self.flush(socket)?;
-        if !mem::replace(&mut self.is_closed, true) {
-            let level = if alert == AlertDescription::CloseNotify { WARNING } else { FATAL };
-            self.seal(keys, ContentType::Alert, &[level, alert.into()]).map_err(invalid)?;
-        }
-        self.flush(socket)
+        self.is_closed = true;
+        flush(socket, connection)
     }
+}
 
-    /// Fills the spool, which is empty.
-    fn seal_data(
-        &mut self,
-        keys: &mut TrafficKeys,
-        source: &mut GatherCursor<'_>,
-    ) -> Result<(), Error> {
-        if keys.is_due() {
-            self.seal(keys, ContentType::Handshake, &OWN_KEY_UPDATE)?;
-            keys.update_sealing()?;
+/// Sends all queued records, or fails with `WouldBlock`.
+pub(super) fn flush(socket: &mut impl Write, connection: &mut Connection) -> io::Result<()> {
+    while connection.wants_write() {
+        if connection.write_tls(socket)? == 0 {
+            return Err(ErrorKind::WriteZero.into());
         }
-        while source.bytes() > 0 {
-            let len = source.bytes().min(CONTENT_BYTES_MAX);
-            let record_bytes = keys.sealing.record_bytes(len);
-            let Some(record) = self.spool.unfilled().get_mut(..record_bytes) else { break };
-            keys.sealing.seal(ContentType::ApplicationData, source, record)?;
-            self.spool.filled(record_bytes);
-        }
-        Ok(())
     }
-
-    fn seal(
-        &mut self,
-        keys: &mut TrafficKeys,
-        kind: ContentType,
-        content: &[u8],
-    ) -> Result<(), Error> {
-        let record_bytes = keys.sealing.record_bytes(content.len());
-        let record = &mut self.spool.unfilled()[..record_bytes];
-        keys.sealing.seal(kind, &mut GatherCursor::new(&[IoSlice::new(content)]), record)?;
-        self.spool.filled(record_bytes);
-        Ok(())
-    }
-
-    /// Would block unless the socket takes all that is sealed.
-    fn flush(&mut self, socket: &impl RecordTransport) -> io::Result<()> {
-        while !self.spool.is_empty() {
-            let sent = socket.send(self.spool.bytes())?;
-            self.spool.consume(sent);
-        }
-        self.spool.rest();
-        Ok(())
-    }
+    Ok(())
 }

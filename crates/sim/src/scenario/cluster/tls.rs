@@ -22,6 +22,11 @@ const MADE_S: u64 = 1_800_000_000;
 const WRITTEN_PIECE_BYTES: usize = 4099;
 const READ_PIECE_BYTES: usize = 3001;
 const READ_PIECES: usize = 7;
+/// The length of a full TLS 1.3 record: header, content, content type and tag.
+const RECORD_BYTES: usize = 5 + (1 << 14) + 1 + 16;
+/// A header starts with a legacy type and version, whose exact values rustls does not require. A
+/// flip there need not damage the record, so it moves to the bytes that follow.
+const IGNORED_HEADER_BYTES: usize = 3;
 
 type Handshake = Box<dyn Fn() -> io::Result<[MemoryEndpoint; 2]>>;
 
@@ -56,7 +61,8 @@ impl TlsSessions {
         let mut wire = VecDeque::new();
         writer.write(&pieces, &mut wire).map_err(|error| broken(&error))?;
         if let Some(bit) = flip.map(|bit| if bit % 2 == 0 { bit } else { 8 * wire.len() - bit }) {
-            wire[bit / 8] ^= 1 << (bit % 8);
+            let is_ignored = bit / 8 % RECORD_BYTES < IGNORED_HEADER_BYTES;
+            wire[bit / 8 + if is_ignored { IGNORED_HEADER_BYTES } else { 0 }] ^= 1 << (bit % 8);
         }
         let arrived = read(reader, wire, bytes.len());
         match (flip, arrived.len() == bytes.len()) {

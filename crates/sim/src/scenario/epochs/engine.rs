@@ -5,7 +5,7 @@ use crate::{
     invariants::{Violation, i1_one_writer, i2_log_matching, i3_commit_is_forever},
     model::{RecordId, WriteId},
 };
-use holdfast_block::{Context, Op, Payload, Priority, Request, SessionId};
+use holdfast_block::{Context, Op, Payload, Request, SessionId};
 use holdfast_engine::core::{
     Attach, CatchUp, EngineCommand, EngineConfig, EngineCore, EngineEvent, MemberId, MemberSet,
     ReplicaTarget, StateName,
@@ -289,7 +289,7 @@ impl World {
         for (into, block) in blocks.zip(start..) {
             id.fill(BlockNo::new(block), into);
         }
-        let context = Context { arrived: self.now(), priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: self.now(), io_timeout: None };
         let request = Request { tag: id.0, context, op: Op::Write { offset, data } };
         self.engines[number].writes.insert(id.0, id);
         self.tell(number, EngineEvent::Request { session: SessionId(1), request })

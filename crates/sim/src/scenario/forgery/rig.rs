@@ -12,7 +12,7 @@ use crate::{
     scenario::pump::pump,
     trace::Trace,
 };
-use holdfast_block::{BlockError, Context, Op, Priority, Reply, Request, SessionId};
+use holdfast_block::{BlockError, Context, Op, Reply, Request, SessionId};
 use holdfast_engine::{
     Encryption, VolumeKey,
     core::{
@@ -175,7 +175,7 @@ impl Rig {
     /// Returns the request's number.
     pub(super) fn submit(&mut self, op: Op) -> Result<u64, Violation> {
         self.counters.operations += 1;
-        let context = Context { arrived: self.now, priority: Priority::Normal, io_timeout: None };
+        let context = Context { arrived: self.now, io_timeout: None };
         let request = Request { tag: self.counters.operations, context, op };
         self.tell(EngineEvent::Request { session: SessionId(1), request })?;
         Ok(self.counters.operations)
