@@ -11,11 +11,9 @@ use crate::{
     GrantKind,
     types::{Changed, ErrorBody, ErrorCode, Expect, GrantStatus, ReleaseVolume},
 };
+use holdfast_http::{Bytes, exchange};
 use holdfast_io::net::{Address, Stream, tls};
 use holdfast_trust::{KeyPossessionVerifier, SERVER_NAME, Token, check_issuer, now_s};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::{StatusCode, body::Bytes, client::conn::http1};
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::{
     fmt, io,
@@ -156,11 +154,11 @@ impl Client {
             if request.conditional && !self.expect.is_empty() {
                 request = request.query(self.precondition_query().await?);
             }
-            let Request { route, target, body, .. } = request;
-            let body = body.map_err(|error| self.no_answer(error.to_string()))?;
+            let route = request.route;
             let mut stream = self.connect().await?;
             let token = self.start_tls(&mut stream).await?;
-            let response = exchange(stream, token, route.method.as_str(), &target, body);
+            let response =
+                async { exchange(stream, request.into_http(token)?, RESPONSE_BYTES_MAX).await };
             let (status, body) = timeout(route.timeout, response)
                 .await
                 .map_err(|_| format!("timed out after {} s", route.timeout.as_secs()))
@@ -212,46 +210,6 @@ impl Client {
         connected
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             .map_err(|source| ClientError::NotRunning { target: self.target.clone(), source })
-    }
-}
-
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-async fn exchange(
-    stream: Stream,
-    token: Option<&Token>,
-    method: &str,
-    path: &str,
-    body: Vec<u8>,
-) -> Result<(StatusCode, Bytes), BoxError> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut request = hyper::Request::builder();
-    if let Some(token) = token {
-        request = request.header("authorization", format!("Bearer {}", token.reveal()));
-    }
-    let request = request
-        .method(method)
-        .uri(path)
-        .header("host", "holdfast")
-        .header("content-type", "application/json")
-        .body(Full::<Bytes>::from(body))?;
-    let answer = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let body =
-            Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-        Ok((status, body))
-    };
-    // The connection only moves while it is polled.
-    tokio::pin!(connection);
-    tokio::pin!(answer);
-    tokio::select! {
-        biased;
-        body = &mut answer => body,
-        ended = &mut connection => match ended {
-            Ok(()) => answer.await,
-            Err(error) => Err(error.into()),
-        },
     }
 }
 

@@ -1,6 +1,10 @@
 //! Builds `/openapi.json` (OpenAPI 3.1) from the declarations of the operations.
 
-use crate::{operation::Operation, operations, types::ErrorBody};
+use crate::{
+    operation::Operation,
+    operations,
+    types::{ErrorBody, standard_names},
+};
 use serde_json::{Value, json};
 use utoipa::{
     IntoParams, ToSchema,
@@ -103,6 +107,18 @@ fn describe(operation: &Operation, schemas: &mut Value) -> Value {
     object
 }
 
+/// Adds the fields of `T` to the schema `name`, as optional ones because earlier releases omit them.
+pub(crate) fn extend_schema<T: ToSchema>(schemas: &mut Value, name: &str) {
+    let mut nested = Vec::new();
+    T::schemas(&mut nested);
+    for (name, schema) in nested {
+        schemas[name] = json!(schema);
+    }
+    for (field, schema) in json!(T::schema())["properties"].as_object().into_iter().flatten() {
+        schemas[name]["properties"][field] = schema.clone();
+    }
+}
+
 /// The OpenAPI document.
 #[must_use]
 pub fn openapi() -> Value {
@@ -116,6 +132,7 @@ pub fn openapi() -> Value {
         }
         paths[operation.route.path][method] = object;
     }
+    standard_names::describe(&mut schemas);
     let mut document = json!({
         "openapi": "3.1.0",
         "info": {

@@ -12,6 +12,7 @@ mod orphan;
 mod placement;
 mod recovery;
 mod security;
+pub(crate) mod standard_names;
 mod verify;
 mod volume;
 

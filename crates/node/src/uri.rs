@@ -6,7 +6,8 @@
 
 use holdfast_frontend::iscsi::Target;
 use holdfast_io::net::Address;
-use std::{fmt::Write as _, os::unix::ffi::OsStrExt as _, path::Path};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_encode};
+use std::{os::unix::ffi::OsStrExt as _, path::Path};
 
 /// `nbd://HOST:PORT` or `nbd+unix://?socket=PATH`; the same with `http` and the like.
 #[must_use]
@@ -33,22 +34,20 @@ pub fn of_target(target: &Target) -> Option<String> {
     Some(format!("iscsi://{}/{}/0", portal.address, target.name))
 }
 
-/// A path as a value in a URI's query (RFC 3986, §3.4). `&`, `=`, `;` and `+` may stand there and
-/// mean something to those who read queries.
-fn escaped(path: &Path) -> String {
-    let bytes = path.as_os_str().as_bytes();
-    let mut text = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => text.push(char::from(byte)),
-            b'-' | b'.' | b'_' | b'~' | b'/' | b':' | b'@' | b',' => text.push(char::from(byte)),
-            _ => {
-                // Writing to a String cannot fail.
-                let _ = write!(text, "%{byte:02X}");
-            }
-        }
-    }
-    text
+/// The bytes to escape in a query value (RFC 3986 §3.4). They include `&`, `=`, `;` and `+`, which
+/// are legal in a query but which its parsers interpret.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'/')
+    .remove(b':')
+    .remove(b'@')
+    .remove(b',');
+
+fn escaped(path: &Path) -> PercentEncode<'_> {
+    percent_encode(path.as_os_str().as_bytes(), ESCAPED)
 }
 
 #[cfg(test)]

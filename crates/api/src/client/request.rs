@@ -1,6 +1,8 @@
 //! Encodes an operation's arguments as an HTTP request.
 
 use crate::operation::Route;
+use holdfast_http::Bytes;
+use holdfast_trust::Token;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Everything except the unreserved characters of RFC 3986 §2.3.
@@ -15,8 +17,8 @@ pub(super) fn escape(text: &str) -> String {
 pub(crate) struct Request {
     pub(super) route: Route,
     /// The path and the query string.
-    pub(super) target: String,
-    pub(super) body: serde_json::Result<Vec<u8>>,
+    target: String,
+    body: serde_json::Result<Vec<u8>>,
     /// Whether the operation accepts preconditions.
     pub(super) conditional: bool,
 }
@@ -41,6 +43,21 @@ impl Request {
 
     pub(crate) fn body(self, body: serde_json::Result<Vec<u8>>) -> Self {
         Self { body, ..self }
+    }
+
+    pub(super) fn into_http(
+        self,
+        token: Option<&Token>,
+    ) -> Result<holdfast_http::Request<Bytes>, holdfast_http::Error> {
+        let mut request = holdfast_http::Request::builder()
+            .method(self.route.method.as_str())
+            .uri(self.target)
+            .header("host", "holdfast")
+            .header("content-type", "application/json");
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {}", token.reveal()));
+        }
+        Ok(request.body(self.body?.into())?)
     }
 }
 

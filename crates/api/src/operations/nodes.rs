@@ -59,6 +59,8 @@ pub struct JoinCluster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetDuty {
-    /// The node's new scheduling state.
+    /// The node's new scheduling state. The field may also be named `scheduling_state`, and `full`
+    /// may be written `schedulable`.
+    #[serde(alias = "scheduling_state")]
     pub duty: NodeDuty,
 }

@@ -5,7 +5,7 @@ use crate::Caller;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/status`: the state of the cluster as the responding node sees it.
+/// The state of the cluster as the responding node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// The Holdfast version of the responding node.
@@ -60,6 +60,7 @@ pub struct Cluster {
 
 /// A node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")]
 pub struct NodeStatus {
     /// The node's id, which is stored in its data directory.
     pub id: String,
@@ -119,6 +120,7 @@ pub enum NodeRole {
 pub enum NodeDuty {
     /// The node accepts new replicas.
     #[default]
+    #[serde(alias = "schedulable")]
     Full,
     /// The node keeps its replicas and accepts no new ones.
     Cordoned,
@@ -126,7 +128,7 @@ pub enum NodeDuty {
     Draining,
 }
 
-/// `GET /v1/cluster/export`.
+/// An export of the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterExport {
     /// The contents of an export file for `holdfast cluster recover`. Store this JSON text
@@ -136,7 +138,7 @@ pub struct ClusterExport {
     pub stale: Option<String>,
 }
 
-/// `GET /v1/version`.
+/// A node's versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Version {
     /// The program's version.

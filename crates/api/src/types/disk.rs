@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 /// A disk. Fields that its node reports are absent while that node is unreachable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")]
 pub struct DiskStatus {
     /// Its id.
     pub id: String,

@@ -1,4 +1,4 @@
-//! Errors: each says what happened and what to do.
+//! Error responses, each with a cause and a remedy.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -112,7 +112,7 @@ impl ErrorBody {
         Self { code, reason, message: message.into(), remedy: remedy.into() }
     }
 
-    /// With what programs want to know.
+    /// Sets the machine-readable reason.
     #[must_use]
     pub fn because(self, reason: Reason) -> Self {
         Self { reason, ..self }

@@ -1,4 +1,4 @@
-//! What has happened.
+//! Entries of the event log.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,4 @@
-//! What a change takes for granted.
+//! Preconditions of a change to a volume.
 
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -24,7 +24,7 @@ pub struct Expect {
 }
 
 impl Expect {
-    /// Whether anything is expected.
+    /// Whether no precondition is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

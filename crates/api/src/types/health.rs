@@ -1,4 +1,4 @@
-//! How safe a volume's data is.
+//! A volume's health, and the progress of scrubs and rebuilds.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -14,6 +14,7 @@ pub struct Health {
 
 /// Scrub progress and results, as known to the node that serves the volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")]
 pub struct ScrubStatus {
     /// The progress of the running scrub, if there is one.
     pub percent: Option<u8>,
@@ -59,7 +60,7 @@ pub enum HealthState {
 }
 
 impl HealthState {
-    /// As it is written in JSON.
+    /// The name in JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

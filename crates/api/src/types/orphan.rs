@@ -1,9 +1,9 @@
-//! Volumes that only their replicas know.
+//! Orphaned volumes.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/strays`: an orphaned volume, which has replicas on disks but is missing from the
+/// An orphaned volume, which has replicas on disks but is missing from the
 /// recovered catalogue. It was either created after the catalogue was copied, or deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StrayVolume {

@@ -1,4 +1,4 @@
-//! Where replicas are to be: tags, zones, how full disks may get, and what moves for that.
+//! Replica placement: tags, zones, disk usage thresholds and planned moves.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -29,7 +29,7 @@ pub struct Placement {
     pub problem: Option<String>,
 }
 
-/// `POST /v1/volumes/{name}/placement`. Omitted fields are unchanged.
+/// A change of a volume's placement rules. Omitted fields are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetPlacement {
@@ -44,7 +44,7 @@ pub struct SetPlacement {
     pub local: Option<bool>,
 }
 
-/// `POST /v1/nodes/{node}/tags` and `POST /v1/disks/{disk}/tags`.
+/// A change of the tags of a node or a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeTags {
@@ -80,7 +80,7 @@ pub struct DiskLimits {
     pub own: bool,
 }
 
-/// `POST /v1/disks/{disk}/limits`. Omitting both fields restores the configured defaults.
+/// A disk's new thresholds. Omitting both fields restores the configured defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetDiskLimits {
@@ -94,7 +94,7 @@ pub struct SetDiskLimits {
     pub full: Option<u8>,
 }
 
-/// `POST /v1/cluster/rebalance`.
+/// The scope of a rebalance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceCluster {

@@ -1,9 +1,9 @@
-//! What is left of a volume, and going on from it.
+//! Recovery of a volume that has permanently lost a majority of its replicas.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/volumes/{name}/recover`: the state of each of a volume's replicas, and what recovering
+/// The state of each of a volume's replicas, and what recovering
 /// from that replica alone would lose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Recovery {
@@ -23,6 +23,7 @@ pub struct Recovery {
 /// The state of one replica. Fields that its node reports are absent while that node is
 /// unreachable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")]
 pub struct RemainingReplica {
     /// Its id.
     pub id: String,
@@ -49,7 +50,7 @@ pub struct RemainingReplica {
     pub loss: Option<String>,
 }
 
-/// `POST /v1/volumes/{name}/recover`.
+/// The replica that a volume is recovered from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RecoverVolume {

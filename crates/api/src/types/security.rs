@@ -1,4 +1,4 @@
-//! Who is let in, and who did what.
+//! The cluster's security state, tokens, client certificates and audit entries.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -29,7 +29,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// `POST /v1/cluster/secure` and `/rotate-keys`.
+/// The result of securing a cluster or rotating its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Secured {
     /// The security state after the change.
@@ -56,7 +56,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As in JSON.
+    /// The name in JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -69,7 +69,7 @@ impl Role {
     }
 }
 
-/// `POST /v1/tokens`.
+/// The parameters of a new token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct CreateToken {
@@ -80,10 +80,12 @@ pub struct CreateToken {
     /// The volume that a `user` token is for.
     pub volume: Option<String>,
     /// Its lifetime in seconds; 0 means no expiry. The default is an hour for `join`, else a year.
+    /// The field may also be named `lifetime_s`.
+    #[serde(alias = "lifetime_s")]
     pub lasts_s: Option<u64>,
 }
 
-/// `POST /v1/clients`.
+/// The parameters of a new client certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateClient {
@@ -94,8 +96,9 @@ pub struct CreateClient {
     /// Restricts it to read-only access.
     #[serde(default)]
     pub read_only: bool,
-    /// The certificate's lifetime in seconds; 0 means no expiry. The default is a year.
-    #[serde(default)]
+    /// The certificate's lifetime in seconds; 0 means no expiry. The default is a year. The field
+    /// may also be named `lifetime_s`.
+    #[serde(default, alias = "lifetime_s")]
     pub lasts_s: Option<u64>,
 }
 
@@ -143,7 +146,7 @@ pub struct NewClient {
     pub key: Secret,
 }
 
-/// `POST /v1/cluster/rewrap`: an encrypted volume.
+/// The result of rewrapping an encrypted volume's key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Rewrapped {
     /// Its name.

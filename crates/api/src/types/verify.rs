@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `POST /v1/volumes/{name}/verify`: every replica's own store and log, read from its
-/// device and compared at one LSN: which blocks are present, and their checksums.
+/// The result of reading every replica's store and log from its device, and comparing block
+/// presence and checksums at one LSN.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VerifyReport {
     /// The volume.

@@ -80,6 +80,7 @@ pub struct VolumeStatus {
 
 /// The connections from one machine to a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")]
 pub struct ClientStatus {
     /// The machine's address, or `this machine` for the node that serves the volume.
     pub machine: String,
@@ -133,6 +134,7 @@ pub struct Attachment {
 
 /// A replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")]
 pub struct ReplicaStatus {
     /// Its id.
     pub id: String,
@@ -167,7 +169,7 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Whether it counts, and has all that was committed.
+    /// Whether it is in sync: it votes and holds every committed write.
     #[must_use]
     pub fn holds_all(&self) -> bool {
         self.voter && matches!(self.state.as_str(), "streaming" | "idle")

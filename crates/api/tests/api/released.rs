@@ -2,6 +2,8 @@
 //! observe them over HTTP, so they do not depend on how operations are declared.
 
 use crate::{common::Served, raw, raw_as};
+use holdfast_api::types::{NodeDuty, NodeStatus, SetDuty};
+use serde_json::json;
 
 /// The flags are `p` for public, `u`, `v` and `o` for the roles besides `admin`, and `A` for audited.
 const RELEASED: &str = "
@@ -95,5 +97,42 @@ async fn a_refusal_names_the_roles_that_suffice() {
         let (status, text) = raw_as("viewer", &served.address, "POST", path, "").await;
         assert!(status == 403 && text.contains(roles), "{text}");
     }
+    served.stop().await;
+}
+
+#[test]
+fn a_released_response_gains_the_standard_names_and_keeps_its_own() {
+    let released = json!({
+        "id": "1", "name": "n", "zone": "", "peer": "", "api": "", "nbd": "", "role": "voter",
+        "duty": "full", "online": true, "ailing": "no space",
+    });
+    let node: NodeStatus = serde_json::from_value(released.clone()).unwrap();
+    let current = json!(node);
+    for (field, value) in released.as_object().unwrap() {
+        assert_eq!(&current[field], value);
+    }
+    assert_eq!(current["scheduling_state"], "schedulable");
+    assert_eq!(current["metadata_fault"], "no space");
+    let document = holdfast_api::openapi();
+    let described = document["components"]["schemas"]["NodeStatus"]["properties"].as_object();
+    assert!(described.unwrap().keys().eq(current.as_object().unwrap().keys()));
+    assert_eq!(serde_json::from_value::<NodeStatus>(current).unwrap(), node);
+}
+
+#[tokio::test]
+async fn standard_routes_and_request_fields_mean_the_same_as_released_ones() {
+    let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;
+    for (method, path, body) in [
+        ("GET", "/v1/orphans", ""),
+        ("POST", "/v1/orphans/db", ""),
+        ("POST", "/v1/nodes/n/scheduling-state", r#"{"scheduling_state":"schedulable"}"#),
+    ] {
+        assert_eq!(raw_as("user", &served.address, method, path, body).await.0, 403);
+        raw(&served.address, method, path, body).await;
+    }
+    let calls = served.fake.asked.lock().unwrap().clone();
+    assert_eq!(calls, ["strays", "adopt db", "n SetDuty { duty: Full }"]);
+    // Released nodes reject unknown fields, so the client must send only the released names.
+    assert_eq!(json!(SetDuty { duty: NodeDuty::Full }), json!({ "duty": "full" }));
     served.stop().await;
 }

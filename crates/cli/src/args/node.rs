@@ -98,8 +98,9 @@ pub(crate) struct NetworkArgs {
     pub(crate) seed: Vec<String>,
 
     /// How a new node forms a cluster if none of its seeds belongs to one. If seed lists differ
-    /// between nodes, use `alone` on one node and `never` on all others.
-    #[arg(long, value_enum, default_value_t = BootstrapArg::Together, env = "HOLDFAST_FORM")]
+    /// between nodes, use `alone` on one node and `never` on all others. `--bootstrap` is another name
+    /// for this flag.
+    #[arg(long, alias = "bootstrap", value_enum, default_value_t = BootstrapArg::Together, env = "HOLDFAST_FORM")]
     pub(crate) form: BootstrapArg,
 
     /// Serve NBD on this TCP address; port 0 picks a free port, and `none` disables TCP. Unless the

@@ -61,7 +61,8 @@ impl PlacementArgs {
 pub(crate) enum RebalanceModeArg {
     /// automatically
     Auto,
-    /// only on request
+    /// only on request; `manual` means the same
+    #[value(alias = "manual")]
     Asked,
 }
 

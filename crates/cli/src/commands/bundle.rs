@@ -14,10 +14,12 @@ fn part(answer: Result<impl Serialize, ClientError>) -> Value {
 
 pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, Failure> {
     let client = api.client().await?;
+    let orphans = part(client.orphans().await);
     let bundle = json!({
         "version": client.version().await?,
         "status": part(client.status().await),
-        "strays": part(client.orphans().await),
+        "strays": orphans,
+        "orphans": orphans,
         "events": part(client.events(0).await),
         "audit": part(client.audit(0).await),
         "tokens": part(client.grants(GrantKind::Token).await),

@@ -2,18 +2,13 @@
 
 use super::Transit;
 use crate::secret_input::{self, Environment};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use holdfast_http::{Bytes, Request, StatusCode, exchange};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
@@ -23,7 +18,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An answer has a few hundred bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type HttpResponse = (StatusCode, Bytes);
 
 /// The error is cause and remedy.
@@ -44,7 +38,7 @@ pub(super) async fn post(
         request = request.header("x-vault-namespace", namespace.as_str());
     }
     let request = request
-        .body(Full::new(Bytes::from_owner(body)))
+        .body(Bytes::from_owner(body))
         .map_err(|_| "the token and VAULT_NAMESPACE must be one line of text each")?;
     tokio::time::timeout(RESPONSE_TIMEOUT, send(to, environment, request)).await.map_err(|_| {
         format!("no answer within {RESPONSE_TIMEOUT:?}; check that Vault is running and reachable from this node")
@@ -54,7 +48,7 @@ pub(super) async fn post(
 async fn send(
     to: &Transit,
     environment: &Environment,
-    request: Request<Full<Bytes>>,
+    request: Request<Bytes>,
 ) -> Result<HttpResponse, String> {
     let stream = TcpStream::connect((to.host.as_str(), to.port)).await.map_err(|error| {
         format!("{error}; check that Vault is running and reachable from this node")
@@ -63,9 +57,9 @@ async fn send(
         let stream = secure(stream, &to.host, environment).await.map_err(|error| {
             format!("TLS: {error}; VAULT_CACERT must name the PEM file of the server's authority")
         })?;
-        exchange(stream, request).await
+        exchange(stream, request, RESPONSE_BYTES_MAX).await
     } else {
-        exchange(stream, request).await
+        exchange(stream, request, RESPONSE_BYTES_MAX).await
     };
     answer.map_err(|error| format!("{error}; check that the URL points to Vault"))
 }
@@ -74,7 +68,7 @@ async fn secure(
     stream: TcpStream,
     host: &str,
     environment: &Environment,
-) -> Result<tokio_rustls::client::TlsStream<TcpStream>, BoxError> {
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, holdfast_http::Error> {
     let authorities = match environment.get("VAULT_CACERT") {
         Some(path) => {
             let text = secret_input::read(Path::new(&*path)).await?;
@@ -91,26 +85,4 @@ async fn secure(
         .with_no_client_auth();
     let name = ServerName::try_from(host.to_owned())?;
     Ok(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
-}
-
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<Full<Bytes>>,
-) -> Result<HttpResponse, BoxError> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let answer = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?;
-        Ok((status, body.to_bytes()))
-    };
-    // The connection only moves while it is polled. If it fails, so does the answer.
-    let driven = async {
-        let _ = connection.await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        answer = answer => answer,
-        never = driven => never,
-    }
 }

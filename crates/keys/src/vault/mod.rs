@@ -13,7 +13,7 @@ use crate::KEY_BYTES;
 use crate::secret_input::{self, Environment};
 use crate::wrapped::WrappedKey;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use hyper::StatusCode;
+use holdfast_http::StatusCode;
 use serde::Deserialize;
 use std::path::Path;
 use zeroize::Zeroizing;

@@ -1,6 +1,6 @@
 //! The address of a transit key.
 
-use hyper::Uri;
+use holdfast_http::Uri;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
