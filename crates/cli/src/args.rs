@@ -17,19 +17,17 @@ mod placement;
 mod quick_start;
 mod security;
 mod store;
-mod values;
+pub(crate) mod values;
 mod volume_size;
 
-pub(crate) use client::{
-    ApiArgs, DiskCommand, RecoverArgs, ReplicaCommand, TokenArg, VolumeCommand,
-};
+pub(crate) use client::{ApiArgs, ReplicaCommand, TokenArg};
 pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};
 pub(crate) use cluster::{ClusterCommand, KeysCommand};
 pub(crate) use csi::{CsiArgs, CsiPart};
 pub(crate) use device::{DeviceAttachArgs, DeviceCommand};
 pub(crate) use expect::ExpectArgs;
 pub(crate) use kubernetes::{CheckArg, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs};
-pub(crate) use node::{NodeArgs, NodeCommand, NodeSettings};
+pub(crate) use node::{NodeArgs, NodeSettings};
 pub(crate) use placement::{
     DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, ZonesArg,
 };
@@ -39,6 +37,7 @@ pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
 pub(crate) use values::{DurationArg, Listen, Output};
 pub(crate) use volume_size::VolumeSize;
 
+use crate::commands::{DiskCommand, VolumeCommand};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;

@@ -16,20 +16,21 @@ mod status;
 mod verify;
 mod version;
 mod volume;
+mod volume_tables;
 
 pub(crate) use audit::run as audit;
 pub(crate) use bundle::run as bundle;
 pub(crate) use cluster::export;
 pub(crate) use device::run as device;
-pub(crate) use disk::run as disk;
+pub(crate) use disk::{DiskCommand, run as disk};
 pub(crate) use events::run as events;
 pub(crate) use grants::{client, token};
 pub(crate) use keys::run as keys;
-pub(crate) use node::run as node;
+pub(crate) use node::{NodeCommand, run as node};
 pub(crate) use status::run as status;
 pub(crate) use verify::run as verify;
 pub(crate) use version::run as version;
-pub(crate) use volume::run as volume;
+pub(crate) use volume::{VolumeCommand, run as volume};
 
 use crate::{
     args::Output,
@@ -102,4 +103,9 @@ fn duration(seconds: u64) -> String {
         seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
         seconds => format!("{} days", seconds / 86_400),
     }
+}
+
+/// A number with its noun, in the singular or the plural.
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -132,8 +132,9 @@ pub enum Rejected {
     },
     /// Not enough nodes with a disk.
     #[error(
-        "{wanted} replicas need {wanted} nodes with a disk, but the cluster has {have}; add nodes \
-         or ask for fewer replicas"
+        "{wanted} replicas need {wanted} nodes with a usable disk, but the cluster has {have} when \
+         draining, cordoned, full and unavailable ones are left out; add nodes or disks, or lower \
+         the replica count"
     )]
     TooFewNodes {
         /// How many could be used.

@@ -100,8 +100,8 @@ fn check(
         let more = if named.len() > NAMED_MAX { " …" } else { "" };
         let named = named[..named.len().min(NAMED_MAX)].join(", ");
         return Err(Rejected::NoPlacement(format!(
-            "{wanted} replicas in separate zones need {wanted} zones with a disk{tagged}, but the \
-             cluster has {} ({named}{more}); start nodes in other zones (--zone), ask for fewer \
+            "{wanted} replicas in separate zones need {wanted} zones with a usable disk{tagged}, \
+             but the cluster has {} ({named}{more}); start nodes in other zones (--zone), ask for fewer \
              replicas, or use soft zones",
             zones.len()
         )));
@@ -113,8 +113,8 @@ fn check(
         return Err(Rejected::TooFewNodes { have, wanted });
     }
     Err(Rejected::NoPlacement(format!(
-        "{wanted} replicas need {wanted} nodes with a disk{tagged}, but the cluster has {have}; \
-         tag others (holdfast disk tag, holdfast node tag), or ask for fewer replicas or other \
+        "{wanted} replicas need {wanted} nodes with a usable disk{tagged}, but the cluster has {have} \
+         such nodes; tag others (holdfast disk tag, holdfast node tag), or ask for fewer replicas or other \
          tags"
     )))
 }

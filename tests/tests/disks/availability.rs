@@ -59,6 +59,8 @@ fn a_disk_whose_files_are_deleted_fails_and_is_replaced() {
             let mut replicas = volume["replicas"].as_array().unwrap().iter();
             volume["health"]["state"] == "healthy" && replicas.all(|it| it["disk"] != failed)
         });
+        let events = cluster.cli(1, &["events"]).unwrap();
+        assert!(events.contains("keep a quorum") && !events.contains("copy any"), "{events}");
         cluster.cli(1, &["disk", "remove", failed]).unwrap();
         cluster.identical(0).unwrap();
     });
@@ -73,6 +75,7 @@ fn the_last_copy_is_reported_and_served_until_it_loses_data() {
     fs::copy(&moved, &data).unwrap();
     eventually("a replaced file", || failure(&fixture, "disk").contains("another file"));
     assert_eq!(health(&fixture), "in-danger");
+    eventually("the remedy", || failure(&fixture, "disk").contains("restore those files"));
     qemu_io(&fixture, "read -P 7 0 1M");
     fs::rename(&moved, &data).unwrap();
     eventually("a healthy volume", || health(&fixture) == "healthy");

@@ -7,16 +7,109 @@ use super::{
     show, unless_gone,
 };
 use crate::{
-    args::{DiskCommand, Output},
+    args::{ApiArgs, DiskLimitsArgs, Output, OutputArg, values},
     failure::Failure,
+    print::remark,
     size,
     table::Table,
 };
+use clap::Subcommand;
 use holdfast_api::types::{AddDisk, ChangeTags, DiskFullness, DiskStatus, Reason, SetDiskLimits};
+use holdfast_io::signature::Fingerprint;
+use holdfast_meta::Tag;
 use holdfast_types::{DiskId, text::printable};
-use std::{path::absolute, process::ExitCode, slice};
+use std::{
+    path::{PathBuf, absolute},
+    process::ExitCode,
+    slice,
+};
 
-/// Asks, and shows the disks.
+/// `holdfast disk …`
+#[derive(Debug, Subcommand)]
+pub(crate) enum DiskCommand {
+    /// List the disks of all nodes.
+    List {
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Add a disk to the contacted node.
+    Add {
+        /// A directory or raw block device on that node. An empty device is formatted, and a device
+        /// with other data is refused.
+        path: PathBuf,
+        /// Maximum space for data on the disk, such as 100GiB [default: all]
+        #[arg(long, value_name = "SIZE", value_parser = values::size)]
+        capacity: Option<u64>,
+        /// Format the device even though it is not empty. The error that refuses the device shows
+        /// the fingerprint of its contents.
+        #[arg(long, value_name = "FINGERPRINT")]
+        overwrite: Option<Fingerprint>,
+        /// Take over the disk of a permanently lost node, and put its replicas back into service.
+        /// If that node returns with a copy of the disk, the copy is not used.
+        #[arg(long, conflicts_with = "overwrite")]
+        take_over: bool,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Tag a disk. Volumes can require tags for their replicas.
+    Tag {
+        /// The disk's id.
+        #[arg(value_name = "DISK")]
+        disk: String,
+        /// Tags, such as ssd or room-2.
+        #[arg(value_name = "TAG", required = true)]
+        tags: Vec<Tag>,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Remove tags from a disk. Replicas of volumes that require them move away.
+    Untag {
+        /// The disk's id.
+        #[arg(value_name = "DISK")]
+        disk: String,
+        /// The tags to remove.
+        #[arg(value_name = "TAG", required = true)]
+        tags: Vec<Tag>,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Set the usage at which a disk gets no new replicas, and at which its replicas move away.
+    Limits(DiskLimitsArgs),
+    /// Move a disk's replicas to other disks, of the same node or others, while their volumes are in use.
+    ///
+    /// The command shows progress, and fails if a replica cannot move. The disk keeps draining after a
+    /// failure or an interruption, until --cancel.
+    Drain {
+        /// The disk's id.
+        #[arg(value_name = "DISK")]
+        disk: String,
+        /// Start the drain and return immediately.
+        #[arg(long)]
+        no_wait: bool,
+        /// Show what would move and what cannot, without changing anything.
+        #[arg(long, visible_alias = "dry-run", conflicts_with = "no_wait")]
+        preview: bool,
+        /// Stop draining: the disk keeps its remaining replicas and accepts new ones.
+        #[arg(long, conflicts_with_all = ["no_wait", "preview"])]
+        cancel: bool,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Remove a disk from its node. It must have no voting replicas.
+    Remove {
+        /// The disk's id.
+        #[arg(value_name = "DISK")]
+        disk: String,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+}
+
+/// Runs a subcommand.
 pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
     match command {
         DiskCommand::List { api, output } => {
@@ -72,7 +165,16 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             }
         }
         DiskCommand::Remove { disk, api } => {
-            unless_gone(api.client().await?.remove_disk(disk).await, gone(disk))?;
+            let client = api.client().await?;
+            let before = client.disks().await?.into_iter().find(|it| it.id == *disk);
+            if unless_gone(client.remove_disk(disk).await, gone(disk))?.is_some() {
+                let place = before.map(|it| format!(" ({} on {})", printable(&it.path), it.node));
+                remark(&format!(
+                    "removed disk {disk}{}; before its node restarts, set that node's --disk to \
+                     the disks that remain",
+                    place.unwrap_or_default()
+                ));
+            }
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -47,13 +47,13 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             left.extend(clients_left(client, &volumes, node).await?);
         }
         if left.is_empty() {
-            remark(&format!("nothing is left on {name}: it can be removed (holdfast {remove})"));
+            remark(&format!("{name} is drained: it can be removed (holdfast {remove})"));
             return Ok(());
         }
         if !is_draining(client, target).await? {
             return Err(format!("the drain of {name} was cancelled").into());
         }
-        let left = format!("left on {name}: {}", left.join("; "));
+        let left = format!("draining {name}: {}", left.join("; "));
         if left != said {
             remark(&left);
             (said, progressed, unblocked) = (left, Instant::now(), Instant::now());
@@ -107,26 +107,29 @@ async fn data_left(
     };
     let held = volumes.iter().filter(|volume| volume.replicas.iter().any(is_here));
     let held: Vec<&VolumeStatus> = held.collect();
-    let mut left = Vec::from_iter(listed("replicas", &held));
+    let mut left = Vec::from_iter(listed("moving the replicas", &held));
     let rebuilds = held.iter().filter(|volume| volume.replicas.iter().any(|copy| !copy.voter));
     for volume in rebuilds.take(NAMED_MAX) {
         // Only the status of a single volume has progress. The volume may be deleted by now.
         let Ok(now) = client.volume(&volume.name).await else { continue };
         left.extend(now.replicas.iter().find_map(|copy| copy.fill.as_ref()).map(|fill| {
             let copied = size::show(fill.copied_bytes);
-            format!("{} is at {} % ({copied} copied)", now.name, fill.percent)
+            format!("the new replica of {} is at {} % ({copied} copied)", now.name, fill.percent)
         }));
     }
     match target {
         DrainTarget::Node(node) => {
             let serves =
                 |volume: &&VolumeStatus| volume.attached.as_ref().is_some_and(|at| at.node == node);
-            left.extend(listed("engines", &volumes.iter().filter(serves).collect::<Vec<_>>()));
+            left.extend(listed(
+                "moving the engines",
+                &volumes.iter().filter(serves).collect::<Vec<_>>(),
+            ));
         }
         DrainTarget::Disk(id) if left.is_empty() => {
             let disks = client.disks().await?;
             let deletes = disks.iter().any(|disk| disk.id == id && disk.replicas > 0);
-            left.extend(deletes.then(|| "old replicas that are being deleted".to_owned()));
+            left.extend(deletes.then(|| "deleting the old replicas".to_owned()));
         }
         DrainTarget::Disk(_) => {}
     }
@@ -155,7 +158,7 @@ async fn clients_left(
             let at = now.attached.map_or_else(String::new, |at| at.node);
             let name = &volume.name;
             return Ok(Some(format!(
-                "clients of {name}; reconnect them to {at}, or disconnect them"
+                "waiting for the clients of {name}; reconnect them to {at}, or disconnect them"
             )));
         }
     }

@@ -7,10 +7,12 @@ use super::{
     show, unless_gone,
 };
 use crate::{
-    args::{NodeCommand, Output},
+    args::{ApiArgs, Output, OutputArg, values::host_and_port},
     failure::Failure,
+    print::remark,
     table::Table,
 };
+use clap::Subcommand;
 use holdfast_api::client::Client;
 use holdfast_api::types::{
     ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason, SetDuty,
@@ -18,7 +20,99 @@ use holdfast_api::types::{
 use holdfast_meta::Tag;
 use std::process::ExitCode;
 
-/// Asks, and shows the nodes.
+/// `holdfast node list|join|cordon|uncordon|drain|tag|untag|remove`
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List the nodes of the cluster.
+    List {
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Make the contacted node join a cluster.
+    Join {
+        /// The --listen or --advertise address of any node in that cluster.
+        #[arg(value_name = "HOST:PORT", value_parser = host_and_port)]
+        seed: String,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Stop placing new replicas on a node. Its existing replicas stay.
+    Cordon {
+        /// The node's name or id.
+        #[arg(value_name = "NODE")]
+        node: String,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Return a cordoned or draining node to normal use.
+    Uncordon {
+        /// The node's name or id.
+        #[arg(value_name = "NODE")]
+        node: String,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Move a node's replicas and engines to other nodes online, and wait until it can be removed.
+    ///
+    /// The command fails if a replica or engine cannot move. The node keeps draining after a
+    /// failure or an interruption, until `holdfast node uncordon`. Clients that are connected to
+    /// the node are not disconnected.
+    Drain {
+        /// The node's name or id.
+        #[arg(value_name = "NODE")]
+        node: String,
+        /// Start the drain and return immediately.
+        #[arg(long)]
+        no_wait: bool,
+        /// Show what would move and what cannot, without changing anything.
+        #[arg(long, visible_alias = "dry-run", conflicts_with = "no_wait")]
+        preview: bool,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Tag a node and all its disks. Volumes can require tags for their replicas.
+    Tag {
+        /// The node's name or id.
+        #[arg(value_name = "NODE")]
+        node: String,
+        /// Tags, such as ssd or room-2.
+        #[arg(value_name = "TAG", required = true)]
+        tags: Vec<Tag>,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Remove tags from a node. Replicas of volumes that require them move away.
+    Untag {
+        /// The node's name or id.
+        #[arg(value_name = "NODE")]
+        node: String,
+        /// The tags to remove.
+        #[arg(value_name = "TAG", required = true)]
+        tags: Vec<Tag>,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Remove a node from the cluster. It must have no voting replicas and no attached volumes.
+    ///
+    /// In a secure cluster, this revokes the node's key and all join tokens, because the node may
+    /// hold one.
+    Remove {
+        /// The node's name or id.
+        #[arg(value_name = "NODE")]
+        node: String,
+        /// The node is permanently lost: also drop its non-voting replicas.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+}
+
+/// Runs a subcommand.
 pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
     match command {
         NodeCommand::List { api, output } => {
@@ -71,7 +165,10 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             }
         }
         NodeCommand::Remove { node, force, api } => {
-            unless_gone(api.client().await?.remove_node(node, *force).await, &[Reason::NoNode])?;
+            let removed = api.client().await?.remove_node(node, *force).await;
+            if unless_gone(removed, &[Reason::NoNode])?.is_some() {
+                remark(&format!("removed node {node} from the cluster"));
+            }
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -1,11 +1,7 @@
 //! `holdfast volume recover`
 
 use super::show;
-use crate::{
-    args::{OutputArg, RecoverArgs},
-    failure::Failure,
-    table::Table,
-};
+use crate::{args::OutputArg, commands::volume::RecoverArgs, failure::Failure, table::Table};
 use holdfast_api::types::{Changed, RecoverVolume, Recovery, RemainingReplica};
 use std::fmt::Write;
 

@@ -1,6 +1,6 @@
 //! `holdfast status`
 
-use super::{disk::disks, node::nodes, show, volume::volumes};
+use super::{counted, disk::disks, node::nodes, show, volume_tables::volumes};
 use crate::{
     args::{ApiArgs, Output},
     failure::Failure,
@@ -76,15 +76,11 @@ fn verdict(status: &Status) -> String {
     if !problems.is_empty() {
         return format!("NOT HEALTHY: {}", problems.join("; "));
     }
-    let count = |count: usize, noun: &str| match count {
-        1 => format!("1 {noun}"),
-        _ => format!("{count} {noun}s"),
-    };
     format!(
         "healthy: {}, {}, {}",
-        count(status.nodes.len(), "node"),
-        count(status.disks.len(), "disk"),
-        count(status.volumes.len(), "volume")
+        counted(status.nodes.len() as u64, "node"),
+        counted(status.disks.len() as u64, "disk"),
+        counted(status.volumes.len() as u64, "volume")
     )
 }
 

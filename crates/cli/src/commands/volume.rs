@@ -1,30 +1,270 @@
 //! `holdfast volume …`
 
-use super::{duration, nothing_to_do, placement::moves, recover, show, text_of, unless_gone};
+use super::{
+    nothing_to_do,
+    placement::moves,
+    recover, show, text_of, unless_gone,
+    volume_tables::{orphans_table, volume, volumes},
+};
 use crate::{
-    args::{Output, OutputArg, VolumeCommand, ZonesArg},
+    args::{
+        ApiArgs, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, RebalanceArgs, RequiredTags,
+        VolumeSize, ZonesArg, values::block_size,
+    },
     failure::Failure,
     print::{print_more, remark},
-    size,
-    table::Table,
 };
+use clap::{Args, Subcommand, value_parser};
 use holdfast_api::client::ClientError;
 use holdfast_api::types::{
-    AttachVolume, Changed, CreateVolume, FillStatus, HealthState, MoveVolume, Placement, Reason,
-    RebalanceCluster, RelayVolume, ResizeVolume, ScrubStatus, SetPlacement, SetReplicas,
-    StrayVolume, VolumePhase, VolumeStatus, ZoneRule,
+    AttachVolume, Changed, CreateVolume, MoveVolume, Reason, RebalanceCluster, RelayVolume,
+    ResizeVolume, SetPlacement, SetReplicas, ZoneRule,
 };
+use holdfast_meta::VolumeName;
 use std::{
-    fmt::Write,
     io::{self, IsTerminal as _},
     process::ExitCode,
     time::Duration,
 };
 
-/// Between two looks at a volume that is watched.
+/// The refresh interval of `volume show --watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Asks, and shows the volume after the change.
+/// `holdfast volume …`
+#[derive(Debug, Subcommand)]
+pub(crate) enum VolumeCommand {
+    /// Create a volume. It starts out detached.
+    Create(VolumeCreateArgs),
+    /// List all volumes.
+    ///
+    /// USED estimates the disk space of one replica. It leaves out data that is only in the
+    /// write-ahead log.
+    List {
+        /// Also show epochs and log sequence numbers (LSNs).
+        #[arg(long)]
+        wide: bool,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Show one volume and each of its replicas.
+    Show {
+        /// The volume.
+        name: VolumeName,
+        /// Refresh every second until interrupted.
+        #[arg(long)]
+        watch: bool,
+        /// Also show the epoch, the replica set's generation and log sequence numbers (LSNs).
+        #[arg(long)]
+        wide: bool,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Delete a detached volume and its data, without asking for confirmation.
+    Delete {
+        /// The volume.
+        name: VolumeName,
+        #[command(flatten)]
+        expect: ExpectArgs,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Grow a volume. NBD clients see the new size when they reconnect.
+    Resize(ResizeArgs),
+    /// Change a volume's replica count online.
+    Replicas {
+        /// The volume.
+        name: VolumeName,
+        /// Number of replicas, each on a different node.
+        #[arg(value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+        replicas: u8,
+        /// Smallest replica set that keeps serving when replicas fail one by one [default:
+        /// unchanged]
+        #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+        min_replicas: Option<u8>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Set a volume's placement rules: tags, zones and a local replica.
+    ///
+    /// Replicas that violate the rules move online. The change is refused if too few disks satisfy
+    /// the rules.
+    Place(PlaceVolumeArgs),
+    /// Move replicas online from fuller disks to emptier ones.
+    ///
+    /// A few replicas move at a time, and each is deleted only after its replacement is in sync.
+    /// `volume show` and `holdfast events` report progress.
+    Rebalance(RebalanceArgs),
+    /// Start a background scrub of an attached volume now.
+    ///
+    /// A scrub reads and compares all replicas, and repairs bad blocks from another replica.
+    /// `volume show` reports progress and results.
+    Scrub {
+        /// The volume.
+        name: VolumeName,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Recover a volume that has permanently lost a majority of its replicas (last resort).
+    ///
+    /// Without --accept-data-loss, this changes nothing. It shows what each replica holds, and what
+    /// recovering from it would lose.
+    Recover(RecoverArgs),
+    /// Add orphaned volumes to the catalogue after `cluster recover`.
+    ///
+    /// An orphaned volume has replicas on disk but no catalogue entry, because it was created after
+    /// the catalogue was saved, or was deleted. Without an argument, this lists them.
+    Adopt {
+        /// The volume's id or former name.
+        #[arg(value_name = "VOLUME")]
+        volume: Option<String>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Serve a volume on a node. The attachment survives restarts of the node.
+    ///
+    /// A volume that is attached elsewhere is taken over: the other node is fenced and can no
+    /// longer read or write it. With --read-only, the existing attachment stays.
+    Attach {
+        /// The volume.
+        name: VolumeName,
+        /// Name or id of the node [default: the contacted node]
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
+        /// Clients may only read. If another node holds the volume, its clients continue, and this node
+        /// relays reads until `volume detach --node`.
+        #[arg(long)]
+        read_only: bool,
+        #[command(flatten)]
+        expect: ExpectArgs,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Move the engine of an attached volume to another node without disconnecting clients.
+    ///
+    /// I/O pauses for some tens of milliseconds. The node that clients are connected to then relays
+    /// their I/O, which adds one round trip to each request. Clients can also connect to the new
+    /// node.
+    Move {
+        /// The volume.
+        name: VolumeName,
+        /// Name or id of the node.
+        node: String,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Serve an attached volume through an additional node, which relays I/O to the engine.
+    ///
+    /// The relay ends when the volume is reattached or detached.
+    Relay {
+        /// The volume.
+        name: VolumeName,
+        /// Name or id of the node.
+        node: String,
+        /// Stop relaying, and disconnect the relay's clients.
+        #[arg(long)]
+        end: bool,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Stop serving a volume, and disconnect its clients.
+    Detach {
+        /// The volume.
+        name: VolumeName,
+        /// Detach it only from this node, such as one that was attached with --read-only [default: all]
+        #[arg(long, value_name = "NODE")]
+        node: Option<String>,
+        #[command(flatten)]
+        expect: ExpectArgs,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+}
+
+/// `holdfast volume create`
+#[derive(Debug, Args)]
+pub(crate) struct VolumeCreateArgs {
+    /// The volume's name: 1 to 63 characters of a-z, 0-9 and '-', starting with a letter or digit.
+    pub(crate) name: VolumeName,
+    /// The volume's size, such as 10GiB. Space is allocated only when it is written.
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
+    pub(crate) size: VolumeSize,
+    /// Logical block size, 512 or 4096.
+    #[arg(long, value_name = "BYTES", default_value = "512", value_parser = block_size)]
+    pub(crate) block_size: u32,
+    /// Number of replicas, each on a different node [default: 3, or the number of nodes if smaller]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+    pub(crate) replicas: Option<u8>,
+    /// Smallest replica set that keeps serving when replicas fail one by one.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..=7))]
+    pub(crate) min_replicas: u8,
+    /// Tags that the disk of each replica, or its node, must have [default: none]
+    #[arg(long, value_name = "TAG,…")]
+    pub(crate) tags: Option<RequiredTags>,
+    /// Whether replicas must be in different zones.
+    #[arg(long, value_enum, default_value_t = ZonesArg::Soft)]
+    pub(crate) zones: ZonesArg,
+    /// Encrypt the volume on disk and between nodes. Nodes that serve it need --wrapping-key.
+    #[arg(long)]
+    pub(crate) encrypted: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// `holdfast volume resize`
+#[derive(Debug, Args)]
+pub(crate) struct ResizeArgs {
+    /// The volume.
+    pub(crate) name: VolumeName,
+    /// The new size, such as 20GiB. A volume cannot shrink.
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
+    pub(crate) size: VolumeSize,
+    #[command(flatten)]
+    pub(crate) expect: ExpectArgs,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// `holdfast volume recover`
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArgs {
+    /// The volume.
+    pub(crate) name: VolumeName,
+    /// Recover from one replica. Writes that only other replicas hold are lost permanently, even if
+    /// those replicas return.
+    #[arg(long, requires = "from")]
+    pub(crate) accept_data_loss: bool,
+    /// The replica to recover from: its id, or the name of its node.
+    #[arg(long, value_name = "REPLICA", requires = "accept_data_loss")]
+    pub(crate) from: Option<String>,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// Runs a subcommand. One that changes a volume prints its new state.
 pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
     match command {
         VolumeCommand::Create(args) => {
@@ -163,226 +403,4 @@ fn changed(changed: Changed, output: &OutputArg) -> Result<(), Failure> {
         remark(notice);
     }
     show(&changed.volume, output.output, |it| volume(it, false))
-}
-
-/// A row for each volume that only its replicas know.
-fn orphans_table(strays: &[StrayVolume]) -> String {
-    let mut table = Table::new(&["VOLUME", "SIZE", "REPLICAS", "FOUND ON", "ID"], &[1, 2]);
-    for stray in strays {
-        table.row([
-            stray.name.clone().unwrap_or_default(),
-            size::show(stray.size_bytes),
-            stray.replicas.map(|replicas| replicas.to_string()).unwrap_or_default(),
-            stray.nodes.join(", "),
-            stray.id.clone(),
-        ]);
-    }
-    table.to_string()
-}
-
-/// A row for each volume; `wide` adds its epoch and LSNs.
-pub(super) fn volumes(volumes: &[VolumeStatus], wide: bool) -> String {
-    let headings = [
-        "VOLUME",
-        "SIZE",
-        "USED",
-        "STATE",
-        "NODE",
-        "REPLICAS",
-        "CLIENTS",
-        "HEALTH",
-        "EPOCH",
-        "COMMITTED",
-        "APPLIED",
-    ];
-    let mut table = Table::new(&headings, &[1, 2, 5, 6, 8, 9, 10]);
-    for volume in volumes {
-        table.row([
-            volume.name.clone(),
-            size::show(volume.size_bytes),
-            used_bytes(volume).map(size::show).unwrap_or_default(),
-            state(volume),
-            volume.attached.as_ref().map(|attached| attached.node.clone()).unwrap_or_default(),
-            replicas(volume),
-            volume.sessions.to_string(),
-            volume.health.state.as_str().to_owned(),
-            volume.epoch.to_string(),
-            volume.commit_lsn.to_string(),
-            volume.applied_lsn.to_string(),
-        ]);
-    }
-    if !wide {
-        table.drop_last_columns(3);
-    }
-    table.to_string()
-}
-
-/// The estimated disk space of the largest replica, if any node reports one.
-fn used_bytes(volume: &VolumeStatus) -> Option<u64> {
-    volume.replicas.iter().filter_map(|replica| replica.used_bytes).max()
-}
-
-fn state(volume: &VolumeStatus) -> String {
-    match volume.phase {
-        VolumePhase::Active => volume.state.clone(),
-        VolumePhase::Deleting => "deleting".to_owned(),
-    }
-}
-
-/// Those that count, of those that are wanted.
-fn replicas(volume: &VolumeStatus) -> String {
-    let voters = volume.replicas.iter().filter(|replica| replica.voter).count();
-    format!("{voters}/{}", volume.replicas_wanted)
-}
-
-/// How far a replica is, and how long it still takes.
-fn filled(fill: &FillStatus) -> String {
-    let (copied, speed) = (size::show(fill.copied_bytes), size::show(fill.bytes_per_s));
-    let left = fill.left_s.map(|left| format!(", about {} left", duration(left)));
-    format!("{} % done, {copied} copied at {speed}/s{}", fill.percent, left.unwrap_or_default())
-}
-
-/// When replicas were read and compared, and what came of it.
-fn scrubbed(scrub: &ScrubStatus) -> String {
-    let last = match scrub.age_s {
-        Some(age) => format!("done {} ago", duration(age)),
-        None => "not yet run on this node".to_owned(),
-    };
-    let mut text = match scrub.percent {
-        Some(percent) => format!("{percent} % done; previous scrub {last}"),
-        None => last,
-    };
-    if scrub.mended > 0 {
-        text += &format!(", {} bad blocks repaired", scrub.mended);
-    }
-    if scrub.different > 0 {
-        text += &format!(", REPLICAS DIFFER in {} blocks", scrub.different);
-    }
-    text
-}
-
-/// Where replicas may be, if not anywhere.
-fn describe_placement(placement: &Placement) -> Option<String> {
-    let tags = placement.tags.join(", ");
-    let mut parts = Vec::new();
-    if !tags.is_empty() {
-        parts.push(format!("disks tagged {tags}"));
-    }
-    if placement.zones == ZoneRule::Hard {
-        parts.push("one replica per zone".to_owned());
-    }
-    if placement.local {
-        parts.push("one replica on the attached node".to_owned());
-    }
-    if let Some(problem) = &placement.problem {
-        parts.push(format!("NOT SATISFIED: {problem}"));
-    }
-    (!parts.is_empty()).then(|| parts.join("; "))
-}
-
-/// One volume and its replicas; `wide` adds the epoch, the generation and LSNs.
-fn volume(volume: &VolumeStatus, wide: bool) -> String {
-    let mut out = String::new();
-    let attached = match &volume.attached {
-        None => "nowhere".to_owned(),
-        Some(attached) => {
-            let uri = attached.uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
-            let read_only = if attached.read_only { ", read-only" } else { "" };
-            let iscsi = attached.iscsi.as_ref().map(|url| format!("\n           and {url}"));
-            format!("on {}{uri}{read_only}{}", attached.node, iscsi.unwrap_or_default())
-        }
-    };
-    let (size, block) = (size::show(volume.size_bytes), volume.logical_block_bytes);
-    // Writing to a String cannot fail.
-    let _ = writeln!(out, "volume     {} ({})", volume.name, volume.id);
-    let _ = writeln!(out, "size       {size} ({} bytes) in blocks of {block}", volume.size_bytes);
-    if let Some(bytes) = used_bytes(volume) {
-        let _ = writeln!(out, "used       about {} per replica", size::show(bytes));
-    }
-    let _ = writeln!(out, "state      {}", state(volume));
-    if let Some(key) = &volume.wrapped_by {
-        let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
-    }
-    let health = &volume.health;
-    if health.state != HealthState::Unknown {
-        let reason = if health.reason.is_empty() { "" } else { ": " };
-        let _ = writeln!(out, "health     {}{reason}{}", health.state.as_str(), health.reason);
-    }
-    for (replica, fill) in volume.replicas.iter().filter_map(|one| Some((one, one.fill.as_ref()?)))
-    {
-        let _ = writeln!(out, "rebuilding {}: {}", replica.node, filled(fill));
-    }
-    if let Some(places) = describe_placement(&volume.placement) {
-        let _ = writeln!(out, "placement  {places}");
-    }
-    for (replica, to) in volume.replicas.iter().filter_map(|r| Some((r, r.moves_to.as_ref()?))) {
-        let to = if *to == replica.node { "another disk of that node" } else { to };
-        let _ = writeln!(out, "moving     the replica on {} to {to}", replica.node);
-    }
-    if let Some(scrub) = &volume.scrub {
-        let _ = writeln!(out, "scrub      {}", scrubbed(scrub));
-    }
-    let _ = writeln!(out, "attached   {attached}");
-    if volume.attached.is_some() && volume.attachment > 0 {
-        let _ = writeln!(out, "attachment {}", volume.attachment);
-    }
-    if let Some(to) = &volume.moves_to {
-        let _ = writeln!(out, "engine     moving to {to}, while clients stay connected");
-    }
-    if let Some(attached) = volume.attached.as_ref().filter(|attached| attached.shared) {
-        let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();
-        let _ = writeln!(out, "shared     by {}", users.join(", "));
-    }
-    for (node, uri) in volume.attached.iter().flat_map(|attached| &attached.readers) {
-        let uri = uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
-        let _ = writeln!(out, "read-only  on {node}{uri}");
-    }
-    if !volume.relays.is_empty() {
-        let _ = writeln!(out, "relayed    by {}", volume.relays.join(", "));
-    }
-    let in_sync = volume.replicas.iter().filter(|replica| replica.holds_all()).count();
-    let (wanted, minimum) = (volume.replicas_wanted, volume.min_replicas);
-    let _ = writeln!(out, "replicas   {in_sync} of {wanted} in sync (minimum {minimum})");
-    if wide {
-        let _ = writeln!(out, "generation {}", volume.generation);
-        let _ = writeln!(
-            out,
-            "log        epoch {}, committed LSN {}, applied LSN {}",
-            volume.epoch, volume.commit_lsn, volume.applied_lsn
-        );
-    }
-    let _ = writeln!(out, "clients    {}, {} in flight", volume.sessions, volume.in_flight);
-    for client in &volume.clients {
-        let (machine, count) = (&client.machine, client.connections);
-        let present = duration(client.present_s);
-        let through = client.through.as_ref().map(|node| format!(" through {node}"));
-        let through = through.unwrap_or_default();
-        let _ =
-            writeln!(out, "           {count} from {machine}{through}, the first {present} ago");
-    }
-    for note in &volume.notes {
-        let _ = writeln!(out, "note       {note}");
-    }
-    let headings =
-        ["REPLICA ON", "ROLE", "STATE", "USED", "LAG", "DISK", "ID", "LAST LSN", "APPLIED LSN"];
-    let mut table = Table::new(&headings, &[3, 4, 7, 8]);
-    let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
-    for replica in &volume.replicas {
-        table.row([
-            replica.node.clone(),
-            if replica.voter { "voter" } else { "learner" }.to_owned(),
-            replica.state.clone(),
-            replica.used_bytes.map(size::show).unwrap_or_default(),
-            number(replica.lag),
-            replica.disk.clone(),
-            replica.id.clone(),
-            number(replica.last_lsn),
-            number(replica.applied_lsn),
-        ]);
-    }
-    if !wide {
-        table.drop_last_columns(2);
-    }
-    let _ = write!(out, "\n{table}");
-    out
 }

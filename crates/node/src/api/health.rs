@@ -1,23 +1,35 @@
-//! How safe a volume's data is, judged by what its replicas are known to do.
+//! Derives a volume's health, with its cause and remedy, from the states of its replicas.
 
 use holdfast_api::types::{Health, HealthState, ReplicaStatus};
 
-/// Judges a volume of that name that should have `wanted` replicas, by the states that [`super::view`] gives
-/// them.
-pub(super) fn assess(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Health {
+/// Assesses the volume `name`, which should have `wanted` replicas. `failed_disks` has the ids of
+/// those of its disks that their nodes report as failed.
+pub(super) fn assess(
+    name: &str,
+    replicas: &[ReplicaStatus],
+    wanted: usize,
+    failed_disks: &[String],
+) -> Health {
     let good = replicas.iter().filter(|copy| copy.holds_all()).count();
     if good >= wanted {
         return Health { state: HealthState::Healthy, reason: String::new() };
     }
     let others = || replicas.iter().filter(|copy| !copy.holds_all());
-    // Whatever is on its way to be level: also one that streams and does not count yet.
+    // These replicas are catching up. That includes a learner that already streams.
     let comes = |copy: &&ReplicaStatus| {
         matches!(copy.state.as_str(), "creating" | "joining" | "catching-up" | "streaming" | "idle")
     };
     let coming: Vec<&str> = others().filter(comes).map(|copy| copy.node.as_str()).collect();
+    let on_failed_disk = |copy: &&ReplicaStatus| failed_disks.contains(&copy.disk);
     let gone: Vec<String> = others()
         .filter(|copy| !comes(copy))
-        .map(|copy| format!("the replica on {} is {}", copy.node, describe(&copy.state)))
+        .map(|copy| {
+            format!(
+                "the replica on {} is {}",
+                copy.node,
+                describe(&copy.state, on_failed_disk(&copy))
+            )
+        })
         .collect();
     let mut reason = format!("{good} of {wanted} replicas are in sync");
     if !gone.is_empty() {
@@ -38,7 +50,20 @@ pub(super) fn assess(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> H
     } else if !coming.is_empty() {
         reason += &format!("; a replica is catching up on {}", coming.join(", "));
     } else if replicas.len() < wanted && gone.is_empty() {
-        reason += "; another replica will be built as soon as one more node accepts replicas";
+        reason += "; another replica will be built as soon as one more node accepts replicas: add \
+            a node or a disk (holdfast disk add), or uncordon a node";
+    } else if let Some(copy) = others().find(on_failed_disk) {
+        reason += &format!(
+            "; a replacement is built as soon as a disk can take it: if none can, add a disk to {} \
+             (holdfast disk add)",
+            copy.node
+        );
+    } else if let Some(copy) = others().find(|copy| copy.state == "lost") {
+        reason += &format!(
+            "; reconnect its disk or, if that is gone, add a disk to {} (holdfast disk add); a \
+             replica on a missing disk is rebuilt after a delay (--replace-after)",
+            copy.node
+        );
     } else if good > 0 {
         reason += "; a replacement will be built if this persists (--replace-after) and a node has free space";
     }
@@ -51,11 +76,13 @@ pub(super) fn assess(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> H
     Health { state, reason }
 }
 
-fn describe(state: &str) -> &str {
+fn describe(state: &str, on_failed_disk: bool) -> &str {
     match state {
+        "at-risk" => "on a disk that would not survive a restart",
+        _ if on_failed_disk => "on a failed disk",
+        "lost" => "missing",
         "down" | "unreachable" => "unavailable",
         "slow" => "too slow to vote",
-        "at-risk" => "on a disk that would not survive a restart",
         "suspect" => "damaged and being reset",
         other => other,
     }
@@ -80,6 +107,25 @@ mod tests {
             used_bytes: None,
             moves_to: None,
         }
+    }
+
+    fn assess(name: &str, replicas: &[ReplicaStatus], wanted: usize) -> Health {
+        super::assess(name, replicas, wanted, &["failed".to_owned()])
+    }
+
+    #[test]
+    fn a_failed_or_missing_disk_calls_for_another_disk() {
+        let reason = |disk: &str, state| {
+            let third = ReplicaStatus { disk: disk.to_owned(), ..copy("c", true, state) };
+            assess("db", &[copy("a", true, "idle"), copy("b", true, "idle"), third], 3).reason
+        };
+        for state in ["down", "lost", "at-risk"] {
+            let reason = reason("failed", state);
+            assert!(reason.contains("add a disk to c (holdfast disk add)"), "{reason}");
+            assert!(!reason.contains("--replace-after"), "{reason}");
+        }
+        let missing = reason("missing", "lost");
+        assert!(missing.contains("disk add") && missing.contains("--replace-after"), "{missing}");
     }
 
     #[test]

@@ -188,18 +188,21 @@ fn assess_loss(member: &NodeContext, volume: &Volume, copies: &[SurvivingReplica
     let members = volume.set.members.len();
     if 2 * answered <= members {
         return LossVerdict::Lost(format!(
-            "{answered} of {members} voting replicas answer, and a majority has to confirm the replica set after \
-             the cluster's recovery"
+            "only {answered} of {members} voting replicas are reachable. `holdfast cluster recover` \
+             restored the catalogue from a copy that may be outdated, so a majority is needed to \
+             rule out newer writes on other replicas"
         ));
     }
     // All have been asked, and too few vouch for the set that the catalogue has.
     let listed = || copies.iter().filter(|copy| copy.listed);
     match listed().all(|copy| copy.found.is_ok()) {
-        true if !listed().all(|copy| doubt.reported.contains(&copy.at.replica)) => LossVerdict::Lost(
-            "the volume was used after the catalogue was copied, and its replicas do not record \
-             the later replica set"
-                .to_owned(),
-        ),
+        true if !listed().all(|copy| doubt.reported.contains(&copy.at.replica)) => {
+            LossVerdict::Lost(
+                "the volume was used after the restored copy of the catalogue was made, and its \
+             replicas do not record which replicas it had then, so newer writes may exist elsewhere"
+                    .to_owned(),
+            )
+        }
         _ => data_loss::assess(copies),
     }
 }

@@ -285,8 +285,11 @@ impl ClusterView {
         let learners =
             volume.set.learners.iter().map(|copy| self.copy(volume, copy, false, engine));
         let replicas: Vec<ReplicaStatus> = voters.chain(learners).collect();
+        let failed = volume.set.all().filter(|copy| self.is_on_failed_disk(copy));
+        let failed: Vec<String> = failed.map(|copy| copy.disk.to_string()).collect();
+        let wanted = usize::from(volume.replicas);
         VolumeStatus {
-            health: health::assess(volume.name.as_str(), &replicas, usize::from(volume.replicas)),
+            health: health::assess(volume.name.as_str(), &replicas, wanted, &failed),
             name: volume.name.to_string(),
             id: volume.id.to_string(),
             size_bytes: volume.size_bytes,
@@ -372,6 +375,11 @@ impl ClusterView {
         }
     }
 
+    fn is_on_failed_disk(&self, copy: &holdfast_meta::ReplicaMember) -> bool {
+        let mut disks = self.report(copy.node).into_iter().flat_map(|report| &report.disks);
+        disks.any(|disk| disk.disk == copy.disk && disk.failure.is_some())
+    }
+
     fn copy(
         &self,
         volume: &Volume,
@@ -385,8 +393,7 @@ impl ClusterView {
             Some((engine, member))
         });
         let answered = self.report(copy.node).is_some();
-        let mut disks = self.report(copy.node).into_iter().flat_map(|report| &report.disks);
-        let has_failed = disks.any(|disk| disk.disk == copy.disk && disk.failure.is_some());
+        let has_failed = self.is_on_failed_disk(copy);
         let state = match (seen, held) {
             (_, None) if answered && copy.ready => "lost".to_owned(),
             (Some((_, member)), _) if has_failed && member.state == "streaming" => {

@@ -31,6 +31,14 @@ const REOPEN_BACKOFF: Duration = Duration::from_secs(30);
 /// ZFS dataset changes with every write to its pool, and each change is a metadata log entry.
 const RESIZE_DIVISOR: u64 = 64;
 
+/// The events that follow a fault, for each way in which the monitor responds to it.
+const LOST_DATA: &str = "it has lost data and is now out of service; `holdfast volume show` gives \
+    the remedy for each of its volumes";
+const DISPENSABLE: &str = "it is now out of service, and its volumes keep a quorum on other disks; \
+    if no other disk can take its replicas, add one (holdfast disk add)";
+const STILL_SERVING: &str = "it keeps serving from its open files; before the node restarts, \
+    restore those files, or copy any volume that has no quorum without this disk";
+
 /// The disk monitor's handles.
 #[derive(Clone)]
 pub(crate) struct DiskMonitor {
@@ -102,22 +110,33 @@ impl DiskMonitor {
             Some(Err(fault)) => fault,
         };
         let cause = format!("it would not survive a restart: {fault}");
+        let report = |what: &str| {
+            tracing::error!(%disk, %path, "the disk has a fault: {what}");
+            self.cluster.events.record(format!("disk {path}: {what}"));
+        };
         if !was_reported {
-            let remedy = "put it back, or copy its volumes elsewhere before the node restarts";
-            tracing::error!(%disk, %path, %fault, "the disk would not survive a restart; {remedy}");
-            self.cluster.events.record(format!("disk {path}: {cause}; {remedy}"));
+            report(&cause);
+            self.disks.set_fault(disk, Some(cause.clone()));
         }
-        self.disks.set_fault(disk, Some(cause.clone()));
         // The fault is published before this node asks the others. Of several nodes that lose their
-        // files at once, the last to ask therefore sees all faults and keeps serving.
+        // files at once, the last to ask therefore sees all faults and keeps serving. The remedy
+        // depends on their answers, so it is reported only then.
         let has_lost_data = matches!(fault, BackingFault::Truncated { .. });
         if has_lost_data || was_reported && self.is_dispensable(disk).await {
+            report(if has_lost_data { LOST_DATA } else { DISPENSABLE });
+            self.disks.set_fault(disk, Some(cause.clone()));
             // The reconciler reports a shard that has stopped.
             let _ = self
                 .cluster
                 .shard
                 .run(move |shard| async move { shard.fail_disk(disk, cause) })
                 .await;
+        } else if was_reported {
+            let fault = format!("{cause}; {STILL_SERVING}");
+            if self.disks.fault(disk).as_ref() != Some(&fault) {
+                report(&fault);
+                self.disks.set_fault(disk, Some(fault));
+            }
         }
     }
 

@@ -1,0 +1,259 @@
+//! Formats volumes and their replicas for a terminal.
+
+use super::{counted, duration};
+use crate::{size, table::Table};
+use holdfast_api::types::{
+    FillStatus, HealthState, Placement, ScrubStatus, StrayVolume, VolumePhase, VolumeStatus,
+    ZoneRule,
+};
+use std::fmt::Write;
+
+/// A row for each orphaned volume.
+pub(super) fn orphans_table(strays: &[StrayVolume]) -> String {
+    let mut table = Table::new(&["VOLUME", "SIZE", "REPLICAS", "FOUND ON", "ID"], &[1, 2]);
+    for stray in strays {
+        table.row([
+            stray.name.clone().unwrap_or_default(),
+            size::show(stray.size_bytes),
+            stray.replicas.map(|replicas| replicas.to_string()).unwrap_or_default(),
+            stray.nodes.join(", "),
+            stray.id.clone(),
+        ]);
+    }
+    table.to_string()
+}
+
+/// A row for each volume; `wide` adds its epoch and LSNs.
+pub(super) fn volumes(volumes: &[VolumeStatus], wide: bool) -> String {
+    let headings = [
+        "VOLUME",
+        "SIZE",
+        "USED",
+        "STATE",
+        "NODE",
+        "IN SYNC",
+        "CONNECTIONS",
+        "HEALTH",
+        "EPOCH",
+        "COMMITTED",
+        "APPLIED",
+    ];
+    let mut table = Table::new(&headings, &[1, 2, 5, 6, 8, 9, 10]);
+    for volume in volumes {
+        table.row([
+            volume.name.clone(),
+            size::show(volume.size_bytes),
+            used_bytes(volume).map(size::show).unwrap_or_default(),
+            state(volume),
+            volume.attached.as_ref().map(|attached| attached.node.clone()).unwrap_or_default(),
+            format!("{}/{}", in_sync(volume), volume.replicas_wanted),
+            volume.sessions.to_string(),
+            volume.health.state.as_str().to_owned(),
+            volume.epoch.to_string(),
+            volume.commit_lsn.to_string(),
+            volume.applied_lsn.to_string(),
+        ]);
+    }
+    if !wide {
+        table.drop_last_columns(3);
+    }
+    table.to_string()
+}
+
+/// The estimated disk space of the largest replica, if any node reports one.
+fn used_bytes(volume: &VolumeStatus) -> Option<u64> {
+    volume.replicas.iter().filter_map(|replica| replica.used_bytes).max()
+}
+
+fn state(volume: &VolumeStatus) -> String {
+    match volume.phase {
+        VolumePhase::Active => volume.state.clone(),
+        VolumePhase::Deleting => "deleting".to_owned(),
+    }
+}
+
+/// The replicas that are in sync. An unreachable replica may still vote, but is not in sync.
+fn in_sync(volume: &VolumeStatus) -> usize {
+    volume.replicas.iter().filter(|replica| replica.holds_all()).count()
+}
+
+/// A rebuild's progress and remaining time.
+fn filled(fill: &FillStatus) -> String {
+    let (copied, speed) = (size::show(fill.copied_bytes), size::show(fill.bytes_per_s));
+    let left = fill.left_s.map(|left| format!(", about {} left", duration(left)));
+    format!("{} % done, {copied} copied at {speed}/s{}", fill.percent, left.unwrap_or_default())
+}
+
+/// A scrub's progress and result.
+fn scrubbed(scrub: &ScrubStatus) -> String {
+    let last = match scrub.age_s {
+        Some(age) => format!("done {} ago", duration(age)),
+        None => "not yet run on this node".to_owned(),
+    };
+    let mut text = match scrub.percent {
+        Some(percent) => format!("{percent} % done; previous scrub {last}"),
+        None => last,
+    };
+    if scrub.mended > 0 {
+        text += &format!(", {} bad blocks repaired", scrub.mended);
+    }
+    if scrub.different > 0 {
+        text += &format!(", REPLICAS DIFFER in {} blocks", scrub.different);
+    }
+    text
+}
+
+/// The placement rules, if there are any.
+fn describe_placement(placement: &Placement) -> Option<String> {
+    let tags = placement.tags.join(", ");
+    let mut parts = Vec::new();
+    if !tags.is_empty() {
+        parts.push(format!("disks tagged {tags}"));
+    }
+    if placement.zones == ZoneRule::Hard {
+        parts.push("one replica per zone".to_owned());
+    }
+    if placement.local {
+        parts.push("one replica on the attached node".to_owned());
+    }
+    if let Some(problem) = &placement.problem {
+        parts.push(format!("NOT SATISFIED: {problem}"));
+    }
+    (!parts.is_empty()).then(|| parts.join("; "))
+}
+
+/// One volume and its replicas; `wide` adds the epoch, the generation and LSNs.
+pub(super) fn volume(volume: &VolumeStatus, wide: bool) -> String {
+    let mut out = String::new();
+    let attached = match &volume.attached {
+        None => "nowhere".to_owned(),
+        Some(attached) => {
+            let uri = attached.uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
+            let read_only = if attached.read_only { ", read-only" } else { "" };
+            let iscsi = attached.iscsi.as_ref().map(|url| format!("\n           and {url}"));
+            format!("on {}{uri}{read_only}{}", attached.node, iscsi.unwrap_or_default())
+        }
+    };
+    let (size, block) = (size::show(volume.size_bytes), volume.logical_block_bytes);
+    // Writing to a String cannot fail.
+    let _ = writeln!(out, "volume     {} ({})", volume.name, volume.id);
+    let _ = writeln!(out, "size       {size} ({} bytes) in blocks of {block}", volume.size_bytes);
+    if let Some(bytes) = used_bytes(volume) {
+        let _ = writeln!(out, "used       about {} per replica", size::show(bytes));
+    }
+    let _ = writeln!(out, "state      {}", state(volume));
+    if let Some(key) = &volume.wrapped_by {
+        let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
+    }
+    let health = &volume.health;
+    if health.state != HealthState::Unknown {
+        let reason = if health.reason.is_empty() { "" } else { ": " };
+        let _ = writeln!(out, "health     {}{reason}{}", health.state.as_str(), health.reason);
+    }
+    for (replica, fill) in volume.replicas.iter().filter_map(|one| Some((one, one.fill.as_ref()?)))
+    {
+        let _ = writeln!(out, "rebuilding {}: {}", replica.node, filled(fill));
+    }
+    if let Some(places) = describe_placement(&volume.placement) {
+        let _ = writeln!(out, "placement  {places}");
+    }
+    for (replica, to) in volume.replicas.iter().filter_map(|r| Some((r, r.moves_to.as_ref()?))) {
+        let to = if *to == replica.node { "another disk of that node" } else { to };
+        let _ = writeln!(out, "moving     the replica on {} to {to}", replica.node);
+    }
+    if let Some(scrub) = &volume.scrub {
+        let _ = writeln!(out, "scrub      {}", scrubbed(scrub));
+    }
+    let _ = writeln!(out, "attached   {attached}");
+    if volume.attached.is_some() && volume.attachment > 0 {
+        let _ = writeln!(out, "attachment {}", volume.attachment);
+    }
+    if let Some(to) = &volume.moves_to {
+        let _ = writeln!(out, "engine     moving to {to}, while clients stay connected");
+    }
+    if let Some(attached) = volume.attached.as_ref().filter(|attached| attached.shared) {
+        let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();
+        let _ = writeln!(out, "shared     by {}", users.join(", "));
+    }
+    for (node, uri) in volume.attached.iter().flat_map(|attached| &attached.readers) {
+        let uri = uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
+        let _ = writeln!(out, "read-only  on {node}{uri}");
+    }
+    if !volume.relays.is_empty() {
+        let _ = writeln!(out, "relayed    by {}", volume.relays.join(", "));
+    }
+    let in_sync = in_sync(volume);
+    let (wanted, minimum) = (volume.replicas_wanted, volume.min_replicas);
+    let _ = writeln!(out, "replicas   {in_sync} of {wanted} in sync (minimum {minimum})");
+    if wide {
+        let _ = writeln!(out, "generation {}", volume.generation);
+        let _ = writeln!(
+            out,
+            "log        epoch {}, committed LSN {}, applied LSN {}",
+            volume.epoch, volume.commit_lsn, volume.applied_lsn
+        );
+    }
+    let (connections, requests) =
+        (counted(volume.sessions, "connection"), counted(volume.in_flight, "request"));
+    let _ = writeln!(out, "I/O        {connections} to the engine, {requests} in flight");
+    for relay in &volume.relays {
+        let _ =
+            writeln!(out, "           {relay} relays over one connection, even without clients");
+    }
+    for client in &volume.clients {
+        let (machine, count) = (&client.machine, counted(client.connections, "connection"));
+        let present = duration(client.present_s);
+        let through = client.through.as_ref().map(|node| format!(" through {node}"));
+        let through = through.unwrap_or_default();
+        let _ =
+            writeln!(out, "client     {count} from {machine}{through}, the first {present} ago");
+    }
+    for note in &volume.notes {
+        let _ = writeln!(out, "note       {note}");
+    }
+    let headings =
+        ["REPLICA ON", "ROLE", "STATE", "USED", "LAG", "DISK", "ID", "LAST LSN", "APPLIED LSN"];
+    let mut table = Table::new(&headings, &[3, 4, 7, 8]);
+    let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
+    for replica in &volume.replicas {
+        table.row([
+            replica.node.clone(),
+            if replica.voter { "voter" } else { "learner" }.to_owned(),
+            replica.state.clone(),
+            replica.used_bytes.map(size::show).unwrap_or_default(),
+            number(replica.lag),
+            replica.disk.clone(),
+            replica.id.clone(),
+            number(replica.last_lsn),
+            number(replica.applied_lsn),
+        ]);
+    }
+    if !wide {
+        table.drop_last_columns(2);
+    }
+    let _ = write!(out, "\n{table}");
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_api::types::Counters;
+    use serde_json::json;
+
+    #[test]
+    fn unreachable_voters_are_not_in_sync_and_a_relay_is_not_a_client() {
+        let replica = |state| json!({ "id": "", "node": "", "disk": "", "voter": true, "ready": true, "state": state });
+        let status: VolumeStatus = serde_json::from_value(json!({
+            "name": "db", "id": "", "size_bytes": 4096, "logical_block_bytes": 512,
+            "phase": "active", "state": "serving", "epoch": 1, "generation": 1,
+            "replicas_wanted": 3, "min_replicas": 1, "commit_lsn": 0, "applied_lsn": 0,
+            "sessions": 1, "in_flight": 0, "counters": Counters::default(), "relays": ["node2"],
+            "replicas": [replica("streaming"), replica("unreachable"), replica("lost")],
+        }))
+        .unwrap();
+        let (one, list) = (volume(&status, false), volumes(&[status], false));
+        assert!(list.contains(" 1/3 ") && one.contains("1 of 3 in sync"), "{list}{one}");
+        assert!(one.contains("node2 relays over one connection"), "{one}");
+    }
+}
