@@ -4,13 +4,13 @@
 //! are appended, never reordered or removed.
 
 use crate::{
-    Disk, FeatureLevel, FillLimits, Fullness, LabelReport, Node, PlacementRules, Precondition,
-    ReplicaMember, SchedulingState, SecurityChange, TagOwner, Tags, Volume, VolumeChange,
-    VolumeName,
+    DiskSpec, FeatureLevel, FillLimits, Fullness, LabelReport, NodeSpec, PlacementRules,
+    Precondition, ReplicaMember, SchedulingState, SecurityChange, TagOwner, Tags, VolumeChange,
+    VolumeName, VolumeSummary,
 };
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
 use holdfast_types::{
-    ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
+    AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ pub enum Command {
     /// when both have one name, the older is renamed (see [`Catalogue::apply`]).
     ///
     /// [`Catalogue::apply`]: crate::Catalogue::apply
-    PutNode(Node),
+    PutNode(NodeSpec),
     /// Takes a node and its disks out of the catalogue. It must hold no member of a replica
     /// set and no attachment.
     RemoveNode {
@@ -39,7 +39,7 @@ pub enum Command {
         force: bool,
     },
     /// Adds a disk of a known node, or says its path and capacity anew.
-    PutDisk(Disk),
+    PutDisk(DiskSpec),
     /// Takes a disk that holds no member of a replica set out of the catalogue. Learners and
     /// replicas of deleted volumes on it are given up.
     RemoveDisk {
@@ -220,7 +220,7 @@ pub enum Command {
     /// A disk whose node is gone is on another one now, and its replicas with it.
     MoveDisk {
         /// The disk as it is there.
-        disk: Disk,
+        disk: DiskSpec,
         /// The node that the proposer believes to have it.
         from: NodeId,
     },
@@ -246,7 +246,7 @@ pub enum Command {
     /// older than they are ([`Doubt`](crate::Doubt)). A disk that it does not know is that node's from now on.
     ReportReplicas {
         /// The disk.
-        disk: Disk,
+        disk: DiskSpec,
         /// Its replicas of volumes in doubt.
         replicas: Vec<LabelReport>,
     },
@@ -279,7 +279,7 @@ pub enum Command {
     /// As [`Self::CreateVolume`], with rules for where the replicas are.
     CreateWithPlacement {
         /// The volume. What it becomes only later (epoch, attachment, learners) is taken as of a new one.
-        volume: Box<Volume>,
+        volume: Box<VolumeSummary>,
         /// Its rules.
         rules: PlacementRules,
     },
@@ -372,5 +372,15 @@ pub enum Command {
     RaiseFeatureLevel {
         /// The new level.
         level: FeatureLevel,
+    },
+    /// Makes a node a reader: it relays an attached volume and refuses its clients' writes.
+    /// [`Self::Relay`] for that node ends this, and so does the end of the attachment.
+    AttachReader {
+        /// The attached volume.
+        volume: VolumeId,
+        /// A node that neither holds nor shares the attachment.
+        node: NodeId,
+        /// The attachment number that the proposer believes to be current.
+        attachment: AttachmentNo,
     },
 }

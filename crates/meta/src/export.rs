@@ -5,7 +5,7 @@
 //! in the form in which the group itself stores it. `docs/format/meta.md` describes both.
 
 use crate::raft::{ReplicatedState, snapshot};
-use crate::{Catalogue, Disk, Incarnation, Node, Volume};
+use crate::{Catalogue, Disk, DiskSpec, Incarnation, Node, NodeSpec, Volume, VolumeSummary};
 use holdfast_types::{ClusterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -61,12 +61,12 @@ struct ExportHeader {
 }
 
 #[derive(Serialize)]
-struct ExportOutput<'a> {
+struct ExportOutput {
     #[serde(flatten)]
     head: ExportHeader,
-    nodes: Vec<&'a Node>,
-    disks: Vec<&'a Disk>,
-    volumes: Vec<&'a Volume>,
+    nodes: Vec<NodeSpec>,
+    disks: Vec<DiskSpec>,
+    volumes: Vec<VolumeSummary>,
     catalogue: String,
 }
 
@@ -113,9 +113,9 @@ impl CatalogueExport {
                 incarnation: self.incarnation,
                 log_index: self.log_index,
             },
-            nodes: catalogue.nodes().collect(),
-            disks: catalogue.disks().collect(),
-            volumes: catalogue.volumes().collect(),
+            nodes: catalogue.nodes().map(Node::spec).collect(),
+            disks: catalogue.disks().map(Disk::spec).collect(),
+            volumes: catalogue.volumes().map(Volume::summary).collect(),
             catalogue: hex(&snapshot::encode(&self.state)),
         };
         let (text, value) =
@@ -186,7 +186,7 @@ mod tests {
         let text = |text: &str| text.to_owned();
         let mut catalogue = Catalogue::default();
         catalogue.apply(&Command::InitCluster { cluster }).unwrap();
-        let named = Node {
+        let named = NodeSpec {
             id: node,
             name: text("n1"),
             zone: text(""),

@@ -11,6 +11,7 @@
 mod catalogue;
 mod command;
 mod export;
+mod frozen;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod group;
@@ -19,6 +20,7 @@ mod name;
 mod outcome;
 pub mod placement;
 mod raft;
+mod record;
 pub mod recover;
 pub mod repair_controller;
 mod replica_label;
@@ -29,10 +31,11 @@ pub use catalogue::{
     Attachment, AttachmentGeneration, Catalogue, Disk, DroppedReplica, FillLimits, Fullness,
     LifecyclePhase, Node, PlacementRules, Precondition, RebalanceRequest, ReplicaMember,
     ReplicaMove, ReplicaSet, ReplicaState, RetainReason, SchedulingState, SecurityChange, TagOwner,
-    UnconfirmedVolume, Volume, VolumeChange, ZonePolicy,
+    UnconfirmedVolume, Volume, VolumeChange, VolumeReservations, VolumeTotals, ZonePolicy,
 };
 pub use command::Command;
 pub use export::{CatalogueExport, ExportError};
+pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};
 pub use group::{
     BootstrapMode, BoxFuture, Incarnation, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup,
     MetaStatus, ProposeError, Transport,

@@ -1,6 +1,6 @@
 //! What the catalogue answers to commands. Answers are stored and sent: variants and fields are appended.
 
-use crate::{Disk, Node, Volume, VolumeName};
+use crate::{DiskSpec, NodeSpec, VolumeName, VolumeSummary};
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
     reservations::ReservationError,
@@ -13,11 +13,11 @@ pub enum CommandOutcome {
     /// The cluster has this id.
     Cluster(ClusterId),
     /// The node as it is now.
-    Node(Node),
+    Node(NodeSpec),
     /// The disk as it is now.
-    Disk(Disk),
+    Disk(DiskSpec),
     /// The volume as it is now.
-    Volume(Volume),
+    Volume(VolumeSummary),
     /// What the command removed is no longer there.
     Gone,
     /// The reservations are changed. This is their fence now.

@@ -6,7 +6,7 @@ use crate::{
     ZonePolicy, tag::listed,
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Zones that a message names.
 const NAMED_MAX: usize = 5;
@@ -147,8 +147,8 @@ pub fn satisfies_rules(catalogue: &Catalogue, volume: &Volume) -> bool {
 pub fn accepts(catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
     let duty = catalogue.scheduling_state(disk.node);
     (duty == SchedulingState::Full || within_node && duty == SchedulingState::Cordoned)
-        && !catalogue.is_draining(disk.id)
-        && catalogue.fullness(disk.id) == Fullness::Normal
+        && !disk.draining
+        && disk.fullness == Fullness::Normal
 }
 
 /// Whether a disk could have one of a volume's replicas, as far as the catalogue knows: it has one, or may get
@@ -237,10 +237,11 @@ impl PlacementContext<'_> {
         room: impl Fn(DiskId) -> Option<u64>,
         usable: impl Fn(&Disk) -> bool,
     ) -> Option<(NodeId, DiskId)> {
-        let free = free_bytes(self.catalogue);
         let fits = |disk: &&Disk| usable(disk) && self.allows(disk);
         let best = self.catalogue.disks().filter(fits).min_by_key(|disk| {
-            let promised = free.get(&disk.id).copied().unwrap_or(0);
+            // The space that is left when every volume on the disk fills up; it may be negative.
+            let provisioned = self.catalogue.disk_totals(disk.id).size_bytes.cast_signed();
+            let promised = i128::from(disk.capacity_bytes) - provisioned;
             let free = room(disk.id).map_or(promised, |room| promised.min(i128::from(room)));
             // Volumes are thin: one that does not fit today is a reason to look elsewhere
             // first, not to refuse.
@@ -250,18 +251,4 @@ impl PlacementContext<'_> {
         });
         best.map(|disk| (disk.node, disk.id))
     }
-}
-
-/// What is left of each disk when every volume on it fills up; may be below zero.
-fn free_bytes(catalogue: &Catalogue) -> BTreeMap<DiskId, i128> {
-    let mut free: BTreeMap<_, _> =
-        catalogue.disks().map(|disk| (disk.id, i128::from(disk.capacity_bytes))).collect();
-    for volume in catalogue.volumes() {
-        for member in volume.set.all() {
-            if let Some(left) = free.get_mut(&member.disk) {
-                *left -= i128::from(volume.size_bytes);
-            }
-        }
-    }
-    free
 }

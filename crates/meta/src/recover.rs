@@ -10,8 +10,8 @@ use crate::group::message::{self, Envelope, GroupRequest, GroupResponse};
 use crate::raft::{LogId, Membership, RaftId, ReplicatedState, StoredMembership};
 use crate::store::{MetaStore, ReplayedState};
 use crate::{
-    Catalogue, CatalogueExport, Command, Disk, Incarnation, LabelReport, MetaError, Node, Rejected,
-    ReplicaMember, Transport,
+    Catalogue, CatalogueExport, Command, DiskSpec, Incarnation, LabelReport, MetaError, NodeSpec,
+    Rejected, ReplicaMember, Transport,
 };
 use holdfast_trust::{Grants, TrustStore};
 use holdfast_types::{ClusterId, DiskId, Epoch, NodeId};
@@ -60,10 +60,10 @@ impl CatalogueExport {
     /// With this roll in place of its own. Tokens and clients stay only where they `know` its authority.
     #[must_use]
     pub fn with_trust_store(mut self, roll: TrustStore, know: bool) -> Self {
-        let security = &mut Arc::make_mut(&mut self.state.catalogue).security;
-        security.trust_store = roll;
+        let cluster = Arc::make_mut(&mut self.state.catalogue).cluster_mut();
+        cluster.trust_store = roll;
         if !know {
-            security.grants = Grants::default();
+            cluster.grants = Grants::default();
         }
         self
     }
@@ -109,11 +109,11 @@ pub fn catalogue_from_labels(
     // Its daemon says the rest when it is started.
     let text = String::new;
     let (name, zone, peer, api, nbd) = (node.to_string(), text(), text(), text(), text());
-    catalogue.apply(&Command::PutNode(Node { id: node, name, zone, peer, api, nbd }))?;
+    catalogue.apply(&Command::PutNode(NodeSpec { id: node, name, zone, peer, api, nbd }))?;
     let mut all = Vec::new();
     for FoundDisk { disk, path, replicas } in found {
         let (id, path) = (*disk, path.clone());
-        catalogue.apply(&Command::PutDisk(Disk { id, node, path, capacity_bytes: 0 }))?;
+        catalogue.apply(&Command::PutDisk(DiskSpec { id, node, path, capacity_bytes: 0 }))?;
         all.extend(replicas.iter().filter(is_ours).map(|said| (id, said)));
     }
     // Of two volumes with a name the one that was used later keeps it.

@@ -11,7 +11,9 @@ pub(crate) use queries::REPORT_MAX;
 use crate::peer::{PeerHandler, PeerPool};
 use events::EventLog;
 use holdfast_engine::runtime::{ShardGone, ShardHandle};
-use holdfast_meta::{Catalogue, Command, CommandOutcome, MetaGroup, Node, ProposeError, Volume};
+use holdfast_meta::{
+    Catalogue, Command, CommandOutcome, MetaGroup, NodeSpec, ProposeError, Volume,
+};
 use holdfast_types::{NodeId, VolumeId};
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -25,7 +27,7 @@ pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Cluster {
     /// This node's entry in the catalogue.
-    pub(crate) me: Arc<Node>,
+    pub(crate) me: Arc<NodeSpec>,
     pub(crate) meta: MetaGroup,
     pub(crate) shard: ShardHandle,
     pub(crate) events: EventLog,
@@ -37,7 +39,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(
-        me: Node,
+        me: NodeSpec,
         meta: MetaGroup,
         shard: ShardHandle,
         links: PeerPool,

@@ -25,7 +25,7 @@ use exposure::Exposure;
 use holdfast_io::crashsafe;
 use holdfast_keys::Keyring;
 use holdfast_link::gate::PeerGate;
-use holdfast_meta::{BootstrapMode, Catalogue, Node};
+use holdfast_meta::{BootstrapMode, Catalogue, NodeSpec};
 use holdfast_trust::{
     FAILURES_MAX, FAILURES_SPAN_S, Grant, KeyStore, Token, TokenRateLimiter, TrustError, now_s,
 };
@@ -95,7 +95,7 @@ pub(crate) fn store(data: &DataDir, key_store: &KeyStore) -> Result<(), NodeErro
 pub(crate) fn open_gate(
     config: &SecurityConfig,
     data: &DataDir,
-    me: &Node,
+    me: &NodeSpec,
 ) -> Result<PeerGate, NodeError> {
     let hosts = [&me.peer, &me.api, &me.nbd].into_iter().filter_map(|at| at.rsplit_once(':'));
     let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']'])).chain([me.name.as_str()]);

@@ -13,7 +13,7 @@ use holdfast_io::{
 };
 use holdfast_link::greeting;
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, Disk, Node as MetaNode, Rejected, ReplicaMember,
+    Catalogue, Command, CommandOutcome, DiskSpec, NodeSpec, Rejected, ReplicaMember,
 };
 use holdfast_replica::{
     DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, NewVolume, SlotDigest, SpareSpace,
@@ -185,7 +185,7 @@ impl Cluster {
         let mut members = Vec::new();
         for n in 0..self.nodes.len() {
             let (node, disk) = (node_id(n), self.node(n).disk);
-            self.apply(&Command::PutNode(MetaNode {
+            self.apply(&Command::PutNode(NodeSpec {
                 id: node,
                 name: format!("node-{n}"),
                 zone: String::new(),
@@ -195,7 +195,8 @@ impl Cluster {
             }))
             .unwrap();
             let (path, capacity_bytes) = (format!("/disk{n}"), 1 << 40);
-            self.apply(&Command::PutDisk(Disk { id: disk, node, path, capacity_bytes })).unwrap();
+            self.apply(&Command::PutDisk(DiskSpec { id: disk, node, path, capacity_bytes }))
+                .unwrap();
             members.push(ReplicaMember { replica: replica_id(n), node, disk, ready: false });
         }
         self.apply(&Command::CreateVolume {

@@ -6,8 +6,8 @@
 
 use crate::{Input, Labels, Target};
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, Disk, Node, Precondition, Rejected, ReplicaMember,
-    SchedulingState, Volume, VolumeChange, VolumeName,
+    Catalogue, Command, CommandOutcome, DiskSpec, FeatureLevel, NodeSpec, Precondition, Rejected,
+    ReplicaMember, SchedulingState, Volume, VolumeChange, VolumeName,
     fuzzing::{FuzzStateMachine, ProposalResult, answer, request},
 };
 use holdfast_types::{
@@ -45,6 +45,8 @@ mod mode {
 const COMMANDS_MAX: usize = 400;
 /// Bytes before the body of a snapshot.
 const HEADER_BYTES: usize = 20;
+/// A body is read as each of these: the first and the last positional format, and the tagged one.
+const BODY_VERSIONS: [u32; 3] = [2, 11, 12];
 /// Of an entry behind a snapshot.
 const INDEX: u64 = 1 << 40;
 /// Entries between a proposal and its repetition, at most: more than answers are kept for.
@@ -54,7 +56,10 @@ fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     match input.u8() % mode::COUNT {
         mode::COMMANDS => commands(&mut input, FuzzStateMachine::default(), labels),
-        mode::SNAPSHOT => snapshot(&with_header(input.rest()), labels),
+        mode::SNAPSHOT => {
+            let body = input.rest();
+            BODY_VERSIONS.iter().for_each(|version| snapshot(&with_header(*version, body), labels));
+        }
         mode::RAW => snapshot(input.rest(), labels),
         mode::REQUEST => {
             let message = versioned(input.rest());
@@ -88,9 +93,9 @@ fn versioned(body: &[u8]) -> Vec<u8> {
     message
 }
 
-fn with_header(body: &[u8]) -> Vec<u8> {
+fn with_header(version: u32, body: &[u8]) -> Vec<u8> {
     let mut snapshot = b"HFcatlg\0".to_vec();
-    snapshot.extend(2u32.to_le_bytes());
+    snapshot.extend(version.to_le_bytes());
     snapshot.extend((body.len() as u32).to_le_bytes());
     snapshot.extend(crc32fast::hash(body).to_le_bytes());
     snapshot.extend_from_slice(body);
@@ -109,6 +114,11 @@ fn snapshot(bytes: &[u8], labels: &mut Labels) {
     let again = machine.snapshot();
     let back = FuzzStateMachine::load(&again).map(|machine| machine.snapshot());
     assert!(back.as_ref() == Ok(&again), "a snapshot comes back");
+    if again[8] == 12 {
+        labels.see(format_args!("snapshot: tagged"));
+        let back = FuzzStateMachine::load(&again);
+        assert!(back.is_ok_and(|back| back.catalogue() == machine.catalogue()), "nothing is lost");
+    }
     // What it holds is worked with: every command, with the ids that it knows.
     let known = KnownIds::of(machine.catalogue());
     let mut machine = machine;
@@ -175,11 +185,11 @@ const KINDS: u8 = 14;
 /// From this first byte on they are those that came later: so inputs that were kept mean what they did.
 const LATER: u8 = 240;
 
-fn node(input: &mut Input<'_>, known: &KnownIds) -> Node {
+fn node(input: &mut Input<'_>, known: &KnownIds) -> NodeSpec {
     let id = input.pick(&known.nodes);
     let number = input.u8();
     let text = |front: &str| format!("{front}{}", number % 8);
-    Node {
+    NodeSpec {
         id,
         name: if number == 255 { "a b".to_owned() } else { text("node") },
         zone: if number > 200 { "z".repeat(usize::from(number) + 10) } else { text("z") },
@@ -202,7 +212,7 @@ fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
         3 => {
             let (id, of) = input.pick(&known.disks);
             let of = if input.u8() == 255 { input.pick(&known.nodes) } else { of };
-            Command::PutDisk(Disk {
+            Command::PutDisk(DiskSpec {
                 id,
                 node: of,
                 path: "p".repeat(usize::from(input.u8()) * 20),
@@ -294,7 +304,7 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
                 let (id, from) = input.pick(&known.disks);
                 let node = known.nodes[usize::from(to) % known.nodes.len()];
                 let (path, capacity_bytes) = ("p".to_owned(), generation.get());
-                Command::MoveDisk { disk: Disk { id, node, path, capacity_bytes }, from }
+                Command::MoveDisk { disk: DiskSpec { id, node, path, capacity_bytes }, from }
             }
             (253, at) => {
                 let to = known.nodes[usize::from(at) % known.nodes.len()];
@@ -323,6 +333,15 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
                     read_only => VolumeChange::Attach { node, read_only: read_only == 3 },
                 };
                 Command::Change { volume, expected, change }
+            }
+            (251, 0) => Command::RaiseFeatureLevel { level: FeatureLevel::V3 },
+            (251, at) => {
+                let node = known.nodes[usize::from(at) % known.nodes.len()];
+                Command::AttachReader {
+                    volume,
+                    node,
+                    attachment: AttachmentNo::new(generation.get()),
+                }
             }
             (replicas, min_replicas) => {
                 let (replicas, min_replicas) = (replicas % 9, min_replicas % 4);
@@ -501,6 +520,9 @@ fn seeds() -> Vec<Vec<u8>> {
         step(&[244, 0, 1, 0, 253, at]);
     }
     step(&[244, 0, 3, 0, 253, 3]);
+    // A reader is added, and from here on snapshots are tagged.
+    step(&[244, 0, 0, 0, 251, 4]);
+    step(&[244, 0, 0, 0, 251, 0]);
     // A disk is brought elsewhere, back, and there again by one who has not heard of that.
     for to in [4, 0, 4, 4] {
         step(&[244, 0, 1, 0, 254, to, 0]);
@@ -560,11 +582,15 @@ fn seeds() -> Vec<Vec<u8>> {
         seed.extend_from_slice(&bytes[1..]);
         seeds.push(seed);
     }
-    let pinned: Vec<u8> =
-        golden(include_str!("../../../meta/golden/catalogue-v2.hex")).flatten().collect();
-    let mut seed = vec![mode::SNAPSHOT];
-    seed.extend_from_slice(&pinned[HEADER_BYTES..]);
-    seeds.push(seed);
+    let body_of = |hex| {
+        let body = golden(hex).flatten().skip(HEADER_BYTES);
+        Vec::from_iter([mode::SNAPSHOT].into_iter().chain(body))
+    };
+    let tagged = body_of(include_str!("../../../meta/golden/catalogue-v12.hex"));
+    let unknown_tag = [&tagged[..], &[99, 0, 0, 0, 0, 0]].concat();
+    seeds.push(body_of(include_str!("../../../meta/golden/catalogue-v2.hex")));
+    seeds.push(body_of(include_str!("../../../meta/golden/catalogue-v11.hex")));
+    seeds.extend([tagged, unknown_tag]);
     seeds
 }
 

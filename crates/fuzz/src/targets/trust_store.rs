@@ -9,8 +9,8 @@ use crate::peers::sure;
 use crate::{Input, Labels, Target};
 use holdfast_meta::fuzzing::{FuzzStateMachine, ProposalResult};
 use holdfast_meta::{
-    Catalogue, Command, Disk, LifecyclePhase, Node, PlacementRules, ReplicaMember, ReplicaSet,
-    SecurityChange, Volume,
+    Catalogue, Command, DiskSpec, LifecyclePhase, NodeSpec, PlacementRules, ReplicaMember,
+    ReplicaSet, SecurityChange, VolumeSummary,
 };
 use holdfast_trust::{Authority, Fingerprint, Grant, Right, RotationStep, TrustStoreChange};
 use holdfast_types::{
@@ -83,12 +83,17 @@ fn command(kind: Kind, input: &mut Input<'_>, catalogue: &Catalogue) -> Command 
     let wrapped = |len: u8| "ww".repeat(len.into());
     let [zone, api, nbd] = Default::default();
     let described =
-        Node { id: node, name: name.clone(), zone, peer: format!("h:{second}"), api, nbd };
+        NodeSpec { id: node, name: name.clone(), zone, peer: format!("h:{second}"), api, nbd };
     Command::Security(match kind {
         Kind::PutNode => return Command::PutNode(described),
         Kind::RemoveNode => return Command::RemoveNode { node, force: first > 0 },
         Kind::PutDisk => {
-            return Command::PutDisk(Disk { id: disk, node, path: name, capacity_bytes: 1 << 30 });
+            return Command::PutDisk(DiskSpec {
+                id: disk,
+                node,
+                path: name,
+                capacity_bytes: 1 << 30,
+            });
         }
         Kind::Delete => return Command::DeleteVolume { volume },
         Kind::Renew => {
@@ -139,8 +144,8 @@ fn grant(bits: u8, volume: VolumeId) -> Grant {
     }
 }
 
-fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> Volume {
-    Volume {
+fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> VolumeSummary {
+    VolumeSummary {
         id,
         name: sure(format!("v{name}").parse()),
         size_bytes: 1 << 20,

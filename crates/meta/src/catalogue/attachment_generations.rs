@@ -7,10 +7,9 @@
 //! Earlier releases do not count. So attachments are counted from the first [`Command::AttachNumbered`](crate::Command::AttachNumbered) on, and those of before
 //! have no number until they are taken.
 
-use super::Catalogue;
+use super::{Catalogue, Volume};
 use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// An attachment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,49 +22,11 @@ pub struct AttachmentGeneration {
     pub since: Epoch,
 }
 
-/// The latest attachment of each volume, and the counter that numbers attachments. This is an
-/// optional trailing section of the stored catalogue, omitted when empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AttachmentGenerations {
-    /// The number given last, to whichever volume.
-    last: AttachmentNo,
-    /// The last attachment of each volume, also when that is over.
-    volumes: BTreeMap<VolumeId, AttachmentGeneration>,
-}
-
-impl AttachmentGenerations {
-    /// Whether attachments are not counted yet.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.last == AttachmentNo::ZERO
-    }
-
-    /// A number that nobody has had.
-    pub(super) fn next(&mut self) -> AttachmentNo {
-        // What a peer's snapshot says may be any number.
-        self.last = AttachmentNo::new(self.last.get().saturating_add(1));
-        self.last
-    }
-
-    pub(super) fn begin(&mut self, volume: VolumeId, node: NodeId, since: Epoch) {
-        let number = self.next();
-        self.volumes.insert(volume, AttachmentGeneration { number, node, since });
-    }
-
-    pub(super) fn forget_volume(&mut self, volume: VolumeId) {
-        self.volumes.remove(&volume);
-    }
-
-    /// No number up to this one is given any more.
-    pub(super) fn skip_past(&mut self, number: AttachmentNo) {
-        self.last = self.last.max(number);
-    }
-}
-
 impl Catalogue {
     /// The attachment of a volume, or its last one when it is detached; none if it was never counted.
     #[must_use]
     pub fn attachment_generation(&self, volume: VolumeId) -> Option<AttachmentGeneration> {
-        self.attachment_generations.volumes.get(&volume).copied()
+        self.volume(volume)?.attachment_generation
     }
 
     /// The number of that, or zero.
@@ -79,6 +40,19 @@ impl Catalogue {
     /// with nodes of earlier releases.
     #[must_use]
     pub fn last_attachment_no(&self) -> AttachmentNo {
-        self.attachment_generations.last
+        self.last_attachment_no
+    }
+
+    pub(super) fn next_attachment_no(&mut self) -> AttachmentNo {
+        // A peer's snapshot may contain any number.
+        self.last_attachment_no =
+            AttachmentNo::new(self.last_attachment_no.get().saturating_add(1));
+        self.last_attachment_no
+    }
+
+    /// Gives `volume` a new attachment number, which belongs to `node`.
+    pub(super) fn begin_attachment(&mut self, volume: &mut Volume, node: NodeId) {
+        let (number, since) = (self.next_attachment_no(), volume.epoch);
+        volume.attachment_generation = Some(AttachmentGeneration { number, node, since });
     }
 }

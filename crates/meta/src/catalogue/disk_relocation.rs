@@ -5,53 +5,54 @@
 //! and the other is refused. An engine that counts on a replica where it was is not to go on with a copy
 //! there: what it was granted is void.
 
-use super::{Catalogue, DroppedReplica, LifecyclePhase, ReplicaMember, Volume, limits::check_disk};
-use crate::{CommandOutcome, Disk, Rejected};
+use super::{Catalogue, LifecyclePhase, ReplicaMember, Volume, limits::check_disk};
+use crate::{CommandOutcome, DiskSpec, Rejected};
 use holdfast_types::{DiskId, NodeId};
 
 impl Catalogue {
     pub(super) fn move_disk(
         &mut self,
-        disk: &Disk,
+        disk: &DiskSpec,
         from: NodeId,
     ) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
-        if !self.nodes.contains_key(&disk.node) {
-            return Err(Rejected::NoNode(disk.node));
+        self.known_node(disk.node)?;
+        let held = self.known_disk(disk.id)?.clone();
+        if held.node == disk.node {
+            // The command is a retry.
+            return Ok(CommandOutcome::Disk(held.spec()));
         }
-        match self.disks.get(&disk.id) {
-            None => return Err(Rejected::NoDisk(disk.id)),
-            // A repetition.
-            Some(held) if held.node == disk.node => return Ok(CommandOutcome::Disk(held.clone())),
-            Some(held) if held.node != from => {
-                return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
-            }
-            Some(_) => {}
+        if held.node != from {
+            return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
         }
-        if let Some(volume) = self.volumes().find(|volume| has_colocated_members(volume, disk)) {
+        let volumes: Vec<Volume> = self.volumes_on_disk(disk.id).cloned().collect();
+        if let Some(volume) = volumes.iter().find(|volume| has_colocated_members(volume, disk)) {
             return Err(Rejected::Members(format!(
                 "volume {} has a voting replica on this disk and another replica on that node; \
                  move the disk to a node that has none",
                 volume.name
             )));
         }
-        // What is in doubt is compared by the generation that it had, and no engine counts on it.
-        let is_certain = |volume: &Volume| !self.unconfirmed.contains(volume.id);
-        let dropped: Vec<DroppedReplica> = self
-            .volumes
-            .values_mut()
-            .flat_map(|volume| relocate_replica(volume, disk.id, disk.node, is_certain(volume)))
-            .collect();
-        dropped.iter().for_each(|dropped| self.placement.forget_replica(dropped.copy.replica));
-        self.repair_state.drop_all(dropped.into_iter());
-        self.repair_state.follow_disk(disk.id, disk.node);
-        self.disks.insert(disk.id, disk.clone());
+        for mut volume in volumes {
+            if let Some(dropped) = relocate_replica(&mut volume, disk.id, disk.node) {
+                volume.replica_moves.remove(&dropped.replica);
+                self.mark_dropped(volume.id, [dropped]);
+            }
+            self.volumes.put(volume);
+        }
+        // The new node has to confirm the deletion of the disk's dropped replicas.
+        let dropped: Vec<_> =
+            self.dropped().filter(|it| it.copy.disk == disk.id).copied().collect();
+        for it in dropped {
+            self.mark_dropped(it.volume, [ReplicaMember { node: disk.node, ..it.copy }]);
+        }
+        self.disks.put(disk.id, held.with_spec(disk.clone()));
         Ok(CommandOutcome::Disk(disk.clone()))
     }
 }
 
 /// Whether two members would be on one node.
-fn has_colocated_members(volume: &Volume, disk: &Disk) -> bool {
+fn has_colocated_members(volume: &Volume, disk: &DiskSpec) -> bool {
     let counts = |on: &dyn Fn(&ReplicaMember) -> bool| volume.set.members.iter().any(on);
     volume.phase == LifecyclePhase::Active
         && counts(&|copy| copy.disk == disk.id)
@@ -60,17 +61,13 @@ fn has_colocated_members(volume: &Volume, disk: &Disk) -> bool {
 
 /// A volume's copy on that disk is on node `to` now. What has to go for it, if anything: of two copies
 /// on a node the one that counts stays, or else the one that was there.
-fn relocate_replica(
-    volume: &mut Volume,
-    disk: DiskId,
-    to: NodeId,
-    is_certain: bool,
-) -> Option<DroppedReplica> {
-    let (id, set) = (volume.id, &mut volume.set);
+fn relocate_replica(volume: &mut Volume, disk: DiskId, to: NodeId) -> Option<ReplicaMember> {
+    let set = &mut volume.set;
     let counts = set.members.iter().any(|copy| copy.disk == disk);
-    let here = set.members.iter_mut().chain(&mut set.learners).find(|copy| copy.disk == disk)?;
+    let here = set.all_mut().find(|copy| copy.disk == disk)?;
     here.node = to;
-    if volume.phase == LifecyclePhase::Deleting || !is_certain {
+    // An unconfirmed set keeps its generation for comparison with the labels, and has no engine.
+    if volume.phase == LifecyclePhase::Deleting || volume.unconfirmed.is_some() {
         return None;
     }
     set.generation = set.generation.next();
@@ -80,5 +77,5 @@ fn relocate_replica(
     let beside = set.all().any(|copy| copy.disk != disk && copy.node == to);
     let goes = |copy: &ReplicaMember| copy.node == to && (copy.disk == disk) != counts;
     let at = set.learners.iter().position(goes).filter(|_| beside)?;
-    Some(DroppedReplica { volume: id, copy: set.learners.remove(at) })
+    Some(set.learners.remove(at))
 }

@@ -3,26 +3,12 @@
 use super::{Catalogue, ReplicaMember};
 use crate::{CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::{DiskId, Generation, VolumeId};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-
-/// The last section of a snapshot. It is written from feature level 3 on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Drains {
-    disks: BTreeSet<DiskId>,
-}
-
-impl Drains {
-    pub(super) fn forget_disk(&mut self, disk: DiskId) {
-        self.disks.remove(&disk);
-    }
-}
 
 impl Catalogue {
     /// Whether an operator asked to empty this disk.
     #[must_use]
     pub fn is_draining(&self, disk: DiskId) -> bool {
-        self.drains.disks.contains(&disk)
+        self.disk(disk).is_some_and(|disk| disk.draining)
     }
 
     /// Whether every node supports disk drains and moves within a node.
@@ -36,18 +22,18 @@ impl Catalogue {
         disk: DiskId,
         draining: bool,
     ) -> Result<CommandOutcome, Rejected> {
-        let known = self.disks.get(&disk).cloned().ok_or(Rejected::NoDisk(disk))?;
-        self.raise_feature_level(FeatureLevel::V3);
-        if draining {
-            self.drains.disks.insert(disk);
-        } else if self.drains.disks.remove(&disk) {
+        let was_draining =
+            self.update_disk(disk, |it| std::mem::replace(&mut it.draining, draining))?;
+        if was_draining && !draining {
             // Unfinished moves are cancelled; the repair controller then drops their learners.
-            let members = self.volumes.values().flat_map(|volume| &volume.set.members);
-            for copy in members.filter(|copy| copy.disk == disk) {
-                self.placement.forget_replica(copy.replica);
+            for mut volume in self.volumes_on_disk(disk).cloned().collect::<Vec<_>>() {
+                for copy in volume.set.members.iter().filter(|copy| copy.disk == disk) {
+                    volume.replica_moves.remove(&copy.replica);
+                }
+                self.volumes.put(volume);
             }
         }
-        Ok(CommandOutcome::Disk(known))
+        Ok(CommandOutcome::Disk(self.known_disk(disk)?.spec()))
     }
 
     pub(super) fn move_within_node(
@@ -56,7 +42,8 @@ impl Catalogue {
         generation: Generation,
         member: ReplicaMember,
     ) -> Result<CommandOutcome, Rejected> {
-        let others = self.active(volume)?.set.all().filter(|copy| copy.replica != member.replica);
+        let held = self.active(volume)?;
+        let others = held.set.all().filter(|copy| copy.replica != member.replica);
         let on_node: Vec<ReplicaMember> =
             others.filter(|copy| copy.node == member.node).copied().collect();
         let old = match on_node.as_slice() {
@@ -66,8 +53,6 @@ impl Catalogue {
                 return Err(Rejected::Members(cause.to_owned()));
             }
         };
-        let added = self.add_replica(volume, generation, member, Some(old))?;
-        self.raise_feature_level(FeatureLevel::V3);
-        Ok(added)
+        self.add_replica(volume, generation, member, Some(old))
     }
 }

@@ -1,7 +1,8 @@
 //! The catalogue's feature level (ADR 0046).
 
-use super::Catalogue;
-use crate::{CommandOutcome, FeatureLevel};
+use super::{Catalogue, Cluster, Disk, IndexKey, Node};
+use crate::FeatureLevel;
+use holdfast_types::AttachmentNo;
 
 impl Catalogue {
     /// The level that every node must support to follow this catalogue.
@@ -11,8 +12,8 @@ impl Catalogue {
     /// on the difference between levels 1 and 2.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
-        if self.stored_level >= FeatureLevel::V3 {
-            self.stored_level
+        if self.cluster.stored_level >= FeatureLevel::V3 {
+            self.cluster.stored_level
         } else if self.has_level_2_state() {
             FeatureLevel::V2
         } else {
@@ -22,19 +23,12 @@ impl Catalogue {
 
     /// Whether the catalogue holds anything that a snapshot of release 0.1 has no place for.
     fn has_level_2_state(&self) -> bool {
-        !(self.attachment_generations.is_empty()
-            && self.repair_state.is_empty()
-            && self.routes.is_empty()
-            && self.reservation_tables.is_empty()
-            && self.unconfirmed.is_empty()
-            && self.placement.is_empty()
-            && self.usage.is_empty()
-            && self.security.is_empty())
-    }
-
-    pub(super) fn raise_feature_level(&mut self, level: FeatureLevel) -> CommandOutcome {
-        // Only nodes of level 3 or higher can decode the command.
-        self.stored_level = self.stored_level.max(level).max(FeatureLevel::V3);
-        CommandOutcome::Done
+        let Cluster { id, removed, .. } = self.cluster.as_ref();
+        self.last_attachment_no != AttachmentNo::ZERO
+            || self.dropped.len() > 0
+            || self.volumes.find(IndexKey::Level2).next().is_some()
+            || *self.cluster != Cluster { id: *id, removed: removed.clone(), ..Cluster::default() }
+            || self.nodes().any(|node| *node != Node::from(node.spec()))
+            || self.disks().any(|disk| *disk != Disk::from(disk.spec()))
     }
 }

@@ -1,8 +1,8 @@
 //! What the catalogue accepts at most: it is in every node's memory and in every
 //! snapshot, so each of its lists and texts has a bound.
 
-use super::FillLimits;
-use crate::{Disk, Node, Rejected, Tags};
+use super::{Catalogue, FillLimits, SecurityChange, VolumeChange};
+use crate::{Command, DiskSpec, FeatureLevel, NodeSpec, Rejected, Tags};
 
 /// Most nodes: ten times the clusters that this design is for.
 pub(super) const NODES_MAX: usize = 1024;
@@ -20,6 +20,9 @@ pub(super) const MEMBERS_MAX: usize = 7;
 pub(super) const COPIES_MAX: usize = 2 * MEMBERS_MAX;
 /// Most replicas that are not confirmed gone.
 pub(super) const DROPPED_MAX: usize = VOLUMES_MAX;
+/// The size to which users may grow the nodes, disks and volumes. It is half of a snapshot's limit.
+/// The other half is for grants, cached results, and the changes that repair and failover need.
+const STORED_BYTES_MAX: usize = crate::raft::snapshot::BODY_BYTES_MAX / 2;
 /// A volume is whole blocks.
 const SIZE_UNIT: u64 = holdfast_types::BLOCK_BYTES as u64;
 /// Longest host name, and so longest node name (RFC 1123 §2.1).
@@ -30,6 +33,37 @@ const ADDRESS_BYTES_MAX: usize = HOST_BYTES_MAX + 6;
 const TAGS_MAX: usize = 32;
 /// Longest path that the kernel takes (`PATH_MAX`).
 const PATH_BYTES_MAX: usize = 4096;
+
+impl Catalogue {
+    fn stored_bytes(&self) -> usize {
+        self.nodes.stored_bytes() + self.disks.stored_bytes() + self.volumes.by_id().stored_bytes()
+    }
+
+    /// Refuses a user's `command` if its result, `next`, has grown beyond [`STORED_BYTES_MAX`].
+    pub(super) fn check_growth(&self, command: &Command, next: &Self) -> Result<(), Rejected> {
+        let can_be_refused = matches!(
+            command,
+            Command::PutDisk(_)
+                | Command::CreateVolume { .. }
+                | Command::CreateWithPlacement { .. }
+                | Command::Security(SecurityChange::CreateEncrypted { .. })
+                | Command::DeclareTags { .. }
+                | Command::ChangeTags { .. }
+                | Command::SetPlacementRules { .. }
+                | Command::Reserve { .. }
+                | Command::Relay { .. }
+                | Command::AttachReader { .. }
+                | Command::Change { change: VolumeChange::Share { .. }, .. }
+        );
+        // Nodes of lower levels have no such limit, and all nodes must decide alike.
+        let applies = can_be_refused && self.cluster.stored_level >= FeatureLevel::V3;
+        if applies && next.stored_bytes() > self.stored_bytes().max(STORED_BYTES_MAX) {
+            let mib = STORED_BYTES_MAX >> 20;
+            return Err(Rejected::Full(format!("{mib} MiB of nodes, disks and volumes")));
+        }
+        Ok(())
+    }
+}
 
 pub(super) fn check_size(size_bytes: u64) -> Result<(), Rejected> {
     let no = |cause: &str| Err(Rejected::Geometry(cause.to_owned()));
@@ -49,7 +83,7 @@ pub(super) fn check_block(logical_block_bytes: u32) -> Result<(), Rejected> {
     }
 }
 
-pub(super) fn check_node(node: &Node) -> Result<(), Rejected> {
+pub(super) fn check_node(node: &NodeSpec) -> Result<(), Rejected> {
     let plain = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'.' | b'_');
     let label = |text: &str| text.len() <= HOST_BYTES_MAX && text.bytes().all(plain);
     if node.name.is_empty() || !label(&node.name) {
@@ -74,7 +108,7 @@ pub(super) fn check_node(node: &Node) -> Result<(), Rejected> {
     Ok(())
 }
 
-pub(super) fn check_disk(disk: &Disk) -> Result<(), Rejected> {
+pub(super) fn check_disk(disk: &DiskSpec) -> Result<(), Rejected> {
     if disk.path.len() > PATH_BYTES_MAX {
         return Err(Rejected::Text(format!("a path must not exceed {PATH_BYTES_MAX} bytes")));
     }

@@ -2,7 +2,7 @@
 
 use super::limits::{DISKS_MAX, NODES_MAX, REMOVED_MAX, check_capacity, check_disk, check_node};
 use super::{Catalogue, LifecyclePhase, ReplicaMember, Volume};
-use crate::{CommandOutcome, Disk, Node, Rejected};
+use crate::{CommandOutcome, DiskSpec, NodeSpec, Rejected};
 use holdfast_types::{ClusterId, DiskId, NodeId};
 
 /// How many volumes a rejection names.
@@ -15,16 +15,16 @@ pub(super) fn lost_name(node: NodeId) -> String {
 
 impl Catalogue {
     pub(super) fn init_cluster(&mut self, cluster: ClusterId) -> Result<CommandOutcome, Rejected> {
-        match self.cluster {
+        match self.cluster() {
             Some(held) if held != cluster => Err(Rejected::Cluster(held)),
             _ => {
-                self.cluster = Some(cluster);
+                self.cluster_mut().id = Some(cluster);
                 Ok(CommandOutcome::Cluster(cluster))
             }
         }
     }
 
-    pub(super) fn put_node(&mut self, node: &Node) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn put_node(&mut self, node: &NodeSpec) -> Result<CommandOutcome, Rejected> {
         check_node(node)?;
         if self.was_removed(node.id) {
             return Err(Rejected::Removed(node.id));
@@ -34,19 +34,21 @@ impl Catalogue {
             None => None,
             // It advertises the very address of its namesake: the same machine under a new
             // identity, because its data was wiped. The old identity makes room for it.
-            Some(old) if old.peer == node.peer && !old.peer.is_empty() => Some(old.id),
+            Some(old) if old.peer == node.peer && !old.peer.is_empty() => Some(old.clone()),
             Some(old) => {
                 return Err(Rejected::NodeNameTaken { name: node.name.clone(), holder: old.id });
             }
         };
-        if !self.nodes.contains_key(&node.id) {
+        if self.node(node.id).is_none() {
             check_capacity(self.nodes.len(), NODES_MAX, "nodes")?;
         }
-        if let Some(old) = replaced.and_then(|id| self.nodes.get_mut(&id)) {
+        if let Some(mut old) = replaced {
             // Whole ids never collide. A node's name is a label, not its identity.
             old.name = lost_name(old.id);
+            self.nodes.put(old.id, old);
         }
-        self.nodes.insert(node.id, node.clone());
+        let held = self.node(node.id).cloned().unwrap_or_default();
+        self.nodes.put(node.id, held.with_spec(node.clone()));
         Ok(CommandOutcome::Node(node.clone()))
     }
 
@@ -55,14 +57,13 @@ impl Catalogue {
         node: NodeId,
         force: bool,
     ) -> Result<CommandOutcome, Rejected> {
-        if !self.nodes.contains_key(&node) {
+        if self.node(node).is_none() {
             return Ok(CommandOutcome::Gone);
         }
         let holds = |volume: &&Volume| {
-            volume.attached.is_some_and(|at| at.node == node)
-                || self.is_shared(volume.id) && self.users(volume).contains_key(&node)
+            volume.attached.is_some_and(|at| at.node == node) || volume.shares.contains_key(&node)
         };
-        if let Some(volume) = self.volumes().find(holds) {
+        if let Some(volume) = self.volumes_on(node).find(holds) {
             return Err(Rejected::HoldsAttachment(volume.name.clone()));
         }
         let on_node = |member: &ReplicaMember| member.node == node;
@@ -71,31 +72,34 @@ impl Catalogue {
         let disks: Vec<DiskId> =
             self.disks().filter(|disk| disk.node == node).map(|disk| disk.id).collect();
         disks.into_iter().for_each(|disk| self.forget_disk(disk));
-        self.nodes.remove(&node);
-        self.placement.forget_node(node);
-        self.repair_state.forget_node(node);
-        self.routes.forget_node(node);
-        if self.removed.len() == REMOVED_MAX {
-            self.removed.pop_front();
+        self.nodes.remove(node);
+        for mut volume in self.volumes_on(node).cloned().collect::<Vec<_>>() {
+            volume.maintenance_node.take_if(|at| *at == node);
+            volume.engine_move.take_if(|to| *to == node);
+            volume.set_relay(node, false);
+            self.volumes.put(volume);
         }
-        self.removed.push_back(node);
+        let removed = &mut self.cluster_mut().removed;
+        if removed.len() == REMOVED_MAX {
+            removed.pop_front();
+        }
+        removed.push_back(node);
         Ok(CommandOutcome::Gone)
     }
 
-    pub(super) fn put_disk(&mut self, disk: &Disk) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn put_disk(&mut self, disk: &DiskSpec) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
-        if !self.nodes.contains_key(&disk.node) {
-            return Err(Rejected::NoNode(disk.node));
-        }
-        match self.disks.get(&disk.id) {
+        self.known_node(disk.node)?;
+        match self.disk(disk.id).cloned() {
             Some(held) if held.node != disk.node => {
                 return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
             }
-            Some(_) => {}
-            None => check_capacity(self.disks.len(), DISKS_MAX, "disks")?,
-        }
-        if self.disks.insert(disk.id, disk.clone()).is_none() {
-            self.resolve_replica_locations();
+            Some(held) => self.disks.put(disk.id, held.with_spec(disk.clone())),
+            None => {
+                check_capacity(self.disks.len(), DISKS_MAX, "disks")?;
+                self.disks.put(disk.id, disk.clone().into());
+                self.resolve_replica_locations();
+            }
         }
         Ok(CommandOutcome::Disk(disk.clone()))
     }
@@ -109,9 +113,12 @@ impl Catalogue {
     }
 
     fn forget_disk(&mut self, disk: DiskId) {
-        self.disks.remove(&disk);
-        self.placement.forget_disk(disk);
-        self.drains.forget_disk(disk);
+        self.disks.remove(disk);
+        for mut volume in self.select(|volume| volume.replica_moves.values().any(|to| *to == disk))
+        {
+            volume.replica_moves.retain(|_, to| *to != disk);
+            self.volumes.put(volume);
+        }
     }
 
     /// Whether what `on` selects holds no member of a set (unless `spare`: nor anything else).
@@ -138,18 +145,17 @@ impl Catalogue {
 
     /// Drops learners and unconfirmed replicas of deleted volumes that `on` selects.
     fn abandon_replicas(&mut self, on: impl Fn(&ReplicaMember) -> bool) {
-        self.repair_state.abandon_dropped(&on);
-        for copy in self.volumes.values().flat_map(|volume| volume.set.all()) {
-            if on(copy) {
-                self.placement.forget_replica(copy.replica);
+        let abandoned: Vec<_> = self.dropped().map(|dropped| dropped.copy).filter(&on).collect();
+        abandoned.iter().for_each(|copy| self.dropped.remove(copy.replica));
+        for mut volume in self.select(|volume| volume.set.all().any(&on)) {
+            for copy in volume.set.all().filter(|copy| on(copy)) {
+                volume.replica_moves.remove(&copy.replica);
             }
-        }
-        self.volumes.retain(|_, volume| {
             volume.set.learners.retain(|member| !on(member));
             if volume.phase == LifecyclePhase::Deleting {
                 volume.set.members.retain(|member| !on(member));
             }
-            volume.phase == LifecyclePhase::Active || volume.set.all().next().is_some()
-        });
+            self.store_or_remove(volume);
+        }
     }
 }

@@ -77,14 +77,14 @@ impl Catalogue {
         {
             return Ok(CommandOutcome::Gone);
         }
-        let held = self.active(volume)?.clone();
+        let held = self.active(volume)?;
         if self.is_done(&held, expected, change) {
-            return Ok(CommandOutcome::Volume(held));
+            return Ok(CommandOutcome::Volume(held.summary()));
         }
         self.compare(&held, expected)?;
         match change {
             VolumeChange::Attach { node, read_only } => {
-                self.take(volume, Attachment { node, read_only })
+                self.attach(volume, Attachment { node, read_only }, true)
             }
             VolumeChange::Detach => self.detach(volume),
             VolumeChange::Delete => self.delete_volume(volume),
@@ -139,11 +139,6 @@ impl Catalogue {
             }
             _ => {}
         }
-        match expected.epoch {
-            Some(expected) if expected != held.epoch => {
-                Err(Rejected::EpochMoved { held: held.epoch, expected })
-            }
-            _ => Ok(()),
-        }
+        expected.epoch.map_or(Ok(()), |epoch| held.check_epoch(epoch))
     }
 }

@@ -6,8 +6,7 @@
 //! then no engine asks it, and it would refuse the new history.
 
 use super::{
-    Catalogue, DroppedReplica, ReplicaMember, ReplicaSet, Volume, limits::DROPPED_MAX,
-    limits::check_capacity,
+    Catalogue, ReplicaMember, ReplicaSet, Volume, limits::DROPPED_MAX, limits::check_capacity,
 };
 use crate::{Command, CommandOutcome, LabelReport, Rejected, ReplicaLabel};
 use holdfast_types::{
@@ -30,12 +29,12 @@ impl Catalogue {
     ) -> Result<Vec<Command>, Rejected> {
         let (mut after, replica) = (self.clone(), from.replica);
         let mut steps = Vec::new();
-        if self.dropped().any(|dropped| dropped.copy.replica == replica) {
+        if self.dropped.get(replica).is_some() {
             steps.push(Command::ReplicaGone { volume, replica });
         }
         let held = after.active(volume)?;
         if held.set.all().all(|copy| copy.replica != replica) {
-            steps.extend(self.relist(held, from)?);
+            steps.extend(self.relist(&held, from)?);
         }
         for step in &steps {
             after.apply(step)?;
@@ -53,7 +52,7 @@ impl Catalogue {
         let (volume, replica, mut generation) = (held.id, member.replica, held.set.generation);
         if let Some(doubt) = self.unconfirmed_volume(volume) {
             // The set of an unconfirmed volume changes only when a replica reports a later one.
-            let disk = self.disk(member.disk).ok_or(Rejected::NoDisk(member.disk))?.clone();
+            let disk = self.known_disk(member.disk)?.spec();
             let mut later = held.clone();
             later.set.generation = generation.next();
             later.set.learners.push(member);
@@ -86,15 +85,12 @@ impl Catalogue {
         replica: ReplicaId,
         history: HistoryId,
     ) -> Result<CommandOutcome, Rejected> {
-        let dropped = self.repair_state.dropped().count();
-        let held = self.active(volume)?;
+        let mut held = self.active(volume)?;
         if held.history == history {
             // A repetition: ids of histories are drawn, and never come again.
-            return Ok(CommandOutcome::Volume(held.clone()));
+            return Ok(CommandOutcome::Volume(held.summary()));
         }
-        if held.epoch != epoch {
-            return Err(Rejected::EpochMoved { held: held.epoch, expected: epoch });
-        }
+        held.check_epoch(epoch)?;
         if held.set.generation != generation {
             let (held, expected) = (held.set.generation, generation);
             return Err(Rejected::GenerationMoved { held, expected });
@@ -107,7 +103,7 @@ impl Catalogue {
             return Err(Rejected::Members(cause.to_owned()));
         }
         let lost: Vec<_> = held.set.all().filter(|copy| copy.replica != replica).copied().collect();
-        let room_for = (dropped + lost.len()).saturating_sub(1);
+        let room_for = (self.dropped.len() + lost.len()).saturating_sub(1);
         check_capacity(room_for, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
         held.history = history;
         // Nobody is granted this one: the replica promises it when it takes the history.
@@ -118,19 +114,16 @@ impl Catalogue {
             false => (Vec::new(), lost),
         };
         held.set = ReplicaSet { generation, members: vec![kept], learners };
-        let now = held.clone();
-        // People have decided.
-        self.unconfirmed.forget(volume);
-        self.repair_state.end_maintenance(volume);
-        self.placement.cancel_moves(volume);
-        // Whoever had the volume open knows data that is gone now.
-        if let (Some(attachment_generation), true) =
-            (self.attachment_generation(volume), now.attached.is_some())
-        {
-            self.attachment_generations.begin(volume, attachment_generation.node, now.epoch);
-            self.renumber_shares(volume);
+        // The operator has decided which replica is current.
+        held.unconfirmed = None;
+        held.maintenance_node = None;
+        held.replica_moves.clear();
+        // Connected clients may have seen data that is lost now, so their numbers expire.
+        if let Some(last) = held.attachment_generation.filter(|_| held.attached.is_some()) {
+            self.begin_attachment(&mut held, last.node);
+            held.shares.values_mut().for_each(|number| *number = self.next_attachment_no());
         }
-        self.repair_state.drop_all(lost.into_iter().map(|copy| DroppedReplica { volume, copy }));
-        Ok(CommandOutcome::Volume(now))
+        self.mark_dropped(volume, lost);
+        Ok(self.store(held))
     }
 }

@@ -11,42 +11,27 @@ use holdfast_types::{
     reservations::{InitiatorNexus, ReservationChange, Reservations},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::sync::LazyLock;
 
 /// Longest name of an initiator (RFC 7143, 4.2.7.1).
 const INITIATOR_BYTES_MAX: usize = 223;
 /// What a volume has that nobody ever reserved.
 static NOTHING: LazyLock<Reservations> = LazyLock::new(Reservations::default);
 
-/// The persistent reservations of each volume, and how far its engine has enforced them. This is an
-/// optional trailing section of the stored catalogue, omitted when empty.
+/// The persistent reservations of a volume, and how far its engine has enforced them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReservationTables {
-    volumes: BTreeMap<VolumeId, VolumeReservations>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct VolumeReservations {
+pub struct VolumeReservations {
     table: Reservations,
-    /// By the engine with which epoch, and up to which fence.
+    /// The epoch of the engine that reported last, and the fence that it has reached.
     enforced: Option<(Epoch, u64)>,
-}
-
-impl ReservationTables {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.volumes.is_empty()
-    }
-
-    pub(super) fn forget_volume(&mut self, volume: VolumeId) {
-        self.volumes.remove(&volume);
-    }
 }
 
 impl Catalogue {
     /// The persistent reservations of a volume.
     #[must_use]
     pub fn reservations(&self, volume: VolumeId) -> &Reservations {
-        self.reservation_tables.volumes.get(&volume).map_or(&NOTHING, |claim| &claim.table)
+        let held = self.volume(volume).and_then(|volume| volume.reservations.as_ref());
+        held.map_or(&NOTHING, |held| &held.table)
     }
 
     /// Whether nobody can do any more what reservations of the volume took away up to `fence`: its engine says
@@ -54,8 +39,7 @@ impl Catalogue {
     #[must_use]
     pub fn enforces(&self, volume: VolumeId, fence: u64) -> bool {
         let Some(held) = self.volume(volume) else { return true };
-        let enforced =
-            self.reservation_tables.volumes.get(&volume).and_then(|claim| claim.enforced);
+        let enforced = held.reservations.as_ref().and_then(|it| it.enforced);
         fence == 0
             || held.attached.is_none()
             || enforced.is_some_and(|(epoch, up_to)| epoch == held.epoch && up_to >= fence)
@@ -71,12 +55,13 @@ impl Catalogue {
             let cause = format!("an initiator name must not exceed {INITIATOR_BYTES_MAX} bytes");
             return Err(Rejected::Text(cause));
         }
-        self.active(volume)?;
+        let mut held = self.active(volume)?;
         let mut table = self.reservations(volume).clone();
         table.apply(by, change).map_err(Rejected::Reservation)?;
         let fence = table.fence;
         if table != *self.reservations(volume) {
-            self.reservation_tables.volumes.entry(volume).or_default().table = table;
+            held.reservations.get_or_insert_default().table = table;
+            self.volumes.put(held);
         }
         Ok(CommandOutcome::Reserved { fence })
     }
@@ -87,16 +72,14 @@ impl Catalogue {
         epoch: Epoch,
         fence: u64,
     ) -> Result<CommandOutcome, Rejected> {
-        let held = self.active(volume)?.epoch;
-        if held != epoch {
-            return Err(Rejected::EpochMoved { held, expected: epoch });
+        let mut held = self.active(volume)?;
+        held.check_epoch(epoch)?;
+        if let Some(VolumeReservations { table, enforced }) = &mut held.reservations {
+            let before = enforced.filter(|(by, _)| *by == epoch).map_or(0, |(_, up_to)| up_to);
+            // An engine cannot have enforced a fence that the catalogue has not reached.
+            *enforced = Some((epoch, fence.min(table.fence).max(before)));
         }
-        if let Some(claim) = self.reservation_tables.volumes.get_mut(&volume) {
-            let before =
-                claim.enforced.filter(|(by, _)| *by == epoch).map_or(0, |(_, up_to)| up_to);
-            // Nobody enforces what was not decided.
-            claim.enforced = Some((epoch, fence.min(claim.table.fence).max(before)));
-        }
+        self.volumes.put(held);
         Ok(CommandOutcome::Reserved { fence })
     }
 }

@@ -56,7 +56,7 @@ impl Catalogue {
         (volume, replica): (VolumeId, ReplicaId),
         suspect: bool,
     ) -> Option<DroppedReplica> {
-        let dropped = self.dropped().find(|it| (it.copy.disk, it.copy.replica) == (disk, replica));
+        let dropped = self.dropped.get(replica).filter(|it| it.copy.disk == disk);
         dropped.copied().or_else(|| self.reappeared_replica(disk, (volume, replica), suspect))
     }
 

@@ -5,60 +5,35 @@
 //! clients stay: its node is told where it shall go, answers what is under way, lets go, and says so;
 //! from then on it relays. To attach a volume anew shuts all others out.
 
-use super::{Attachment, Catalogue, Volume};
-use crate::{CommandOutcome, Rejected};
-use holdfast_types::{Epoch, NodeId, VolumeId};
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use super::{Attachment, Catalogue, IndexKey, Volume};
+use crate::{CommandOutcome, Precondition, Rejected};
+use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
 
-/// The nodes that relay each volume, and pending engine moves. This is an optional trailing section
-/// of the stored catalogue, omitted when empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RoutingState {
-    /// Who relays each volume.
-    relays: BTreeMap<VolumeId, BTreeSet<NodeId>>,
-    /// Where engines shall go.
-    moves: BTreeMap<VolumeId, NodeId>,
-}
-
-impl RoutingState {
-    pub(crate) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
-    /// It is served by nobody, or by one node alone.
-    pub(super) fn forget_volume(&mut self, volume: VolumeId) {
-        self.relays.remove(&volume);
-        self.moves.remove(&volume);
-    }
-
-    pub(super) fn forget_node(&mut self, node: NodeId) {
-        self.moves.retain(|_, to| *to != node);
-        self.relays.retain(|_, nodes| {
-            nodes.remove(&node);
-            !nodes.is_empty()
-        });
-    }
-
-    pub(super) fn set_relays(&mut self, volume: VolumeId, node: NodeId, relays: bool) {
-        let nodes = self.relays.entry(volume).or_default();
-        let _ = if relays { nodes.insert(node) } else { nodes.remove(&node) };
-        if nodes.is_empty() {
-            self.relays.remove(&volume);
+impl Volume {
+    pub(super) fn set_relay(&mut self, node: NodeId, relays: bool) {
+        if relays {
+            self.relays.insert(node);
+        } else {
+            self.relays.remove(&node);
+            self.readers.remove(&node);
         }
+    }
+
+    fn attachment(&self) -> Result<Attachment, Rejected> {
+        self.attached.ok_or(Rejected::NotAttached(None))
     }
 }
 
 impl Catalogue {
     /// The nodes that relay a volume.
     pub fn relays(&self, volume: VolumeId) -> impl Iterator<Item = NodeId> {
-        self.routes.relays.get(&volume).into_iter().flatten().copied()
+        self.volume(volume).into_iter().flat_map(|volume| &volume.relays).copied()
     }
 
     /// Where a volume's engine shall go.
     #[must_use]
     pub fn moves_to(&self, volume: VolumeId) -> Option<NodeId> {
-        self.routes.moves.get(&volume).copied()
+        self.volume(volume)?.engine_move
     }
 
     /// The node for an engine that has to leave its own, of those that are `able` to take it. One that relays comes
@@ -70,24 +45,15 @@ impl Catalogue {
         volume: &Volume,
         able: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        let home = |volume: &Volume| volume.attached.map(|attached| attached.node);
-        let engines = |node: NodeId| {
-            let is_there = |other: &&Volume| self.moves_to(other.id).or(home(other)) == Some(node);
-            self.volumes().filter(is_there).count()
-        };
+        let home = volume.attached.map(|attached| attached.node);
+        let engines = |node: NodeId| self.volumes.totals(&IndexKey::Engine(node)).volumes;
         let copies = || volume.set.members.iter().map(|copy| copy.node);
         let rank = |node: &NodeId| {
             let relays = self.relays(volume.id).any(|relay| relay == *node);
             (!relays, !copies().any(|copy| copy == *node), engines(*node))
         };
-        let others =
-            copies().chain(self.relays(volume.id)).filter(|node| Some(*node) != home(volume));
+        let others = copies().chain(self.relays(volume.id)).filter(|node| Some(*node) != home);
         others.filter(|node| able(*node)).min_by_key(rank)
-    }
-
-    /// The attachment of a volume in use.
-    fn attachment(&mut self, volume: VolumeId) -> Result<Attachment, Rejected> {
-        self.active(volume)?.attached.ok_or(Rejected::NotAttached(None))
     }
 
     pub(super) fn move_engine(
@@ -95,15 +61,10 @@ impl Catalogue {
         volume: VolumeId,
         to: NodeId,
     ) -> Result<CommandOutcome, Rejected> {
-        if !self.nodes.contains_key(&to) {
-            return Err(Rejected::NoNode(to));
-        }
-        if self.attachment(volume)?.node == to {
-            self.routes.moves.remove(&volume);
-        } else {
-            self.routes.moves.insert(volume, to);
-        }
-        Ok(CommandOutcome::Volume(self.active(volume)?.clone()))
+        self.known_node(to)?;
+        let mut held = self.active(volume)?;
+        held.engine_move = (held.attachment()?.node != to).then_some(to);
+        Ok(self.store(held))
     }
 
     pub(super) fn hand_over(
@@ -112,21 +73,21 @@ impl Catalogue {
         epoch: Epoch,
         to: NodeId,
     ) -> Result<CommandOutcome, Rejected> {
-        let Attachment { node: from, read_only } = self.attachment(volume)?;
-        let held = self.active(volume)?;
-        if held.epoch != epoch {
-            return Err(Rejected::EpochMoved { held: held.epoch, expected: epoch });
-        }
+        let mut held = self.active(volume)?;
+        let Attachment { node: from, read_only } = held.attachment()?;
+        held.check_epoch(epoch)?;
         if from != to {
-            if self.routes.moves.get(&volume) != Some(&to) {
+            if held.engine_move.take() != Some(to) {
                 return Err(Rejected::NotAttached(Some(from)));
             }
-            self.active(volume)?.attached = Some(Attachment { node: to, read_only });
-            self.routes.moves.remove(&volume);
-            self.routes.set_relays(volume, to, false);
-            self.routes.set_relays(volume, from, self.keeps_clients(volume, from));
+            held.attached = Some(Attachment { node: to, read_only });
+            held.relays.remove(&to);
+            let keeps_clients = held.shares.is_empty()
+                || held.shares.contains_key(&from)
+                || held.readers.contains(&from);
+            held.set_relay(from, keeps_clients);
         }
-        Ok(CommandOutcome::Volume(self.active(volume)?.clone()))
+        Ok(self.store(held))
     }
 
     pub(super) fn set_relay(
@@ -135,15 +96,31 @@ impl Catalogue {
         node: NodeId,
         relays: bool,
     ) -> Result<CommandOutcome, Rejected> {
-        if relays && !self.nodes.contains_key(&node) {
-            return Err(Rejected::NoNode(node));
+        if relays {
+            self.known_node(node)?;
         }
-        let attached = self.attachment(volume)?.node;
-        if attached != node {
-            self.routes.set_relays(volume, node, relays);
+        let mut held = self.active(volume)?;
+        held.readers.remove(&node);
+        if held.attachment()?.node != node {
+            held.set_relay(node, relays);
         } else if !relays {
             return Err(Rejected::Attached(node));
         }
-        Ok(CommandOutcome::Volume(self.active(volume)?.clone()))
+        Ok(self.store(held))
+    }
+
+    pub(super) fn attach_reader(
+        &mut self,
+        volume: VolumeId,
+        node: NodeId,
+        attachment: AttachmentNo,
+    ) -> Result<CommandOutcome, Rejected> {
+        let held = self.active(volume)?;
+        self.compare(&held, &Precondition { attachment: Some(attachment), ..Default::default() })?;
+        if self.users(&held).contains_key(&node) {
+            return Err(Rejected::Attached(node));
+        }
+        self.set_relay(volume, node, true)?;
+        self.update(volume, |held| _ = held.readers.insert(node))
     }
 }

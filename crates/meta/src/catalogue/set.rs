@@ -22,7 +22,7 @@ impl Catalogue {
         members: &[ReplicaId],
     ) -> Result<CommandOutcome, Rejected> {
         self.require_confirmed(volume)?;
-        let held = self.active(volume)?;
+        let mut held = self.active(volume)?;
         if held.epoch != epoch && !mutant::active(Mutant::StaleProposalAccepted) {
             return Err(Rejected::EpochMoved { held: held.epoch, expected: epoch });
         }
@@ -33,14 +33,14 @@ impl Catalogue {
             // one change at a time. The node of a damaged replica proposes as well, always the
             // set as it is: it reads the generation anew before it does, so that whoever moved
             // this one on did so after that.
-            return Ok(CommandOutcome::Volume(held.clone()));
+            return Ok(CommandOutcome::Volume(held.summary()));
         }
         if held.set.generation != generation {
             let (held, expected) = (held.set.generation, generation);
             return Err(Rejected::GenerationMoved { held, expected });
         }
         held.set = changed(&held.set, volume, &wanted, &present)?;
-        Ok(CommandOutcome::Volume(held.clone()))
+        Ok(self.store(held))
     }
 }
 

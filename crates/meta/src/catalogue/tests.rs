@@ -2,8 +2,12 @@
 
 mod attachment_generations;
 mod disk_relocation;
+mod indexes;
+mod limits;
 mod placement_state;
 mod preconditions;
+pub(crate) mod random;
+mod readers;
 mod recover;
 mod repair_state;
 mod reservations;
@@ -13,7 +17,8 @@ mod unconfirmed;
 mod usage;
 
 use super::*;
-use crate::placement;
+use crate::{Command, CommandOutcome, DiskSpec, NodeSpec, Rejected, placement};
+use holdfast_types::{Epoch, Generation, HistoryId};
 use std::collections::BTreeSet;
 
 const VOLUME: VolumeId = VolumeId::from_u128(1);
@@ -30,8 +35,8 @@ fn replica(n: u128) -> ReplicaId {
     ReplicaId::from_u128(0x300 + n)
 }
 
-fn node(n: u128) -> Node {
-    Node {
+fn node(n: u128) -> NodeSpec {
+    NodeSpec {
         id: node_id(n),
         name: format!("n{n}"),
         zone: String::new(),
@@ -41,8 +46,8 @@ fn node(n: u128) -> Node {
     }
 }
 
-fn disk(n: u128) -> Disk {
-    Disk { id: disk_id(n), node: node_id(n), path: "/d".to_owned(), capacity_bytes: 1 << 40 }
+fn disk(n: u128) -> DiskSpec {
+    DiskSpec { id: disk_id(n), node: node_id(n), path: "/d".to_owned(), capacity_bytes: 1 << 40 }
 }
 
 fn member(n: u128) -> ReplicaMember {
@@ -92,7 +97,7 @@ fn change(epoch: u64, generation: u64, members: &[u128]) -> Command {
 
 fn volume(outcome: Result<CommandOutcome, Rejected>) -> Volume {
     match outcome {
-        Ok(CommandOutcome::Volume(volume)) => volume,
+        Ok(CommandOutcome::Volume(volume)) => volume.into(),
         other => panic!("{other:?}"),
     }
 }
@@ -103,6 +108,10 @@ fn reject(catalogue: &mut Catalogue, command: &Command) -> Rejected {
     let rejected = catalogue.apply(command).expect_err("rejected");
     assert_eq!(*catalogue, before, "{command:?}");
     rejected
+}
+
+fn has_routes(catalogue: &Catalogue) -> bool {
+    catalogue.volumes().any(|it| !it.relays.is_empty() || it.engine_move.is_some())
 }
 
 #[test]
@@ -173,9 +182,10 @@ fn a_set_changes_by_one_member_under_the_epoch_in_force() {
 fn a_refused_change_is_closed_by_the_same_set_under_the_next_generation() {
     let mut catalogue = sample();
     let unready = ReplicaMember { ready: false, ..member(3) };
-    let demo = catalogue.volumes.get_mut(&VOLUME).unwrap();
+    let mut demo = catalogue.active(VOLUME).unwrap();
     (demo.set.members, demo.set.learners) = (vec![member(1)], vec![unready]);
     demo.epoch = Epoch::new(1);
+    catalogue.store(demo);
     let grow = change(1, 1, &[1, 3]);
     assert!(matches!(reject(&mut catalogue, &grow), Rejected::Members(_)));
     let same = volume(catalogue.apply(&change(1, 1, &[1]))).set;
@@ -204,7 +214,7 @@ fn a_set_shrinks_to_one_member_at_the_engines_word_and_takes_only_those_that_exi
     }
     catalogue.apply(&command).unwrap();
     let id = VolumeId::from_u128(2);
-    catalogue.volumes.get_mut(&id).unwrap().epoch = Epoch::new(1);
+    catalogue.update(id, |volume| volume.epoch = Epoch::new(1)).unwrap();
     let of = |generation: u64, members: &[u128]| Command::ChangeSet {
         volume: id,
         epoch: Epoch::new(1),
@@ -298,28 +308,28 @@ fn a_disk_with_members_stays_and_keeps_its_node() {
     let mut catalogue = sample();
     let remove = Command::RemoveDisk { disk: disk_id(1) };
     assert!(matches!(reject(&mut catalogue, &remove), Rejected::HoldsReplicas(_)));
-    let moved = Command::PutDisk(Disk { node: node_id(2), ..disk(1) });
+    let moved = Command::PutDisk(DiskSpec { node: node_id(2), ..disk(1) });
     let elsewhere = Rejected::DiskElsewhere { disk: disk_id(1), node: node_id(1) };
     assert_eq!(reject(&mut catalogue, &moved), elsewhere);
-    let stray = Command::PutDisk(Disk { node: node_id(9), ..disk(9) });
+    let stray = Command::PutDisk(DiskSpec { node: node_id(9), ..disk(9) });
     assert_eq!(reject(&mut catalogue, &stray), Rejected::NoNode(node_id(9)));
-    let grown = Disk { capacity_bytes: 5, ..disk(1) };
+    let grown = DiskSpec { capacity_bytes: 5, ..disk(1) };
     catalogue.apply(&Command::PutDisk(grown.clone())).unwrap();
-    assert_eq!(catalogue.disk(disk_id(1)), Some(&grown));
+    assert_eq!(catalogue.disk(disk_id(1)).map(Disk::spec), Some(grown));
 }
 
 #[test]
 fn a_wiped_node_takes_its_name_back_at_its_address_only() {
     let mut catalogue = sample();
-    let wiped = Node { id: node_id(7), ..node(1) };
-    let elsewhere = Node { peer: "h8:1".to_owned(), ..wiped.clone() };
+    let wiped = NodeSpec { id: node_id(7), ..node(1) };
+    let elsewhere = NodeSpec { peer: "h8:1".to_owned(), ..wiped.clone() };
     let taken = Rejected::NodeNameTaken { name: "n1".to_owned(), holder: node_id(1) };
     assert_eq!(reject(&mut catalogue, &Command::PutNode(elsewhere)), taken);
     catalogue.apply(&Command::PutNode(wiped.clone())).unwrap();
-    assert_eq!(catalogue.node_by_name("n1"), Some(&wiped));
+    assert_eq!(catalogue.node_by_name("n1").map(Node::spec), Some(wiped.clone()));
     let old = catalogue.node(node_id(1)).unwrap();
     assert_eq!(old.name, format!("lost-{}", node_id(1)));
-    let moved = Node { peer: "h9:1".to_owned(), ..wiped };
+    let moved = NodeSpec { peer: "h9:1".to_owned(), ..wiped };
     catalogue.apply(&Command::PutNode(moved)).unwrap();
 }
 
@@ -396,16 +406,16 @@ fn texts_have_bounds() {
     let mut catalogue = sample();
     let long = "x".repeat(300);
     for bad in [
-        Node { name: String::new(), ..node(5) },
-        Node { name: "a b".to_owned(), ..node(5) },
-        Node { name: long.clone(), ..node(5) },
-        Node { zone: long.clone(), ..node(5) },
-        Node { peer: long.clone(), ..node(5) },
+        NodeSpec { name: String::new(), ..node(5) },
+        NodeSpec { name: "a b".to_owned(), ..node(5) },
+        NodeSpec { name: long.clone(), ..node(5) },
+        NodeSpec { zone: long.clone(), ..node(5) },
+        NodeSpec { peer: long.clone(), ..node(5) },
     ] {
         assert!(matches!(reject(&mut catalogue, &Command::PutNode(bad)), Rejected::Text(_)));
     }
     let path = "x".repeat(5000);
-    let bad = Command::PutDisk(Disk { path, ..disk(4) });
+    let bad = Command::PutDisk(DiskSpec { path, ..disk(4) });
     assert!(matches!(reject(&mut catalogue, &bad), Rejected::Text(_)));
 }
 
@@ -426,7 +436,7 @@ fn placed(catalogue: &Catalogue, replicas: u8) -> Vec<NodeId> {
 fn placement_takes_different_nodes_with_most_room() {
     let mut catalogue = sample();
     assert_eq!(placed(&catalogue, 1), [node_id(4)], "the others hold demo");
-    let big = Disk { id: disk_id(12), capacity_bytes: 2 << 40, ..disk(2) };
+    let big = DiskSpec { id: disk_id(12), capacity_bytes: 2 << 40, ..disk(2) };
     catalogue.apply(&Command::PutDisk(big)).unwrap();
     let places = placement::select_disks(&catalogue, request(4), &|_| true).unwrap();
     let first = (node_id(2), disk_id(12));
@@ -446,7 +456,7 @@ fn placement_takes_different_nodes_with_most_room() {
 fn placement_spreads_over_zones_before_it_looks_at_room() {
     let mut catalogue = sample();
     for (n, zone) in [(1, "a"), (2, "b"), (3, "b"), (4, "b")] {
-        let zoned = Node { zone: zone.to_owned(), ..node(n) };
+        let zoned = NodeSpec { zone: zone.to_owned(), ..node(n) };
         catalogue.apply(&Command::PutNode(zoned)).unwrap();
     }
     let nodes = placed(&catalogue, 2);
@@ -458,7 +468,7 @@ fn placement_spreads_over_zones_before_it_looks_at_room() {
 fn a_disk_that_is_too_small_is_the_last_choice() {
     let mut catalogue = sample();
     for n in 1..=3 {
-        let small = Disk { capacity_bytes: 1 << 20, ..disk(n) };
+        let small = DiskSpec { capacity_bytes: 1 << 20, ..disk(n) };
         catalogue.apply(&Command::PutDisk(small)).unwrap();
     }
     assert_eq!(placed(&catalogue, 1), [node_id(4)]);

@@ -6,14 +6,15 @@
 //! one. Until a majority has said what it remembers, a volume is *in doubt*: no engine is granted an epoch, and its set stays
 //! as it is. Whoever remembers more than the catalogue corrects it.
 
-use super::limits::{
-    COPIES_MAX, MEMBERS_MAX, VOLUMES_MAX, check_block, check_capacity, check_disk, check_size,
+use super::limits::{COPIES_MAX, MEMBERS_MAX, check_block, check_disk, check_size};
+use super::{Catalogue, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
+use crate::{
+    CommandOutcome, DiskSpec, Incarnation, LabelReport, Rejected, ReplicaLabel, VolumeName,
+    VolumeSummary,
 };
-use super::{Catalogue, DroppedReplica, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
-use crate::{CommandOutcome, Disk, Incarnation, LabelReport, Rejected, ReplicaLabel, VolumeName};
-use holdfast_types::{BLOCK_BYTES, Epoch, Generation, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What is uncertain of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,30 +30,11 @@ pub struct UnconfirmedVolume {
     pub is_open: bool,
 }
 
-/// The volumes of a restored catalogue whose replica sets must be confirmed by their replicas. This
-/// is an optional trailing section of the stored catalogue, omitted when empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct UnconfirmedVolumes(BTreeMap<VolumeId, UnconfirmedVolume>);
-
-impl UnconfirmedVolumes {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn contains(&self, volume: VolumeId) -> bool {
-        self.0.contains_key(&volume)
-    }
-
-    pub(super) fn forget(&mut self, volume: VolumeId) {
-        self.0.remove(&volume);
-    }
-}
-
 impl Catalogue {
     /// What is uncertain of a volume, if anything.
     #[must_use]
     pub fn unconfirmed_volume(&self, volume: VolumeId) -> Option<&UnconfirmedVolume> {
-        self.unconfirmed.0.get(&volume)
+        self.volume(volume)?.unconfirmed.as_ref()
     }
 
     /// This catalogue as another metadata group begins with it, that of `incarnation`, after that of `before` had
@@ -63,19 +45,15 @@ impl Catalogue {
         // With the epochs that were known.
         catalogue.mark_all_unconfirmed(before);
         catalogue.raise_epochs(Epoch::new(incarnation.0));
-        catalogue.security.trust_store.skip_lost_versions(incarnation.0);
+        catalogue.cluster_mut().trust_store.skip_lost_versions(incarnation.0);
         catalogue
     }
 
     pub(crate) fn mark_all_unconfirmed(&mut self, incarnation: Incarnation) {
-        for volume in self.volumes.values().filter(|volume| volume.phase == LifecyclePhase::Active)
-        {
-            let new = || UnconfirmedVolume {
-                incarnation,
-                epoch: volume.epoch,
-                ..UnconfirmedVolume::default()
-            };
-            self.unconfirmed.0.entry(volume.id).or_insert_with(new).reported.clear();
+        for mut volume in self.select(|volume| volume.phase == LifecyclePhase::Active) {
+            let new = UnconfirmedVolume { incarnation, epoch: volume.epoch, ..Default::default() };
+            volume.unconfirmed.get_or_insert(new).reported.clear();
+            self.volumes.put(volume);
         }
     }
 
@@ -92,14 +70,12 @@ impl Catalogue {
 
     pub(super) fn report_replicas(
         &mut self,
-        disk: &Disk,
+        disk: &DiskSpec,
         replicas: &[LabelReport],
     ) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
-        if !self.nodes.contains_key(&disk.node) {
-            return Err(Rejected::NoNode(disk.node));
-        }
-        match self.disks.get(&disk.id) {
+        self.known_node(disk.node)?;
+        match self.disk(disk.id) {
             Some(held) if held.node != disk.node => {
                 let from = held.node;
                 if !self.was_name_reassigned(from) {
@@ -112,8 +88,11 @@ impl Catalogue {
                 self.put_disk(disk)?;
             }
         }
-        for reminder in replicas {
-            self.learn(disk, reminder);
+        for said in replicas {
+            if let Some(mut volume) = self.volume(said.volume).cloned() {
+                self.learn(&mut volume, disk, said);
+                self.volumes.put(volume);
+            }
         }
         self.resolve_replica_locations();
         Ok(CommandOutcome::Disk(disk.clone()))
@@ -125,9 +104,8 @@ impl Catalogue {
         self.node(node).is_some_and(|known| known.name == super::nodes::lost_name(node))
     }
 
-    fn learn(&mut self, disk: &Disk, said: &LabelReport) {
-        let Some(doubt) = self.unconfirmed.0.get_mut(&said.volume) else { return };
-        let Some(held) = self.volumes.get_mut(&said.volume) else { return };
+    fn learn(&mut self, held: &mut Volume, disk: &DiskSpec, said: &LabelReport) {
+        let Some(doubt) = &mut held.unconfirmed else { return };
         let known = (doubt.incarnation, held.set.generation);
         if let Some(replica_label) = said
             .replica_label
@@ -135,10 +113,7 @@ impl Catalogue {
             .filter(|replica_label| doubt.is_open || replica_label.rank() > known)
         {
             let before = std::mem::replace(&mut held.set, replica_label.set.clone());
-            let dropped = keep_former_members(&mut held.set, &before);
-            let volume = held.id;
-            self.repair_state
-                .drop_all(dropped.into_iter().map(|copy| DroppedReplica { volume, copy }));
+            self.mark_dropped(held.id, keep_former_members(&mut held.set, &before));
             held.history = replica_label.history;
             held.size_bytes = held.size_bytes.max(replica_label.size_bytes);
             (held.replicas, held.min_replicas) =
@@ -168,20 +143,17 @@ impl Catalogue {
             doubt.reported.insert(said.replica);
         }
         if 2 * reported(doubt, &held.set) > held.set.members.len() {
-            self.unconfirmed.forget(said.volume);
+            held.unconfirmed = None;
         }
     }
 
     /// Sets that were remembered name disks where these were then, on nodes that may have got another id since.
     pub(super) fn resolve_replica_locations(&mut self) {
-        for copy in self
-            .volumes
-            .values_mut()
-            .flat_map(|volume| volume.set.members.iter_mut().chain(&mut volume.set.learners))
-        {
-            if let Some(disk) = self.disks.get(&copy.disk) {
-                copy.node = disk.node;
-            }
+        let disks = self.disks.clone();
+        let node_of = |copy: &ReplicaMember| disks.get(copy.disk).map_or(copy.node, |it| it.node);
+        for mut volume in self.select(|it| it.set.all().any(|copy| copy.node != node_of(copy))) {
+            volume.set.all_mut().for_each(|copy| copy.node = node_of(copy));
+            self.volumes.put(volume);
         }
     }
 
@@ -191,13 +163,13 @@ impl Catalogue {
         member: ReplicaMember,
         floor: Epoch,
     ) -> Result<CommandOutcome, Rejected> {
-        if let Some(held) = self.volumes.get(&said.volume) {
+        if let Some(held) = self.volume(said.volume) {
             return match held.phase {
-                LifecyclePhase::Active => Ok(CommandOutcome::Volume(held.clone())),
+                LifecyclePhase::Active => Ok(CommandOutcome::Volume(held.summary())),
                 LifecyclePhase::Deleting => Err(Rejected::Deleting(held.id)),
             };
         }
-        check_capacity(self.volumes.len(), VOLUMES_MAX, "volumes")?;
+        self.check_volume_limit()?;
         let mut volume = self.volume_from_report(said, member);
         volume.epoch = volume.epoch.max(floor);
         check_size(volume.size_bytes)?;
@@ -211,21 +183,16 @@ impl Catalogue {
             reported: BTreeSet::new(),
             is_open: said.replica_label.is_none(),
         };
-        self.unconfirmed.0.insert(volume.id, doubt);
-        self.volumes.insert(volume.id, volume.clone());
+        self.volumes.put(Volume { unconfirmed: Some(doubt), ..volume.clone().into() });
         self.resolve_replica_locations();
         Ok(CommandOutcome::Volume(volume))
     }
 
-    fn volume_from_report(&self, said: &LabelReport, member: ReplicaMember) -> Volume {
-        let only = ReplicaSet {
-            generation: Generation::new(1),
-            members: vec![member],
-            learners: Vec::new(),
-        };
+    fn volume_from_report(&self, said: &LabelReport, member: ReplicaMember) -> VolumeSummary {
+        let only = ReplicaSet::first(vec![member]);
         let logged_bytes = (said.blocks * BLOCK_BYTES as u64).max(BLOCK_BYTES as u64);
         let replica_label = said.replica_label.as_ref();
-        Volume {
+        VolumeSummary {
             id: said.volume,
             name: self.free_name(replica_label, said.volume),
             size_bytes: replica_label
@@ -283,6 +250,6 @@ fn keep_former_members(set: &mut ReplicaSet, before: &ReplicaSet) -> Vec<Replica
     dropped
 }
 
-fn member(disk: &Disk, replica: ReplicaId) -> ReplicaMember {
+fn member(disk: &DiskSpec, replica: ReplicaId) -> ReplicaMember {
     ReplicaMember { replica, node: disk.node, disk: disk.id, ready: true }
 }

@@ -1,18 +1,34 @@
 //! A volume's life: creation, attachment, epochs, growth, deletion.
 
-use super::limits::{VOLUMES_MAX, check_block, check_capacity, check_size};
+use super::limits::{VOLUMES_MAX, check_block, check_capacity, check_size, check_tags};
 use super::repair_state::check_numbers;
-use super::{Attachment, AttachmentGeneration, Catalogue, LifecyclePhase, Volume};
-use crate::{CommandOutcome, Rejected};
+use super::{Attachment, Catalogue, IndexKey, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
+use crate::{CommandOutcome, PlacementRules, Rejected, VolumeSummary};
 use holdfast_types::{
-    Epoch, NodeId, ReplicaId, VolumeId,
+    AttachmentNo, Epoch, NodeId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
 };
 use std::collections::BTreeSet;
 
 impl Catalogue {
-    pub(super) fn create_volume(&mut self, volume: Volume) -> Result<CommandOutcome, Rejected> {
-        if self.volumes.contains_key(&volume.id) {
+    /// Creates a volume. The epoch, attachment, phase and learners of `wanted` are ignored.
+    pub(super) fn create_volume(
+        &mut self,
+        wanted: &VolumeSummary,
+        rules: &PlacementRules,
+        wrapped_key: Option<String>,
+    ) -> Result<CommandOutcome, Rejected> {
+        let volume = Volume {
+            epoch: Epoch::ZERO,
+            attached: None,
+            phase: LifecyclePhase::Active,
+            set: ReplicaSet::first(wanted.set.members.clone()),
+            rules: rules.clone(),
+            wrapped_key,
+            ..wanted.clone().into()
+        };
+        check_tags(&rules.tags)?;
+        if self.volume(volume.id).is_some() {
             return Err(Rejected::Exists(volume.id));
         }
         if self.by_name(&volume.name).is_some() {
@@ -21,9 +37,29 @@ impl Catalogue {
         check_size(volume.size_bytes)?;
         check_block(volume.logical_block_bytes)?;
         self.check_first_set(&volume)?;
-        check_capacity(self.volumes.len(), VOLUMES_MAX, "volumes")?;
-        self.volumes.insert(volume.id, volume.clone());
-        Ok(CommandOutcome::Volume(volume))
+        self.check_volume_limit()?;
+        Ok(self.store(volume))
+    }
+
+    /// Checks that the catalogue has room for another volume.
+    ///
+    /// # Errors
+    /// The catalogue holds as many volumes as it can, including those that are being deleted.
+    pub fn check_volume_limit(&self) -> Result<(), Rejected> {
+        check_capacity(self.volume_count(), VOLUMES_MAX, "volumes")
+    }
+
+    /// Checks that the disk of a new replica exists and belongs to the replica's node.
+    pub(super) fn check_location(&self, member: &ReplicaMember) -> Result<(), Rejected> {
+        match self.known_disk(member.disk)? {
+            disk if disk.node == member.node => Ok(()),
+            disk => Err(Rejected::DiskElsewhere { disk: disk.id, node: disk.node }),
+        }
+    }
+
+    /// Whether the replica set of any volume lists this replica.
+    pub(super) fn is_listed(&self, replica: ReplicaId) -> bool {
+        self.volumes.find(IndexKey::Replica(replica)).next().is_some()
     }
 
     fn check_first_set(&self, volume: &Volume) -> Result<(), Rejected> {
@@ -37,38 +73,28 @@ impl Catalogue {
         if nodes.len() != members.len() {
             return no("each member must be on a different node");
         }
-        for member in members {
-            match self.disks.get(&member.disk) {
-                Some(disk) if disk.node == member.node => {}
-                Some(disk) => {
-                    return Err(Rejected::DiskElsewhere { disk: disk.id, node: disk.node });
-                }
-                None => return Err(Rejected::NoDisk(member.disk)),
-            }
-        }
+        members.iter().try_for_each(|member| self.check_location(member))?;
         let new: BTreeSet<_> = members.iter().map(|member| member.replica).collect();
-        let mut known = self.volumes().flat_map(|v| v.set.all());
-        if new.len() != members.len() || known.any(|member| new.contains(&member.replica)) {
+        if new.len() != members.len() || new.iter().any(|replica| self.is_listed(*replica)) {
             return no("each member must have a unique replica id");
         }
         Ok(())
     }
 
     pub(super) fn delete_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
-        let Some(volume) = self.volumes.get_mut(&id) else { return Err(Rejected::NoVolume(id)) };
+        let volume = self.volume(id).ok_or(Rejected::NoVolume(id))?;
         if let Some(attached) = volume.attached {
             return Err(Rejected::Attached(attached.node));
         }
-        volume.phase = LifecyclePhase::Deleting;
-        let deleted = volume.clone();
-        self.repair_state.end_maintenance(id);
-        self.routes.forget_volume(id);
-        self.unconfirmed.forget(id);
-        self.placement.forget_volume(id);
-        self.attachment_generations.forget_volume(id);
-        self.usage.forget_volume(id);
-        self.security.wrapped.remove(&id);
-        Ok(CommandOutcome::Volume(deleted))
+        let deleted = Volume {
+            phase: LifecyclePhase::Deleting,
+            reservations: volume.reservations.clone(),
+            ..volume.summary().into()
+        };
+        if self.rebalance().volumes.contains(&id) {
+            self.cluster_mut().rebalance.volumes.remove(&id);
+        }
+        Ok(self.store(deleted))
     }
 
     pub(super) fn replica_ready(
@@ -76,13 +102,10 @@ impl Catalogue {
         volume: VolumeId,
         replica: ReplicaId,
     ) -> Result<CommandOutcome, Rejected> {
-        let held = self.active(volume)?;
-        let all = held.set.members.iter_mut().chain(&mut held.set.learners);
-        match all.into_iter().find(|member| member.replica == replica) {
-            Some(member) => member.ready = true,
-            None => return Err(Rejected::NoReplica { volume, replica }),
-        }
-        Ok(CommandOutcome::Volume(held.clone()))
+        let mut held = self.active(volume)?;
+        let member = held.set.all_mut().find(|member| member.replica == replica);
+        member.ok_or(Rejected::NoReplica { volume, replica })?.ready = true;
+        Ok(self.store(held))
     }
 
     pub(super) fn replica_gone(
@@ -90,80 +113,50 @@ impl Catalogue {
         volume: VolumeId,
         replica: ReplicaId,
     ) -> Result<CommandOutcome, Rejected> {
-        if self.repair_state.confirm_gone(volume, replica) {
-            return Ok(CommandOutcome::Gone);
-        }
-        match self.volumes.get_mut(&volume) {
-            // The last confirmation took the volume away.
-            None => Ok(CommandOutcome::Gone),
-            Some(held) if held.phase == LifecyclePhase::Active => Err(Rejected::InUse(volume)),
-            Some(held) => {
-                held.set.members.retain(|member| member.replica != replica);
-                held.set.learners.retain(|member| member.replica != replica);
-                if held.set.all().next().is_none() {
-                    self.volumes.remove(&volume);
-                    self.reservation_tables.forget_volume(volume);
-                }
-                Ok(CommandOutcome::Gone)
+        if self.dropped.get(replica).is_some_and(|dropped| dropped.volume == volume) {
+            self.dropped.remove(replica);
+        } else if let Some(mut held) = self.volume(volume).cloned() {
+            if held.phase == LifecyclePhase::Active {
+                return Err(Rejected::InUse(volume));
             }
+            held.set.members.retain(|member| member.replica != replica);
+            held.set.learners.retain(|member| member.replica != replica);
+            self.store_or_remove(held);
+        }
+        Ok(CommandOutcome::Gone)
+    }
+
+    /// Stores a volume that has lost replicas. A deleted volume disappears with its last replica.
+    pub(super) fn store_or_remove(&mut self, volume: Volume) {
+        match volume.phase == LifecyclePhase::Deleting && volume.set.all().next().is_none() {
+            true => self.volumes.remove(volume.id),
+            false => self.volumes.put(volume),
         }
     }
 
+    /// Attaches a volume. The attachment is numbered if `numbered` is set or if any earlier one was.
+    /// It keeps its number if the same node already holds it alone.
     pub(super) fn attach(
         &mut self,
         volume: VolumeId,
         attachment: Attachment,
+        numbered: bool,
     ) -> Result<CommandOutcome, Rejected> {
-        if !self.nodes.contains_key(&attachment.node) {
-            return Err(Rejected::NoNode(attachment.node));
+        self.known_node(attachment.node)?;
+        let mut held = self.active(volume)?;
+        let continues = held.attached.is_some()
+            && held.shares.is_empty()
+            && held.attachment_generation.is_some_and(|last| last.node == attachment.node);
+        if !continues && (numbered || self.last_attachment_no != AttachmentNo::ZERO) {
+            self.begin_attachment(&mut held, attachment.node);
         }
-        match self.attachment_generations.is_empty() {
-            true => self.put_attachment(volume, attachment),
-            false => self.take(volume, attachment),
-        }
-    }
-
-    /// Attaches a volume and counts that, unless it was given to this node last and is still attached.
-    pub(super) fn take(
-        &mut self,
-        volume: VolumeId,
-        attachment: Attachment,
-    ) -> Result<CommandOutcome, Rejected> {
-        if !self.nodes.contains_key(&attachment.node) {
-            return Err(Rejected::NoNode(attachment.node));
-        }
-        let held = self.active(volume)?;
-        let (was_attached, epoch) = (held.attached.is_some(), held.epoch);
-        let same = |attachment_generation: AttachmentGeneration| {
-            was_attached && attachment_generation.node == attachment.node
-        };
-        if self.is_shared(volume) || !self.attachment_generation(volume).is_some_and(same) {
-            self.attachment_generations.begin(volume, attachment.node, epoch);
-        }
-        self.put_attachment(volume, attachment)
-    }
-
-    fn put_attachment(
-        &mut self,
-        volume: VolumeId,
-        attachment: Attachment,
-    ) -> Result<CommandOutcome, Rejected> {
-        let held = self.active(volume)?;
-        held.attached = Some(attachment);
-        let attached = held.clone();
-        self.repair_state.end_maintenance(volume);
-        self.routes.forget_volume(volume);
-        self.usage.end_shares(volume);
-        Ok(CommandOutcome::Volume(attached))
+        held.maintenance_node = None;
+        held.replace_attachment(Some(attachment));
+        Ok(self.store(held))
     }
 
     pub(super) fn detach(&mut self, volume: VolumeId) -> Result<CommandOutcome, Rejected> {
-        let held = self.active(volume)?;
-        held.attached = None;
-        let detached = held.clone();
-        self.routes.forget_volume(volume);
-        self.usage.end_shares(volume);
-        Ok(CommandOutcome::Volume(detached))
+        self.update(volume, |held| held.replace_attachment(None))
     }
 
     /// Epochs are what makes one writer (I1): each is given out once, by compare-and-swap.
@@ -173,20 +166,17 @@ impl Catalogue {
         node: NodeId,
         expected: Epoch,
     ) -> Result<CommandOutcome, Rejected> {
-        let at = self.volumes.get(&volume).and_then(|held| self.engine_node(held));
-        let held = self.active(volume)?;
+        let mut held = self.active(volume)?;
+        let at = self.engine_node(&held);
         if at != Some(node) {
             return Err(Rejected::NotAttached(at));
         }
-        if held.epoch != expected {
-            return Err(Rejected::EpochMoved { held: held.epoch, expected });
-        }
+        held.check_epoch(expected)?;
         self.require_confirmed(volume)?;
-        let held = self.active(volume)?;
         if held.epoch == Epoch::ZERO || !mutant::active(Mutant::EpochGrantedTwice) {
             held.epoch = held.epoch.next();
         }
-        Ok(CommandOutcome::Volume(held.clone()))
+        Ok(self.store(held))
     }
 
     pub(super) fn resize(
@@ -195,11 +185,29 @@ impl Catalogue {
         size_bytes: u64,
     ) -> Result<CommandOutcome, Rejected> {
         check_size(size_bytes)?;
-        let held = self.active(volume)?;
+        let mut held = self.active(volume)?;
         if size_bytes < held.size_bytes {
             return Err(Rejected::Shrinks { held_bytes: held.size_bytes });
         }
         held.size_bytes = size_bytes;
-        Ok(CommandOutcome::Volume(held.clone()))
+        Ok(self.store(held))
+    }
+}
+
+impl Volume {
+    /// Sets or clears the attachment, and ends everything that depended on the previous one.
+    fn replace_attachment(&mut self, attachment: Option<Attachment>) {
+        self.attached = attachment;
+        self.engine_move = None;
+        self.relays.clear();
+        self.readers.clear();
+        self.shares.clear();
+    }
+
+    pub(super) fn check_epoch(&self, expected: Epoch) -> Result<(), Rejected> {
+        match self.epoch == expected {
+            true => Ok(()),
+            false => Err(Rejected::EpochMoved { held: self.epoch, expected }),
+        }
     }
 }

@@ -6,8 +6,8 @@ mod rebalancing;
 
 use super::*;
 use crate::{
-    CommandOutcome, Node, PlacementRules, Rejected, SchedulingState, VolumeName, placement,
-    placement::PlacementRequest,
+    CommandOutcome, DiskSpec, NodeSpec, PlacementRules, Rejected, SchedulingState, VolumeName,
+    placement, placement::PlacementRequest,
 };
 use holdfast_types::{Epoch, HistoryId, VolumeId};
 use rand::{Rng as _, SeedableRng as _};
@@ -104,14 +104,14 @@ impl RepairFixture {
         let id = NodeId::from_u128(self.id());
         let (name, peer) = (format!("n{}", self.ids), format!("h{}:1", self.ids));
         let (zone, api, nbd) = (String::new(), String::new(), String::new());
-        self.apply(&Command::PutNode(Node { id, name, zone, peer, api, nbd })).unwrap();
+        self.apply(&Command::PutNode(NodeSpec { id, name, zone, peer, api, nbd })).unwrap();
         self.up.insert(id, true);
         self.add_drive(id, 1 << 40);
     }
 
     fn add_drive(&mut self, node: NodeId, bytes: u64) -> DiskId {
         let id = DiskId::from_u128(self.id());
-        let disk = Disk { id, node, path: "/d".to_owned(), capacity_bytes: bytes };
+        let disk = DiskSpec { id, node, path: "/d".to_owned(), capacity_bytes: bytes };
         self.apply(&Command::PutDisk(disk)).unwrap();
         self.drives.push(Drive { id, node, works: true, bytes });
         id

@@ -126,9 +126,9 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         let (mut applied, mut unerased) = (Vec::new(), None);
         for entry in entries {
-            let (index, keys) = (entry.log_id.index, self.state.catalogue.encrypted().len());
+            let (index, keys) = (entry.log_id.index, self.state.catalogue.encrypted_count());
             applied.push(self.state.apply(entry));
-            if self.state.catalogue.encrypted().len() < keys {
+            if self.state.catalogue.encrypted_count() < keys {
                 unerased = Some(index);
             }
         }

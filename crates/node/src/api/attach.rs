@@ -42,7 +42,7 @@ async fn changed(
     change: VolumeChange,
 ) -> Result<Volume, ErrorBody> {
     match preconditions::propose(member, volume.id, expect, change).await? {
-        CommandOutcome::Volume(changed) => Ok(changed),
+        CommandOutcome::Volume(changed) => Ok(changed.into()),
         other => {
             let message = format!("the metadata group answered {change:?} with {other:?}");
             Err(ErrorBody::new(

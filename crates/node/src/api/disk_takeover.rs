@@ -7,7 +7,7 @@ use crate::{
     context::NodeContext,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode};
-use holdfast_meta::{Command, Disk, ProposeError, Rejected};
+use holdfast_meta::{Command, DiskSpec, ProposeError, Rejected};
 use holdfast_types::DiskId;
 use std::path::Path;
 
@@ -52,7 +52,7 @@ pub(super) async fn take_over(
     }
     let capacity_bytes =
         member.disks.capacity_and_open_time(disk).map_or(0, |(capacity, _)| capacity);
-    let here = Disk { id: disk, node: member.me.id, path: path.to_string(), capacity_bytes };
+    let here = DiskSpec { id: disk, node: member.me.id, path: path.to_string(), capacity_bytes };
     match member.propose(Command::MoveDisk { disk: here, from }).await {
         Ok(_) => {}
         // It says what to do itself.

@@ -79,7 +79,7 @@ impl ClusterView {
             ))
         };
         Self {
-            me: Node::clone(&member.me),
+            me: Node::from((*member.me).clone()),
             meta: member.meta.status(),
             reports,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
@@ -191,6 +191,7 @@ impl ClusterView {
                     node: self.me.id,
                     path: disk.path.clone(),
                     capacity_bytes: disk.capacity_bytes,
+                    ..Disk::default()
                 })
             }));
         }

@@ -11,7 +11,7 @@ use holdfast_api::types::{
 };
 use holdfast_meta::{
     Catalogue, Command, Disk, LifecyclePhase, PlacementRules, ProposeError, Rejected, ReplicaSet,
-    SchedulingState, SecurityChange, Volume, VolumeChange, VolumeName, placement,
+    SchedulingState, SecurityChange, Volume, VolumeChange, VolumeName, VolumeSummary, placement,
 };
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, VolumeId};
 use std::{
@@ -102,7 +102,7 @@ pub(crate) async fn create(
         }
     } else {
         errors::check_repair_support(member).await?;
-        let new = Volume {
+        let new = VolumeSummary {
             id: volume,
             name,
             size_bytes,

@@ -333,7 +333,7 @@ impl AttachmentTask {
             let node = self.cluster.me.id;
             let grant = Command::GrantEpoch { volume: self.volume, node, expected };
             match self.cluster.propose(grant).await {
-                Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted)),
+                Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted.into())),
                 Ok(other) => {
                     return Err(AttachFailure::UnexpectedGrant(Box::new(other)));
                 }

@@ -8,7 +8,8 @@ use crate::{
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
-    Command, Disk, Incarnation, MetaStatus, Node, ProposeError, Rejected, ReplicaLabel, TagOwner,
+    Command, DiskSpec, Incarnation, MetaStatus, NodeSpec, ProposeError, Rejected, ReplicaLabel,
+    TagOwner,
 };
 use holdfast_replica::VolumeReport;
 use std::{path::Path, time::Duration};
@@ -29,8 +30,8 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;
         return Err(NodeError::Removed { node: cluster.me.id });
     }
-    if catalogue.node(cluster.me.id) != Some(&*cluster.me) {
-        match cluster.propose(Command::PutNode(Node::clone(&cluster.me))).await {
+    if catalogue.node(cluster.me.id).is_none_or(|held| held.spec() != *cluster.me) {
+        match cluster.propose(Command::PutNode(NodeSpec::clone(&cluster.me))).await {
             Ok(_) => {}
             Err(ProposeError::Rejected(rejected)) => return Err(NodeError::NotTaken(rejected)),
             Err(error) => {
@@ -49,13 +50,13 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
 
 async fn register_disk(cluster: &Cluster, disks: &DiskInventory, disk: &DiskStatus) -> bool {
     let catalogue = cluster.catalogue();
-    let entry = Disk {
+    let entry = DiskSpec {
         id: disk.disk,
         node: cluster.me.id,
         path: disk.label.clone(),
         capacity_bytes: disks.capacity_and_open_time(disk.disk).map_or(0, |(capacity, _)| capacity),
     };
-    if catalogue.disk(disk.disk) == Some(&entry) {
+    if catalogue.disk(disk.disk).is_some_and(|held| held.spec() == entry) {
         // It may have been taken over since it was refused.
         disks.set_unregistered(disk.disk, None);
         return true;

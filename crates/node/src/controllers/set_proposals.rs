@@ -73,7 +73,7 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
         members: wanted.members.clone(),
     };
     match cluster.propose(command).await {
-        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume, wanted)),
+        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
         Ok(other) => {
             tracing::error!(volume = %wanted.volume, ?other, "unexpected response to a replica set change");
             None
@@ -125,7 +125,7 @@ async fn finalize_refusal(
         members: volume.set.members.iter().map(|member| member.replica).collect(),
     };
     match cluster.propose(command).await {
-        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume, wanted)),
+        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
         // Whatever it is, asking from the start finds it.
         Ok(_) | Err(_) => None,
     }

@@ -57,7 +57,7 @@ impl ExportSelector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_meta::{Command, Disk, Node, ReplicaMember};
+    use holdfast_meta::{Command, DiskSpec, NodeSpec, ReplicaMember};
     use holdfast_types::{DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
 
     const VOLUME: VolumeId = VolumeId::from_u128(1);
@@ -69,8 +69,13 @@ mod tests {
         let copy = ReplicaMember { replica: ReplicaId::from_u128(3), node, disk, ready: true };
         let mut catalogue = Catalogue::default();
         for command in [
-            Command::PutNode(Node { id: node, name: text("n"), zone, peer, api, nbd }),
-            Command::PutDisk(Disk { id: disk, node, path: text("/d"), capacity_bytes: 1 << 30 }),
+            Command::PutNode(NodeSpec { id: node, name: text("n"), zone, peer, api, nbd }),
+            Command::PutDisk(DiskSpec {
+                id: disk,
+                node,
+                path: text("/d"),
+                capacity_bytes: 1 << 30,
+            }),
             Command::CreateVolume {
                 volume: VOLUME,
                 name: "db".parse().unwrap(),

@@ -172,7 +172,7 @@ pub(crate) fn portal_group_tag(catalogue: &Catalogue, node: NodeId) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_meta::{Command, LifecyclePhase, Node, ReplicaSet};
+    use holdfast_meta::{Command, LifecyclePhase, NodeSpec, ReplicaSet};
     use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, VolumeId};
 
     fn node(high: u128, low: u128) -> NodeId {
@@ -182,7 +182,7 @@ mod tests {
     fn put(catalogue: &mut Catalogue, id: NodeId) {
         let text = String::new;
         let (name, peer) = (format!("n{id}"), id.to_string());
-        let node = Node { id, name, zone: text(), peer, api: text(), nbd: text() };
+        let node = NodeSpec { id, name, zone: text(), peer, api: text(), nbd: text() };
         catalogue.apply(&Command::PutNode(node)).unwrap();
     }
 
@@ -205,7 +205,7 @@ mod tests {
         let mut catalogue = Catalogue::default();
         let cluster = ClusterId::from_u128(0x0123_4567_89ab_cdef << 64);
         catalogue.apply(&Command::InitCluster { cluster }).unwrap();
-        let volume = Volume {
+        let volume = holdfast_meta::VolumeSummary {
             id: VolumeId::from_u128(1),
             name: "db".parse().unwrap(),
             size_bytes: 4096,
@@ -222,7 +222,7 @@ mod tests {
             min_replicas: 1,
             phase: LifecyclePhase::Active,
         };
-        let name = target_name(&catalogue, &volume);
+        let name = target_name(&catalogue, &volume.into());
         assert_eq!(name, "iqn.2025-12.internal.holdfast:0123456789ab:db");
     }
 }

@@ -8,7 +8,7 @@ use crate::{
 };
 use holdfast_api::AuditEvent;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
-use holdfast_meta::{Command, Node, ProposeError, SecurityChange};
+use holdfast_meta::{Command, NodeSpec, ProposeError, SecurityChange};
 use holdfast_trust::{Fingerprint, KeyStore, Right, Token};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
@@ -198,7 +198,8 @@ async fn admit(
     let mut entry = security.audit.begun(deed(&who)).await;
     // It says the rest when it registers.
     let (zone, api, nbd) = Default::default();
-    let enrol = SecurityChange::Enrol(Node { id: node, name, zone, peer: address, api, nbd }, key);
+    let enrol =
+        SecurityChange::Enrol(NodeSpec { id: node, name, zone, peer: address, api, nbd }, key);
     let enrolled = security.cluster.propose(Command::Security(enrol)).await;
     entry.outcome =
         enrolled.as_ref().map_or_else(|error| format!("failed: {error}"), |_| "done".to_owned());

@@ -41,7 +41,7 @@ use crate::{
 use holdfast_engine::runtime::{SetProposal, Shard, SpawnError};
 use holdfast_io::net::Address;
 use holdfast_meta::{
-    BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaGroup, Node, ReplicaLabel,
+    BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaGroup, NodeSpec, ReplicaLabel,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -183,7 +183,7 @@ impl RunningNode {
             SpawnError::Build(error) => error,
         })?;
 
-        let me = Node {
+        let me = NodeSpec {
             id: data.node(),
             name: config.name.clone().map_or_else(host_name, Ok)?,
             zone: config.zone.clone(),

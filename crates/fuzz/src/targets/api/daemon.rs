@@ -14,7 +14,7 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::{
-    Attachment, Catalogue, Command, CommandOutcome, Disk, FillLimits, LifecyclePhase, Node,
+    Attachment, Catalogue, Command, CommandOutcome, DiskSpec, FillLimits, LifecyclePhase, NodeSpec,
     PlacementRules, Rejected, ReplicaMember, TagOwner, Tags, Volume, VolumeName, ZonePolicy,
 };
 use holdfast_types::{DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
@@ -36,7 +36,7 @@ pub(super) struct Daemon {
 impl Default for Daemon {
     fn default() -> Self {
         let mut catalogue = Catalogue::default();
-        let node = Node {
+        let node = NodeSpec {
             id: NODE,
             name: "node1".to_owned(),
             zone: String::new(),
@@ -44,7 +44,8 @@ impl Default for Daemon {
             api: String::new(),
             nbd: String::new(),
         };
-        let disk = Disk { id: DISK, node: NODE, path: "/d".to_owned(), capacity_bytes: 1 << 40 };
+        let disk =
+            DiskSpec { id: DISK, node: NODE, path: "/d".to_owned(), capacity_bytes: 1 << 40 };
         for command in [Command::PutNode(node), Command::PutDisk(disk)] {
             assert!(catalogue.apply(&command).is_ok(), "an empty catalogue takes it");
         }
@@ -92,7 +93,9 @@ impl Daemon {
 
     fn change(&self, command: &Command) -> Result<Changed, ErrorBody> {
         match self.apply(command)? {
-            CommandOutcome::Volume(volume) => Ok(Changed { volume: shown(&volume), notice: None }),
+            CommandOutcome::Volume(volume) => {
+                Ok(Changed { volume: shown(&volume.into()), notice: None })
+            }
             other => panic!("a volume's change ended as {other:?}"),
         }
     }

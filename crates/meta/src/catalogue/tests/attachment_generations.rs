@@ -66,9 +66,9 @@ fn nothing_is_counted_before_all_nodes_can_and_numbers_never_come_again() {
     let mut catalogue = sample();
     catalogue.apply(&attach(1)).unwrap();
     catalogue.apply(&attach(2)).unwrap();
-    assert!(catalogue.attachment_generations.is_empty());
+    assert_eq!(catalogue.last_attachment_no(), AttachmentNo::ZERO);
     let (before, incarnation) = (crate::Incarnation::FIRST, crate::Incarnation(1000));
-    assert!(catalogue.restored(before, incarnation).attachment_generations.is_empty());
+    assert_eq!(catalogue.restored(before, incarnation).last_attachment_no(), AttachmentNo::ZERO);
     assert_eq!(reject(&mut catalogue, &take(9)), Rejected::NoNode(node_id(9)));
     catalogue.apply(&take(2)).unwrap();
     let mut back = catalogue.restored(before, incarnation);

@@ -3,7 +3,7 @@
 use super::*;
 
 fn bring(n: u128, from: u128, to: u128) -> Command {
-    Command::MoveDisk { disk: Disk { node: node_id(to), ..disk(n) }, from: node_id(from) }
+    Command::MoveDisk { disk: DiskSpec { node: node_id(to), ..disk(n) }, from: node_id(from) }
 }
 
 fn demo(catalogue: &Catalogue) -> Volume {

@@ -16,6 +16,14 @@ fn move_replica(generation: u64, n: u128, to: u128) -> Command {
     Command::MoveReplica { volume: VOLUME, generation, replica: replica(n), to: disk_id(to) }
 }
 
+fn assert_no_placement_state(catalogue: &Catalogue) {
+    assert!(catalogue.nodes().all(|it| it.configured_tags.is_empty() && it.added_tags.is_empty()));
+    assert!(catalogue.disks().all(|disk| *disk == Disk::from(disk.spec())));
+    assert!(catalogue.volumes().all(|volume| volume.rules == PlacementRules::default()));
+    assert_eq!(catalogue.replica_moves().count(), 0);
+    assert_eq!(*catalogue.rebalance(), RebalanceRequest::default());
+}
+
 #[test]
 fn a_disk_has_its_tags_and_those_of_its_node() {
     let mut catalogue = sample();
@@ -48,7 +56,8 @@ fn rules_come_with_a_volume_or_later_and_go_with_it() {
     (volume.replicas, volume.epoch, volume.attached) =
         (1, Epoch::new(7), Some(Attachment { node: node_id(1), read_only: false }));
     volume.set = ReplicaSet { generation: Generation::new(9), members, learners: vec![member(1)] };
-    let create = Command::CreateWithPlacement { volume: Box::new(volume), rules: rules.clone() };
+    let create =
+        Command::CreateWithPlacement { volume: Box::new(volume.summary()), rules: rules.clone() };
     let Ok(CommandOutcome::Volume(created)) = catalogue.apply(&create) else { panic!("created") };
     assert_eq!((created.epoch, created.attached), (Epoch::ZERO, None), "it is a new one");
     assert_eq!((created.set.generation.get(), created.set.learners.len()), (1, 0));
@@ -58,7 +67,7 @@ fn rules_come_with_a_volume_or_later_and_go_with_it() {
     catalogue.apply(&set(VOLUME, PlacementRules::default())).unwrap();
     assert_eq!(*catalogue.placement_rules(VOLUME), PlacementRules::default());
     catalogue.apply(&Command::DeleteVolume { volume: id }).unwrap();
-    assert!(catalogue.placement.is_empty(), "{:?}", catalogue.placement);
+    assert_no_placement_state(&catalogue);
     assert_eq!(reject(&mut catalogue, &set(id, rules)), Rejected::Deleting(id));
 }
 
@@ -81,14 +90,14 @@ fn a_replica_that_is_to_move_is_known_until_it_is_gone_or_stays() {
     catalogue.apply(&change(1, 4, &[2, 3])).unwrap();
     let (generation, replica) = (Generation::new(5), replica(1));
     catalogue.apply(&Command::DropReplica { volume: VOLUME, generation, replica }).unwrap();
-    assert!(catalogue.placement.is_empty(), "{:?}", catalogue.placement);
+    assert_no_placement_state(&catalogue);
 }
 
 #[test]
 fn of_too_many_replicas_those_in_the_worst_places_go() {
     let mut catalogue = sample();
     for (n, zone) in [(1, "a"), (2, "b"), (3, "b")] {
-        let zoned = Node { zone: zone.to_owned(), ..node(n) };
+        let zoned = NodeSpec { zone: zone.to_owned(), ..node(n) };
         catalogue.apply(&Command::PutNode(zoned)).unwrap();
     }
     let fewer = Command::SetReplicas { volume: VOLUME, replicas: 2, min_replicas: 1 };
@@ -130,7 +139,7 @@ fn what_was_said_of_a_disk_goes_with_it() {
         (Fullness::Full, 60)
     );
     catalogue.apply(&Command::RemoveNode { node: node_id(4), force: false }).unwrap();
-    assert!(catalogue.placement.is_empty(), "{:?}", catalogue.placement);
+    assert_no_placement_state(&catalogue);
 }
 
 #[test]
@@ -141,7 +150,7 @@ fn a_rebalance_is_wanted_until_it_is_done() {
     catalogue.apply(&ask(None, true)).unwrap();
     assert!(catalogue.rebalance().all && catalogue.rebalance().volumes.contains(&VOLUME));
     catalogue.apply(&ask(None, false)).unwrap();
-    assert!(catalogue.placement.is_empty());
+    assert_no_placement_state(&catalogue);
     let none = VolumeId::from_u128(9);
     assert_eq!(reject(&mut catalogue, &ask(Some(none), true)), Rejected::NoVolume(none));
 }
@@ -150,7 +159,7 @@ fn a_rebalance_is_wanted_until_it_is_done() {
 fn placement_keeps_to_tags_and_hard_zones_or_says_what_would_help() {
     let mut catalogue = sample();
     for (n, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "")] {
-        let zoned = Node { zone: zone.to_owned(), ..node(n) };
+        let zoned = NodeSpec { zone: zone.to_owned(), ..node(n) };
         catalogue.apply(&Command::PutNode(zoned)).unwrap();
     }
     for n in [1, 2, 3] {

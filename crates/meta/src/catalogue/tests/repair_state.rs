@@ -105,7 +105,9 @@ fn what_a_node_was_to_confirm_or_to_do_goes_with_it() {
         (SchedulingState::Draining, SchedulingState::Full)
     );
     catalogue.apply(&Command::RemoveNode { node: node_id(4), force: false }).unwrap();
-    assert!(catalogue.repair_state.is_empty(), "{:?}", catalogue.repair_state);
+    assert_eq!(catalogue.dropped().count(), 0);
+    assert!(catalogue.volumes().all(|volume| volume.maintenance_node.is_none()));
+    assert!(catalogue.nodes().all(|node| node.scheduling_state == SchedulingState::Full));
 }
 
 #[test]

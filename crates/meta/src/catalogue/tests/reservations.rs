@@ -80,5 +80,5 @@ fn what_is_refused_changes_nothing_and_what_is_deleted_is_forgotten() {
         let gone = Command::ReplicaGone { volume: VOLUME, replica: copy.replica };
         catalogue.apply(&gone).unwrap();
     }
-    assert!(catalogue.reservation_tables.is_empty());
+    assert_eq!(*catalogue.reservations(VOLUME), Default::default());
 }

@@ -79,7 +79,7 @@ fn a_volume_that_is_attached_anew_is_served_there_alone() {
         catalogue.apply(&relay(3, true)).unwrap();
         catalogue.apply(&to(2)).unwrap();
         catalogue.apply(&end).unwrap();
-        assert!(catalogue.routes.is_empty(), "{end:?}");
+        assert!(!has_routes(&catalogue), "{end:?}");
     }
     let mut catalogue = sample();
     assert_eq!(reject(&mut catalogue, &relay(3, true)), Rejected::NotAttached(None));
@@ -91,10 +91,10 @@ fn a_node_relays_until_it_is_told_not_to_or_is_removed() {
     let mut catalogue = served();
     catalogue.apply(&relay(4, true)).unwrap();
     catalogue.apply(&relay(4, false)).unwrap();
-    assert!(catalogue.routes.is_empty());
+    assert!(!has_routes(&catalogue));
     assert_eq!(reject(&mut catalogue, &relay(1, false)), Rejected::Attached(node_id(1)));
     catalogue.apply(&relay(4, true)).unwrap();
     catalogue.apply(&to(4)).unwrap();
     catalogue.apply(&Command::RemoveNode { node: node_id(4), force: true }).unwrap();
-    assert!(catalogue.routes.is_empty());
+    assert!(!has_routes(&catalogue));
 }

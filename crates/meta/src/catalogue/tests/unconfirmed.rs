@@ -134,16 +134,18 @@ fn the_only_replica_that_a_volume_goes_on_from_may_not_have_heard_of_that() {
 fn a_machine_that_lost_its_metadata_has_its_disk_all_the_same() {
     let old = in_cluster();
     let mut catalogue = brought_back(&old);
-    let stranger = Disk { node: node_id(5), ..disk(2) };
+    let stranger = DiskSpec { node: node_id(5), ..disk(2) };
     catalogue.apply(&Command::PutNode(node(5))).unwrap();
-    let by =
-        |disk: &Disk| Command::ReportReplicas { disk: disk.clone(), replicas: vec![said(&old, 2)] };
+    let by = |disk: &DiskSpec| Command::ReportReplicas {
+        disk: disk.clone(),
+        replicas: vec![said(&old, 2)],
+    };
     let held = Rejected::DiskElsewhere { disk: disk_id(2), node: node_id(2) };
     assert_eq!(reject(&mut catalogue, &by(&stranger)), held);
     // The same address and name, under another id.
-    let again = Node { id: node_id(6), ..node(2) };
+    let again = NodeSpec { id: node_id(6), ..node(2) };
     catalogue.apply(&Command::PutNode(again)).unwrap();
-    catalogue.apply(&by(&Disk { node: node_id(6), ..disk(2) })).unwrap();
+    catalogue.apply(&by(&DiskSpec { node: node_id(6), ..disk(2) })).unwrap();
     let held = catalogue.volume(VOLUME).unwrap();
     assert_eq!(held.set.members[1], ReplicaMember { node: node_id(6), ..member(2) });
     assert_eq!(catalogue.unconfirmed_volume(VOLUME).unwrap().reported.len(), 1);
@@ -167,9 +169,9 @@ fn a_volume_that_only_its_replicas_know_comes_back_when_it_is_asked_for() {
     assert_eq!(held.set.members.len(), 3);
     assert!(catalogue.unconfirmed_volume(VOLUME).is_some());
     // A disk that the catalogue did not know is on a node that has another id by now.
-    let back = Disk { id: disk_id(9), ..disk(4) };
+    let back = DiskSpec { id: disk_id(9), ..disk(4) };
     let elsewhere = ReplicaMember { disk: back.id, node: node_id(9), ..member(3) };
-    catalogue.volumes.get_mut(&VOLUME).unwrap().set.members[2] = elsewhere;
+    catalogue.update(VOLUME, |volume| volume.set.members[2] = elsewhere).unwrap();
     catalogue.apply(&Command::PutDisk(back)).unwrap();
     assert_eq!(catalogue.volume(VOLUME).unwrap().set.members[2].node, node_id(4));
     // One without a memory, whose name is unknown: only people can say from which replica it goes on.

@@ -36,7 +36,10 @@ fn nodes_come_and_go_under_numbers_of_their_own_and_the_last_detaches() {
     assert_eq!(twice(&mut catalogue, &hand_over), [4]);
     assert_eq!(catalogue.relays(VOLUME).count(), 0, "who has left does not relay");
     assert!(twice(&mut catalogue, &release(2)).is_empty());
-    assert!(catalogue.usage.is_empty() && catalogue.routes.is_empty());
+    assert!(
+        catalogue.volumes().all(|it| it.shares.is_empty() && !it.keep_local)
+            && !has_routes(&catalogue)
+    );
 }
 
 #[test]

@@ -110,8 +110,8 @@ async fn a_wiped_node_comes_back_as_a_learner_and_takes_its_old_vote() {
     for host in &hosts {
         until_voters(host, &[1, 2, 13]).await;
     }
-    let old = hosts[2].group().catalogue().borrow().node_by_name("n3").unwrap().clone();
-    propose(&hosts[2], Command::PutNode(Node { id: hosts[2].id, ..old })).await.unwrap();
+    let old = hosts[2].group().catalogue().borrow().node_by_name("n3").unwrap().spec();
+    propose(&hosts[2], Command::PutNode(NodeSpec { id: hosts[2].id, ..old })).await.unwrap();
     // It counts: with it, the group does without another.
     hosts[0].stop().await;
     propose(&hosts[2], mark(1)).await.unwrap();

@@ -9,7 +9,7 @@ mod moving;
 mod recovered;
 
 use super::*;
-use crate::{Disk, Node};
+use crate::{DiskSpec, NodeSpec};
 use holdfast_types::DiskId;
 use std::collections::{BTreeMap, BTreeSet};
 use tempfile::TempDir;
@@ -239,7 +239,7 @@ async fn leader_of<'a>(hosts: &[&'a Host]) -> &'a Host {
 }
 
 fn put_node(number: u128) -> Command {
-    Command::PutNode(Node {
+    Command::PutNode(NodeSpec {
         id: NodeId::from_u128(number),
         name: format!("n{number}"),
         zone: String::new(),
@@ -251,7 +251,7 @@ fn put_node(number: u128) -> Command {
 
 /// A disk of node 1 under this number: a mark in the catalogue.
 fn mark(number: u128) -> Command {
-    Command::PutDisk(Disk {
+    Command::PutDisk(DiskSpec {
         id: DiskId::from_u128(number),
         node: NodeId::from_u128(1),
         path: "/d".to_owned(),

@@ -1,16 +1,20 @@
 //! Each version against its golden file.
 
+mod tagged;
+
 use super::*;
 use crate::raft::{Entry, LogId, Membership, Proposal, RaftId, RequestId, repr::EntryRepr};
 use crate::{
-    Command, Disk, FillLimits, Fullness, Node, PlacementRules, Precondition, ReplicaMember,
-    ReplicaSet, TagOwner, Volume, VolumeChange, ZonePolicy,
+    Command, DiskSpec, FillLimits, Fullness, NodeSpec, PlacementRules, Precondition, ReplicaMember,
+    ReplicaSet, TagOwner, VolumeChange, VolumeSummary, ZonePolicy,
 };
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
+    codec,
 };
 use openraft::{BasicNode, EntryPayload, LeaderId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// One of every command, with its answer kept.
 fn commands() -> Vec<Command> {
@@ -26,10 +30,17 @@ fn commands() -> Vec<Command> {
     let member = ReplicaMember { replica, node, disk, ready: false };
     let put = |id: NodeId, name: &str, peer: &str| {
         let (zone, api, nbd) = ("z".to_owned(), "h:3".to_owned(), "h:4".to_owned());
-        Command::PutNode(Node { id, name: name.to_owned(), zone, peer: peer.to_owned(), api, nbd })
+        Command::PutNode(NodeSpec {
+            id,
+            name: name.to_owned(),
+            zone,
+            peer: peer.to_owned(),
+            api,
+            nbd,
+        })
     };
     let disk_of = |node: NodeId, id: DiskId| {
-        Command::PutDisk(Disk { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 })
+        Command::PutDisk(DiskSpec { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 })
     };
     let create = |id: VolumeId, name: &str, members: Vec<ReplicaMember>| Command::CreateVolume {
         volume: id,
@@ -95,6 +106,11 @@ fn sample() -> ReplicatedState {
     state
 }
 
+fn unhex(golden: &str) -> Vec<u8> {
+    let hex: String = golden.split_whitespace().collect();
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+}
+
 fn check_golden(name: &str, golden: &str, bytes: &[u8]) {
     let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
     let lines: Vec<_> = hex.as_bytes().chunks(96).map(|c| str::from_utf8(c).unwrap()).collect();
@@ -112,7 +128,7 @@ fn the_stored_form_is_pinned() {
     assert_eq!((back.last, back.membership), (sample().last, sample().membership));
 }
 
-/// What came later than [`PLAIN`]: one of every command.
+/// What came later than version 2: one of every command.
 fn caring() -> Vec<Command> {
     let volume = VolumeId::from_u128(0x11);
     let (node, disk) = (NodeId::from_u128(0x47), DiskId::from_u128(0x58));
@@ -125,8 +141,8 @@ fn caring() -> Vec<Command> {
     };
     let generation = Generation::new(3);
     vec![
-        Command::PutNode(Node { id: node, name, zone, peer, api, nbd }),
-        Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
+        Command::PutNode(NodeSpec { id: node, name, zone, peer, api, nbd }),
+        Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
         add(0x70, 2),
         Command::DropReplica { volume, generation, replica: ReplicaId::from_u128(0x70) },
         add(0x71, 4),
@@ -164,7 +180,7 @@ fn who_relays_a_volume_is_stored_behind_that() {
     let (peer, api, nbd) = ("h:5".to_owned(), String::new(), String::new());
     let (name, zone) = ("c".to_owned(), String::new());
     let commands = [
-        Command::PutNode(Node { id: node, name, zone, peer, api, nbd }),
+        Command::PutNode(NodeSpec { id: node, name, zone, peer, api, nbd }),
         Command::Relay { volume, node, relays: true },
         Command::MoveEngine { volume, to: node },
     ];
@@ -189,15 +205,15 @@ fn placing() -> Vec<Command> {
     let (name, zone) = ("c".to_owned(), String::new());
     let tags = |words: &[&str]| words.iter().map(|word| word.parse().unwrap()).collect();
     let rules = PlacementRules { tags: tags(&["ssd"]), zones: ZonePolicy::Hard };
-    let new = sample().catalogue.volume(volume).unwrap().clone();
+    let new = sample().catalogue.volume(volume).unwrap().summary();
     let copy = ReplicaMember { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
     let set = ReplicaSet { members: vec![copy], ..new.set.clone() };
     let (id, named) = (VolumeId::from_u128(0x13), "placed".parse().unwrap());
-    let new = Box::new(Volume { id, name: named, set, replicas: 1, ..new });
+    let new = Box::new(VolumeSummary { id, name: named, set, replicas: 1, ..new });
     let replica = ReplicaId::from_u128(0x33);
     vec![
-        Command::PutNode(Node { id: node, name, zone, peer, api, nbd }),
-        Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
+        Command::PutNode(NodeSpec { id: node, name, zone, peer, api, nbd }),
+        Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
         Command::DeclareTags { owner: TagOwner::Node(node), tags: tags(&["rack"]) },
         Command::ChangeTags {
             owner: TagOwner::Disk(disk),
@@ -293,13 +309,13 @@ fn who_is_let_in_is_stored_behind_that() {
         [Right::Join, Right::Admin, Right::Operator, Right::Viewer, Right::User(volume), open];
     let mut state = sample();
     let catalogue = Arc::make_mut(&mut state.catalogue);
-    let mut new = Box::new(catalogue.volumes().next().unwrap().clone());
+    let mut new = Box::new(catalogue.volumes().next().unwrap().summary());
     (new.id, new.name, new.replicas) = (volume, "sealed".parse().unwrap(), 1);
     new.set.members[0].replica = ReplicaId::from_u128(0x70);
-    let joins = Node {
+    let joins = NodeSpec {
         id: NodeId::from_u128(0x47),
         name: "c".to_owned(),
-        ..catalogue.node(node).unwrap().clone()
+        ..catalogue.node(node).unwrap().spec()
     };
     let mut changes = vec![renew(0, hash(1))];
     changes.extend(
@@ -401,7 +417,7 @@ fn the_forms_of_what_brings_data_back_are_pinned() {
         history: HistoryId::from_u128(0x99),
     };
     let (id, node) = (DiskId::from_u128(0x58), NodeId::from_u128(0x47));
-    let disk = Disk { id, node, path: "/e".to_owned(), capacity_bytes: 9 };
+    let disk = DiskSpec { id, node, path: "/e".to_owned(), capacity_bytes: 9 };
     let bring = Command::MoveDisk { disk, from: NodeId::from_u128(0x48) };
     let bytes = codec::encode(&[recover, bring]);
     check_golden("commands", include_str!("../../../golden/recover-v1.hex"), &bytes);
@@ -423,7 +439,7 @@ fn what_is_in_doubt_is_stored_behind_that() {
         replica_label,
     };
     let (node, id) = (NodeId::from_u128(0x44), DiskId::from_u128(0x55));
-    let disk = Disk { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 };
+    let disk = DiskSpec { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 };
     let member = ReplicaMember { replica, node, disk: id, ready: true };
     let adopt = Command::Adopt { report: Box::new(reminder.clone()), member, floor: Epoch::new(9) };
     let remind = Command::ReportReplicas { disk, replicas: vec![reminder] };
@@ -443,7 +459,7 @@ fn draining_disks_are_stored_last() {
     let member = ReplicaMember { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
     let (volume, generation) = (VolumeId::from_u128(0x11), Generation::new(2));
     let commands = [
-        Command::PutDisk(Disk { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
+        Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
         Command::DrainDisk { disk: DiskId::from_u128(0x55), draining: true },
         Command::MoveWithinNode { volume, generation, member },
     ];
@@ -451,10 +467,11 @@ fn draining_disks_are_stored_last() {
     for command in &commands {
         Arc::make_mut(&mut state.catalogue).apply(command).unwrap();
     }
-    let bytes = encode(&state);
+    // A drain implies level 3, so version 11 is read but no longer written.
+    let bytes = unhex(include_str!("../../../golden/catalogue-v11.hex"));
     assert_eq!(bytes[8], 11);
     assert_eq!(decode(&bytes).unwrap().catalogue, state.catalogue);
-    check_golden("snapshot", include_str!("../../../golden/catalogue-v11.hex"), &bytes);
+    assert_eq!(encode(&state)[8], 12);
     let commands = codec::encode(&commands);
     check_golden("commands", include_str!("../../../golden/drains-v1.hex"), &commands);
 }
@@ -486,13 +503,9 @@ fn every_flipped_bit_and_every_cut_is_refused() {
 #[test]
 fn other_versions_are_named() {
     let mut newer = encode(&sample());
-    newer[8] = 12;
-    assert_eq!(decode(&newer).unwrap_err(), DecodeError::Newer { found: 12 });
-    let golden = include_str!("../../../golden/catalogue-v1.hex");
-    let hex: String = golden.split_whitespace().collect();
-    let old: Vec<u8> = (0..hex.len() / 2)
-        .map(|at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).unwrap())
-        .collect();
+    newer[8] = 13;
+    assert_eq!(decode(&newer).unwrap_err(), DecodeError::Newer { found: 13 });
+    let old = unhex(include_str!("../../../golden/catalogue-v1.hex"));
     let error = decode(&old).unwrap_err();
     assert_eq!(error, DecodeError::Older { found: 1 });
     assert!(error.to_string().contains("older than 2"), "{error}");

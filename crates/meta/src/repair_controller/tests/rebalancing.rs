@@ -2,7 +2,7 @@
 //! disks about as full as each other, and nothing goes to and fro on the way.
 
 use super::*;
-use crate::{PlacementRules, TagOwner, Tags, ZonePolicy, repair_controller::preview};
+use crate::{NodeSpec, PlacementRules, TagOwner, Tags, ZonePolicy, repair_controller::preview};
 
 pub(super) const GIB: u64 = 1 << 30;
 /// Each replica moves a few times at most, and each move takes as long as building one anew, deleting
@@ -22,7 +22,7 @@ fn drawn(rng: &mut ChaCha8Rng) -> RepairFixture {
         let id = NodeId::from_u128(world.id());
         let (name, peer) = (format!("n{}", world.ids), format!("h{}:1", world.ids));
         let zone = format!("z{}", rng.random_range(0..zones));
-        let node = Node { id, name, zone, peer, api: String::new(), nbd: String::new() };
+        let node = NodeSpec { id, name, zone, peer, api: String::new(), nbd: String::new() };
         world.apply(&Command::PutNode(node)).unwrap();
         world.up.insert(id, true);
         for _ in 0..rng.random_range(1..3) {

@@ -4,7 +4,7 @@
 use super::Reconciler;
 use holdfast_engine::runtime::{DiskStatus, ShardStatus};
 use holdfast_meta::{
-    Catalogue, Command, Disk, Incarnation, LabelReport, LifecyclePhase, ReplicaLabel, Volume,
+    Catalogue, Command, DiskSpec, Incarnation, LabelReport, LifecyclePhase, ReplicaLabel, Volume,
 };
 use holdfast_replica::VolumeReport;
 use holdfast_types::{Generation, HistoryId, NodeId, ReplicaId};
@@ -98,7 +98,7 @@ impl Reconciler {
         disk: &DiskStatus,
         reminders: Vec<(LabelReport, CatalogueState)>,
     ) -> bool {
-        let known = Disk {
+        let known = DiskSpec {
             id: disk.disk,
             node: self.cluster.me.id,
             path: disk.label.clone(),

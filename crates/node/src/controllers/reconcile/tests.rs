@@ -1,7 +1,7 @@
 //! What the loop decides, without a group or a shard.
 
 use super::*;
-use holdfast_meta::{Disk, Node, Rejected, ReplicaMember as Copy};
+use holdfast_meta::{DiskSpec, NodeSpec, Rejected, ReplicaMember as Copy};
 use holdfast_types::HistoryId;
 
 pub(super) const VOLUME: VolumeId = VolumeId::from_u128(1);
@@ -18,7 +18,7 @@ pub(super) fn alone() -> Catalogue {
     for n in 1..=3 {
         let Copy { node: id, disk, .. } = copy(n);
         let text = |what: &str| format!("{what}{n}");
-        apply(Command::PutNode(Node {
+        apply(Command::PutNode(NodeSpec {
             id,
             name: text("n"),
             zone: String::new(),
@@ -26,7 +26,7 @@ pub(super) fn alone() -> Catalogue {
             api: String::new(),
             nbd: String::new(),
         }));
-        apply(Command::PutDisk(Disk {
+        apply(Command::PutDisk(DiskSpec {
             id: disk,
             node: id,
             path: text("/d"),

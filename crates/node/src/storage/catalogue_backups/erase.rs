@@ -75,7 +75,7 @@ fn with_keys(dir: &Path) -> io::Result<Vec<(PathBuf, CatalogueExport)>> {
     for path in list(dir)?.into_iter().rev() {
         let text = text::decode(&std::fs::read(&path)?).unwrap_or_default();
         match CatalogueExport::from_text(&text) {
-            Ok(copy) if copy.catalogue().encrypted().len() > 0 => copies.push((path, copy)),
+            Ok(copy) if copy.catalogue().encrypted_count() > 0 => copies.push((path, copy)),
             Ok(_) => {}
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "skipping a copy of the catalogue while erasing keys")

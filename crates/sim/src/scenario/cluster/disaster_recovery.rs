@@ -11,8 +11,8 @@ use super::{
 };
 use crate::rng::SimRng;
 use holdfast_meta::{
-    Catalogue, Command, Disk as MetaDisk, Incarnation, LabelReport, LifecyclePhase, Node,
-    ReplicaLabel, Volume,
+    Catalogue, Command, DiskSpec, Incarnation, LabelReport, LifecyclePhase, NodeSpec, ReplicaLabel,
+    Volume,
 };
 use holdfast_replica::VolumeReport;
 use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId};
@@ -61,7 +61,7 @@ impl World {
     /// The catalogue's entry of a node.
     pub(super) fn put_node(&mut self, node: usize, id: NodeId) -> bool {
         let at = |what: &str| format!("node{node}.{what}:1");
-        self.command(&Command::PutNode(Node {
+        self.command(&Command::PutNode(NodeSpec {
             id,
             name: format!("node{node}"),
             zone: placement::zone(node),
@@ -72,8 +72,8 @@ impl World {
     }
 
     /// A disk's entry.
-    pub(super) fn disk_entry(&self, node: usize, at: usize, id: NodeId) -> MetaDisk {
-        MetaDisk {
+    pub(super) fn disk_entry(&self, node: usize, at: usize, id: NodeId) -> DiskSpec {
+        DiskSpec {
             id: self.machines[node].drives[at].id,
             node: id,
             path: format!("/data{at}"),

@@ -160,7 +160,7 @@ impl World {
         match (command, answer) {
             (Command::GrantEpoch { .. }, Ok(_)) => self.counters.epochs += 1,
             (Command::HandOver { .. }, Ok(CommandOutcome::Volume(volume))) => {
-                self.engine_moved(volume)
+                self.engine_moved(&volume.clone().into())
             }
             (Command::ChangeSet { members, .. }, Ok(CommandOutcome::Volume(volume))) => {
                 let grown = volume.set.learners.is_empty();
@@ -217,6 +217,7 @@ impl World {
         let Some(pending) = process.pending.remove(&id) else { return Ok(()) };
         match (&pending.command, answer) {
             (Command::GrantEpoch { .. }, Ok(CommandOutcome::Volume(volume))) => {
+                let volume = volume.into();
                 self.watch_grant(node, &volume)?;
                 self.start_engine(node, process, &volume)?;
             }

@@ -78,7 +78,7 @@ impl World {
         let node = Self::node_of_engine(number);
         let name = format!("engine{number}");
         let at = |what: &str| format!("{name}.{what}:1");
-        self.accepted(&MetaCommand::PutNode(holdfast_meta::Node {
+        self.accepted(&MetaCommand::PutNode(holdfast_meta::NodeSpec {
             id: node,
             zone: String::new(),
             peer: at("peer"),

@@ -27,7 +27,7 @@ use crate::{
 };
 use engine::{EpochEngine, MemberStream};
 use holdfast_io::BufPool;
-use holdfast_meta::{Command, Disk as MetaDisk, Node, ReplicaMember};
+use holdfast_meta::{Command, DiskSpec, NodeSpec, ReplicaMember};
 use holdfast_replica::PullId;
 use holdfast_types::{BLOCK_BYTES, ClusterId, DiskId, Epoch, HistoryId, NodeId, VolumeId};
 use holdfast_wire::Ack;
@@ -134,7 +134,7 @@ impl World {
             let name = format!("node{number}");
             let at = |what: &str| format!("{name}.{what}:1");
             let (id, disk) = (replica.node, DiskId::from_u128(0x200 + number as u128));
-            self.accepted(&Command::PutNode(Node {
+            self.accepted(&Command::PutNode(NodeSpec {
                 id,
                 zone: String::new(),
                 peer: at("peer"),
@@ -143,7 +143,7 @@ impl World {
                 name,
             }));
             let (path, capacity_bytes) = ("/data".to_owned(), 1 << 30);
-            self.accepted(&Command::PutDisk(MetaDisk { id: disk, node: id, path, capacity_bytes }));
+            self.accepted(&Command::PutDisk(DiskSpec { id: disk, node: id, path, capacity_bytes }));
             members.push(ReplicaMember { replica: replica.id, node: id, disk, ready: true });
             self.replicas.push(replica);
         }

@@ -1,0 +1,200 @@
+//! Dispatches commands, and gives their handlers the means to change records.
+
+use super::{Attachment, Catalogue, Cluster, Disk, LifecyclePhase, Node, ReplicaSet, Volume};
+use crate::{Command, CommandOutcome, FeatureLevel, PlacementRules, Rejected, VolumeSummary};
+use holdfast_types::{DiskId, Epoch, NodeId, VolumeId};
+use std::sync::Arc;
+
+impl Catalogue {
+    /// Executes a command. If it is rejected, the catalogue does not change.
+    ///
+    /// The same commands in the same order give the same catalogue and the same results on every
+    /// node. Repeating a command that has already taken effect succeeds, except for
+    /// [`Command::CreateVolume`] and [`Command::GrantEpoch`].
+    pub fn apply(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
+        // The handlers work on a clone, so they may reject a command after they have begun.
+        let mut next = self.clone();
+        let outcome = next.dispatch(command)?;
+        self.check_growth(command, &next)?;
+        // The released snapshot formats would lose whatever a newer command has stored.
+        let level = command.minimum_level();
+        if level >= FeatureLevel::V3 && level > next.cluster.stored_level {
+            next.cluster_mut().stored_level = level;
+        }
+        *self = next;
+        Ok(outcome)
+    }
+
+    fn dispatch(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
+        match command {
+            Command::InitCluster { cluster } => self.init_cluster(*cluster),
+            Command::PutNode(node) if !self.trust_store().admits(node.id) => Err(Rejected::NoKey),
+            Command::PutNode(node) => self.put_node(node),
+            Command::RemoveNode { node, force } => self.remove_node(*node, *force),
+            Command::PutDisk(disk) => self.put_disk(disk),
+            Command::RemoveDisk { disk } => self.remove_disk(*disk),
+            Command::CreateVolume {
+                volume,
+                name,
+                size_bytes,
+                logical_block_bytes,
+                history,
+                members,
+                replicas,
+                min_replicas,
+            } => {
+                let wanted = VolumeSummary {
+                    id: *volume,
+                    name: name.clone(),
+                    size_bytes: *size_bytes,
+                    logical_block_bytes: *logical_block_bytes,
+                    history: *history,
+                    epoch: Epoch::ZERO,
+                    attached: None,
+                    set: ReplicaSet::first(members.clone()),
+                    replicas: *replicas,
+                    min_replicas: *min_replicas,
+                    phase: LifecyclePhase::Active,
+                };
+                self.create_volume(&wanted, &PlacementRules::default(), None)
+            }
+            Command::DeleteVolume { volume } => self.delete_volume(*volume),
+            Command::ReplicaReady { volume, replica } => self.replica_ready(*volume, *replica),
+            Command::ReplicaGone { volume, replica } => self.replica_gone(*volume, *replica),
+            Command::Attach { volume, node, read_only } => {
+                self.attach(*volume, Attachment { node: *node, read_only: *read_only }, false)
+            }
+            Command::AttachNumbered { volume, node, read_only } => {
+                self.attach(*volume, Attachment { node: *node, read_only: *read_only }, true)
+            }
+            Command::Change { volume, expected, change } => self.change(*volume, expected, *change),
+            Command::Detach { volume } => self.detach(*volume),
+            Command::GrantEpoch { volume, node, expected } => {
+                self.grant_epoch(*volume, *node, *expected)
+            }
+            Command::ChangeSet { volume, epoch, generation, members } => {
+                self.change_set(*volume, *epoch, *generation, members)
+            }
+            Command::Resize { volume, size_bytes } => self.resize(*volume, *size_bytes),
+            Command::AddReplica { volume, generation, member } => {
+                self.add_replica(*volume, *generation, *member, None)
+            }
+            Command::DropReplica { volume, generation, replica } => {
+                self.drop_replica(*volume, *generation, *replica)
+            }
+            Command::MaintenanceAttach { volume, epoch, node } => {
+                self.attach_for_maintenance(*volume, *epoch, *node)
+            }
+            Command::SetSchedulingState { node, state } => self.set_scheduling_state(*node, *state),
+            Command::SetReplicas { volume, replicas, min_replicas } => {
+                self.set_replicas(*volume, *replicas, *min_replicas)
+            }
+            Command::MoveEngine { volume, to } => self.move_engine(*volume, *to),
+            Command::HandOver { volume, epoch, to } => self.hand_over(*volume, *epoch, *to),
+            Command::Relay { volume, node, relays } => self.set_relay(*volume, *node, *relays),
+            Command::MoveDisk { disk, from } => self.move_disk(disk, *from),
+            Command::Reserve { volume, by, change } => {
+                self.change_reservations(*volume, by, change)
+            }
+            Command::Enforce { volume, epoch, fence } => self.enforce(*volume, *epoch, *fence),
+            Command::RecoverVolume { volume, epoch, generation, replica, history } => {
+                self.recover_volume(*volume, *epoch, *generation, *replica, *history)
+            }
+            Command::ReportReplicas { disk, replicas } => self.report_replicas(disk, replicas),
+            Command::Adopt { report, member, floor } => self.adopt(report, *member, *floor),
+            Command::DeclareTags { owner, tags } => self.declare_tags(*owner, tags),
+            Command::ChangeTags { owner, add, remove } => self.change_tags(*owner, add, remove),
+            Command::CreateWithPlacement { volume, rules } => {
+                self.create_volume(volume, rules, None)
+            }
+            Command::SetPlacementRules { volume, rules } => {
+                self.set_placement_rules(*volume, rules)
+            }
+            Command::MoveReplica { volume, generation, replica, to } => {
+                self.move_replica(*volume, *generation, *replica, *to)
+            }
+            Command::SetFillLimits { disk, limits } => self.set_fill_limits(*disk, *limits),
+            Command::NoteFullness { disk, fullness } => self.note_fullness(*disk, *fullness),
+            Command::Rebalance { volume, wanted } => self.set_rebalance(*volume, *wanted),
+            Command::KeepLocal { volume, local } => {
+                self.update(*volume, |it| it.keep_local = *local)
+            }
+            Command::Security(change) => self.change_security(change),
+            Command::DrainDisk { disk, draining } => self.drain_disk(*disk, *draining),
+            Command::MoveWithinNode { volume, generation, member } => {
+                self.move_within_node(*volume, *generation, *member)
+            }
+            // `apply` raises the level to the command's minimum.
+            Command::RaiseFeatureLevel { .. } => Ok(CommandOutcome::Done),
+            Command::AttachReader { volume, node, attachment } => {
+                self.attach_reader(*volume, *node, *attachment)
+            }
+        }
+    }
+
+    /// A copy of an active volume, to be changed and passed to [`Self::store`].
+    pub(super) fn active(&self, id: VolumeId) -> Result<Volume, Rejected> {
+        match self.volume(id) {
+            None => Err(Rejected::NoVolume(id)),
+            Some(volume) if volume.phase == LifecyclePhase::Deleting => Err(Rejected::Deleting(id)),
+            Some(volume) => Ok(volume.clone()),
+        }
+    }
+
+    /// Copies of the volumes that match. This visits every volume, so only rare commands use it.
+    pub(super) fn select(&self, matches: impl Fn(&Volume) -> bool) -> Vec<Volume> {
+        self.volumes().filter(|volume| matches(volume)).cloned().collect()
+    }
+
+    /// Stores a volume, and returns the outcome that reports it.
+    pub(super) fn store(&mut self, volume: Volume) -> CommandOutcome {
+        let outcome = CommandOutcome::Volume(volume.summary());
+        self.volumes.put(volume);
+        outcome
+    }
+
+    /// Changes an active volume.
+    pub(super) fn update(
+        &mut self,
+        id: VolumeId,
+        change: impl FnOnce(&mut Volume),
+    ) -> Result<CommandOutcome, Rejected> {
+        let mut volume = self.active(id)?;
+        change(&mut volume);
+        Ok(self.store(volume))
+    }
+
+    pub(super) fn known_node(&self, id: NodeId) -> Result<&Node, Rejected> {
+        self.node(id).ok_or(Rejected::NoNode(id))
+    }
+
+    pub(super) fn update_node<T>(
+        &mut self,
+        id: NodeId,
+        change: impl FnOnce(&mut Node) -> T,
+    ) -> Result<T, Rejected> {
+        let mut node = self.known_node(id)?.clone();
+        let result = change(&mut node);
+        self.nodes.put(id, node);
+        Ok(result)
+    }
+
+    pub(super) fn known_disk(&self, id: DiskId) -> Result<&Disk, Rejected> {
+        self.disk(id).ok_or(Rejected::NoDisk(id))
+    }
+
+    pub(super) fn update_disk<T>(
+        &mut self,
+        id: DiskId,
+        change: impl FnOnce(&mut Disk) -> T,
+    ) -> Result<T, Rejected> {
+        let mut disk = self.known_disk(id)?.clone();
+        let result = change(&mut disk);
+        self.disks.put(id, disk);
+        Ok(result)
+    }
+
+    pub(crate) fn cluster_mut(&mut self) -> &mut Cluster {
+        Arc::make_mut(&mut self.cluster)
+    }
+}

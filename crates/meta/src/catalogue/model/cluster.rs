@@ -1,0 +1,30 @@
+//! The state that belongs to no single node, disk or volume.
+
+use crate::{FeatureLevel, RebalanceRequest, record::fields};
+use holdfast_trust::{Grants, TrustStore};
+use holdfast_types::{ClusterId, NodeId};
+use std::collections::VecDeque;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cluster {
+    pub(crate) id: Option<ClusterId>,
+    /// Removed nodes, the latest last. They cannot join again.
+    pub(crate) removed: VecDeque<NodeId>,
+    pub(crate) rebalance: RebalanceRequest,
+    pub(crate) trust_store: TrustStore,
+    pub(crate) grants: Grants,
+    /// Level 1 until it is raised to 3 or higher; see [`crate::Catalogue::feature_level`].
+    pub(crate) stored_level: FeatureLevel,
+}
+
+fields!(Cluster {
+    required: {}
+    optional: {
+        1 => id,
+        2 => removed,
+        3 => rebalance,
+        4 => trust_store,
+        5 => grants,
+        6 => stored_level,
+    }
+});

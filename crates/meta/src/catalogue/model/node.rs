@@ -1,0 +1,82 @@
+//! Nodes and their disks.
+
+use crate::{FillLimits, Fullness, SchedulingState, Tags, record::fields};
+use holdfast_types::{DiskId, NodeId};
+
+/// A machine that runs the daemon. The addresses are those that it advertises.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Node {
+    /// The id, which is stored in the node's data directory.
+    pub id: NodeId,
+    /// A unique, human-readable name.
+    pub name: String,
+    /// The failure domain (rack, room or cloud zone), or an empty string.
+    pub zone: String,
+    /// The `host:port` at which other nodes reach it.
+    pub peer: String,
+    /// The `host:port` of its management API.
+    pub api: String,
+    /// The `host:port` of its NBD server.
+    pub nbd: String,
+    /// Whether the node is cordoned or draining.
+    pub scheduling_state: SchedulingState,
+    /// The tags from the node's configuration.
+    pub configured_tags: Tags,
+    /// The tags that operators have added.
+    pub added_tags: Tags,
+}
+
+fields!(Node {
+    required: {
+        1 => id,
+        2 => name,
+        3 => zone,
+        4 => peer,
+        5 => api,
+        6 => nbd,
+    }
+    optional: {
+        7 => scheduling_state,
+        8 => configured_tags,
+        9 => added_tags,
+    }
+});
+
+/// A directory or raw block device that a node gives to Holdfast.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Disk {
+    /// The id, which is stored on the disk.
+    pub id: DiskId,
+    /// The node that owns the disk.
+    pub node: NodeId,
+    /// The path on that node.
+    pub path: String,
+    /// The usable capacity.
+    pub capacity_bytes: u64,
+    /// The tags from the node's configuration.
+    pub configured_tags: Tags,
+    /// The tags that operators have added.
+    pub added_tags: Tags,
+    /// The disk's own limits, if it overrides the configured ones.
+    pub fill_limits: Option<FillLimits>,
+    /// The limit that the disk had reached when it was last measured.
+    pub fullness: Fullness,
+    /// Whether an operator asked to empty the disk.
+    pub draining: bool,
+}
+
+fields!(Disk {
+    required: {
+        1 => id,
+        2 => node,
+        3 => path,
+        4 => capacity_bytes,
+    }
+    optional: {
+        5 => configured_tags,
+        6 => added_tags,
+        7 => fill_limits,
+        8 => fullness,
+        9 => draining,
+    }
+});

@@ -1,0 +1,182 @@
+//! Volumes and their replica sets.
+
+use crate::{
+    AttachmentGeneration, PlacementRules, UnconfirmedVolume, VolumeName, VolumeReservations,
+    VolumeSummary, record::fields,
+};
+use holdfast_types::{
+    AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Everything that the catalogue records about a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// The id, which is never reused.
+    pub id: VolumeId,
+    /// The name, which is unique among active volumes.
+    pub name: VolumeName,
+    /// The size, a multiple of 4096.
+    pub size_bytes: u64,
+    /// The sector size, 512 or 4096.
+    pub logical_block_bytes: u32,
+    /// The history id, which changes only when data is declared lost.
+    pub history: HistoryId,
+    /// The epoch that was granted last.
+    pub epoch: Epoch,
+    /// The node that runs the engine for clients, if the volume is attached.
+    pub attached: Option<Attachment>,
+    /// The voting replicas and the learners.
+    pub set: ReplicaSet,
+    /// The desired number of replicas.
+    pub replicas: u8,
+    /// The engine keeps at least this many members in the set, unless their logs are damaged.
+    pub min_replicas: u8,
+    /// Whether the volume is active or being deleted.
+    pub phase: LifecyclePhase,
+    /// The node that runs an engine to repair the volume while it is detached.
+    pub maintenance_node: Option<NodeId>,
+    /// The nodes that forward their clients' I/O to the engine.
+    pub relays: BTreeSet<NodeId>,
+    /// The target of a pending engine move.
+    pub engine_move: Option<NodeId>,
+    /// The persistent reservations, once an initiator has changed them.
+    pub reservations: Option<VolumeReservations>,
+    /// Present after a cluster recovery, until the replicas have confirmed the replica set.
+    pub unconfirmed: Option<UnconfirmedVolume>,
+    /// The constraints on the disks that hold the replicas.
+    pub rules: PlacementRules,
+    /// The target disk of each replica that is marked to move.
+    pub replica_moves: BTreeMap<ReplicaId, DiskId>,
+    /// The current or, if the volume is detached, the latest numbered attachment.
+    pub attachment_generation: Option<AttachmentGeneration>,
+    /// The nodes that share the volume, with their attachment numbers. Empty unless it is shared.
+    pub shares: BTreeMap<NodeId, AttachmentNo>,
+    /// Whether the volume keeps a replica on the node that uses it.
+    pub keep_local: bool,
+    /// The wrapped key of an encrypted volume, until the volume is deleted.
+    pub wrapped_key: Option<String>,
+    /// The nodes that refuse their clients' writes while others hold the attachment. Each of them
+    /// relays the volume or, after a failover, runs its engine.
+    pub readers: BTreeSet<NodeId>,
+}
+
+fields!(Volume {
+    required: {
+        1 => id,
+        2 => name,
+        3 => size_bytes,
+        4 => logical_block_bytes,
+        5 => history,
+        6 => epoch,
+        7 => attached,
+        8 => set,
+        9 => replicas,
+        10 => min_replicas,
+        11 => phase,
+    }
+    optional: {
+        12 => maintenance_node,
+        13 => relays,
+        14 => engine_move,
+        15 => reservations,
+        16 => unconfirmed,
+        17 => rules,
+        18 => replica_moves,
+        19 => attachment_generation,
+        20 => shares,
+        21 => keep_local,
+        22 => wrapped_key,
+        23 => readers,
+    }
+});
+
+/// The fields that a summary lacks get their defaults.
+impl From<VolumeSummary> for Volume {
+    fn from(summary: VolumeSummary) -> Self {
+        Self {
+            id: summary.id,
+            name: summary.name,
+            size_bytes: summary.size_bytes,
+            logical_block_bytes: summary.logical_block_bytes,
+            history: summary.history,
+            epoch: summary.epoch,
+            attached: summary.attached,
+            set: summary.set,
+            replicas: summary.replicas,
+            min_replicas: summary.min_replicas,
+            phase: summary.phase,
+            maintenance_node: None,
+            relays: BTreeSet::new(),
+            engine_move: None,
+            reservations: None,
+            unconfirmed: None,
+            rules: PlacementRules::default(),
+            replica_moves: BTreeMap::new(),
+            attachment_generation: None,
+            shares: BTreeMap::new(),
+            keep_local: false,
+            wrapped_key: None,
+            readers: BTreeSet::new(),
+        }
+    }
+}
+
+/// One replica of a volume: a member of its replica set, or a learner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaMember {
+    /// The replica's id, which is unique in the cluster.
+    pub replica: ReplicaId,
+    /// The node that holds the replica.
+    pub node: NodeId,
+    /// The disk that holds the replica.
+    pub disk: DiskId,
+    /// Whether the replica was created. A ready replica that is missing from its disk is lost.
+    pub ready: bool,
+}
+
+/// The voting replicas of a volume, and its learners.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaSet {
+    /// Increases with every change of the set.
+    pub generation: Generation,
+    /// The replicas that vote.
+    pub members: Vec<ReplicaMember>,
+    /// The replicas that receive the log but do not vote.
+    pub learners: Vec<ReplicaMember>,
+}
+
+impl ReplicaSet {
+    /// The set of a new volume.
+    pub(crate) fn first(members: Vec<ReplicaMember>) -> Self {
+        Self { generation: Generation::new(1), members, learners: Vec::new() }
+    }
+
+    /// Members, then learners.
+    pub fn all(&self) -> impl Iterator<Item = &ReplicaMember> {
+        self.members.iter().chain(&self.learners)
+    }
+
+    pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut ReplicaMember> {
+        self.members.iter_mut().chain(&mut self.learners)
+    }
+}
+
+/// Where and how a volume is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attachment {
+    /// The node that runs the engine.
+    pub node: NodeId,
+    /// Whether writes are refused.
+    pub read_only: bool,
+}
+
+/// The stage of a volume's lifecycle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LifecyclePhase {
+    /// The volume can be used.
+    Active,
+    /// The volume was deleted. Its set lists the replicas whose deletion is not yet confirmed.
+    Deleting,
+}

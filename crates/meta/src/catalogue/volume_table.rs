@@ -1,0 +1,140 @@
+//! The volumes and their indexes.
+//!
+//! The fields are private and no method returns a mutable volume, so every change passes through
+//! [`VolumeTable::reindex`]. A new index is a variant of [`IndexKey`] and a line in [`index_keys`].
+
+use super::table::{CHUNK_ENTRIES, Table};
+use super::{LifecyclePhase, Volume};
+use crate::VolumeName;
+use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use immutable_chunkmap::map::Map;
+use std::{collections::BTreeSet, sync::Arc};
+
+const FIRST_VOLUME: VolumeId = VolumeId::from_u128(0);
+const LAST_VOLUME: VolumeId = VolumeId::from_u128(u128::MAX);
+
+/// A property by which volumes can be found.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum IndexKey {
+    /// The volume is active and has this name.
+    Name(Arc<VolumeName>),
+    /// The volume's set lists this replica.
+    Replica(ReplicaId),
+    /// This replica of the volume is marked to move.
+    Moving(ReplicaId),
+    /// The volume has a replica on this node, or the node serves it or is about to.
+    Node(NodeId),
+    /// The volume has a replica on this disk.
+    Disk(DiskId),
+    /// The volume is attached, and its engine is on this node or is moving to it.
+    Engine(NodeId),
+    /// The volume has a key.
+    Encrypted,
+    /// The volume has state that release 0.1 cannot store.
+    Level2,
+}
+
+fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
+    let mut keys = BTreeSet::new();
+    if volume.phase == LifecyclePhase::Active {
+        keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
+    }
+    for copy in volume.set.all() {
+        keys.insert(IndexKey::Replica(copy.replica));
+        keys.insert(IndexKey::Node(copy.node));
+        keys.insert(IndexKey::Disk(copy.disk));
+    }
+    keys.extend(volume.replica_moves.keys().copied().map(IndexKey::Moving));
+    let engine = volume.attached.map(|attached| attached.node);
+    let engines = [engine, volume.engine_move, volume.maintenance_node].into_iter().flatten();
+    let clients = volume.relays.iter().chain(volume.shares.keys()).copied();
+    keys.extend(engines.chain(clients).map(IndexKey::Node));
+    keys.extend(volume.engine_move.or(engine).map(IndexKey::Engine));
+    keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
+    if *volume != Volume::from(volume.summary()) {
+        keys.insert(IndexKey::Level2);
+    }
+    keys
+}
+
+/// The number and the combined size of a group of volumes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VolumeTotals {
+    /// The number of volumes.
+    pub volumes: usize,
+    /// The sum of their sizes. Volumes are thin, so they may occupy less.
+    pub size_bytes: u128,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct VolumeTable {
+    by_id: Table<VolumeId, Volume>,
+    index: Map<(IndexKey, VolumeId), (), CHUNK_ENTRIES>,
+    /// The totals of the keys that [`Self::totals`] supports. No entry is zero.
+    totals: Map<IndexKey, VolumeTotals, CHUNK_ENTRIES>,
+}
+
+impl VolumeTable {
+    pub(super) fn by_id(&self) -> &Table<VolumeId, Volume> {
+        &self.by_id
+    }
+
+    /// Inserts or replaces a volume.
+    pub(crate) fn put(&mut self, volume: Volume) {
+        self.reindex(volume.id, Some(&volume));
+        self.by_id.put(volume.id, volume);
+    }
+
+    pub(super) fn remove(&mut self, id: VolumeId) {
+        self.reindex(id, None);
+        self.by_id.remove(id);
+    }
+
+    /// The volumes that have a key, in the order of their ids.
+    pub(super) fn find(&self, key: IndexKey) -> impl Iterator<Item = &Volume> {
+        self.find_between(key.clone(), key).map(|(_, volume)| volume)
+    }
+
+    /// The volumes that have a key from `first` to `last`, in the order of those keys.
+    pub(super) fn find_between(
+        &self,
+        first: IndexKey,
+        last: IndexKey,
+    ) -> impl Iterator<Item = (&IndexKey, &Volume)> {
+        let entries = self.index.range((first, FIRST_VOLUME)..=(last, LAST_VOLUME));
+        entries.filter_map(|((key, id), ())| Some((key, self.by_id.get(*id)?)))
+    }
+
+    /// The totals of the volumes that have a `Disk`, `Engine` or `Encrypted` key.
+    pub(super) fn totals(&self, key: &IndexKey) -> VolumeTotals {
+        self.totals.get(key).copied().unwrap_or_default()
+    }
+
+    /// Updates the indexes for a volume that is about to be replaced by `new`.
+    fn reindex(&mut self, id: VolumeId, new: Option<&Volume>) {
+        let describe = |volume: Option<&Volume>| {
+            volume.map(|it| (index_keys(it), u128::from(it.size_bytes))).unwrap_or_default()
+        };
+        let ((old_keys, old_bytes), (new_keys, new_bytes)) =
+            (describe(self.by_id.get(id)), describe(new));
+        for key in old_keys.union(&new_keys) {
+            let (had, has) = (old_keys.contains(key), new_keys.contains(key));
+            match (had, has) {
+                (false, _) => _ = self.index.insert_cow((key.clone(), id), ()),
+                (_, false) => _ = self.index.remove_cow(&(key.clone(), id)),
+                _ if old_bytes == new_bytes => continue,
+                _ => {}
+            }
+            if matches!(key, IndexKey::Disk(_) | IndexKey::Engine(_) | IndexKey::Encrypted) {
+                let VolumeTotals { volumes, size_bytes } = self.totals(key);
+                let volumes = volumes + usize::from(has) - usize::from(had);
+                let size_bytes =
+                    size_bytes + u128::from(has) * new_bytes - u128::from(had) * old_bytes;
+                match volumes {
+                    0 => self.totals.remove_cow(key),
+                    _ => self.totals.insert_cow(key.clone(), VolumeTotals { volumes, size_bytes }),
+                };
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The body of snapshot version 12: a sequence of [records](crate::record).
+
+use super::DecodeError;
+use crate::catalogue::Cluster;
+use crate::raft::ReplicatedState;
+use crate::raft::repr::{LogIdRepr, StoredMembershipRepr};
+use crate::record::{self, Fields, Records};
+use crate::{Catalogue, Disk, DroppedReplica, Node, Volume};
+use std::sync::Arc;
+
+const LAST_LOG_ID: u16 = 1;
+const MEMBERSHIP: u16 = 2;
+const ANSWERS: u16 = 3;
+const CLUSTER: u16 = 4;
+const LAST_ATTACHMENT_NO: u16 = 5;
+const NODE: u16 = 6;
+const DISK: u16 = 7;
+const VOLUME: u16 = 8;
+const DROPPED_REPLICA: u16 = 9;
+
+pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
+    let Catalogue { cluster, last_attachment_no, nodes, disks, volumes: _, dropped } =
+        state.catalogue.as_ref();
+    record::write_optional(out, LAST_LOG_ID, &state.last.map(LogIdRepr::from));
+    record::write_value(out, MEMBERSHIP, &StoredMembershipRepr::from(&state.membership));
+    record::write_optional(out, ANSWERS, &state.answers);
+    record::write(out, CLUSTER, |out| cluster.write(out));
+    record::write_optional(out, LAST_ATTACHMENT_NO, last_attachment_no);
+    write_all(out, NODE, nodes.values());
+    write_all(out, DISK, disks.values());
+    write_all(out, VOLUME, state.catalogue.volumes());
+    write_all(out, DROPPED_REPLICA, dropped.values());
+}
+
+fn write_all<'a, T: Fields + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator<Item = &'a T>) {
+    all.for_each(|one| record::write(out, tag, |out| one.write(out)));
+}
+
+pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
+    let mut records = Records::parse(body)?;
+    let mut catalogue = Catalogue {
+        cluster: Arc::new(Cluster::read(records.one(CLUSTER)?)?),
+        last_attachment_no: records.optional(LAST_ATTACHMENT_NO)?,
+        ..Catalogue::default()
+    };
+    for payload in records.all(NODE) {
+        let node = Node::read(payload)?;
+        catalogue.nodes.put(node.id, node);
+    }
+    for payload in records.all(DISK) {
+        let disk = Disk::read(payload)?;
+        catalogue.disks.put(disk.id, disk);
+    }
+    for payload in records.all(VOLUME) {
+        catalogue.volumes.put(Volume::read(payload)?);
+    }
+    for payload in records.all(DROPPED_REPLICA) {
+        let dropped = DroppedReplica::read(payload)?;
+        catalogue.dropped.put(dropped.copy.replica, dropped);
+    }
+    let state = ReplicatedState {
+        last: records.optional::<Option<LogIdRepr>>(LAST_LOG_ID)?.map(Into::into),
+        membership: record::value::<StoredMembershipRepr>(records.one(MEMBERSHIP)?)?.into(),
+        catalogue: Arc::new(catalogue),
+        answers: records.optional(ANSWERS)?,
+    };
+    records.finish("snapshot").map(|()| state)
+}
