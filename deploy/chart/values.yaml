@@ -20,6 +20,9 @@ node:
   devices: []
   # Installs and uses a seccomp profile that allows io_uring. false: the runtime's default, and slower I/O by threads.
   ioUring: true
+  # Starts a node's new pod before the old one stops, which shortens the pause of its volumes. The machine then needs
+  # room for both pods' requests, or Kubernetes preempts other pods.
+  standby: true
   # Keys of docs/configuration.md, such as `replace_after: 30m`.
   settings: {}
   # No limits anywhere: a node that is throttled or killed holds up every volume that it serves.
@@ -27,6 +30,8 @@ node:
     requests: {cpu: 500m, memory: 512Mi}
 
 devices:
+  # Deletes the pods whose device has failed permanently, so that their controllers replace them.
+  restartPods: true
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 

@@ -26,9 +26,34 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
             let text = holdfast_kubernetes::prepare(&asked).await?;
             print(|out| out.write_all(text.as_bytes()))?;
         }
+        KubernetesCommand::Standby(args) => {
+            let (data_dir, api) = (args.dir.data_dir, (args.ip, args.api_port).into());
+            let standby = holdfast_kubernetes::Standby { data_dir, api, marker: args.marker };
+            let mut stop = StopSignals::new()?;
+            tokio::select! {
+                biased;
+                () = stop.next() => return Ok(ExitCode::SUCCESS),
+                waited = standby.wait() => waited.map_err(|error| format!("cannot wait as a standby: {error}"))?,
+            }
+            let mut command = std::process::Command::new(&args.command[0]);
+            let error = std::os::unix::process::CommandExt::exec(command.args(&args.command[1..]));
+            return Err(format!("cannot run {}: {error}", args.command[0].display()).into());
+        }
+        KubernetesCommand::AwaitStandby { timeout, api } => {
+            let (client, limit) = (api.client().await?, Duration::from_millis(timeout.0));
+            holdfast_kubernetes::await_standby(&client, &api.dir.data_dir, limit).await?;
+        }
+        KubernetesCommand::RestartPods { name } => {
+            let mut stop = StopSignals::new()?;
+            tokio::select! {
+                ended = holdfast_kubernetes::restart_pods(&name, lost_mounts) => match ended? {},
+                () = stop.next() => {}
+            }
+        }
         KubernetesCommand::Check { what, api } => {
             let check = match what {
                 CheckArg::Level => Check::Level,
+                CheckArg::Others => Check::Others,
                 CheckArg::Healthy => Check::Healthy,
                 CheckArg::Empty => Check::Empty,
             };
@@ -36,6 +61,20 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn lost_mounts() -> std::collections::BTreeSet<holdfast_kubernetes::LostMount> {
+    let mut mounts = std::collections::BTreeSet::new();
+    for device in holdfast_device::lost() {
+        let Some(cause) = device.loss() else { continue };
+        let paths = device.mounted.iter().cloned().chain(holdfast_device::bound(device.top()));
+        mounts.extend(paths.map(|path| holdfast_kubernetes::LostMount {
+            path,
+            volume: device.record.order.source.volume.clone(),
+            cause: cause.to_owned(),
+        }));
+    }
+    mounts
 }
 
 async fn control(args: ControlArgs) -> Result<(), Failure> {

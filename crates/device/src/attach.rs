@@ -3,6 +3,7 @@
 use crate::{
     DeviceKind, DeviceSpec, Error, LinkState, ListedDevice,
     detach::{LOOK_EVERY, clear, tell},
+    helper::Launch,
     luks,
     registry::{self, Lock, file},
     supervisor::{self, Request},
@@ -110,7 +111,7 @@ pub fn take_up() -> ! {
 pub(crate) fn start(order: &DeviceSpec) -> Result<(), Error> {
     match supervisor::is_there() {
         true => supervisor::ask(&Request::Start(order.clone())),
-        false => spawn(order),
+        false => spawn(&Launch { order: order.clone(), supervisor: None, takes_over: false }),
     }
 }
 
@@ -139,8 +140,8 @@ fn grow(device: &ListedDevice, size_bytes: u64) -> Result<(), Error> {
 }
 
 /// Starts a helper as a child of this process, which has to be `holdfast`.
-pub(crate) fn spawn(order: &DeviceSpec) -> Result<(), Error> {
-    let volume = &order.source.volume;
+pub(crate) fn spawn(launch: &Launch) -> Result<(), Error> {
+    let volume = &launch.order.source.volume;
     let cannot = || Error::system("start the device's helper process");
     let mut command = Command::new(THIS_PROGRAM);
     command
@@ -149,11 +150,16 @@ pub(crate) fn spawn(order: &DeviceSpec) -> Result<(), Error> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
     if std::env::var_os(JOURNAL).is_none() {
-        command.stderr(File::create(file(volume, "log")).map_err(cannot())?);
+        let log = File::options().create(true).append(true).open(file(volume, "log"));
+        let log = log.map_err(cannot())?;
+        if !launch.takes_over {
+            log.set_len(0).map_err(cannot())?;
+        }
+        command.stderr(log);
     }
     let mut helper = command.spawn().map_err(cannot())?;
     if let Some(mut stdin) = helper.stdin.take() {
-        let order = serde_json::to_vec(order).map_err(std::io::Error::other).map_err(cannot())?;
+        let order = serde_json::to_vec(launch).map_err(std::io::Error::other).map_err(cannot())?;
         stdin.write_all(&order).map_err(cannot())?;
     }
     let mut said = String::new();

@@ -185,8 +185,8 @@ pub(crate) fn tell(device: &ListedDevice, told: Signal) {
 
 /// For those who count processes as the helper does.
 pub(crate) fn signal(volume: &str, signal: Signal) {
-    let device = registry::find(volume).filter(|device| device.helper_lives);
-    if let Some(pid) = device.and_then(|device| Pid::from_raw(device.record.helper.cast_signed())) {
+    let record = registry::record(volume).filter(|_| registry::lives(volume));
+    if let Some(pid) = record.and_then(|record| Pid::from_raw(record.helper.cast_signed())) {
         // It may have ended just now, which is what was wanted.
         let _ = kill_process(pid, signal);
     }

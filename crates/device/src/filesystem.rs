@@ -5,6 +5,7 @@ use crate::{
     contents::{self, Contents},
     mkfs,
     program::run,
+    registry,
 };
 use holdfast_io::{
     mountinfo,
@@ -126,8 +127,25 @@ fn without_log(kind: &str) -> &'static str {
 /// Has a mounted file system use all of its device. Done again, it changes nothing.
 ///
 /// # Errors
-/// Nothing is mounted there, or it cannot grow.
+/// Nothing is mounted there, or it cannot grow. [`growth_failure`] then returns the error.
 pub fn grow(device: &ListedDevice, dir: &Path) -> Result<(), Error> {
+    let grown = resize(device, dir);
+    let note = registry::file(&device.record.order.source.volume, "growth");
+    // The note only feeds health reports, and the caller gets the error anyway.
+    let _ = match &grown {
+        Ok(()) => std::fs::remove_file(note),
+        Err(error) => std::fs::write(note, error.to_string()),
+    };
+    grown
+}
+
+/// Returns why the latest [`grow`] on this device failed, if it did.
+#[must_use]
+pub fn growth_failure(device: &ListedDevice) -> Option<String> {
+    std::fs::read_to_string(registry::file(&device.record.order.source.volume, "growth")).ok()
+}
+
+fn resize(device: &ListedDevice, dir: &Path) -> Result<(), Error> {
     let there = mountinfo::on(dir).ok_or_else(|| {
         Error::system(format!("grow the file system on {}", dir.display()))(
             io::ErrorKind::NotFound.into(),

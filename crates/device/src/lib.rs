@@ -37,9 +37,9 @@ pub use attach::{Attached, attach, needs_root, take_up};
 pub use bind::{bind, bound, unbind};
 pub use detach::{Detached, detach};
 pub use error::Error;
-pub use filesystem::{Fs, Mount, grow, mount};
+pub use filesystem::{Fs, Mount, grow, growth_failure, mount};
 pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
 pub use registry::{
-    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, list, now,
+    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, list, lost, now,
 };
 pub use source::Source;

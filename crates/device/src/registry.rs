@@ -8,6 +8,8 @@
 //! | `NAME.client` | the client id of all helpers of the volume on this machine, in decimal |
 //! | `NAME.turn` | locked while a command changes the device |
 //! | `NAME.log` | the helper's log, unless a service manager has it |
+//! | `NAME.sock` | where a successor asks the helper for the device |
+//! | `NAME.growth` | why the file system could not be expanded, until a later attempt succeeds |
 
 use crate::{Error, Source, luks};
 use holdfast_block::ClientIdentity;
@@ -18,8 +20,12 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io,
+    os::{
+        fd::{AsFd, BorrowedFd, OwnedFd},
+        unix::{fs::PermissionsExt as _, net::UnixListener},
+    },
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -97,6 +103,10 @@ pub struct DeviceRecord {
     pub order: DeviceSpec,
     /// Its process.
     pub helper: u32,
+    /// The supervisor in whose PID namespace that process runs. Supervisors that cannot hand over
+    /// do not set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub supervisor: Option<u64>,
     /// What the device is made of.
     pub kind: DeviceKind,
     /// Its node, `/dev/nbd0` or `/dev/loop0`.
@@ -135,6 +145,30 @@ impl ListedDevice {
         (self.helper_lives || self.record.kind == DeviceKind::Nbd)
             && !matches!(self.record.link, LinkState::Over { .. })
     }
+
+    /// Returns why the device will never serve I/O again, if that is certain. Unlike
+    /// [`Self::works`], this does not take an unreadable lock file for a dead helper.
+    #[must_use]
+    pub fn loss(&self) -> Option<&str> {
+        if !self.helper_lives && !self.is_abandoned_loop_device() {
+            return None;
+        }
+        match &self.record.link {
+            LinkState::Over { why } => Some(why),
+            _ => (!self.helper_lives).then_some("its helper process has exited"),
+        }
+    }
+
+    /// Whether the helper has certainly exited, and the kernel has not given the device's number to
+    /// something else since.
+    fn is_abandoned_loop_device(&self) -> bool {
+        let DeviceRecord { order, device, .. } = &self.record;
+        let dir = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
+        let backing = fs::read_to_string(dir.join("loop/backing_file")).unwrap_or_default();
+        let backing = backing.trim_end().trim_end_matches(" (deleted)");
+        backing.ends_with(&format!("/holdfast:{}", order.source.volume))
+            && is_locked(&order.source.volume) == Some(false)
+    }
 }
 
 /// Seconds since 1970.
@@ -156,7 +190,20 @@ pub(crate) fn file(volume: &str, kind: &str) -> PathBuf {
 
 /// A lock on a file, until it is dropped or its process ends.
 #[derive(Debug)]
-pub(crate) struct Lock(#[expect(dead_code, reason = "open for as long as the lock is held")] File);
+pub(crate) struct Lock(File);
+
+/// Every duplicate of the descriptor holds the lock, also in another process.
+impl AsFd for Lock {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl From<OwnedFd> for Lock {
+    fn from(locked: OwnedFd) -> Self {
+        Self(locked.into())
+    }
+}
 
 impl Lock {
     /// Waits until nobody else changes the device of a volume.
@@ -184,6 +231,22 @@ fn open(volume: &str, kind: &str) -> io::Result<File> {
     File::options().create(true).truncate(false).write(true).open(file(volume, kind))
 }
 
+/// Listens on `NAME.sock`, which only root may use. The caller holds the lock of that name.
+pub(crate) fn listen(name: &str) -> io::Result<UnixListener> {
+    let new = file(name, "bind");
+    let _ = fs::remove_file(&new);
+    let listener = UnixListener::bind(&new)?;
+    fs::set_permissions(&new, Permissions::from_mode(0o600))?;
+    fs::rename(new, file(name, "sock"))?;
+    Ok(listener)
+}
+
+/// Returns the nanoseconds since the machine booted.
+pub(crate) fn uptime_ns() -> io::Result<u64> {
+    let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).map_err(io::Error::other)?;
+    Ok(uptime.as_nanos() as u64)
+}
+
 /// Returns the identity of a volume's helper, whose lock the caller holds.
 ///
 /// The kernel may still retransmit the writes of a helper that was killed. Its successor fences
@@ -199,17 +262,20 @@ pub(crate) fn identity(volume: &str) -> io::Result<ClientIdentity> {
             client
         }
     };
-    let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).map_err(io::Error::other)?;
-    Ok(ClientIdentity { client, generation: uptime.as_nanos() as u64 })
+    Ok(ClientIdentity { client, generation: uptime_ns()? })
 }
 
 /// Whether the helper of a volume's device lives.
 pub(crate) fn lives(volume: &str) -> bool {
     // Without its file there never was one.
-    let Ok(lock) = File::open(file(volume, "lock")) else { return false };
-    match flock(&lock, FlockOperation::NonBlockingLockShared) {
-        Ok(()) => false,
-        Err(error) => error == rustix::io::Errno::WOULDBLOCK,
+    is_locked(volume) == Some(true)
+}
+
+/// Returns `None` if the lock cannot be tested.
+fn is_locked(name: &str) -> Option<bool> {
+    match flock(File::open(file(name, "lock")).ok()?, FlockOperation::NonBlockingLockShared) {
+        Ok(()) => Some(false),
+        Err(error) => (error == rustix::io::Errno::WOULDBLOCK).then_some(true),
     }
 }
 
@@ -223,11 +289,15 @@ impl DeviceRecord {
     }
 }
 
+/// Reads a device's record, which is much cheaper than [`find`].
+pub(crate) fn record(volume: &str) -> Option<DeviceRecord> {
+    serde_json::from_slice(&fs::read(file(volume, "json")).ok()?).ok()
+}
+
 /// The device of a volume.
 #[must_use]
 pub fn find(volume: &str) -> Option<ListedDevice> {
-    let record: DeviceRecord =
-        serde_json::from_slice(&fs::read(file(volume, "json")).ok()?).ok()?;
+    let record = record(volume)?;
     let helper_lives = lives(volume);
     let plain = luks::plain(&record);
     let mounted = mountinfo::of_device(plain.as_ref().unwrap_or(&record.device));
@@ -241,11 +311,24 @@ pub fn list() -> Vec<ListedDevice> {
     volumes().iter().filter_map(|name| find(name)).collect()
 }
 
+/// The devices that have a [`ListedDevice::loss`]. This is cheap while there are none.
+#[must_use]
+pub fn lost() -> Vec<ListedDevice> {
+    let is_over = |it: DeviceRecord| matches!(it.link, LinkState::Over { .. });
+    let suspects = volumes().into_iter().filter(|it| !lives(it) || record(it).is_some_and(is_over));
+    suspects.filter_map(|volume| find(&volume)).filter(|device| device.loss().is_some()).collect()
+}
+
 /// The volumes that have one.
 pub(crate) fn volumes() -> Vec<String> {
+    names_with(".json")
+}
+
+/// The sorted names that have a file with this suffix.
+pub(crate) fn names_with(suffix: &str) -> Vec<String> {
     let files = fs::read_dir(DIR).into_iter().flatten().flatten();
     let names =
-        files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
+        files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(suffix)?.to_owned()));
     let mut names: Vec<String> = names.collect();
     names.sort();
     names
@@ -255,7 +338,8 @@ pub(crate) fn volumes() -> Vec<String> {
 /// does the client id.
 pub(crate) fn forget(volume: &str) {
     // What is not there needs not be removed.
-    for gone in [name_of(volume), file(volume, "json"), file(volume, "log")] {
+    let files = ["json", "log", "sock", "growth"].map(|kind| file(volume, kind));
+    for gone in [name_of(volume)].into_iter().chain(files) {
         let _ = fs::remove_file(gone);
     }
 }

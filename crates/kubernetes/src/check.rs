@@ -14,6 +14,8 @@ const NAMED_MAX: usize = 5;
 pub enum Check {
     /// The replicas of the node that is asked hold everything: the next node may restart.
     Level,
+    /// The other voters work and their replicas are in sync: the node that is asked may restart.
+    Others,
     /// All volumes have all replicas, and all voters work: a node may go.
     Healthy,
     /// There is no volume.
@@ -37,7 +39,10 @@ impl Check {
         let is_missed = |node: &&NodeStatus| {
             node.role == NodeRole::Voter && (!node.online || node.metadata_fault.is_some())
         };
-        if let (Self::Healthy, Some(voter)) = (self, status.nodes.iter().find(is_missed)) {
+        let matters = |node: &&NodeStatus| {
+            self == Self::Healthy || self == Self::Others && node.name != status.name
+        };
+        if let Some(voter) = status.nodes.iter().filter(matters).find(is_missed) {
             return Some(format!(
                 "voter {} is offline or has a metadata fault; see `holdfast node list`",
                 voter.name
@@ -47,6 +52,9 @@ impl Check {
             Self::Level => {
                 volume.replicas.iter().any(|copy| copy.node == status.name && !copy.holds_all())
             }
+            Self::Others => {
+                volume.replicas.iter().any(|copy| copy.node != status.name && !copy.holds_all())
+            }
             Self::Healthy => volume.health.state != HealthState::Healthy,
             Self::Empty => true,
         };
@@ -54,6 +62,7 @@ impl Check {
         let names: Vec<&str> = living.filter(hinders).map(|volume| volume.name.as_str()).collect();
         let what = match self {
             Self::Level => "volumes whose replica on this node is not in sync yet",
+            Self::Others => "volumes whose replica on another node is not in sync yet",
             Self::Healthy => "volumes that lack a replica",
             Self::Empty => "volumes that have to be deleted first",
         };

@@ -2,18 +2,24 @@
 //!
 //! - [`prepare()`]: a node's settings, before it starts in its pod.
 //! - [`control`]: has pods leave nodes that are lost, and keeps a guard on each node for drains.
+//! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
+//! - [`restart_pods`]: replaces the pods whose block device has failed.
 //! - [`Check`]: what probes and hooks ask.
 
 mod check;
 mod failover;
 mod guards;
+mod lost_devices;
 mod prepare;
+mod standby;
 mod watch_cache;
 
 pub use check::Check;
 pub use failover::{EvictionMethod, FailoverConfig};
 pub use guards::Guards;
+pub use lost_devices::{LostMount, restart_pods};
 pub use prepare::{Prepare, prepare};
+pub use standby::{Standby, await_standby};
 
 use holdfast_api::client::ClientError;
 use std::{convert::Infallible, time::Duration};

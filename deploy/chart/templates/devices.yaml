@@ -1,23 +1,38 @@
-# The processes behind the machine's block devices. No upgrade and no probe ends them: delete the pod while its machine
-# is drained.
+{{- $restart := ne (toString .Values.devices.restartPods) "false" }}
+# The helper processes behind each machine's block devices. A new pod takes the devices over from the old one.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "holdfast.metadata" (list . "devices") | nindent 2 }}
 spec:
   selector: {matchLabels: {{ include "holdfast.labels" "devices" }}}
-  updateStrategy: {type: OnDelete}
+  # With a surge, Kubernetes also starts the successor of a deleted pod while that pod is terminating. All machines
+  # surge at once, so that one whose old pod cannot hand over does not hold up the others.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}}
   template:
     metadata:
       labels: {{ include "holdfast.labels" "devices" }}
+      annotations: {kubectl.kubernetes.io/default-container: devices}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
+      {{- if $restart }}
+      serviceAccountName: holdfast-devices
+      {{- else }}
       automountServiceAccountToken: false
-      # As the driver.
+      {{- end }}
+      # The kernel's NBD client can be configured only from the machine's own network namespace.
       hostNetwork: true
+      # The pod exits as soon as it has no device left, so this only bounds the wait for a successor.
+      terminationGracePeriodSeconds: 3600
       containers:
         - name: devices
           {{- include "holdfast.image" . | nindent 10 }}
-          command: [holdfast, device, keep]
+          command: [holdfast, device, keep, --hand-over]
+          # Kubernetes deletes the old pod when this one is ready. The probe must never restart the container.
+          startupProbe:
+            exec: {command: [holdfast, device, keep, --check]}
+            periodSeconds: 3
+            timeoutSeconds: 20
+            failureThreshold: 1000000000
           resources: {{ toJson .Values.devices.resources }}
           # Loads the module nbd, and opens devices of the machine.
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
@@ -26,8 +41,51 @@ spec:
             - {name: run, mountPath: /run/holdfast}
             - {name: dev, mountPath: /dev}
             - {name: modules, mountPath: /lib/modules, readOnly: true}
+        {{- if $restart }}
+        # This has its own container, so that its failure cannot end the helpers.
+        - name: restart-pods
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          command: [holdfast, kubernetes, restart-pods, --name=$(NODE)]
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          volumeMounts:
+            - {name: kubelet, mountPath: {{ quote .Values.kubeletDir }}, mountPropagation: HostToContainer, readOnly: true}
+            - {name: run, mountPath: /run/holdfast, readOnly: true}
+            - {name: dev, mountPath: /dev}
+        {{- end }}
       volumes:
         - {{ include "holdfast.dataVolume" . }}
         - {name: run, hostPath: {path: /run/holdfast-csi, type: DirectoryOrCreate}}
         - {name: dev, hostPath: {path: /dev}}
         - {name: modules, hostPath: {path: /lib/modules}}
+        {{- if $restart }}
+        - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "holdfast.metadata" (list . "devices") | nindent 2 }}
+{{- include "holdfast.grant" (list . "devices" "") }}
+  - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+---
+# RBAC cannot limit a pod to its own machine, so this policy does.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: holdfast-devices}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [DELETE], resources: [pods]}]
+  matchConditions:
+    - name: holdfast-devices
+      expression: request.userInfo.username == "system:serviceaccount:{{ .Release.Namespace }}:holdfast-devices"
+  validations:
+    - expression: oldObject.spec.nodeName in request.userInfo.extra["authentication.kubernetes.io/node-name"]
+      message: holdfast-devices may delete only pods on its own node
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: holdfast-devices}
+spec: {policyName: holdfast-devices, validationActions: [Deny]}
+{{- end }}

@@ -1,4 +1,5 @@
 {{- $profile := .Files.Get "files/seccomp.json" }}
+{{- $standby := ne (toString .Values.node.standby) "false" }}
 {{- $confined := and .Values.node.ioUring (not .Values.node.devices) }}
 # The first node to start writes here that it forms the cluster.
 apiVersion: v1
@@ -11,13 +12,18 @@ metadata: {{- include "holdfast.metadata" (list . "node") | nindent 2 }}
 spec:
   selector: {matchLabels: {{ include "holdfast.labels" "node" }}}
   minReadySeconds: 5
-  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
+  # With a surge, the new pod waits as a standby, and starts the node the moment the old one has stopped.
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {{ $standby | ternary "{maxSurge: 1, maxUnavailable: 0}" "{maxSurge: 0, maxUnavailable: 1}" }}
   template:
     metadata:
       labels: {{ include "holdfast.labels" "node" }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       serviceAccountName: holdfast-node
+      # Half of it is for the preStop hook.
+      terminationGracePeriodSeconds: 60
       initContainers:
         {{- if $confined }}
         - name: seccomp
@@ -54,8 +60,16 @@ spec:
       containers:
         - name: node
           {{- include "holdfast.image" . | nindent 10 }}
-          command: [holdfast, node, --config=/scratch/node.toml, --nbd=none]
+          command: [holdfast, kubernetes, standby, --ip=$(IP), --marker=/scratch/standby, --]
+          args: [holdfast, node, --config=/scratch/node.toml, --nbd=none]
+          {{- if $standby }}
+          # The node of a deleted pod keeps serving until its successor is waiting.
+          lifecycle:
+            preStop:
+              exec: {command: [sh, -c, 'test -e /scratch/standby || holdfast kubernetes await-standby']}
+          {{- end }}
           env:
+            - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: HOLDFAST_DATA_DIR, value: /var/lib/holdfast/node}
             {{- with .Values.tokenSecret }}
             - {name: HOLDFAST_JOIN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: join, optional: true}}}
@@ -69,12 +83,21 @@ spec:
           # /healthz waits for no disk and no other node.
           startupProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 20, timeoutSeconds: 20, failureThreshold: 9}
-          # An upgrade goes on when this node has caught up. It stays ready from then on: Kubernetes replaces all pods
-          # that are not ready at the same time.
+          # A standby is ready, and so lets Kubernetes delete the old pod, when all other nodes have caught up. A node
+          # is ready when it has caught up itself, and stays ready: Kubernetes replaces all pods that are not ready at
+          # the same time. Without its lot, the founder cannot form a second cluster.
           readinessProbe:
             exec:
-              command: [sh, -c, 'test -e /scratch/level || { holdfast kubernetes check level && touch /scratch/level; }']
-            periodSeconds: 5
+              command:
+                - sh
+                - -c
+                - |
+                  if test -e /scratch/standby; then holdfast kubernetes check others
+                  elif ! test -e /scratch/level; then
+                    holdfast kubernetes check level && touch /scratch/level
+                  fi
+            periodSeconds: 3
+            failureThreshold: 1
             timeoutSeconds: 20
           resources: {{ toJson .Values.node.resources }}
           securityContext:

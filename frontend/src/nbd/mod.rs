@@ -45,6 +45,6 @@ pub use negotiate::{
     HandshakeLimits, HandshakeProgress, Negotiated, Negotiation, StartTls, negotiate, negotiate_tls,
 };
 pub use proto::PAYLOAD_BYTES_MAX;
-pub use serve::serve;
+pub use serve::{serve, serve_until};
 pub use starttls::Tls;
 pub use transmission::{ConnectionEnd, Transmission};

@@ -16,6 +16,7 @@ use holdfast_io::{
     net::{Hangup, Stream},
 };
 use std::{
+    future::poll_fn,
     io,
     rc::Rc,
     task::{Context, Poll},
@@ -41,7 +42,43 @@ pub async fn serve(
     let stream = Rc::new(stream);
     let transmission = Transmission::new(&negotiated, device, connections, stream.clone(), pool);
     let mut connection = NbdConnection { stream, transmission, readable: true, writable: true };
-    std::future::poll_fn(|cx| connection.poll(cx)).await
+    poll_fn(|cx| connection.poll(cx)).await
+}
+
+/// Like [`serve`], but suspends the connection between two requests once `suspend` resolves.
+///
+/// It finishes receiving the current request and sends every outstanding reply. It then returns the
+/// output of `suspend` and the bytes that were received but not parsed. Any holder of a duplicate
+/// of the socket can resume the connection by passing those bytes as [`Negotiated::leftover`].
+///
+/// # Errors
+/// The connection ended before it was suspended.
+pub async fn serve_until<T>(
+    stream: Stream,
+    negotiated: Negotiated,
+    device: Rc<dyn BlockDevice>,
+    pool: BufPool,
+    suspend: impl Future<Output = T>,
+) -> Result<(T, Vec<u8>), ConnectionEnd> {
+    let (stream, connections) = (Rc::new(stream), Connections::new());
+    let transmission = Transmission::new(&negotiated, device, &connections, stream.clone(), pool);
+    let mut connection = NbdConnection { stream, transmission, readable: true, writable: true };
+    // The leftover may fill the whole receive buffer, so it is parsed before the first read.
+    connection.transmission.take_requests(Instant::now())?;
+    let cause = tokio::select! {
+        biased;
+        end = poll_fn(|cx| connection.poll(cx)) => return Err(end),
+        cause = suspend => cause,
+    };
+    connection.transmission.suspend();
+    let unparsed = poll_fn(|cx| match connection.poll(cx) {
+        Poll::Ready(end) => Poll::Ready(Err(end)),
+        Poll::Pending => match connection.transmission.suspended() {
+            Some(unparsed) => Poll::Ready(Ok(unparsed.to_vec())),
+            None => Poll::Pending,
+        },
+    });
+    Ok((cause, unparsed.await?))
 }
 
 struct NbdConnection {

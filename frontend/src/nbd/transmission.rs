@@ -147,6 +147,8 @@ pub struct Transmission {
     full: bool,
     /// The connection is switching to another device and submits no requests.
     paused: bool,
+    /// No further request header is parsed.
+    suspending: bool,
     /// The number of requests that were submitted to the device and have not completed.
     asked: usize,
     /// The client is a node, whose connection carries the identities of all its own clients.
@@ -182,6 +184,7 @@ impl Transmission {
             leaving: None,
             full: false,
             paused: false,
+            suspending: false,
             asked: 0,
             by_node: negotiated.by_node,
             identified: false,
@@ -297,6 +300,16 @@ impl Transmission {
         }
     }
 
+    /// Stops parsing after the request that is being received.
+    pub(super) fn suspend(&mut self) {
+        self.suspending = true;
+    }
+
+    /// Returns the unparsed bytes once, after [`Self::suspend`], every reply has been sent.
+    pub(super) fn suspended(&self) -> Option<&[u8]> {
+        self.in_flight.is_empty().then(|| self.inbox.unread())
+    }
+
     /// Queues the replies of completed requests. Returns whether there were any.
     pub fn complete(&mut self) -> bool {
         let mut any = false;
@@ -321,6 +334,10 @@ impl Transmission {
             match self.take_payload(now) {
                 PayloadProgress::Missing => break,
                 PayloadProgress::On { submitted } => any |= submitted,
+            }
+            if self.suspending {
+                self.full = true;
+                break;
             }
             let unread = self.inbox.unread();
             let header_bytes = self.rules.header_bytes();

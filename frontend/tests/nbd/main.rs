@@ -12,4 +12,5 @@ mod flow;
 mod late;
 mod server;
 mod starttls;
+mod suspend;
 mod tls;

@@ -50,7 +50,7 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 		nil,
 		{"node.devices={/dev/nvme*}", "node.settings.io_timeout_ms=3000000", "image.pullSecrets={a}", "image.tag=7", "tolerations[0].operator=Exists",
 			"networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
-		{"node.ioUring=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "storageClasses.holdfast=null"},
+		{"node.ioUring=false", "node.standby=false", "devices.restartPods=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "storageClasses.holdfast=null"},
 	} {
 		_, err := helm("lint --strict", values...)
 		rig.Must(t, err)
@@ -104,11 +104,11 @@ func TestDefaultsAreSafe(t *testing.T) {
 		t.Error(rights)
 	}
 	for what, wanted := range map[string]any{
-		"DaemonSet holdfast-devices spec updateStrategy type":                      "OnDelete",
-		"DaemonSet holdfast-node spec updateStrategy rollingUpdate maxUnavailable": 1.0,
-		"PodDisruptionBudget holdfast-guard spec maxUnavailable":                   1.0,
-		"Job holdfast-uninstall metadata annotations helm.sh/hook":                 "pre-delete",
-		"NetworkPolicy holdfast-node metadata namespace":                           namespace,
+		"DaemonSet holdfast-devices spec updateStrategy rollingUpdate maxSurge": "100%",
+		"DaemonSet holdfast-node spec updateStrategy rollingUpdate maxSurge":    1.0,
+		"PodDisruptionBudget holdfast-guard spec maxUnavailable":                1.0,
+		"Job holdfast-uninstall metadata annotations helm.sh/hook":              "pre-delete",
+		"NetworkPolicy holdfast-node metadata namespace":                        namespace,
 	} {
 		path := strings.Fields(what)
 		if !slices.ContainsFunc(objects(t, manifest), func(it *unstructured.Unstructured) bool {

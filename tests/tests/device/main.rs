@@ -6,10 +6,12 @@ mod client;
 mod commands;
 mod databases;
 mod faults;
+mod handover;
 mod kinds;
 mod late;
 mod node_faults;
 mod service;
+mod standby;
 mod takeover;
 
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};

@@ -38,7 +38,18 @@ pub(crate) enum DeviceCommand {
     },
     /// Run a supervisor that starts the processes of newly attached devices, so that they outlive
     /// the container that attached them.
-    Keep,
+    ///
+    /// A new supervisor takes over the devices of those that are running, without I/O errors.
+    Keep {
+        /// After SIGTERM, keep running until every device has been taken over or detached. Use this
+        /// in a container, whose processes all end with the supervisor.
+        #[arg(long)]
+        hand_over: bool,
+        /// Do not run a supervisor. Exit with 0 if the newest one has taken over every device, and
+        /// otherwise print what is missing.
+        #[arg(long, conflicts_with = "hand_over")]
+        check: bool,
+    },
     /// The process that owns a device; `attach` starts it.
     #[command(hide = true)]
     Serve {

@@ -14,6 +14,22 @@ pub(crate) enum KubernetesCommand {
     Control(Box<ControlArgs>),
     /// Print the configuration file of the node in this pod.
     Prepare(Box<PrepareArgs>),
+    /// Wait until the previous node on this machine has stopped, and then execute a command.
+    Standby(Box<StandbyArgs>),
+    /// Wait until this node has a standby, if any volume is in use on this machine.
+    AwaitStandby {
+        /// Give up after this long.
+        #[arg(long, value_name = "TIME", default_value = "30s")]
+        timeout: DurationArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Delete the pods on this machine whose device has failed. Runs until SIGTERM or Ctrl-C.
+    RestartPods {
+        /// The Kubernetes name of this node.
+        #[arg(long)]
+        name: String,
+    },
     /// Exit with 0 if a condition holds, and otherwise print why it does not.
     Check {
         /// The condition to check.
@@ -87,11 +103,32 @@ pub(crate) struct PrepareArgs {
     pub(crate) devices: Vec<String>,
 }
 
+/// See [`KubernetesCommand::Standby`].
+#[derive(Debug, Args)]
+pub(crate) struct StandbyArgs {
+    /// This pod's address, on which /healthz is answered while waiting.
+    #[arg(long)]
+    pub(crate) ip: IpAddr,
+    /// The port of the node's management API.
+    #[arg(long, value_name = "PORT", default_value_t = 10829)]
+    pub(crate) api_port: u16,
+    /// A file that exists while this command waits.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) marker: PathBuf,
+    #[command(flatten)]
+    pub(crate) dir: super::DirArg,
+    /// The command that runs the node.
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<std::ffi::OsString>,
+}
+
 /// See [`KubernetesCommand::Check`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum CheckArg {
     /// all replicas on the contacted node are in sync.
     Level,
+    /// all other voters are working, and all replicas on other nodes are in sync.
+    Others,
     /// all volumes have all their replicas, and all metadata voters are working.
     Healthy,
     /// the cluster has no volumes.

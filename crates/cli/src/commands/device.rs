@@ -43,7 +43,8 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
         DeviceCommand::List { output } => {
             show(&list(), output.output, |found| devices(found))?;
         }
-        DeviceCommand::Keep => keep().await?,
+        DeviceCommand::Keep { check: true, .. } => holdfast_device::supervisor::check_handover()?,
+        DeviceCommand::Keep { hand_over, .. } => keep(*hand_over).await?,
         DeviceCommand::Serve { .. } => unreachable!("it is done before there is a runtime"),
     }
     Ok(ExitCode::SUCCESS)
@@ -88,14 +89,14 @@ impl From<ClientError> for AttachFailure {
 }
 
 /// Until SIGTERM or Ctrl-C, which the first process of a container has to ask for.
-async fn keep() -> Result<(), Failure> {
+async fn keep(hand_over: bool) -> Result<(), Failure> {
     let mut stop = crate::stop::StopSignals::new()?;
-    let (failed, failure) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || failed.send(holdfast_device::supervisor::run()));
-    tokio::select! {
-        Ok(Err(error)) = failure => Err(error.into()),
-        () = stop.next() => Ok(()),
+    let supervisor = holdfast_device::supervisor::Supervisor::start()?;
+    stop.next().await;
+    if hand_over {
+        supervisor.hand_over();
     }
+    Ok(())
 }
 
 async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {

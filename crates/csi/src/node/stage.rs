@@ -136,7 +136,16 @@ impl NodeService {
             let grown = attach(&order).map_err(|error| of_device(&error))?.device;
             // Where it was staged: others may be read-only.
             if let Some(dir) = grown.mounted.last() {
-                grow(&grown, dir).map_err(|error| of_device(&error))?;
+                grow(&grown, dir).map_err(|error| {
+                    let volume = &volume.name;
+                    tracing::warn!(volume, %error, "cannot expand the file system");
+                    // The kubelet refuses to start the pod after any other code. After this one, it
+                    // reports the error on the claim, and retries at the next mount.
+                    Status::failed_precondition(format!(
+                        "the file system of volume {volume} stays usable at its previous size, \
+                         because it cannot be expanded: {error}"
+                    ))
+                })?;
             }
             Ok(size_bytes)
         })

@@ -8,7 +8,7 @@ use crate::{
         volume_usage::Unit,
     },
 };
-use holdfast_device::{LinkState, ListedDevice, bound};
+use holdfast_device::{LinkState, ListedDevice, bound, growth_failure};
 use rustix::fs::statvfs;
 use std::{
     fs::File,
@@ -60,6 +60,11 @@ pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>
 /// Whether I/O goes on.
 pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeHealth, Status> {
     let staged = find(volume)?;
+    let undersized = growth_failure(&staged).map(|why| VolumeHealthEntry {
+        status: VolumeHealthErrorType::Degraded as i32,
+        reason: "expansion-failed".to_owned(),
+        message: format!("the file system could not be expanded: {why}"),
+    });
     let problem = match staged.record.link {
         _ if !staged.helper_lives => {
             Some(("no-process", "the device's helper process has exited".to_owned()))
@@ -73,5 +78,8 @@ pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeH
         reason: reason.to_owned(),
         message,
     });
-    Ok(proto::VolumeHealth { volume_id: id, health_statuses: entry.into_iter().collect() })
+    Ok(proto::VolumeHealth {
+        volume_id: id,
+        health_statuses: entry.into_iter().chain(undersized).collect(),
+    })
 }

@@ -21,7 +21,7 @@ use std::{
     cell::RefCell,
     future::poll_fn,
     io::{self, IoSlice, IoSliceMut},
-    os::fd::OwnedFd,
+    os::fd::{AsFd as _, BorrowedFd, OwnedFd},
     rc::Rc,
     task::{Context, Poll, ready},
     time::Instant,
@@ -71,7 +71,7 @@ impl Server {
         })
     }
 
-    /// Serves until the file system is gone.
+    /// Serves until the file system is gone. Cancel-safe.
     pub(crate) async fn serve(&self) -> io::Result<()> {
         tokio::select! {
             biased;
@@ -79,6 +79,26 @@ impl Server {
             // The channel has nothing to read when the file system is gone: it is broken.
             broken = self.channel.ready(Interest::ERROR) => broken.map(drop),
         }
+    }
+
+    /// Answers the requests that were read from the kernel, and reads no more. Later requests stay
+    /// in the kernel's queue for whichever process serves the channel next.
+    pub(crate) async fn drain(&self) {
+        poll_fn(|cx| {
+            while !self.asked.borrow().is_empty() {
+                ready!(self.session.poll_ready(cx));
+                while let Some(done) = self.session.try_next() {
+                    self.complete(done);
+                }
+            }
+            Poll::Ready(())
+        })
+        .await;
+    }
+
+    /// The open `/dev/fuse`. The file system fails when its last duplicate is closed.
+    pub(crate) fn channel(&self) -> BorrowedFd<'_> {
+        self.channel.get_ref().as_fd()
     }
 
     fn turn(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -16,7 +16,7 @@ use rustix::{
 use std::{
     fs::File,
     io,
-    os::fd::{AsRawFd as _, OwnedFd},
+    os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd},
 };
 
 /// A file system whose requests come from `channel`.
@@ -51,6 +51,16 @@ pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, DetachedMount)> {
 }
 
 impl DetachedMount {
+    /// Wraps the [`Self::root`] that another process passed on.
+    pub(crate) fn inherited(root: OwnedFd, name: &str) -> Self {
+        Self { root, file: name.to_owned() }
+    }
+
+    /// The descriptor that keeps the mount alive.
+    pub(crate) fn root(&self) -> BorrowedFd<'_> {
+        self.root.as_fd()
+    }
+
     /// Has the kernel ask for the file's size. As everything here, it waits for answers from the other end of the channel.
     pub(crate) fn look(&self) -> io::Result<()> {
         statat(&self.root, &self.file, AtFlags::empty())?;

@@ -2,58 +2,122 @@
 
 use super::{
     Helper, HelperSignal, aside,
+    handover::{HandoverState, Offer, next},
     uplink::{Uplink, geometry},
 };
 use crate::fuse::{self, DetachedMount, Server};
 use holdfast_block::BlockDevice as _;
 use holdfast_frontend::nbd::Mode;
 use holdfast_io::loop_device;
-use std::{convert::Infallible, io, path::Path, sync::Arc, thread};
+use std::{
+    cell::RefCell,
+    convert::Infallible,
+    io,
+    path::{Path, PathBuf},
+    rc::Rc,
+    sync::Arc,
+    thread,
+};
 
-pub(super) async fn own(helper: &Helper) -> Result<(), String> {
-    let (first, agreed) = helper.first(Mode::Extended).await?;
-    let uplink = Uplink::new(helper, geometry(&agreed), Some(first));
+struct FuseDevice {
+    uplink: Rc<Uplink>,
+    server: Server,
+    /// Keeps the file system alive. It is dropped when the device is told to end.
+    tree: RefCell<Option<Arc<DetachedMount>>>,
+}
+
+pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), String> {
     let name = format!("holdfast:{}", helper.source().volume);
-    let cannot = |error: io::Error| format!("cannot create a FUSE file system: {error}");
-    let (channel, tree) = fuse::tree(&name).map_err(cannot)?;
-    let server = Server::new(channel, uplink.clone(), uplink.pool.clone()).map_err(cannot)?;
+    let (fuse, inherited) = match offer {
+        Some(offer) => {
+            let taken = FuseDevice::take_over(helper, &name, offer);
+            let (fuse, device) =
+                taken.map_err(|error| format!("cannot take over the FUSE file system: {error}"))?;
+            (fuse, Some(device))
+        }
+        None => {
+            let (first, agreed) = helper.first(Mode::Extended).await?;
+            let uplink = Uplink::new(helper, geometry(&agreed), Some(first));
+            let cannot = |error: io::Error| format!("cannot create a FUSE file system: {error}");
+            let (channel, tree) = fuse::tree(&name).map_err(cannot)?;
+            let server =
+                Server::new(channel, uplink.clone(), uplink.pool.clone()).map_err(cannot)?;
+            (FuseDevice { uplink, server, tree: RefCell::new(Some(Arc::new(tree))) }, None)
+        }
+    };
+    let keep = async {
+        let device = match inherited {
+            Some(device) => device,
+            None => fuse.create_loop_device(helper, name).await?,
+        };
+        Ok::<_, String>(fuse.handle_signals(helper, device).await)
+    };
     tokio::select! {
         biased;
-        served = server.serve() => served.map_err(|error| format!("the FUSE connection to the kernel failed: {error}")),
-        never = uplink.run(helper) => match never {},
-        Err(why) = keep(helper, &uplink, Arc::new(tree), name) => Err(why),
+        served = fuse.serve(helper) => served.map_err(|error| format!("the FUSE connection to the kernel failed: {error}")),
+        never = fuse.uplink.run(helper) => match never {},
+        Err(why) = keep => Err(why),
     }
 }
 
-/// Makes the device, and does with it what the helper is told.
-async fn keep(
-    helper: &Helper,
-    uplink: &Uplink,
-    tree: Arc<DetachedMount>,
-    name: String,
-) -> Result<Infallible, String> {
-    let (opened, geometry) = (tree.clone(), uplink.geometry());
-    let (block_bytes, read_only) = (geometry.logical_block_bytes, geometry.read_only);
-    let laid =
-        aside(move || loop_device::lay(&opened.open()?, &name, block_bytes, read_only)).await;
-    let device = laid.map_err(|error| format!("cannot create a loop device: {error}"))?;
-    helper.ready(device.clone())?;
-    // As long as it is held, there is a file system.
-    let mut tree = Some(tree);
-    loop {
-        let device = device.clone();
-        tokio::select! {
-            told = helper.told() => match told {
-                HelperSignal::GiveUp => uplink.give_up("the device was detached by force".to_owned()),
-                HelperSignal::Look => uplink.look(),
-                HelperSignal::End => if tree.take().is_some() {
-                    // Waits for writes that this thread passes on.
-                    thread::spawn(move || loop_device::lift(&device));
+impl FuseDevice {
+    fn take_over(helper: &Helper, name: &str, mut offer: Offer) -> io::Result<(Self, PathBuf)> {
+        let device = helper.inherited_device()?;
+        let uplink = Uplink::resume(helper, &device, offer.state.failure.take())?;
+        let server = Server::new(next(&mut offer.backend)?, uplink.clone(), uplink.pool.clone())?;
+        let tree = offer.backend.next().map(|root| Arc::new(DetachedMount::inherited(root, name)));
+        helper.take_over(offer)?;
+        Ok((Self { uplink, server, tree: RefCell::new(tree) }, device))
+    }
+
+    /// Serves the kernel until the file system is gone or a successor has taken it.
+    async fn serve(&self, helper: &Helper) -> io::Result<()> {
+        loop {
+            let successor = tokio::select! {
+                biased;
+                served = self.server.serve() => return served,
+                successor = helper.ownership.successor() => successor,
+            };
+            self.server.drain().await;
+            let state = HandoverState { failure: self.uplink.failure(), unparsed: Vec::new() };
+            let tree = self.tree.borrow();
+            let mut descriptors = vec![self.server.channel()];
+            descriptors.extend(tree.as_ref().map(|tree| tree.root()));
+            if helper.hand_over(successor, &state, &descriptors) {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn create_loop_device(&self, helper: &Helper, name: String) -> Result<PathBuf, String> {
+        let (tree, geometry) = (self.tree.borrow().clone(), self.uplink.geometry());
+        let (block_bytes, read_only) = (geometry.logical_block_bytes, geometry.read_only);
+        let laid = aside(move || {
+            let file = tree.ok_or(io::ErrorKind::NotFound)?.open()?;
+            loop_device::lay(&file, &name, block_bytes, read_only)
+        });
+        let device = laid.await.map_err(|error| format!("cannot create a loop device: {error}"))?;
+        helper.ready(device.clone())?;
+        Ok(device)
+    }
+
+    async fn handle_signals(&self, helper: &Helper, device: PathBuf) -> Infallible {
+        let uplink = &self.uplink;
+        loop {
+            let device = device.clone();
+            tokio::select! {
+                told = helper.told() => match told {
+                    HelperSignal::GiveUp => uplink.give_up("the device was detached by force".to_owned()),
+                    HelperSignal::Look => uplink.look(),
+                    HelperSignal::End => if self.tree.take().is_some() {
+                        // Waits for writes that this thread passes on.
+                        thread::spawn(move || loop_device::lift(&device));
+                    },
                 },
-            },
-            () = uplink.grown() => if let Some(tree) = tree.clone() {
-                thread::spawn(move || grow(&tree, &device));
-            },
+                () = uplink.grown() => if let Some(tree) = self.tree.borrow().clone() {
+                    thread::spawn(move || grow(&tree, &device));
+                },
+            }
         }
     }
 }

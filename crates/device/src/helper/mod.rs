@@ -6,8 +6,11 @@
 //! | `SIGTERM` | the device goes as soon as nobody has it open |
 //! | `SIGINT` | what waits fails, and so does everything from now on |
 //! | `SIGHUP` | connects anew, and hears whether the volume has grown |
+//!
+//! A running helper can also pass its device to a successor; see `handover`.
 
 mod fuse_backend;
+mod handover;
 mod nbd_backend;
 mod uplink;
 
@@ -17,6 +20,7 @@ use crate::{
     registry::{self, Lock, name_of, now},
     source::{ConnectFailure, Source},
 };
+use handover::{HandoverState, Offer, Ownership};
 use holdfast_block::ClientIdentity;
 use holdfast_frontend::nbd::{AgreedExport, Mode};
 use holdfast_io::net::Stream;
@@ -24,10 +28,12 @@ use rustix::{
     mm::{MlockAllFlags, mlockall},
     process::{configure_io_flusher_behavior, setsid},
 };
+use serde::{Deserialize, Serialize};
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     fs,
     io::{self, Write as _},
+    os::{fd::BorrowedFd, unix::net::UnixStream},
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -45,6 +51,16 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Another process that looks whether there is a helper has its lock for an instant.
 const LOCK_TRIES: u32 = 20;
 
+/// What a helper reads from its standard input.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Launch {
+    pub(crate) order: DeviceSpec,
+    /// The supervisor that starts the helper.
+    pub(crate) supervisor: Option<u64>,
+    /// Whether the helper takes the device from a running predecessor.
+    pub(crate) takes_over: bool,
+}
+
 /// Makes the device that standard input asks for, says on standard output that it is there (`ready`, or why it is
 /// not), and keeps it until it is told to let it go.
 ///
@@ -59,20 +75,27 @@ pub fn run() -> Result<(), String> {
 }
 
 fn start() -> Result<(), String> {
-    let order = io::read_to_string(io::stdin()).map_err(|error| error.to_string())?;
-    let order: DeviceSpec = serde_json::from_str(&order).map_err(|error| error.to_string())?;
+    let launch = io::read_to_string(io::stdin()).map_err(|error| error.to_string())?;
+    let launch: Launch = serde_json::from_str(&launch).map_err(|error| error.to_string())?;
     // Whoever started it may go, with the terminal and the directory.
     let _ = setsid();
     let _ = std::env::set_current_dir("/");
-    let volume = order.source.volume.clone();
-    let _lock = lock(&volume)?;
+    let volume = launch.order.source.volume.clone();
     protect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| error.to_string())?.block_on(async {
-        let helper = Helper::new(order).map_err(|error| error.to_string())?;
+        let (ownership, offer) = if launch.takes_over {
+            let (ownership, offer) = Offer::request(&volume)
+                .map_err(|error| format!("the running helper did not hand over: {error}"))?;
+            (ownership, Some(offer))
+        } else {
+            let ownership = Ownership::new(&volume, lock(&volume)?);
+            (ownership.map_err(|error| format!("cannot listen for successors: {error}"))?, None)
+        };
+        let helper = Helper::new(launch, ownership).map_err(|error| error.to_string())?;
         match helper.kind {
-            DeviceKind::Fuse => fuse_backend::own(&helper).await,
-            DeviceKind::Nbd => nbd_backend::own(&helper).await,
+            DeviceKind::Fuse => fuse_backend::own(&helper, offer).await,
+            DeviceKind::Nbd => nbd_backend::own(&helper, offer).await,
         }
     })
 }
@@ -107,7 +130,11 @@ struct Helper {
     order: DeviceSpec,
     identity: ClientIdentity,
     kind: DeviceKind,
+    supervisor: Option<u64>,
+    ownership: Ownership,
     record: RefCell<Option<DeviceRecord>>,
+    /// The first connection after a handover replaces none that was lost.
+    has_just_taken_over: Cell<bool>,
     signals: RefCell<Signals>,
 }
 
@@ -126,23 +153,30 @@ enum HelperSignal {
 }
 
 impl Helper {
-    fn new(order: DeviceSpec) -> io::Result<Self> {
+    fn new(launch: Launch, ownership: Ownership) -> io::Result<Self> {
+        let Launch { order, supervisor, takes_over } = launch;
+        let inherited = takes_over.then(|| registry::record(&order.source.volume));
+        let inherited = inherited.map(|it| it.ok_or(io::ErrorKind::NotFound)).transpose()?;
         let signals = Signals {
             end: signal(SignalKind::terminate())?,
             give_up: signal(SignalKind::interrupt())?,
             look: signal(SignalKind::hangup())?,
         };
-        let kind = match order.kind {
-            Some(DeviceKind::Fuse) => DeviceKind::Fuse,
+        let kind = match (&inherited, order.kind) {
+            (Some(record), _) => record.kind,
+            (None, Some(DeviceKind::Fuse)) => DeviceKind::Fuse,
             // Either way the module has to be loaded.
-            wanted => wanted.unwrap_or(best()),
+            (None, wanted) => wanted.unwrap_or(best()),
         };
         let identity = registry::identity(&order.source.volume)?;
         Ok(Self {
             order,
             identity,
             kind,
-            record: RefCell::default(),
+            supervisor,
+            ownership,
+            record: RefCell::new(inherited),
+            has_just_taken_over: Cell::new(takes_over),
             signals: RefCell::new(signals),
         })
     }
@@ -200,6 +234,7 @@ impl Helper {
         let record = DeviceRecord {
             order: self.order.clone(),
             helper: std::process::id(),
+            supervisor: self.supervisor,
             kind: self.kind,
             device,
             link: LinkState::Connected,
@@ -207,10 +242,45 @@ impl Helper {
         let named = record.publish().and_then(|()| name(&self.source().volume, &record.device));
         named.map_err(|error| format!("cannot name the device: {error}"))?;
         *self.record.borrow_mut() = Some(record);
-        // Nobody has to listen any more.
-        let _ = writeln!(io::stdout(), "ready");
-        let _ = io::stdout().flush();
+        report_ready();
         Ok(())
+    }
+
+    /// Returns the device node of the predecessor, during a handover.
+    fn inherited_device(&self) -> io::Result<PathBuf> {
+        let device = self.record.borrow().as_ref().map(|record| record.device.clone());
+        Ok(device.ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    /// Accepts a predecessor's offer. The backend must have finished every step that can fail.
+    fn take_over(&self, offer: Offer) -> io::Result<()> {
+        if let Some(record) = self.record.borrow_mut().as_mut() {
+            (record.helper, record.supervisor) = (std::process::id(), self.supervisor);
+            record.publish()?;
+        }
+        offer.commit();
+        report_ready();
+        Ok(())
+    }
+
+    /// Offers the device, which has no request in flight, to a successor. Returns whether the
+    /// successor has taken it, in which case this helper must exit without touching the device.
+    fn hand_over(
+        &self,
+        successor: UnixStream,
+        state: &HandoverState,
+        backend: &[BorrowedFd<'_>],
+    ) -> bool {
+        let Err(error) = self.ownership.offer(successor, state, backend) else {
+            tracing::info!("handed the device over to a new helper process");
+            return true;
+        };
+        tracing::warn!(%error, "the new helper process did not take the device; resuming");
+        // The successor may have written its own process id before it failed.
+        if let Some(Err(error)) = self.record.borrow().as_ref().map(DeviceRecord::publish) {
+            tracing::warn!(%error, "cannot write the device's status file");
+        }
+        false
     }
 
     /// How the link is from now on.
@@ -251,7 +321,7 @@ impl Helper {
     fn lost(&self) {
         let connected =
             self.record.borrow().as_ref().is_some_and(|it| it.link == LinkState::Connected);
-        if connected {
+        if !self.has_just_taken_over.replace(false) && connected {
             self.waits("the connection ended".to_owned());
         }
     }
@@ -260,6 +330,12 @@ impl Helper {
     fn waits(&self, why: String) {
         self.link(LinkState::Waiting { since: now(), why });
     }
+}
+
+/// Tells the process that started this one that the device works. It may have exited already.
+fn report_ready() {
+    let _ = writeln!(io::stdout(), "ready");
+    let _ = io::stdout().flush();
 }
 
 /// Does on another thread what may make the kernel ask this one for data.

@@ -3,6 +3,7 @@
 
 use super::{
     Helper, HelperSignal, aside,
+    handover::{HandoverState, Offer, next},
     uplink::{Uplink, geometry},
 };
 use crate::{
@@ -10,9 +11,7 @@ use crate::{
     registry,
 };
 use holdfast_block::{ArrivalOrder, BlockDevice as _, Geometry};
-use holdfast_frontend::nbd::{
-    ConnectionEnd, Connections, Contexts, Mode, Negotiated, PAYLOAD_BYTES_MAX, serve,
-};
+use holdfast_frontend::nbd::{ConnectionEnd, Contexts, Mode, Negotiated, serve_until};
 use holdfast_io::net::Stream;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use std::{
@@ -35,17 +34,20 @@ const SOCKET_BYTES: usize = 2 << 20;
 /// Between two looks at whether a device without a connection is still there: the kernel does not tell.
 const GONE_EVERY: Duration = Duration::from_millis(100);
 
-pub(super) async fn own(helper: &Helper) -> Result<(), String> {
+pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), String> {
     let cannot = |error: io::Error| format!("cannot create an NBD device: {error}");
     let nbd = Nbd::open().map_err(cannot)?;
     let links = nbd.dead_links().map_err(cannot)?;
-    let (uplink, index, stream) = match left_over(helper) {
+    let is_inherited = offer.is_some();
+    let (uplink, index, stream) = match (offer, left_over(helper)) {
+        (Some(offer), _) => take_over(helper, offer)
+            .map_err(|error| format!("cannot take over the NBD device: {error}"))?,
         // Also while no node answers, or the volume is another's: only a helper can have its requests fail.
-        Some(index) => {
-            let uplink = Uplink::new(helper, geometry_of(index).map_err(cannot)?, None);
+        (None, Some(index)) => {
+            let uplink = Uplink::resume(helper, &path_of(index), None).map_err(cannot)?;
             (uplink, index, hand_in(index).await.map_err(cannot)?)
         }
-        None => {
+        (None, None) => {
             let (first, agreed) = helper.first(Mode::Extended).await?;
             let shape = NbdDeviceConfig {
                 size_bytes: agreed.size_bytes,
@@ -58,7 +60,7 @@ pub(super) async fn own(helper: &Helper) -> Result<(), String> {
             (Uplink::new(helper, geometry(&agreed), Some(first)), index, stream)
         }
     };
-    if let Err(why) = helper.ready(path_of(index)) {
+    if !is_inherited && let Err(why) = helper.ready(path_of(index)) {
         // Nobody would know of it. The first reason is the one to tell.
         let _ = nbd.disconnect(index);
         return Err(why);
@@ -77,25 +79,53 @@ pub(super) async fn own(helper: &Helper) -> Result<(), String> {
     };
     let served = tokio::select! {
         biased;
-        served = answer(&uplink, &links, index, stream) => served,
+        served = answer(helper, &uplink, &links, index, stream) => served,
         never = uplink.run(helper) => match never {},
         never = keep => never,
     };
-    served.map_err(|error| format!("cannot keep /dev/nbd{index} connected: {error}"))?;
-    // The next device may get its number, and must not be taken for this one.
-    registry::forget(&helper.source().volume);
+    let exit = served.map_err(|error| format!("cannot keep /dev/nbd{index} connected: {error}"))?;
+    if exit == Exit::DeviceRemoved {
+        // The next device may get its number, and must not be taken for this one.
+        registry::forget(&helper.source().volume);
+    }
     Ok(())
 }
 
-/// Answers the kernel until the device is gone.
+/// This process's end of the connection to the kernel.
+struct KernelSocket {
+    socket: UnixStream,
+    /// Bytes that were read from the socket but not parsed.
+    unparsed: Vec<u8>,
+}
+
+/// The reason why a helper stops serving.
+#[derive(Debug, PartialEq, Eq)]
+enum Exit {
+    DeviceRemoved,
+    HandedOver,
+}
+
+fn take_over(helper: &Helper, mut offer: Offer) -> io::Result<(Rc<Uplink>, u32, KernelSocket)> {
+    let device = helper.inherited_device()?;
+    let index = index_of(&device).ok_or(io::ErrorKind::InvalidData)?;
+    let HandoverState { failure, unparsed } = std::mem::take(&mut offer.state);
+    let uplink = Uplink::resume(helper, &device, failure)?;
+    let socket = next(&mut offer.backend)?.into();
+    helper.take_over(offer)?;
+    Ok((uplink, index, KernelSocket { socket, unparsed }))
+}
+
+/// Answers the kernel until the device is gone or a successor has taken it.
 async fn answer(
+    helper: &Helper,
     uplink: &Rc<Uplink>,
     links: &DeadLinks,
     index: u32,
-    mut stream: Stream,
-) -> io::Result<()> {
-    let (connections, maker) = (Connections::new(), maker_of(index));
+    mut kernel: KernelSocket,
+) -> io::Result<Exit> {
+    let maker = maker_of(index);
     loop {
+        let KernelSocket { socket, unparsed } = kernel;
         let negotiated = Negotiated {
             export: String::new(),
             geometry: Geometry { size_bytes: ANY_SIZE_BYTES, ..uplink.geometry() },
@@ -103,13 +133,24 @@ async fn answer(
             contexts: Contexts::default(),
             by_node: false,
             arrival: ArrivalOrder::next(),
-            leftover: Vec::new(),
+            leftover: unparsed,
         };
-        let pool = uplink.pool.clone();
-        let end = serve(stream, negotiated, uplink.clone(), &connections, pool).await;
-        if end == ConnectionEnd::Disconnected {
-            return Ok(());
-        }
+        let stream = Stream::unix(tokio::net::UnixStream::from_std(socket.try_clone()?)?)?;
+        let (pool, successor) = (uplink.pool.clone(), helper.ownership.successor());
+        let end = match serve_until(stream, negotiated, uplink.clone(), pool, successor).await {
+            Ok((successor, unparsed)) => {
+                let state = HandoverState { failure: uplink.failure(), unparsed };
+                if helper.hand_over(successor, &state, &[socket.as_fd()]) {
+                    return Ok(Exit::HandedOver);
+                }
+                kernel = KernelSocket { socket, unparsed: state.unparsed };
+                continue;
+            }
+            Err(ConnectionEnd::Disconnected) => return Ok(Exit::DeviceRemoved),
+            Err(end) => end,
+        };
+        // The kernel reports a dead link only after this end is closed.
+        drop(socket);
         let gone = async {
             while maker.is_some() && maker_of(index) == maker {
                 sleep(GONE_EVERY).await;
@@ -117,30 +158,30 @@ async fn answer(
         };
         tokio::select! {
             biased;
-            () = gone => return Ok(()),
+            () = gone => return Ok(Exit::DeviceRemoved),
             dead = links.next(index) => dead?,
         }
         tracing::warn!(%end, "reconnecting the kernel's NBD device");
-        stream = hand_in(index).await?;
+        kernel = hand_in(index).await?;
     }
 }
 
 /// A connection: this process's end, and the kernel's.
-fn pair() -> io::Result<(Stream, UnixStream)> {
+fn pair() -> io::Result<(KernelSocket, UnixStream)> {
     let (ours, kernels) = UnixStream::pair()?;
     for end in [&ours, &kernels] {
         // Where that is not allowed, large requests take more turns.
         let _ = set_socket_send_buffer_size_force(end, SOCKET_BYTES);
     }
     ours.set_nonblocking(true)?;
-    Ok((Stream::unix(tokio::net::UnixStream::from_std(ours)?)?, kernels))
+    Ok((KernelSocket { socket: ours, unparsed: Vec::new() }, kernels))
 }
 
 /// Gives the device a new connection. One that has no dead one closes it.
-async fn hand_in(index: u32) -> io::Result<Stream> {
-    let (stream, kernels) = pair()?;
+async fn hand_in(index: u32) -> io::Result<KernelSocket> {
+    let (ours, kernels) = pair()?;
     aside(move || Nbd::open()?.reconnect(index, kernels.as_fd())).await?;
-    Ok(stream)
+    Ok(ours)
 }
 
 /// On a thread of its own: the kernel waits for requests that this one answers.
@@ -178,28 +219,9 @@ fn maker_of(index: u32) -> Option<String> {
     fs::read_to_string(format!("/sys/block/nbd{index}/pid")).ok()
 }
 
-/// What the kernel was told when the device was made.
-fn geometry_of(index: u32) -> io::Result<Geometry> {
-    /// The unit of `size`, whatever the device's blocks are.
-    const SECTOR_BYTES: u64 = 512;
-    let number = |name: &str| {
-        let text = fs::read_to_string(format!("/sys/block/nbd{index}/{name}"))?;
-        text.trim().parse::<u64>().map_err(io::Error::other)
-    };
-    let block_bytes = number("queue/logical_block_size")? as u32;
-    Ok(Geometry {
-        size_bytes: number("size")? * SECTOR_BYTES,
-        logical_block_bytes: block_bytes,
-        preferred_block_bytes: block_bytes,
-        max_request_bytes: PAYLOAD_BYTES_MAX,
-        // The kernel sees to that, and so does the node.
-        read_only: false,
-    })
-}
-
 /// The device that an earlier helper of this attachment left behind: its requests wait for a connection.
 fn left_over(helper: &Helper) -> Option<u32> {
-    let record = registry::find(&helper.source().volume)?.record;
+    let record = registry::record(&helper.source().volume)?;
     let index = index_of(&record.device)?;
     (record.order.source.is_same(helper.source()) && maker_of(index).is_some()).then_some(index)
 }

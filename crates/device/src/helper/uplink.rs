@@ -6,14 +6,17 @@ use crate::{LinkState, source::ConnectFailure};
 use holdfast_block::{BlockDevice, BlockError, Completion, Geometry, Request, Session};
 use holdfast_frontend::{
     Relay,
-    nbd::{AgreedExport, Mode, proto::transmission_flag},
+    nbd::{AgreedExport, Mode, PAYLOAD_BYTES_MAX, proto::transmission_flag},
 };
 use holdfast_io::{BufPool, net::Stream};
 use holdfast_types::IdMap;
 use std::{
     cell::{Cell, RefCell},
     convert::Infallible,
+    fs,
     future::{pending, poll_fn},
+    io,
+    path::Path,
     rc::Rc,
     task::Poll,
     time::Duration,
@@ -62,6 +65,25 @@ impl Uplink {
             ends: Notify::new(),
             grows: Notify::new(),
         })
+    }
+
+    /// Continues for a device that exists already, which has failed if `failure` is given. The
+    /// first connection reports any growth that the previous helper did not apply.
+    pub(super) fn resume(
+        helper: &Helper,
+        device: &Path,
+        failure: Option<String>,
+    ) -> io::Result<Rc<Self>> {
+        let uplink = Self::new(helper, geometry_of(device)?, None);
+        if let Some(why) = failure {
+            uplink.give_up(why);
+        }
+        Ok(uplink)
+    }
+
+    /// The reason why the device has failed permanently, if it has.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.over.borrow().clone()
     }
 
     /// What waits fails, and so does all that comes.
@@ -195,4 +217,23 @@ pub(super) fn geometry(agreed: &AgreedExport) -> Geometry {
         max_request_bytes: agreed.payload_bytes_max,
         read_only: agreed.flags & transmission_flag::READ_ONLY != 0,
     }
+}
+
+/// Returns the geometry that the kernel has for a device.
+fn geometry_of(device: &Path) -> io::Result<Geometry> {
+    /// The unit of `size`, whatever the device's block size is.
+    const SECTOR_BYTES: u64 = 512;
+    let dir = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
+    let number = |name: &str| {
+        fs::read_to_string(dir.join(name))?.trim().parse::<u64>().map_err(io::Error::other)
+    };
+    let block_bytes = number("queue/logical_block_size")? as u32;
+    Ok(Geometry {
+        size_bytes: number("size")? * SECTOR_BYTES,
+        logical_block_bytes: block_bytes,
+        preferred_block_bytes: block_bytes,
+        max_request_bytes: PAYLOAD_BYTES_MAX,
+        // Both the kernel and the node enforce this.
+        read_only: false,
+    })
 }
