@@ -193,7 +193,8 @@ impl Catalogue {
     /// The node that may have an engine of a volume.
     #[must_use]
     pub fn engine_node(&self, volume: &Volume) -> Option<NodeId> {
-        volume.attached.map(|attached| attached.node).or(volume.maintenance_node)
+        let attached = volume.attached.map(|attached| attached.node);
+        attached.or_else(|| self.maintenance_attachment(volume.id))
     }
 }
 

@@ -19,8 +19,8 @@ impl Catalogue {
     /// The nodes that a volume was given to, each with the number that its clients name.
     #[must_use]
     pub fn users(&self, volume: &Volume) -> BTreeMap<NodeId, AttachmentNo> {
-        if !volume.shares.is_empty() {
-            return volume.shares.clone();
+        if let Some(shared) = self.volume(volume.id).filter(|it| !it.shares.is_empty()) {
+            return shared.shares.clone();
         }
         let alone = self.attached_node(volume).map(|node| (node, self.attachment_no(volume.id)));
         alone.into_iter().collect()
@@ -35,7 +35,7 @@ impl Catalogue {
     /// The node that is to have a replica for that reason. While several use the volume, none is preferred.
     #[must_use]
     pub fn wanted_near(&self, volume: &Volume) -> Option<NodeId> {
-        let users = volume.keep_local.then(|| self.users(volume))?;
+        let users = self.is_local(volume.id).then(|| self.users(volume))?;
         users.keys().next().copied().filter(|_| users.len() == 1)
     }
 

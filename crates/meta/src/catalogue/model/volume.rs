@@ -92,7 +92,8 @@ fields!(Volume {
     }
 });
 
-/// The fields that a summary lacks get their defaults.
+/// The fields that a summary lacks get their defaults. For a summary from an outcome, read those
+/// fields from the catalogue instead.
 impl From<VolumeSummary> for Volume {
     fn from(summary: VolumeSummary) -> Self {
         Self {
