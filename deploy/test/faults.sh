@@ -87,7 +87,7 @@ lose_victim() {
     local began
     await_health
     steer_to "$refuge"
-    undo=$2 began=$SECONDS disturbed["$victim"]=yes
+    undo=$2 began=$SECONDS
     to_victim "$1"
     eventually has_failed_over
     home=$refuge
@@ -109,6 +109,7 @@ recover_victim() {
 
 step_power_cut() {
     have_examples "$victim"
+    excuse_boot
     lose_victim "$power_off" "$power_on"
     check_examples "power cut"
     recover_victim
@@ -116,6 +117,7 @@ step_power_cut() {
 
 step_partition() {
     have_examples "$victim"
+    excuse_restarts "$UNLIMITED"
     lose_victim "$partition" "$heal"
     check_examples partition
     recover_victim
@@ -123,7 +125,8 @@ step_partition() {
 
 # The other Holdfast nodes still reach the node, so it is not lost and its pods stay.
 partition_kubelet() {
-    undo=$heal disturbed["$victim"]=yes
+    excuse_restarts "$UNLIMITED"
+    undo=$heal
     to_victim "$partition_api"
     sleep $API_PARTITION_S
     is_untainted || fail "$victim was tainted, although only its kubelet was cut off"
@@ -142,6 +145,7 @@ step_unflushed() {
     # shellcheck disable=SC2016 # The variable is the container's.
     k exec redis-client -- bash -c 'REDISCLI_AUTH=$PASSWORD redis-cli -e -h redis CONFIG SET appendfsync no'
     k exec redis-client -- bash /clients/client await 20
+    excuse_boot
     lose_victim "$power_off" "$power_on"
     said=$(figures redis)
     read -r _ acknowledged found <<<"$said"

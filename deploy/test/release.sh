@@ -30,24 +30,6 @@ is_healthy() { system exec "$(pod_of node "$spared")" -c node -- holdfast kubern
 # Returns when every volume has all its replicas.
 await_health() { eventually is_healthy; }
 
-# The nodes whose containers had a reason to restart.
-declare -A disturbed
-
-# On any other node, no container of Holdfast has restarted.
-check_restarts() {
-    local all node pod counts
-    all=$(system get pods -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status..restartCount}{"\n"}{end}')
-    while read -r pod node counts; do
-        [[ $counts = *[1-9]* && -z ${disturbed[$node]-} ]] || continue
-        if [ "$restarts" = report ]; then
-            grep -qF "RESTART  $pod:" "$scratch/steps" || echo "RESTART  $pod: $counts" >>"$scratch/steps"
-            continue
-        fi
-        system logs "$pod" --all-containers --previous --prefix --ignore-errors --tail 15 || true
-        fail "a container of $pod has restarted, although nothing happened to $node"
-    done <<<"$all"
-}
-
 step_install() {
     # The namespace may exist already, with a secret for pulling the image.
     if is_gone "namespace/$SYSTEM"; then k create namespace "$SYSTEM"; fi
