@@ -22,8 +22,11 @@ await_daemons() {
     done
 }
 
-# pod_of COMPONENT NODE
-pod_of() { system get pods -l "app.kubernetes.io/component=$1" --field-selector "spec.nodeName=$2" -o name; }
+# pod_of COMPONENT NODE: the newest, because an old pod and its successor overlap.
+pod_of() {
+    system get pods -l "app.kubernetes.io/component=$1" --field-selector "spec.nodeName=$2" \
+        --sort-by .metadata.creationTimestamp -o name | tail -1
+}
 
 is_healthy() { system exec "$(pod_of node "$spared")" -c node -- holdfast kubernetes check healthy 2>/dev/null; }
 
@@ -48,6 +51,15 @@ upgrade() {
     chart upgrade "$image"
     if [ "$image" = "$previous" ]; then system rollout restart daemonsets; fi
     await_daemons
+    [ "$image" = "$previous" ] || eventually is_unused "$previous"
+    await_health
+}
+
+# is_unused IMAGE
+is_unused() {
+    local images
+    images=$(system get pods --field-selector status.phase=Running -o 'jsonpath={.items[*].spec.containers[*].image}') &&
+        [[ " $images " != *" $1 "* ]]
 }
 
 step_upgrade() {
