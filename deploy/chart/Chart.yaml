@@ -4,4 +4,4 @@ description: Replicated block volumes that follow their pods
 type: application
 version: 0.3.0
 appVersion: "0.3.0"
-kubeVersion: ">=1.34.0-0"
+kubeVersion: ">=1.30.0-0"

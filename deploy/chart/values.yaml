@@ -11,6 +11,8 @@ nodeSelector:
   kubernetes.io/os: linux
 tolerations: []
 kubeletDir: /var/lib/kubelet
+# The SELinux type of the unprivileged containers that use host paths. "" keeps the runtime's type.
+seLinuxType: spc_t
 
 node:
   # On each machine: the node's identity, and without `devices` its replicas.
@@ -41,21 +43,24 @@ resources:
 
 controller:
   replicas: 2
-  # out-of-service, out-of-service-always, pods or leave: see docs/kubernetes-failures.md.
-  lostNodes: out-of-service
-  goneAfter: 10s
+  # pods, out-of-service, out-of-service-always or leave: see docs/kubernetes-failures.md.
+  lostNodes: pods
+  goneAfter: 7s
 
 # One machine is drained at a time, and none while a volume lacks a replica.
 guard:
   enabled: true
 
-# After `holdfast cluster secure`: a Secret with the tokens `viewer` and `join`. See docs/kubernetes.md.
+# A new cluster uses TLS and tokens from its start. This never changes an existing cluster.
+secure: true
+# Your own Secret with the tokens `viewer` and `join`. If it is set, `secure` has no effect and the
+# nodes do not manage tokens. See docs/kubernetes.md.
 tokenSecret: ""
 
-# Until then nodes ask nobody who they are, so only Holdfast's own pods may reach them.
+# Only Holdfast's own pods may reach the nodes. A cluster that is not secure has no other protection.
 networkPolicy:
   enabled: true
-  # Further peers that may reach /metrics, and with it the whole management API.
+  # Further peers that may reach the management API, which also serves /metrics.
   apiFrom: []
 
 # By name; `holdfast: null` leaves this one out. Parameters: docs/kubernetes.md.

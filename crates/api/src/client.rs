@@ -95,13 +95,14 @@ pub struct Client {
     target: ApiEndpoint,
     expect: Expect,
     token: Option<Token>,
+    witness_token_file: Option<PathBuf>,
 }
 
 impl Client {
     /// A client of the node at `target`.
     #[must_use]
     pub fn new(target: ApiEndpoint) -> Self {
-        Self { target, expect: Expect::default(), token: None }
+        Self { target, expect: Expect::default(), token: None, witness_token_file: None }
     }
 
     /// A client of the node that runs on the data directory `data_dir`.

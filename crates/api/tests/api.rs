@@ -48,6 +48,7 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
         zones: None,
         near: None,
         encrypted: false,
+        allow_degraded: false,
     };
     assert_eq!(client.create_volume(&create).await.unwrap().volume.name, "pg");
     assert_eq!(code(client.delete_volume("pg").await), ErrorCode::Conflict);

@@ -19,6 +19,7 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
         client: args.api.given_or_found().await?,
         controls: args.part != CsiPart::Node,
         mounts,
+        node_name: args.node_name.clone(),
         needs_supervisor: args.supervisor,
         gone_after: Duration::from_millis(args.gone_after.0),
     };

@@ -53,7 +53,8 @@ impl Endpoint {
     /// A client of it; `None` for `none`.
     pub(crate) fn client(self, token: &TokenArg) -> Result<Option<Client>, String> {
         let Some(target) = self.target else { return Ok(None) };
-        let token = secrets::token(token.token_file.as_deref(), "HOLDFAST_TOKEN");
+        let file = token.token_file.clone();
+        let token = secrets::token(file.as_deref(), "HOLDFAST_TOKEN");
         // By the socket it is only for second opinions of other nodes.
         let token =
             if matches!(target, ApiEndpoint::Unix(_)) { token.unwrap_or(None) } else { token? };
@@ -61,7 +62,7 @@ impl Endpoint {
             None if self.needs_tls => {
                 Err("https needs a token: give HOLDFAST_TOKEN or --token-file".to_owned())
             }
-            token => Ok(Some(Client::new(target).with_token(token))),
+            token => Ok(Some(Client::new(target).with_token(token).with_witness_token_file(file))),
         }
     }
 }

@@ -6,7 +6,9 @@ use crate::{
     print::print,
     stop::StopSignals,
 };
-use holdfast_kubernetes::{Check, Error, EvictionMethod, FailoverConfig, Guards, Prepare};
+use holdfast_kubernetes::{
+    Check, Error, EvictionMethod, FailoverConfig, Guards, Prepare, Spread, TokenStore,
+};
 use std::{process::ExitCode, time::Duration};
 
 impl From<Error> for Failure {
@@ -19,11 +21,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
     match command {
         KubernetesCommand::Control(args) => control(*args).await?,
         KubernetesCommand::Prepare(args) => {
-            let PrepareArgs { name, ip, peer_port, api_port, selector, config_map, lot, devices } =
-                *args;
-            let asked =
-                Prepare { name, ip, peer_port, api_port, selector, config_map, lot, devices };
-            let text = holdfast_kubernetes::prepare(&asked).await?;
+            let text = holdfast_kubernetes::prepare(&prepare(*args)).await?;
             print(|out| out.write_all(text.as_bytes()))?;
         }
         KubernetesCommand::Standby(args) => {
@@ -46,7 +44,16 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         KubernetesCommand::RestartPods { name } => {
             let mut stop = StopSignals::new()?;
             tokio::select! {
-                ended = holdfast_kubernetes::restart_pods(&name, lost_mounts) => match ended? {},
+                            ended = holdfast_kubernetes::restart_pods(&name, lost_mounts) => match ended? {},
+            () = stop.next() => {}
+            }
+        }
+        KubernetesCommand::Tokens { secret, join_token_file, api } => {
+            let mut stop = StopSignals::new()?;
+            let tokens = TokenStore { secret, join_file: join_token_file };
+            let client = api.given_or_found().await?;
+            tokio::select! {
+                ended = tokens.maintain(&client) => match ended? {},
                 () = stop.next() => {}
             }
         }
@@ -77,6 +84,24 @@ fn lost_mounts() -> std::collections::BTreeSet<holdfast_kubernetes::LostMount> {
     mounts
 }
 
+fn prepare(args: PrepareArgs) -> Prepare {
+    let tokens = args.secret.zip(args.join_token_file);
+    Prepare {
+        name: args.name,
+        ip: args.ip,
+        peer_port: args.peer_port,
+        api_port: args.api_port,
+        selector: args.selector,
+        config_map: args.config_map,
+        lot: args.lot,
+        devices: args.devices,
+        data_dir: args.data_dir,
+        daemon_set: args.nodes,
+        secure: args.secure,
+        tokens: tokens.map(|(secret, join_file)| TokenStore { secret, join_file }),
+    }
+}
+
 async fn control(args: ControlArgs) -> Result<(), Failure> {
     let means = match args.lost_nodes {
         LostNodes::OutOfService => Some(EvictionMethod::OutOfService),
@@ -86,12 +111,18 @@ async fn control(args: ControlArgs) -> Result<(), Failure> {
     };
     let client = args.api.given_or_found().await?;
     let gone_after = Duration::from_millis(args.gone_after.0);
-    let lost = means.map(|means| FailoverConfig { client, gone_after, means });
-    let guards = args.guards.zip(args.nodes);
-    let guards = guards.map(|(deployment, daemon_set)| Guards { deployment, daemon_set });
+    let lost = means.map(|means| FailoverConfig { client: client.clone(), gone_after, means });
+    let guards = args.guards.zip(args.nodes.clone());
+    let guards = guards.map(|(deployment, daemon_set)| Guards {
+        client: client.clone(),
+        deployment,
+        daemon_set,
+    });
+    let spread = args.controllers.zip(args.nodes);
+    let spread = spread.map(|(deployment, daemon_set)| Spread { deployment, daemon_set });
     let mut stop = StopSignals::new()?;
     tokio::select! {
-        ended = holdfast_kubernetes::control(lost, guards) => match ended? {},
+        ended = holdfast_kubernetes::control(&client, lost, guards, spread) => match ended? {},
         () = stop.next() => Ok(()),
     }
 }

@@ -49,8 +49,9 @@ const CONTROL_THREADS: usize = 1;
 /// What goes to the log unless HOLDFAST_LOG says otherwise. Elections are openraft's daily
 /// work, and a member that is down is an error to it five times a second; who is there is in
 /// `holdfast status`, and `holdfast_meta` says when the group itself has stopped. rustls would
-/// say something of every stranger.
-const LOG_DEFAULT: &str = "info,openraft=off,rustls=off";
+/// say something of every stranger. kube would log each failed request without its cause, which
+/// `holdfast_kubernetes` logs once.
+const LOG_DEFAULT: &str = "info,openraft=off,rustls=off,kube_client=off";
 /// The default of the quick start and its nodes, so that log lines do not bury its summary.
 const LOG_QUICK_START: &str = "warn,openraft=off,rustls=off";
 /// The variable that overrides both defaults.

@@ -21,5 +21,10 @@ pub(crate) fn of_node(name: &str) -> Topology {
 /// The node of a new volume's first pod.
 pub(crate) fn preferred(wanted: &TopologyRequirement) -> Option<String> {
     let mut all = wanted.preferred.iter().chain(&wanted.requisite);
-    all.find_map(|place| place.segments.get(NODE)).cloned()
+    all.find_map(node).cloned()
+}
+
+/// The node that a topology names, if it names one.
+pub(crate) fn node(topology: &Topology) -> Option<&String> {
+    topology.segments.get(NODE)
 }

@@ -16,7 +16,7 @@ pub enum Check {
     Level,
     /// The other voters work and their replicas are in sync: the node that is asked may restart.
     Others,
-    /// All volumes have all replicas, and all voters work: a node may go.
+    /// Every volume has all its replicas, or one on every node, and all voters work: a node may go.
     Healthy,
     /// There is no volume.
     Empty,
@@ -55,7 +55,10 @@ impl Check {
             Self::Others => {
                 volume.replicas.iter().any(|copy| copy.node != status.name && !copy.holds_all())
             }
-            Self::Healthy => volume.health.state != HealthState::Healthy,
+            Self::Healthy => {
+                let in_sync = volume.replicas.iter().filter(|copy| copy.holds_all()).count();
+                volume.health.state != HealthState::Healthy && in_sync < status.nodes.len()
+            }
             Self::Empty => true,
         };
         let living = status.volumes.iter().filter(|volume| volume.phase == VolumePhase::Active);

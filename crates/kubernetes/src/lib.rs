@@ -1,17 +1,24 @@
 //! What Holdfast needs of Kubernetes beside its driver; the chart in `deploy/chart` runs all of it.
 //!
 //! - [`prepare()`]: a node's settings, before it starts in its pod.
-//! - [`control`]: has pods leave nodes that are lost, and keeps a guard on each node for drains.
+//! - [`TokenStore`]: keeps the tokens of a secure cluster in a Secret.
+//! - [`control`]: fails over the pods of lost nodes, and guards nodes against drains and scale-downs.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
 //! - [`restart_pods`]: replaces the pods whose block device has failed.
 //! - [`Check`]: what probes and hooks ask.
 
+mod autoscaler;
 mod check;
 mod failover;
+mod founder;
 mod guards;
 mod lost_devices;
+mod minimums;
 mod prepare;
+mod scheduling;
+mod spread;
 mod standby;
+mod tokens;
 mod watch_cache;
 
 pub use check::Check;
@@ -19,9 +26,11 @@ pub use failover::{EvictionMethod, FailoverConfig};
 pub use guards::Guards;
 pub use lost_devices::{LostMount, restart_pods};
 pub use prepare::{Prepare, prepare};
+pub use spread::Spread;
 pub use standby::{Standby, await_standby};
+pub use tokens::TokenStore;
 
-use holdfast_api::client::ClientError;
+use holdfast_api::client::{Client, ClientError};
 use std::{convert::Infallible, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -35,11 +44,23 @@ pub enum Error {
     #[error(transparent)]
     Holdfast(#[from] ClientError),
     /// Kubernetes did.
-    #[error("Kubernetes: {0}")]
+    #[error("a request to the Kubernetes API failed: {}", with_causes(&**.0))]
     Kubernetes(Box<kube::Error>),
     /// Anything else, in words.
     #[error("{0}")]
     Other(String),
+}
+
+/// Appends the causes that an error's own message omits, such as "Connection refused".
+fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 impl From<kube::Error> for Error {
@@ -53,14 +74,17 @@ impl From<kube::Error> for Error {
 /// # Errors
 /// There is no configuration of one.
 pub async fn control(
+    client: &Client,
     lost: Option<FailoverConfig>,
     guards: Option<Guards>,
+    spread: Option<Spread>,
 ) -> Result<Infallible, Error> {
     let kube = kube::Client::try_default().await?;
     tokio::select! {
         Some(never) = async { Some(lost?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(guards?.run(&kube).await) } => Ok(never),
-        else => Err(Error::Other("no task was specified; use --lost-nodes or --guards".to_owned())),
+        Some(never) = async { Some(spread?.run(&kube).await) } => Ok(never),
+        never = minimums::run(&kube, client) => Ok(never),
     }
 }
 
@@ -78,5 +102,22 @@ async fn persist<T>(pause: Duration, mut round: impl AsyncFnMut() -> Result<T, E
         }
         last = cause;
         sleep(pause).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("client error (Connect)")]
+    struct Connect(#[source] std::io::Error);
+
+    #[test]
+    fn an_api_error_names_each_cause_once() {
+        let connect = Connect(std::io::ErrorKind::ConnectionRefused.into());
+        let text = Error::from(kube::Error::Service(Box::new(connect))).to_string();
+        assert!(text.ends_with("client error (Connect): connection refused"), "{text}");
+        assert_eq!(text.matches("client error").count(), 1, "{text}");
     }
 }

@@ -1,16 +1,21 @@
-//! What a node in a pod cannot be told beforehand: its zone, its devices, where the others are, and who forms the
-//! cluster.
-//!
-//! Pods come one by one, so their lists of seeds differ. One node forms the cluster alone: the first to put its *lot*
-//! into a ConfigMap. The lot lies with its data, so a machine that comes back empty under that name only joins.
+//! Determines what a node in a pod cannot be told beforehand: its zone, its devices, its seeds,
+//! whether it forms the cluster (see [`crate::founder`]), and its join token.
 
-use crate::{Error, persist};
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
+use crate::{
+    Error, TokenStore,
+    founder::{Candidate, Decision, Peers, decide},
+    persist,
+    scheduling::{has_condition, node_of, running_on},
+};
+use k8s_openapi::api::{
+    apps::v1::DaemonSet,
+    core::v1::{ConfigMap, Node, Pod, Secret},
+};
 use kube::{
     Api, Client,
     api::{ListParams, PostParams},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     fs, io,
@@ -21,8 +26,10 @@ use std::{
 };
 
 const ZONE: &str = "topology.kubernetes.io/zone";
-/// The key in the ConfigMap.
-const FOUNDER: &str = "founder";
+/// The directory of catalogue exports, which a data directory has once its node is in a cluster.
+const CATALOGUE_DIR: &str = "catalogue";
+/// The key store, which the data directory of a member has only if its cluster is secure.
+const KEYS_FILE: &str = "keys";
 /// Volumes of this machine wait meanwhile.
 const RETRY: Duration = Duration::from_millis(250);
 
@@ -45,6 +52,14 @@ pub struct Prepare {
     pub lot: PathBuf,
     /// Patterns of raw devices; none: a directory.
     pub devices: Vec<String>,
+    /// The node's data directory, which shows whether it already belongs to a cluster.
+    pub data_dir: Option<PathBuf>,
+    /// The nodes' DaemonSet, whose pods must all exist before a new cluster forms.
+    pub daemon_set: Option<String>,
+    /// Whether a new cluster is secure from its start.
+    pub secure: bool,
+    /// Where a new node of a secure cluster gets its join token.
+    pub tokens: Option<TokenStore>,
 }
 
 /// The text of the node's configuration file. Waits for Kubernetes as long as that takes.
@@ -52,25 +67,32 @@ pub struct Prepare {
 /// # Errors
 /// No device fits, the lot cannot be kept, or there is no configuration of a cluster.
 pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
-    let disks = devices(&asked.devices).map_err(Error::Other)?;
     let lot = lot(&asked.lot, &asked.name);
     let lot = lot.map_err(|error| Error::Other(format!("{}: {error}", asked.lot.display())))?;
     let kube = Client::try_default().await?;
+    let has = |name: &str| asked.data_dir.as_ref().is_some_and(|dir| dir.join(name).exists());
+    let is_member = has(CATALOGUE_DIR);
+    let secure = if is_member { has(KEYS_FILE) } else { asked.secure };
+    // A machine without its devices takes part in the decision, so that the others can go on.
+    let disks = devices(&asked.devices).map_err(Error::Other);
+    let me =
+        Candidate { name: &asked.name, lot: &lot, is_member, secure, can_start: disks.is_ok() };
     let learn = async || {
         let node = Api::<Node>::all(kube.clone()).get(&asked.name).await?;
-        // The founder is listed before it is known to be that, so all who know find it.
-        asked.seeds(&kube).await?;
-        Ok((node, asked.founder(&kube, &lot).await?, asked.seeds(&kube).await?))
+        let membership = asked.membership(&kube, me).await?;
+        // The founder has an address before it writes its lot, so this later list includes it.
+        Ok((node, membership, asked.seeds(&asked.pods(&kube).await?)?))
     };
-    let (node, founder, seeds) = persist(RETRY, learn).await;
-    tracing::info!(founder, ?seeds, ?disks, "prepared");
+    let (node, membership, seeds) = persist(RETRY, learn).await;
+    let disks = disks?;
+    tracing::info!(?membership, ?seeds, ?disks, "prepared");
     let mut settings = vec![
         ("name", json!(asked.name)),
         ("listen", json!(SocketAddr::new(asked.ip, asked.peer_port))),
         ("api", json!(SocketAddr::new(asked.ip, asked.api_port))),
         ("seed", json!(seeds)),
-        ("form", json!(if founder == lot { "alone" } else { "never" })),
     ];
+    settings.extend(membership);
     let zone = node.metadata.labels.unwrap_or_default().remove(ZONE);
     settings.extend(zone.filter(|zone| !zone.is_empty()).map(|zone| ("zone", json!(zone))));
     settings.extend((!disks.is_empty()).then(|| ("disk", json!(disks))));
@@ -79,12 +101,15 @@ pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
 }
 
 impl Prepare {
-    /// All nodes, once this one is among them: of two that start together, one then knows the other.
-    async fn seeds(&self, kube: &Client) -> Result<Vec<SocketAddr>, Error> {
+    async fn pods(&self, kube: &Client) -> Result<Vec<Pod>, Error> {
         let pods = Api::<Pod>::default_namespaced(kube.clone());
-        let pods = pods.list(&ListParams::default().labels(&self.selector)).await?;
-        let ips: Vec<IpAddr> =
-            pods.into_iter().filter_map(|pod| pod.status?.pod_ip?.parse().ok()).collect();
+        Ok(pods.list(&ListParams::default().labels(&self.selector)).await?.items)
+    }
+
+    /// All nodes, once this one is among them: of two that start together, one then knows the other.
+    fn seeds(&self, pods: &[Pod]) -> Result<Vec<SocketAddr>, Error> {
+        let ip = |pod: &Pod| pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok();
+        let ips: Vec<IpAddr> = pods.iter().filter_map(ip).collect();
         if !ips.contains(&self.ip) {
             return Err(Error::Other(format!(
                 "no pod with {} has the address {} yet",
@@ -94,17 +119,60 @@ impl Prepare {
         Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, self.peer_port)).collect())
     }
 
-    /// The lot that was there first. Of two that find none, Kubernetes refuses the second.
-    async fn founder(&self, kube: &Client, lot: &str) -> Result<String, Error> {
+    /// The settings with which the node forms or joins the cluster.
+    async fn membership(
+        &self,
+        kube: &Client,
+        me: Candidate<'_>,
+    ) -> Result<Vec<(&'static str, Value)>, Error> {
+        let pods = self.pods(kube).await?;
+        self.seeds(&pods)?;
+        let peers = Peers {
+            nodes: pods.iter().filter_map(node_of).collect(),
+            expected: self.pods_expected(kube).await?.max(pods.len()),
+            any_started: pods.iter().any(|pod| {
+                running_on(pod).is_some_and(|node| node != me.name)
+                    && has_condition(pod, "Initialized")
+            }),
+        };
         let maps = Api::<ConfigMap>::default_namespaced(kube.clone());
         let mut map = maps.get(&self.config_map).await?;
-        let data = map.data.get_or_insert_default();
-        if let Some(founder) = data.get(FOUNDER) {
-            return Ok(founder.clone());
+        let needs_token = loop {
+            match decide(map.data.get_or_insert_default(), me, &peers) {
+                Decision::Write(record) => {
+                    map.data = Some(record);
+                    map = maps.replace(&self.config_map, &PostParams::default(), &map).await?;
+                }
+                Decision::Wait(cause) => return Err(Error::Other(cause)),
+                Decision::Form { secure } => {
+                    let secure = secure.then(|| ("secure", json!(true)));
+                    return Ok([("form", json!("alone"))].into_iter().chain(secure).collect());
+                }
+                Decision::Join { secure } => break secure,
+            }
+        };
+        let mut settings = vec![("form", json!("never"))];
+        if let Some(tokens) = self.tokens.as_ref().filter(|_| !me.is_member) {
+            let secret =
+                Api::<Secret>::default_namespaced(kube.clone()).get(&tokens.secret).await?;
+            if tokens.copy_join_token(&secret)? {
+                settings.push(("join_token_file", json!(tokens.join_file.to_string_lossy())));
+            } else if needs_token {
+                return Err(Error::Other(format!(
+                    "waiting for a running node to store a join token in the Secret {}",
+                    tokens.secret
+                )));
+            }
         }
-        data.insert(FOUNDER.to_owned(), lot.to_owned());
-        maps.replace(&self.config_map, &PostParams::default(), &map).await?;
-        Ok(lot.to_owned())
+        Ok(settings)
+    }
+
+    /// The DaemonSet's status counts no pods until its controller has first seen it.
+    async fn pods_expected(&self, kube: &Client) -> Result<usize, Error> {
+        let Some(name) = &self.daemon_set else { return Ok(0) };
+        let status = Api::<DaemonSet>::default_namespaced(kube.clone()).get(name).await?.status;
+        let desired = status.and_then(|it| usize::try_from(it.desired_number_scheduled).ok());
+        Ok(desired.filter(|count| *count > 0).unwrap_or(usize::MAX))
     }
 }
 

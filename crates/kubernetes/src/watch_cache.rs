@@ -20,7 +20,14 @@ const WATCH_MAX: Duration = Duration::from_secs(WATCH_S as u64 + 10);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// By name: what matters of an object, and since when it is known to be so. Nothing is known while the server is away.
-pub(crate) struct WatchCache<T>(RefCell<BTreeMap<String, (T, Instant)>>);
+pub(crate) struct WatchCache<T>(RefCell<BTreeMap<String, Entry<T>>>);
+
+struct Entry<T> {
+    value: T,
+    since: Instant,
+    /// This process has seen an earlier value.
+    has_changed: bool,
+}
 
 impl<T: Clone + PartialEq> WatchCache<T> {
     pub(crate) fn new() -> Self {
@@ -28,7 +35,11 @@ impl<T: Clone + PartialEq> WatchCache<T> {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<(T, Instant)> {
-        self.0.borrow().get(name).cloned()
+        self.0.borrow().get(name).map(|entry| (entry.value.clone(), entry.since))
+    }
+
+    pub(crate) fn has_changed(&self, name: &str) -> bool {
+        self.0.borrow().get(name).is_some_and(|entry| entry.has_changed)
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
@@ -39,8 +50,11 @@ impl<T: Clone + PartialEq> WatchCache<T> {
     pub(crate) fn note(&self, name: String, now: Option<T>) {
         let mut all = self.0.borrow_mut();
         match now {
-            Some(now) if all.get(&name).is_some_and(|(before, _)| *before == now) => {}
-            Some(now) => drop(all.insert(name, (now, Instant::now()))),
+            Some(now) if all.get(&name).is_some_and(|before| before.value == now) => {}
+            Some(value) => {
+                let has_changed = all.contains_key(&name);
+                all.insert(name, Entry { value, since: Instant::now(), has_changed });
+            }
             None => drop(all.remove(&name)),
         }
     }

@@ -29,9 +29,10 @@ mod tag;
 
 pub use catalogue::{
     Attachment, AttachmentGeneration, Catalogue, Disk, DroppedReplica, FillLimits, Fullness,
-    LifecyclePhase, Node, PlacementRules, Precondition, RebalanceRequest, ReplicaMember,
-    ReplicaMove, ReplicaSet, ReplicaState, RetainReason, SchedulingState, SecurityChange, TagOwner,
-    UnconfirmedVolume, Volume, VolumeChange, VolumeReservations, VolumeTotals, ZonePolicy,
+    LifecyclePhase, MEMBERS_MAX, Node, PlacementRules, Precondition, RebalanceRequest,
+    ReplicaMember, ReplicaMove, ReplicaSet, ReplicaState, RetainReason, SchedulingState,
+    SecurityChange, TagOwner, UnconfirmedVolume, Volume, VolumeChange, VolumeReservations,
+    VolumeTotals, ZonePolicy,
 };
 pub use command::Command;
 pub use export::{CatalogueExport, ExportError};

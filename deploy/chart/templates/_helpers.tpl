@@ -45,13 +45,9 @@ tolerations:
   - {key: node.kubernetes.io/out-of-service, operator: Exists}
 {{- end }}
 
-{{/* No two pods of a component on one machine. */}}
-{{- define "holdfast.apart" -}}
-affinity:
-  podAntiAffinity:
-    requiredDuringSchedulingIgnoredDuringExecution:
-      - topologyKey: kubernetes.io/hostname
-        labelSelector: {matchLabels: {{ include "holdfast.labels" . }}}
+{{/* The confined type container_t can use neither host paths nor the sockets of privileged containers. */}}
+{{- define "holdfast.seLinux" -}}
+seLinuxOptions: {{ if .Values.seLinuxType }}{type: {{ quote .Values.seLinuxType }}}{{ else }}{}{{ end }}
 {{- end }}
 
 {{/* A small container without privileges. Takes the root and its user: 0 to reach root's sockets. */}}
@@ -63,6 +59,9 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
   seccompProfile: {type: RuntimeDefault}
+  {{- if eq (last .) 0 }}
+  {{ include "holdfast.seLinux" (first .) }}
+  {{- end }}
 {{- end }}
 
 {{- define "holdfast.dataVolume" -}}
@@ -73,6 +72,7 @@ securityContext:
 --api=/var/lib/holdfast/node/api.sock
 {{- end }}
 
-{{- define "holdfast.viewer" -}}
-env: [{{ with .Values.tokenSecret }}{name: HOLDFAST_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: viewer}}}{{ end }}]
+{{/* The Secret with the tokens. It is empty while the cluster is not secure. */}}
+{{- define "holdfast.tokens" -}}
+{{ .Values.tokenSecret | default "holdfast-managed-tokens" | quote }}
 {{- end }}

@@ -10,7 +10,13 @@ spec:
       labels: {{ include "holdfast.labels" "controller" }}
     spec:
       {{- include "holdfast.freePod" . | nindent 6 }}
-      {{- include "holdfast.apart" "controller" | nindent 6 }}
+      # The controllers share a node only if no other admits them, and separate when one does.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector: {matchLabels: {{ include "holdfast.labels" "controller" }}}
       priorityClassName: system-cluster-critical
       serviceAccountName: holdfast-controller
       containers:
@@ -18,9 +24,13 @@ spec:
         - name: controller
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
-          {{- include "holdfast.viewer" . | nindent 10 }}
           command: [holdfast, csi, --part=controller, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
-          args: [--gone-after={{ .Values.controller.goneAfter }}]
+          args: [--gone-after={{ .Values.controller.goneAfter }}, --token-file=/tokens/viewer]
+          startupProbe:
+            exec: {command: [holdfast, node, list, {{ include "holdfast.api" . }}]}
+            periodSeconds: 3
+            timeoutSeconds: 20
+            failureThreshold: 600
           # When that node stays away: the sidecars end with this container, and those of another pod take over.
           livenessProbe:
             exec: {command: [holdfast, node, list, {{ include "holdfast.api" . }}]}
@@ -30,22 +40,23 @@ spec:
           volumeMounts:
             - {name: sockets, mountPath: /sockets}
             - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
-        {{- if or .Values.guard.enabled (ne .Values.controller.lostNodes "leave") }}
+            - {name: tokens, mountPath: /tokens, readOnly: true}
         - name: control
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
-          {{- include "holdfast.viewer" . | nindent 10 }}
           command: [holdfast, kubernetes, control, {{ include "holdfast.api" . }}]
           args:
             - --gone-after={{ .Values.controller.goneAfter }}
             - --lost-nodes={{ .Values.controller.lostNodes }}
+            - --token-file=/tokens/viewer
+            - --controllers=holdfast-controller
+            - --nodes=holdfast-node
             {{- if .Values.guard.enabled }}
             - --guards=holdfast-guard
-            - --nodes=holdfast-node
             {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
-        {{- end }}
+            - {name: tokens, mountPath: /tokens, readOnly: true}
         {{- range $name := list "provisioner" "attacher" "resizer" }}
         - name: {{ $name }}
           image: {{ index $.Values.sidecars $name | quote }}
@@ -54,6 +65,9 @@ spec:
             - --csi-address=/sockets/csi.sock
             - --timeout=90s
             - --retry-interval-max=10s
+            # Each claim takes several requests, and the default allows five per second.
+            - --kube-api-qps=50
+            - --kube-api-burst=100
             - --leader-election
             - --leader-election-namespace=$(NAMESPACE)
             # A leader on a lost machine is replaced by the time that machine counts as lost.
@@ -64,6 +78,8 @@ spec:
             - --default-fstype=ext4
             - --enable-capacity
             - --capacity-ownerref-level=2
+            # A node that has just joined gets no new claims until the next poll.
+            - --capacity-poll-interval=15s
             {{- else if eq $name "resizer" }}
             - --handle-volume-inuse-error=false
             {{- end }}
@@ -76,6 +92,9 @@ spec:
       volumes:
         - {{ include "holdfast.dataVolume" . }}
         - {name: sockets, emptyDir: {}}
+        # The viewer token lets the controller ask other nodes whether they still hear a lost one.
+        - name: tokens
+          secret: {secretName: {{ include "holdfast.tokens" . }}, optional: true, items: [{key: viewer, path: viewer}]}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

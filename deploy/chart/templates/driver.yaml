@@ -30,6 +30,9 @@ spec:
         - name: driver
           {{- include "holdfast.image" . | nindent 10 }}
           command: [holdfast, csi, --part=node, --keeper, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
+          args: [--node-name=$(NODE)]
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           resources: {{ toJson .Values.resources }}
           # Kubernetes passes no other container's mounts on to the machine.
           securityContext: {privileged: true}

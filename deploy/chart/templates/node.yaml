@@ -5,6 +5,13 @@
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "holdfast.metadata" (list . "founder") | nindent 2 }}
+{{- if not .Values.tokenSecret }}
+---
+# The nodes fill this Secret. Helm renders no token, so an upgrade or a GitOps sync changes none.
+apiVersion: v1
+kind: Secret
+metadata: {{- include "holdfast.metadata" (list . "managed-tokens") | nindent 2 }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -19,6 +26,7 @@ spec:
   template:
     metadata:
       labels: {{ include "holdfast.labels" "node" }}
+      annotations: {kubectl.kubernetes.io/default-container: node}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       serviceAccountName: holdfast-node
@@ -45,6 +53,15 @@ spec:
             - --selector=app.kubernetes.io/name=holdfast,app.kubernetes.io/component=node
             - --config-map=holdfast-founder
             - --lot=/var/lib/holdfast/lot
+            - --data-dir=/var/lib/holdfast/node
+            - --nodes=holdfast-node
+            {{- if not .Values.tokenSecret }}
+            - --secret=holdfast-managed-tokens
+            - --join-token-file=/scratch/join.token
+            {{- if .Values.secure }}
+            - --secure
+            {{- end }}
+            {{- end }}
             {{- range .Values.node.devices }}
             - {{ printf "--devices=%s" . | quote }}
             {{- end }}
@@ -94,7 +111,7 @@ spec:
                 - |
                   if test -e /scratch/standby; then holdfast kubernetes check others
                   elif ! test -e /scratch/level; then
-                    holdfast kubernetes check level && touch /scratch/level
+                    holdfast kubernetes check level && rm -f /var/lib/holdfast/lot && touch /scratch/level
                   fi
             periodSeconds: 3
             failureThreshold: 1
@@ -107,6 +124,7 @@ spec:
             privileged: true
             {{- else }}
             allowPrivilegeEscalation: false
+            {{ include "holdfast.seLinux" . }}
             # For the buffers that io_uring keeps in memory.
             capabilities: {drop: [ALL], add: [IPC_LOCK]}
             {{- if $confined }}
@@ -116,6 +134,16 @@ spec:
             {{- end }}
             {{- end }}
           volumeMounts: *mounts
+        {{- if not .Values.tokenSecret }}
+        - name: tokens
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          command: [holdfast, kubernetes, tokens, {{ include "holdfast.api" . }}]
+          args: [--secret=holdfast-managed-tokens, --join-token-file=/scratch/join.token]
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
+            - {name: scratch, mountPath: /scratch}
+        {{- end }}
       volumes:
         - {{ include "holdfast.dataVolume" . }}
         - {name: scratch, emptyDir: {}}

@@ -28,6 +28,10 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
 {{- include "holdfast.grant" (list . "node" .Release.Namespace) }}
   - {apiGroups: [""], resources: [pods], verbs: [list]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-founder], verbs: [get, update]}
+  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
+{{- if not .Values.tokenSecret }}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-managed-tokens], verbs: [get, update]}
+{{- end }}
 
 {{- include "holdfast.grant" (list . "controller" "") }}
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
@@ -38,9 +42,12 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
-{{- if $lost }}
-  # Lost nodes.
+{{- if or $lost .Values.guard.enabled }}
+  # Taints of lost nodes, and annotations for the cluster autoscaler.
   - {apiGroups: [""], resources: [nodes], verbs: [patch]}
+{{- end }}
+{{- if $lost }}
+  - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [delete]}
 
@@ -51,11 +58,12 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
 {{- include "holdfast.grant" (list . "controller" .Release.Namespace) }}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
   - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, delete]}
-  # Who owns those.
-  - {apiGroups: [""], resources: [pods], verbs: [get]}
+  # The provisioner looks up the owner of those objects.
   - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
-{{- if .Values.guard.enabled }}
+  - {apiGroups: [""], resources: [pods], verbs: [get, list, delete]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
-  - {apiGroups: [apps], resources: [deployments], resourceNames: [holdfast-guard], verbs: [get]}
+  - {apiGroups: [apps], resources: [deployments], resourceNames: [holdfast-controller, holdfast-guard], verbs: [get]}
+{{- if .Values.guard.enabled }}
   - {apiGroups: [apps], resources: [deployments/scale], resourceNames: [holdfast-guard], verbs: [patch]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [holdfast-guard], verbs: [get, patch]}
 {{- end }}

@@ -22,5 +22,6 @@ spec:
         - name: uninstall
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 65534) | nindent 10 }}
-          {{- include "holdfast.viewer" . | nindent 10 }}
+          env:
+            - {name: HOLDFAST_TOKEN, valueFrom: {secretKeyRef: {name: {{ include "holdfast.tokens" . }}, key: viewer, optional: true}}}
           command: [holdfast, kubernetes, check, empty, "--api=holdfast-api:10829"]

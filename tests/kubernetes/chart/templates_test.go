@@ -2,6 +2,7 @@
 package chart
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,13 +20,21 @@ import (
 const (
 	deploy    = "../../../deploy"
 	namespace = "holdfast-system"
+	openShift = "--api-versions=security.openshift.io/v1"
 )
 
 func TestMain(m *testing.M) { rig.Main(m) }
 
+// helm takes each of the values as KEY=VALUE, or as a flag if it starts with a dash.
 func helm(verb string, values ...string) (string, error) {
-	set := strings.Join(append([]string{"image.repository=holdfast"}, values...), ",")
-	return rig.Output(exec.Command("helm", append(strings.Fields(verb), deploy+"/chart", "--namespace", namespace, "--kube-version", "1.34.0", "--set", set)...))
+	args := append(strings.Fields(verb), deploy+"/chart", "--namespace", namespace, "--kube-version", "1.30.0", "--set=image.repository=holdfast")
+	for _, value := range values {
+		if !strings.HasPrefix(value, "-") {
+			value = "--set=" + value
+		}
+		args = append(args, value)
+	}
+	return rig.Output(exec.Command("helm", args...))
 }
 
 // render gives the manifest, and its pods by component.
@@ -46,19 +55,88 @@ func render(t *testing.T, values ...string) (string, map[string]core.PodTemplate
 func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 	t.Parallel()
 	files, _ := filepath.Glob(deploy + "/examples/*.yaml")
-	for _, values := range [][]string{
+	variants := [][]string{
 		nil,
 		{"node.devices={/dev/nvme*}", "node.settings.io_timeout_ms=3000000", "image.pullSecrets={a}", "image.tag=7", "tolerations[0].operator=Exists",
 			"networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
 		{"node.ioUring=false", "node.standby=false", "devices.restartPods=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "storageClasses.holdfast=null"},
-	} {
+		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
+		{"tokenSecret=mine", "secure=null", "seLinuxType=null", "controller.lostNodes=out-of-service"},
+	}
+	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift"} {
+		variants = append(variants, []string{"--values=" + deploy + "/values/" + platform + ".yaml"})
+	}
+	for _, values := range variants {
 		_, err := helm("lint --strict", values...)
 		rig.Must(t, err)
-		manifest, _ := render(t, values...)
+		manifest, _ := render(t, append(values, openShift)...)
 		files = append(files, t.TempDir()+"/chart.yaml")
 		rig.Must(t, os.WriteFile(files[len(files)-1], []byte(manifest), 0o644))
 	}
-	rig.Run(t, append([]string{"kubernetes-validate", "--strict", "-k", "1.34"}, files...)...)
+	for _, version := range []string{"1.30", "1.34"} {
+		rig.Run(t, append([]string{"kubernetes-validate", "--strict", "-k", version}, files...)...)
+	}
+}
+
+// GitOps tools render without a cluster and apply every difference, so no token may be rendered.
+func TestSecurityDoesNotDependOnRendering(t *testing.T) {
+	t.Parallel()
+	installed, pods := render(t)
+	if upgraded, _ := render(t, "--is-upgrade"); upgraded != installed {
+		t.Error("an upgrade renders other objects than an installation")
+	}
+	for _, object := range objects(t, installed) {
+		if kind := object.GetKind(); (kind == "Secret" || kind == "ConfigMap") && len(object.Object) != 3 {
+			t.Error("Helm would overwrite the contents of", object.GetName())
+		}
+	}
+	secures := func(pod core.PodTemplateSpec) bool {
+		return slices.ContainsFunc(pod.Spec.InitContainers, func(it core.Container) bool { return slices.Contains(it.Args, "--secure") })
+	}
+	if !secures(pods["node"]) {
+		t.Error("a new cluster is not secure")
+	}
+	for _, value := range []string{"secure=false", "tokenSecret=mine"} {
+		if _, pods := render(t, value); secures(pods["node"]) {
+			t.Error(value, "secures a new cluster")
+		}
+	}
+}
+
+func TestPodsPassSELinuxGKEAndOpenShift(t *testing.T) {
+	t.Parallel()
+	manifest, pods := render(t, openShift)
+	var classes, accounts []string
+	for _, object := range objects(t, manifest) {
+		switch object.GetName() {
+		case "holdfast-critical-pods":
+			var quota core.ResourceQuota
+			rig.Must(t, runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, &quota))
+			classes = quota.Spec.ScopeSelector.MatchExpressions[0].Values
+		case "holdfast-privileged":
+			for _, subject := range object.Object["subjects"].([]any) {
+				accounts = append(accounts, subject.(map[string]any)["name"].(string))
+			}
+		}
+	}
+	for name, pod := range pods {
+		if class := pod.Spec.PriorityClassName; class != "" && !slices.Contains(classes, class) {
+			t.Error("no quota covers", class)
+		}
+		if !slices.Contains(accounts, cmp.Or(pod.Spec.ServiceAccountName, "default")) {
+			t.Error("OpenShift would refuse", name)
+		}
+		usesHost := slices.ContainsFunc(pod.Spec.Volumes, func(it core.Volume) bool { return it.HostPath != nil })
+		for _, container := range append(pod.Spec.InitContainers, pod.Spec.Containers...) {
+			may := container.SecurityContext
+			if unconfined := may.Privileged != nil || may.SELinuxOptions != nil && may.SELinuxOptions.Type == "spc_t"; unconfined != usesHost {
+				t.Error(container.Name, "has the SELinux options", may.SELinuxOptions)
+			}
+		}
+	}
+	if plain, _ := render(t); strings.Contains(plain, "openshift:scc") {
+		t.Error("the chart binds OpenShift's role on other clusters")
+	}
 }
 
 func TestWrongValuesAreRefusedByName(t *testing.T) {
@@ -106,7 +184,7 @@ func TestDefaultsAreSafe(t *testing.T) {
 	for what, wanted := range map[string]any{
 		"DaemonSet holdfast-devices spec updateStrategy rollingUpdate maxSurge": "100%",
 		"DaemonSet holdfast-node spec updateStrategy rollingUpdate maxSurge":    1.0,
-		"PodDisruptionBudget holdfast-guard spec maxUnavailable":                1.0,
+		"PodDisruptionBudget holdfast-guard spec unhealthyPodEvictionPolicy":    "IfHealthyBudget",
 		"Job holdfast-uninstall metadata annotations helm.sh/hook":              "pre-delete",
 		"NetworkPolicy holdfast-node metadata namespace":                        namespace,
 	} {

@@ -2,13 +2,20 @@
 
 use super::{ApiEndpoint, Client, ClientError};
 use crate::types::NodeStatus;
-use std::time::Duration;
+use std::{fs, path::PathBuf, time::Duration};
 use tokio::task::JoinSet;
 
 /// The most nodes that are queried to confirm that a node is unreachable.
 const WITNESSES_MAX: usize = 5;
 
 impl Client {
+    /// Names a file with the token that [`Self::silence_of`] sends to other nodes. The file is read
+    /// at each use, so it may appear or change while the client exists.
+    #[must_use]
+    pub fn with_witness_token_file(self, file: Option<PathBuf>) -> Self {
+        Self { witness_token_file: file, ..self }
+    }
+
     /// Returns how long the node `name` has been unreachable from this client's node and from
     /// several others. Returns `None` if any of them reaches it, if there is no such node, or if
     /// this client's node has lost contact with the metadata group.
@@ -17,9 +24,12 @@ impl Client {
         let status = self.status().await?;
         let mut least = of(&status.nodes).filter(|_| status.cluster.stale.is_none());
         if least.is_some() {
+            let file = self.witness_token_file.as_ref();
+            let token = file.and_then(|file| fs::read_to_string(file).ok()?.parse().ok());
+            let token = token.or_else(|| self.token.clone());
             let others = status.nodes.iter().filter(|it| it.online && it.name != status.name);
             let others = others.filter_map(|other| other.api.parse::<ApiEndpoint>().ok());
-            let others = others.map(|target| Self::new(target).with_token(self.token.clone()));
+            let others = others.map(|target| Self::new(target).with_token(token.clone()));
             let ask = async |other: Self| other.nodes().await;
             let asked: JoinSet<_> = others.take(WITNESSES_MAX).map(ask).collect();
             // Errors are ignored, because some nodes serve the API only on loopback.

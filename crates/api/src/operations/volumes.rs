@@ -149,6 +149,11 @@ pub struct CreateVolume {
     /// request needs a wrapping key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
+    /// Creates the volume degraded if too few nodes can take a replica now, with at least
+    /// `min_replicas` replicas. The rest is built later. If the whole cluster has fewer nodes than
+    /// `min_replicas`, the volume's minimum is lowered, and the caller must raise it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_degraded: bool,
 }
 
 /// The node that a volume is attached to or shared with, and its access mode.

@@ -26,6 +26,10 @@ pub(crate) struct CsiArgs {
     /// Create devices only through `holdfast device keep`, so that they outlive this container.
     #[arg(long, visible_alias = "keeper")]
     pub(crate) supervisor: bool,
+    /// The name of this machine's node, so that the driver can register before that node has
+    /// started [default: the name that the node reports]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node_name: Option<String>,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
 }

@@ -30,6 +30,18 @@ pub(crate) enum KubernetesCommand {
         #[arg(long)]
         name: String,
     },
+    /// Keep a valid join token and viewer token in a Secret while the cluster is secure. Runs until
+    /// SIGTERM or Ctrl-C.
+    Tokens {
+        /// The Secret in this namespace.
+        #[arg(long, value_name = "NAME")]
+        secret: String,
+        /// The file from which the node in this pod reads its join token.
+        #[arg(long, value_name = "FILE")]
+        join_token_file: PathBuf,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// Exit with 0 if a condition holds, and otherwise print why it does not.
     Check {
         /// The condition to check.
@@ -50,11 +62,14 @@ pub(crate) struct ControlArgs {
     /// How to handle lost nodes.
     #[arg(long, value_enum, default_value_t = LostNodes::OutOfService)]
     pub(crate) lost_nodes: LostNodes,
-    /// A Deployment in this namespace to scale to the pod count of --nodes.
+    /// The Deployment and PodDisruptionBudget in this namespace that guard nodes against drains.
     #[arg(long, value_name = "NAME", requires = "nodes")]
     pub(crate) guards: Option<String>,
+    /// The Deployment of the controllers, which are kept on different nodes.
+    #[arg(long, value_name = "NAME", requires = "nodes")]
+    pub(crate) controllers: Option<String>,
     /// The DaemonSet of the nodes.
-    #[arg(long, value_name = "NAME", requires = "guards")]
+    #[arg(long, value_name = "NAME")]
     pub(crate) nodes: Option<String>,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
@@ -63,11 +78,11 @@ pub(crate) struct ControlArgs {
 /// What is done with lost nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LostNodes {
-    /// mark them out of service; on nodes with volumes of other drivers, only delete pods.
+    /// as `pods`, and mark them out of service unless they have volumes of other drivers.
     OutOfService,
     /// mark them out of service, even if volumes of other drivers may still be written.
     OutOfServiceAlways,
-    /// delete their pods that use Holdfast volumes, and those volumes' attachments.
+    /// delete their pods whose volumes are all Holdfast's, and detach those volumes.
     Pods,
     /// do nothing.
     Leave,
@@ -101,6 +116,21 @@ pub(crate) struct PrepareArgs {
     /// directory]
     #[arg(long, value_name = "PATTERN")]
     pub(crate) devices: Vec<String>,
+    /// The node's data directory, which shows whether it already belongs to a cluster.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// The DaemonSet of the nodes. A new cluster forms only when all its pods exist.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) nodes: Option<String>,
+    /// Make a new cluster secure. An existing cluster is not changed.
+    #[arg(long, requires = "secret")]
+    pub(crate) secure: bool,
+    /// The Secret in which `holdfast kubernetes tokens` keeps the join token.
+    #[arg(long, value_name = "NAME", requires = "join_token_file")]
+    pub(crate) secret: Option<String>,
+    /// The file to which the join token is copied.
+    #[arg(long, value_name = "FILE", requires = "secret")]
+    pub(crate) join_token_file: Option<PathBuf>,
 }
 
 /// See [`KubernetesCommand::Standby`].
@@ -129,7 +159,7 @@ pub(crate) enum CheckArg {
     Level,
     /// all other voters are working, and all replicas on other nodes are in sync.
     Others,
-    /// all volumes have all their replicas, and all metadata voters are working.
+    /// every volume has all its replicas or one on every node, and all metadata voters work.
     Healthy,
     /// the cluster has no volumes.
     Empty,

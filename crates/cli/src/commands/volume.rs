@@ -279,6 +279,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 zones: (args.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
                 near: None,
                 encrypted: args.encrypted,
+                allow_degraded: false,
             };
             changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
         }

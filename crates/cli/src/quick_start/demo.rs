@@ -91,6 +91,7 @@ impl NodeClients {
                 zones: None,
                 near: None,
                 encrypted: false,
+                allow_degraded: false,
             };
             match client.create_volume(&create).await {
                 Ok(changed) => return Ok((changed.volume, true)),

@@ -39,7 +39,10 @@ pub(super) fn available_capacity(
         let place = places.entry(if apart { &node.zone } else { &node.name }).or_default();
         *place = (place.0 + free, place.1.max(free));
     }
-    let copies = asked.replicas.map_or(REPLICAS.min(places.len()), usize::from).max(1);
+    // A volume starts degraded if it has to, as `CreateVolume::allow_degraded` describes.
+    let wanted = asked.replicas.map_or(REPLICAS, usize::from);
+    let least = asked.min_replicas.map_or(1, usize::from).min(nodes.len());
+    let copies = places.len().max(least).min(wanted).max(1);
     let mut best: Vec<u64> = places.values().map(|(_, best)| *best).collect();
     best.sort_unstable_by_key(|free| std::cmp::Reverse(*free));
     let Some(&largest) = best.get(copies - 1) else { return AvailableCapacity::default() };
@@ -102,6 +105,21 @@ mod tests {
     }
 
     #[test]
+    fn space_is_reported_down_to_the_minimum_or_the_size_of_the_cluster() {
+        let class =
+            Parameters { replicas: Some(3), min_replicas: Some(2), ..Parameters::default() };
+        let disks = [disk("a", 100), disk("b", 50), disk("c", 10)];
+        let largest = |online: &[bool]| {
+            let state = |(name, &online)| NodeStatus { online, ..node(name, "") };
+            let nodes: Vec<_> = ["a", "b", "c"].into_iter().zip(online).map(state).collect();
+            available_capacity(&nodes, &disks, &class).largest
+        };
+        assert_eq!(largest(&[true, true, false]), 50);
+        assert_eq!(largest(&[true, false, false]), 0);
+        assert_eq!(largest(&[true]), 100);
+    }
+
+    #[test]
     fn each_copy_needs_a_place_of_its_own() {
         let nodes = [node("a", "x"), node("b", "x"), node("c", "y")];
         let disks = [disk("a", 100), disk("a", 60), disk("b", 50), disk("c", 10)];
@@ -119,7 +137,6 @@ mod tests {
             "all copies beside those on the first node"
         );
         assert_eq!(room(with(Some(2), Some(ZoneRule::Hard))), (10, 10));
-        assert_eq!(room(with(Some(4), None)), (0, 0));
         let tags = Some(["ssd".to_owned()].into());
         assert_eq!(room(Parameters { tags, ..Parameters::default() }), (0, 0));
     }

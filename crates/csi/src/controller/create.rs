@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_api::{
     client::ClientError,
-    types::{CreateVolume, Reason, SetPlacement},
+    types::{Changed, CreateVolume, Reason, SetPlacement},
 };
 use holdfast_device::LUKS_HEADER_BYTES;
 use tonic::Status;
@@ -20,6 +20,9 @@ use tonic::Status;
 const UNIT: u64 = 4096;
 /// Of a volume for which nobody asked for one.
 const DEFAULT_BYTES: u64 = 10 << 30;
+/// The key in a volume's context for a `minReplicas` that the cluster was too small for.
+/// `holdfast-kubernetes` sets that minimum once the volume can meet it.
+const PENDING_MINIMUM: &str = "pendingMinReplicas";
 
 /// How large a volume may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +102,7 @@ impl VolumeRequest {
             zones: parameters.zones,
             near: request.accessibility_requirements.as_ref().and_then(topology::preferred),
             encrypted: false,
+            allow_degraded: true,
         };
         Ok(Self { create, size, parameters })
     }
@@ -108,8 +112,13 @@ impl ControllerService {
     /// Has a volume there. One of that name that is already what is asked for is it.
     pub(super) async fn create(&self, asked: &VolumeRequest) -> Result<proto::Volume, Status> {
         let name = &asked.create.name;
-        let volume = match self.client.create_volume(&asked.create).await {
-            Ok(changed) => changed.volume,
+        let volume = match self.create_on_any_release(&asked.create).await {
+            Ok(Changed { volume, notice }) => {
+                if let Some(notice) = notice {
+                    tracing::warn!(volume = name, "{notice}");
+                }
+                volume
+            }
             Err(ClientError::Refused(refused)) if refused.reason == Reason::Exists => {
                 let there = self.client.volume(name).await.map_err(|error| of_api(&error))?;
                 let other_size = there.size_bytes < asked.size.least
@@ -128,10 +137,21 @@ impl ControllerService {
             let set = SetPlacement { local: Some(true), ..SetPlacement::default() };
             self.client.set_placement(name, &set).await.map_err(|error| of_api(&error))?;
         }
-        Ok(proto::Volume {
-            volume_context: asked.parameters.context.clone(),
-            ..describe::volume(&volume)
-        })
+        let mut volume_context = asked.parameters.context.clone();
+        let pending = asked.create.min_replicas.filter(|least| *least > volume.min_replicas);
+        volume_context.extend(pending.map(|least| (PENDING_MINIMUM.to_owned(), least.to_string())));
+        Ok(proto::Volume { volume_context, ..describe::volume(&volume) })
+    }
+
+    /// During an upgrade, this machine's node may be too old to know `allow_degraded`.
+    async fn create_on_any_release(&self, create: &CreateVolume) -> Result<Changed, ClientError> {
+        match self.client.create_volume(create).await {
+            Err(ClientError::Refused(refused)) if refused.message.contains("allow_degraded") => {
+                let strict = CreateVolume { allow_degraded: false, ..create.clone() };
+                self.client.create_volume(&strict).await
+            }
+            created => created,
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use crate::{
     parameters::Parameters,
     proto::{self, controller_server::Controller, controller_service_capability::rpc},
     status::{is_gone, missing, of_api},
+    topology,
     volume_locks::VolumeLocks,
 };
 use holdfast_api::{
@@ -222,8 +223,10 @@ impl Controller for ControllerService {
         let usable =
             asked.volume_capabilities.iter().all(|it| VolumeUsageMode::of(Some(it)).is_ok());
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
-        // Volumes can be used from everywhere, so it is the same for all parts of the cluster.
-        let room = match usable {
+        // Every member can use every volume. A driver can register before its node has joined.
+        let node = asked.accessible_topology.as_ref().and_then(topology::node);
+        let is_member = node.is_none_or(|name| status.nodes.iter().any(|it| it.name == *name));
+        let room = match usable && is_member {
             true => capacity::available_capacity(&status.nodes, &status.disks, &parameters),
             false => capacity::AvailableCapacity::default(),
         };

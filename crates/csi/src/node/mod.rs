@@ -36,13 +36,14 @@ const CAPABILITIES: [rpc::Type; 5] = [
 #[derive(Clone)]
 pub(crate) struct NodeService {
     client: Client,
+    name: Option<String>,
     needs_supervisor: bool,
     turns: VolumeLocks,
 }
 
 impl NodeService {
-    pub(crate) fn new(client: Client, needs_supervisor: bool) -> Self {
-        Self { client, needs_supervisor, turns: VolumeLocks::default() }
+    pub(crate) fn new(client: Client, name: Option<String>, needs_supervisor: bool) -> Self {
+        Self { client, name, needs_supervisor, turns: VolumeLocks::default() }
     }
 
     /// Does something to a volume, given by its handle, to the end and by itself.
@@ -179,12 +180,15 @@ impl Node for NodeService {
         &self,
         _: Request<proto::NodeGetInfoRequest>,
     ) -> Result<Response<proto::NodeGetInfoResponse>, Status> {
-        let status = self.client.status().await.map_err(|error| of_api(&error))?;
+        let name = match &self.name {
+            Some(name) => name.clone(),
+            None => self.client.status().await.map_err(|error| of_api(&error))?.name,
+        };
         Ok(Response::new(proto::NodeGetInfoResponse {
-            node_id: status.name.clone(),
+            node_id: name.clone(),
             // As many as the machine has memory for.
             max_volumes_per_node: 0,
-            accessible_topology: Some(topology::of_node(&status.name)),
+            accessible_topology: Some(topology::of_node(&name)),
         }))
     }
 

@@ -8,6 +8,7 @@
 
 mod objects;
 mod plan;
+mod volumes;
 
 pub use plan::EvictionMethod;
 
@@ -42,14 +43,15 @@ pub struct FailoverConfig {
 #[derive(Clone, PartialEq)]
 struct Renewal {
     at: MicroTime,
-    /// It renews after a quarter of the lease, and is late after half as much again: 15 s by default.
+    /// The kubelet renews after a quarter of the lease, with 4 % of jitter. It is late after a quarter
+    /// more than that: 12.5 s by default.
     late_after: Duration,
 }
 
 fn renewal(lease: &Lease) -> Option<Renewal> {
     let spec = lease.spec.as_ref()?;
     let lasts = Duration::from_secs(spec.lease_duration_seconds?.try_into().ok()?);
-    Some(Renewal { at: spec.renew_time.clone()?, late_after: lasts * 3 / 8 })
+    Some(Renewal { at: spec.renew_time.clone()?, late_after: lasts * 5 / 16 })
 }
 
 struct Watch<'a> {
@@ -77,11 +79,13 @@ impl FailoverConfig {
         }
     }
 
-    /// Ends all attachments of a node.
-    async fn shut_out(&self, node: &str) -> Result<(), Error> {
+    /// Ends the attachments of a node, except those of pods that stay there.
+    async fn fence(&self, node: &str, machine: &KubeNode) -> Result<(), Error> {
         let mut released = JoinSet::new();
         for volume in self.client.volumes().await? {
-            if volume.attached.is_some_and(|attached| attached.users.contains_key(node)) {
+            if volume.attached.is_some_and(|attached| attached.users.contains_key(node))
+                && !machine.keeps(&volume.name)
+            {
                 let client =
                     self.client.expecting(Expect { if_id: Some(volume.id), ..Expect::default() });
                 let node = node.to_owned();
@@ -139,6 +143,8 @@ impl Watch<'_> {
             {
                 NodeLiveness::Alive
             }
+            // A lease that this process has only just read is not late, but proves nothing.
+            (Some(false), _) if self.renewals.has_changed(node) => NodeLiveness::KubeletOnly,
             _ => NodeLiveness::Unsure,
         })
     }
@@ -149,18 +155,29 @@ impl Watch<'_> {
         if life != NodeLiveness::Lost && self.marks.get(node).is_none() {
             return Ok(self.renewals.get(node).is_some_and(|(_, seen)| seen.elapsed() > AWAY));
         }
-        while let Some(mut machine) = KubeNode::read(self.kube, node).await? {
+        let force = self.lost.means == EvictionMethod::OutOfServiceAlways;
+        while let Some(mut machine) = KubeNode::read(self.kube, node, force).await? {
             let steps = plan(&machine.observed_state(), life, self.lost.means);
             if steps.is_empty() {
+                let pods = machine.staying_pods();
+                if life == NodeLiveness::Lost && !pods.is_empty() {
+                    tracing::warn!(
+                        node,
+                        ?pods,
+                        "these pods stay on the lost node because Holdfast cannot fence all their \
+                         volumes; if the node is off, taint it as out of service"
+                    );
+                }
                 break;
             }
             for step in steps {
                 match step {
                     FailoverStep::Mark(mark) => machine.mark(mark).await?,
-                    FailoverStep::ShutOut => self.lost.shut_out(node).await?,
+                    FailoverStep::Fence => self.lost.fence(node, &machine).await?,
                     FailoverStep::OutOfService => machine.put_out_of_service().await?,
                     FailoverStep::DeletePods => machine.delete_pods().await?,
-                    FailoverStep::DeleteAttachments => machine.delete_attachments().await?,
+                    FailoverStep::Detach => machine.detach().await?,
+                    FailoverStep::InService => machine.put_in_service().await?,
                     FailoverStep::Unmark => machine.unmark().await?,
                 }
                 tracing::warn!(node, "{}", step.done());

@@ -1,6 +1,9 @@
 //! A node, its pods and its volumes as Kubernetes' API has them.
 
-use super::plan::{FailoverTaint, ObservedNode};
+use super::{
+    plan::{FailoverTaint, ObservedNode},
+    volumes::Evacuation,
+};
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, Pod, Taint},
     storage::v1::VolumeAttachment,
@@ -26,47 +29,72 @@ const BY_US: &str = "holdfast";
 pub(super) struct KubeNode {
     kube: Client,
     node: Node,
-    /// Of our volumes.
+    /// The attachments of the Holdfast volumes that can fail over.
     attachments: Vec<VolumeAttachment>,
+    /// The CSI handles of the Holdfast volumes that stay with their pods.
+    kept_handles: Vec<String>,
     has_others: bool,
-    /// That use them.
-    pods: Vec<Pod>,
+    pods: Evacuation,
 }
 
 impl KubeNode {
-    /// `None`: there is no node of that name.
-    pub(super) async fn read(kube: &Client, name: &str) -> Result<Option<Self>> {
+    /// Returns `None` if there is no node of that name. With `force`, pods fail over even if they
+    /// have volumes that Holdfast cannot fence.
+    pub(super) async fn read(kube: &Client, name: &str, force: bool) -> Result<Option<Self>> {
         let Some(node) = Api::<Node>::all(kube.clone()).get_opt(name).await? else {
             return Ok(None);
         };
         let all = Api::<VolumeAttachment>::all(kube.clone()).list(&ListParams::default()).await?;
         let there = all.into_iter().filter(|it| it.spec.node_name == name);
-        let (attachments, others): (Vec<_>, Vec<_>) =
-            there.partition(|it| it.spec.attacher == DRIVER);
-        // Volumes without a driver, as those of iSCSI, are attached without an object of their own.
-        let mut used = node.status.iter().flat_map(|status| status.volumes_in_use.iter().flatten());
-        let has_others = !others.is_empty() || used.any(|volume| !volume.contains(DRIVER));
-        let mut claims = BTreeSet::new();
-        for name in
-            attachments.iter().filter_map(|it| it.spec.source.persistent_volume_name.as_ref())
-        {
-            let volume = Api::<PersistentVolume>::all(kube.clone()).get_opt(name).await?;
-            let claim = volume.and_then(|volume| volume.spec?.claim_ref);
-            claims.extend(claim.and_then(|claim| claim.namespace.zip(claim.name)));
+        let (ours, others): (Vec<_>, Vec<_>) = there.partition(|it| it.spec.attacher == DRIVER);
+        let mut attached = Vec::new();
+        for attachment in ours {
+            let volume = match &attachment.spec.source.persistent_volume_name {
+                Some(name) => Api::<PersistentVolume>::all(kube.clone()).get_opt(name).await?,
+                None => None,
+            };
+            let spec = volume.and_then(|volume| volume.spec).unwrap_or_default();
+            let claim = spec.claim_ref.and_then(|claim| claim.namespace.zip(claim.name));
+            attached.push((attachment, claim, spec.csi.map(|csi| csi.volume_handle)));
         }
+        let claims: BTreeSet<_> = attached.iter().filter_map(|it| it.1.clone()).collect();
         let on_it = ListParams::default().fields(&format!("spec.nodeName={name}"));
-        let mut pods = Api::<Pod>::all(kube.clone()).list(&on_it).await?.items;
-        pods.retain(|pod| claims_of(pod).any(|claim| claims.contains(&claim)));
-        Ok(Some(Self { kube: kube.clone(), node, attachments, has_others, pods }))
+        let pods = Api::<Pod>::all(kube.clone()).list(&on_it).await?.items;
+        let pods = Evacuation::of(pods, &claims, force);
+        let (mut attachments, mut kept_handles) = (Vec::new(), Vec::new());
+        for (attachment, claim, handle) in attached {
+            match claim {
+                Some(claim) if pods.kept.contains(&claim) => kept_handles.extend(handle),
+                _ => attachments.push(attachment),
+            }
+        }
+        // A volume can be attached or mounted after its pod is gone.
+        let has_others = pods.has_foreign
+            || !others.is_empty()
+            || volumes_in_use(&node).any(|volume| handle_of(volume).is_none());
+        Ok(Some(Self { kube: kube.clone(), node, attachments, kept_handles, has_others, pods }))
     }
 
     pub(super) fn observed_state(&self) -> ObservedNode {
         ObservedNode {
             mark: mark_of(&self.node),
+            out_of_service: taints(&self.node).any(is_our_out_of_service),
             has_ours: !self.attachments.is_empty(),
             has_others: self.has_others,
-            has_pods: !self.pods.is_empty(),
+            has_pods: !self.pods.leaving.is_empty(),
         }
+    }
+
+    /// The pods with Holdfast volumes that do not fail over, as `NAMESPACE/NAME`.
+    pub(super) fn staying_pods(&self) -> Vec<String> {
+        let name =
+            |pod: &Pod| format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
+        self.pods.staying.iter().map(name).collect()
+    }
+
+    /// Whether a pod that stays uses the Holdfast volume of this name.
+    pub(super) fn keeps(&self, volume: &str) -> bool {
+        self.kept_handles.iter().any(|handle| handle.split('.').next() == Some(volume))
     }
 
     pub(super) async fn mark(&mut self, mark: FailoverTaint) -> Result<()> {
@@ -81,11 +109,12 @@ impl KubeNode {
         self.retaint(|_| false, Some(taint(OUT_OF_SERVICE, BY_US, "NoExecute"))).await
     }
 
+    pub(super) async fn put_in_service(&mut self) -> Result<()> {
+        self.retaint(is_our_out_of_service, None).await
+    }
+
     pub(super) async fn unmark(&mut self) -> Result<()> {
-        let ours = |it: &Taint| {
-            it.key == LOST || it.key == OUT_OF_SERVICE && it.value.as_deref() == Some(BY_US)
-        };
-        self.retaint(ours, None).await
+        self.retaint(|it| it.key == LOST || is_our_out_of_service(it), None).await
     }
 
     /// Refused when the node has changed since it was read: others have taints, too.
@@ -98,16 +127,27 @@ impl KubeNode {
         Ok(())
     }
 
-    /// Kubernetes would do it, once it has found the node not ready and collects garbage: a minute later.
     pub(super) async fn delete_pods(&self) -> Result<()> {
-        for pod in &self.pods {
+        for pod in &self.pods.leaving {
             let namespace = pod.namespace().unwrap_or_default();
             delete(Api::namespaced(self.kube.clone(), &namespace), pod).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn delete_attachments(&self) -> Result<()> {
+    /// Kubernetes waits six minutes before it detaches a volume that the node's status lists as in
+    /// use. The out-of-service taint skips that wait for all drivers. Removing the fenced volumes
+    /// from the list skips it for them alone, and a kubelet that returns rewrites the list.
+    pub(super) async fn detach(&mut self) -> Result<()> {
+        let is_kept = |handle: &str| self.kept_handles.iter().any(|kept| kept == handle);
+        let in_use: Vec<&String> =
+            volumes_in_use(&self.node).filter(|it| handle_of(it).is_none_or(is_kept)).collect();
+        let version = self.node.resource_version();
+        let patch =
+            json!({"metadata": {"resourceVersion": version}, "status": {"volumesInUse": in_use}});
+        let (nodes, name) = (Api::all(self.kube.clone()), self.node.name_any());
+        self.node =
+            nodes.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
         for attachment in &self.attachments {
             delete(Api::all(self.kube.clone()), attachment).await?;
         }
@@ -145,11 +185,15 @@ fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
     node.spec.iter().flat_map(|spec| spec.taints.iter().flatten())
 }
 
-/// Namespace and name of each claim that a pod names, or that is made for it.
-fn claims_of(pod: &Pod) -> impl Iterator<Item = (String, String)> {
-    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| {
-        let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
-        let made = volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name));
-        pod.namespace().zip(named.or(made))
-    })
+fn is_our_out_of_service(taint: &Taint) -> bool {
+    taint.key == OUT_OF_SERVICE && taint.value.as_deref() == Some(BY_US)
+}
+
+fn volumes_in_use(node: &Node) -> impl Iterator<Item = &String> {
+    node.status.iter().flat_map(|status| status.volumes_in_use.iter().flatten())
+}
+
+/// The CSI handle in an entry of `volumesInUse`, if the volume is Holdfast's.
+fn handle_of(entry: &str) -> Option<&str> {
+    entry.strip_prefix("kubernetes.io/csi/")?.strip_prefix(DRIVER)?.strip_prefix('^')
 }

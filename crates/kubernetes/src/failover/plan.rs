@@ -1,18 +1,19 @@
-//! What is to be done about a node. Pure.
+//! Decides the next steps of a node's failover. This module does no I/O.
 //!
 //! ```text
-//! lost ─▶ marked "leaving" ─▶ volumes shut out ─▶ out of service, pods deleted ─▶ marked "left" ─▶ back ─▶ no mark
+//! lost ─▶ tainted "leaving" ─▶ fenced ─▶ pods deleted ─▶ detached ─▶ tainted "left" ─▶ back ─▶ untainted
 //! ```
 
 /// How pods are made to leave a lost node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionMethod {
-    /// It is marked out of service, so that Kubernetes takes all its volumes away at once. As nobody shuts it out of
-    /// other drivers' volumes, one that has such is dealt with by [`Self::Pods`].
+    /// As [`Self::Pods`]. If the node has no volume that Holdfast cannot fence, it is also tainted
+    /// as out of service, so that Kubernetes evicts its other pods.
     OutOfService,
-    /// The same, whatever else it has.
+    /// All pods with Holdfast volumes are deleted and the node is tainted as out of service, even
+    /// if that gives other volumes a second writer.
     OutOfServiceAlways,
-    /// Only its pods with volumes of ours are deleted, and those volumes' attachments.
+    /// Only pods whose volumes are all Holdfast's are deleted, and their volumes are detached.
     Pods,
 }
 
@@ -20,6 +21,8 @@ pub enum EvictionMethod {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeLiveness {
     Alive,
+    /// The kubelet renews its lease, but the Holdfast node is offline.
+    KubeletOnly,
     Unsure,
     Lost,
 }
@@ -35,21 +38,24 @@ pub(super) enum FailoverTaint {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ObservedNode {
     pub(super) mark: Option<FailoverTaint>,
-    /// Volumes of ours are attached to it.
+    /// It has the out-of-service taint that Holdfast applied.
+    pub(super) out_of_service: bool,
+    /// Holdfast volumes that can fail over are attached to it.
     pub(super) has_ours: bool,
-    /// Those of other drivers are.
+    /// It has volumes that Holdfast cannot fence.
     pub(super) has_others: bool,
-    /// Pods there use ours.
+    /// It has pods that can fail over.
     pub(super) has_pods: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailoverStep {
     Mark(FailoverTaint),
-    ShutOut,
-    OutOfService,
+    Fence,
     DeletePods,
-    DeleteAttachments,
+    Detach,
+    OutOfService,
+    InService,
     Unmark,
 }
 
@@ -58,98 +64,98 @@ impl FailoverStep {
     pub(super) fn done(self) -> &'static str {
         match self {
             Self::Mark(FailoverTaint::Leaving) => {
-                "the node is lost; marked it so that it gets no new pods"
+                "the node is lost; tainted it so that it gets no new pods"
             }
-            Self::ShutOut => "fenced the node from its volumes",
-            Self::OutOfService => "marked the node as out of service",
-            Self::DeletePods => "deleted the node's pods that use volumes",
-            Self::DeleteAttachments => {
-                "deleted the node's volume attachments; the node stays in service (--lost-nodes)"
-            }
+            Self::Fence => "fenced the node from its volumes",
+            Self::DeletePods => "deleted the node's pods that use Holdfast volumes",
+            Self::Detach => "detached the volumes of those pods",
+            Self::OutOfService => "tainted the node as out of service",
             Self::Mark(FailoverTaint::Left) => {
                 "failover is complete; waiting for the node to return"
             }
+            Self::InService => "the kubelet is back; removed the out-of-service taint",
             Self::Unmark => "the node is back and can run pods again",
         }
     }
 }
 
-/// The next steps, in order. After them the node is looked at again.
+/// The next steps, in order. After them the node is observed again.
 pub(super) fn plan(
-    sight: &ObservedNode,
+    node: &ObservedNode,
     life: NodeLiveness,
-    means: EvictionMethod,
+    method: EvictionMethod,
 ) -> Vec<FailoverStep> {
-    let left = FailoverStep::Mark(FailoverTaint::Left);
-    match (sight.mark, life) {
-        (None, NodeLiveness::Lost) if sight.has_ours => {
-            vec![FailoverStep::Mark(FailoverTaint::Leaving)]
+    use FailoverStep::{DeletePods, Detach, Fence, InService, Mark, OutOfService, Unmark};
+    let has_kubelet = matches!(life, NodeLiveness::Alive | NodeLiveness::KubeletOnly);
+    match (node.mark, life) {
+        (None, NodeLiveness::Lost) if node.has_ours => vec![Mark(FailoverTaint::Leaving)],
+        // This continues even if the node is back, because its pods may already be fenced.
+        (Some(FailoverTaint::Leaving), _) => {
+            let evicts_all = match method {
+                EvictionMethod::OutOfService => !node.has_others,
+                EvictionMethod::OutOfServiceAlways => true,
+                EvictionMethod::Pods => false,
+            };
+            let mut steps = vec![Fence, DeletePods, Detach];
+            // The taint comes after the deletion. Kubernetes evicts by name, so an eviction that
+            // it had queued would hit a StatefulSet's replacement pod.
+            steps.extend((evicts_all && !has_kubelet).then_some(OutOfService));
+            steps.push(Mark(FailoverTaint::Left));
+            steps
         }
-        // Also if it is back by now: its pods may have devices that fail.
-        (Some(FailoverTaint::Leaving), _) => match (means, sight.has_others) {
-            (EvictionMethod::OutOfService, false) | (EvictionMethod::OutOfServiceAlways, _)
-                if life != NodeLiveness::Alive =>
-            {
-                vec![
-                    FailoverStep::ShutOut,
-                    FailoverStep::OutOfService,
-                    FailoverStep::DeletePods,
-                    left,
-                ]
-            }
-            _ => vec![
-                FailoverStep::ShutOut,
-                FailoverStep::DeletePods,
-                FailoverStep::DeleteAttachments,
-                left,
-            ],
-        },
-        // No new pod is to find an old attachment. Pods that are there now bear any taint, and have new ones.
-        (Some(FailoverTaint::Left), NodeLiveness::Alive) if !sight.has_ours || sight.has_pods => {
-            vec![FailoverStep::Unmark]
+        // A new pod must not find an old attachment. Pods that are there now tolerate the taint and
+        // have new attachments.
+        (Some(FailoverTaint::Left), NodeLiveness::Alive) if !node.has_ours || node.has_pods => {
+            vec![Unmark]
         }
+        // The taint evicts network plugins such as Flannel, without which the node pod cannot start.
+        (Some(FailoverTaint::Left), _) if has_kubelet && node.out_of_service => vec![InService],
         _ => Vec::new(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{EvictionMethod as Method, FailoverStep::*, NodeLiveness::*, *};
+
+    fn marked(mark: FailoverTaint) -> ObservedNode {
+        ObservedNode { mark: Some(mark), ..ObservedNode::default() }
+    }
 
     #[test]
     fn nothing_is_taken_from_a_node_that_may_live_or_may_still_write() {
         let used = ObservedNode { has_ours: true, has_pods: true, ..ObservedNode::default() };
-        for means in
-            [EvictionMethod::OutOfService, EvictionMethod::OutOfServiceAlways, EvictionMethod::Pods]
-        {
-            assert_eq!(plan(&ObservedNode::default(), NodeLiveness::Lost, means), []);
-            for life in [NodeLiveness::Alive, NodeLiveness::Unsure, NodeLiveness::Lost] {
-                assert_eq!(plan(&used, life, means).is_empty(), life != NodeLiveness::Lost);
+        for method in [Method::OutOfService, Method::OutOfServiceAlways, Method::Pods] {
+            assert_eq!(plan(&ObservedNode::default(), Lost, method), []);
+            for life in [Alive, KubeletOnly, Unsure, Lost] {
+                assert_eq!(plan(&used, life, method).is_empty(), life != Lost);
                 let leaving =
                     ObservedNode { mark: Some(FailoverTaint::Leaving), has_others: true, ..used };
-                let steps = plan(&leaving, life, means);
-                assert!(
-                    steps[0] == FailoverStep::ShutOut && steps.contains(&FailoverStep::DeletePods)
-                );
-                let asked =
-                    means == EvictionMethod::OutOfServiceAlways && life != NodeLiveness::Alive;
-                assert_eq!(steps.contains(&FailoverStep::OutOfService), asked);
+                let steps = plan(&leaving, life, method);
+                assert_eq!(steps[..3], [Fence, DeletePods, Detach]);
+                let asked = method == Method::OutOfServiceAlways && matches!(life, Unsure | Lost);
+                assert_eq!(steps.contains(&OutOfService), asked);
             }
         }
     }
 
     #[test]
-    fn a_node_gets_pods_again_when_it_is_back_and_its_attachments_are_gone() {
-        let left = ObservedNode { mark: Some(FailoverTaint::Left), ..ObservedNode::default() };
-        assert_eq!(plan(&left, NodeLiveness::Alive, EvictionMethod::Pods), [FailoverStep::Unmark]);
-        assert_eq!(plan(&left, NodeLiveness::Unsure, EvictionMethod::Pods), []);
+    fn the_evicting_taint_follows_the_deletion_and_ends_when_the_kubelet_returns() {
         assert_eq!(
-            plan(
-                &ObservedNode { has_ours: true, ..left },
-                NodeLiveness::Alive,
-                EvictionMethod::Pods
-            ),
-            []
+            plan(&marked(FailoverTaint::Leaving), Lost, Method::OutOfService),
+            [Fence, DeletePods, Detach, OutOfService, Mark(FailoverTaint::Left)]
         );
+        let left = ObservedNode { out_of_service: true, ..marked(FailoverTaint::Left) };
+        assert_eq!(plan(&left, Unsure, Method::OutOfService), []);
+        assert_eq!(plan(&left, KubeletOnly, Method::OutOfService), [InService]);
+        assert_eq!(plan(&marked(FailoverTaint::Left), KubeletOnly, Method::OutOfService), []);
+    }
+
+    #[test]
+    fn a_node_gets_pods_again_when_it_is_back_and_its_attachments_are_gone() {
+        let left = marked(FailoverTaint::Left);
+        assert_eq!(plan(&left, Alive, Method::Pods), [Unmark]);
+        assert_eq!(plan(&left, Unsure, Method::Pods), []);
+        assert_eq!(plan(&ObservedNode { has_ours: true, ..left }, Alive, Method::Pods), []);
     }
 }

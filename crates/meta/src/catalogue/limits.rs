@@ -15,7 +15,7 @@ pub(super) const VOLUMES_MAX: usize = 64 * 1024;
 /// Largest volume, in bytes (64 TiB): bounds the height of map trees.
 const VOLUME_BYTES_MAX: u64 = 64 << 40;
 /// Most members of a replica set; a quorum of more is slower and no safer.
-pub(super) const MEMBERS_MAX: usize = 7;
+pub const MEMBERS_MAX: usize = 7;
 /// Most replicas of a volume, those included that come and go: each may be replaced once.
 pub(super) const COPIES_MAX: usize = 2 * MEMBERS_MAX;
 /// Most replicas that are not confirmed gone.

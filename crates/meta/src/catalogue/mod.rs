@@ -31,6 +31,7 @@ mod volumes;
 pub(crate) mod tests;
 
 pub use attachment_generations::AttachmentGeneration;
+pub use limits::MEMBERS_MAX;
 pub(crate) use model::Cluster;
 pub use model::{Attachment, Disk, LifecyclePhase, Node, ReplicaMember, ReplicaSet, Volume};
 pub use placement_state::{

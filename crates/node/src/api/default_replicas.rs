@@ -1,6 +1,6 @@
-//! The replica count of a volume that was created without one.
+//! The replica count of a new volume that may start degraded.
 //!
-//! The count depends on the size of the cluster only, never on which nodes accept replicas at the moment. If
+//! The default count depends on the size of the cluster only, never on which nodes accept replicas at the moment. If
 //! too few do, the volume starts degraded and the repair controller completes it.
 
 use super::errors;
@@ -37,6 +37,18 @@ pub(super) fn available(catalogue: &Catalogue) -> u8 {
     nodes.collect::<BTreeSet<_>>().len().clamp(1, REPLICAS_DEFAULT) as u8
 }
 
+/// The count that a volume with `allow_degraded` starts with: the highest that `fits`, but not less
+/// than its minimum unless the cluster has fewer `nodes` than that.
+pub(super) fn degraded(
+    wanted: u8,
+    min_replicas: u8,
+    nodes: usize,
+    fits: impl Fn(u8) -> bool,
+) -> u8 {
+    let floor = min_replicas.min(u8::try_from(nodes).unwrap_or(u8::MAX)).max(1).min(wanted);
+    (floor..=wanted).rev().find(|count| fits(*count)).unwrap_or(floor)
+}
+
 /// Raises the count of a volume that was just created with fewer replicas.
 ///
 /// Released nodes refuse to create a volume with missing members, so this takes a second command. A task of its
@@ -64,4 +76,16 @@ pub(super) async fn raise(
         ),
         ..errors::refused(member, error)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_degraded_volume_keeps_its_minimum_unless_the_cluster_is_smaller() {
+        let count = |nodes, usable| degraded(3, 2, nodes, |count| count <= usable);
+        assert_eq!([count(5, 5), count(3, 2), count(3, 1)], [3, 2, 2]);
+        assert_eq!([count(1, 1), count(2, 2), count(2, 1)], [1, 2, 2]);
+    }
 }

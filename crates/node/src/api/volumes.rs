@@ -46,6 +46,9 @@ pub(crate) async fn create(
     let catalogue = member.catalogue();
     if let Some(held) = catalogue.by_name(&name) {
         check_same(held, &create, &rules, &catalogue)?;
+        if let Some(wanted) = unfinished_count(held, &create) {
+            default_replicas::raise(member, held.id, wanted, held.min_replicas).await?;
+        }
         return wait_ready(member, held.id).await;
     }
     let on_duty = |disk: &&Disk| {
@@ -54,14 +57,28 @@ pub(crate) async fn create(
     };
     let open = |disk: &Disk| placement::accepts(&catalogue, disk, false);
     let wanted = create.replicas.unwrap_or_else(|| default_replicas::wanted(member, &catalogue));
-    let replicas = create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted));
+    let healthy = healthy_disks(member).await;
+    let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+    let request = |replicas| placement::PlacementRequest {
+        replicas,
+        size_bytes: create.size_bytes,
+        rules: &rules,
+    };
+    let least = create.min_replicas.unwrap_or(1);
+    // Invalid counts go to the catalogue unchanged, which refuses them.
+    let may_degrade = create.allow_degraded
+        && (1..=wanted).contains(&least)
+        && usize::from(wanted) <= holdfast_meta::MEMBERS_MAX;
+    let replicas = if may_degrade {
+        let fits = |count| placement::select_disks(&catalogue, request(count), &usable).is_ok();
+        default_replicas::degraded(wanted, least, catalogue.nodes().count(), fits)
+    } else {
+        create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted))
+    };
     if replicas < wanted {
         errors::check_repair_support(member).await?;
     }
-    let healthy = healthy_disks(member).await;
-    let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
-    let request =
-        placement::PlacementRequest { replicas, size_bytes: create.size_bytes, rules: &rules };
+    let request = request(replicas);
     let near = create.near.as_deref().and_then(|near| errors::node(member, Some(near)).ok());
     let members = placement::choose(&catalogue, request, near, &usable)
         // Better one that has to come back first than none.
@@ -85,7 +102,6 @@ pub(crate) async fn create(
     let logical_block_bytes = create.logical_block_bytes;
     let logical_block_bytes =
         logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
-    let least = create.min_replicas.unwrap_or(1);
     // The catalogue refuses a minimum above the count.
     let min_replicas = if least <= wanted { least.min(replicas) } else { least };
     let command = if rules == PlacementRules::default() && !create.encrypted {
@@ -140,14 +156,23 @@ pub(crate) async fn create(
     };
     let mut degraded = None;
     if replicas < wanted {
+        // Writes would wait for a minimum that the cluster is too small to meet.
+        let least = if may_degrade { min_replicas } else { least };
         default_replicas::raise(member, volume, wanted, least).await?;
         degraded = Some(format!(
-            "the volume starts degraded, with {replicas} of {wanted} replicas, because other nodes are \
-             cordoned, draining or still starting; the rest is built when they accept replicas"
+            "the volume starts degraded, with {replicas} of {wanted} replicas, because too few nodes \
+             accept replicas now; the rest is built when more nodes do"
         ));
     }
     let missing = wait_ready(member, volume).await?;
     Ok(both(degraded, both(thin, missing)))
+}
+
+/// The count that is still to be set if an earlier attempt at this request failed between its two
+/// commands. Such a volume has never been attached.
+fn unfinished_count(held: &Volume, create: &CreateVolume) -> Option<u8> {
+    let may_be_unfinished = create.allow_degraded && held.epoch == Epoch::ZERO;
+    create.replicas.filter(|wanted| may_be_unfinished && held.replicas < *wanted)
 }
 
 /// Whether the volume of that name is the one that is asked for, as it is now.
@@ -161,9 +186,13 @@ fn check_same(
         format!("has {} bytes", held.size_bytes)
     } else if create.logical_block_bytes.is_some_and(|bytes| bytes != held.logical_block_bytes) {
         format!("has blocks of {} bytes", held.logical_block_bytes)
-    } else if create.replicas.is_some_and(|replicas| replicas != held.replicas) {
+    } else if create.replicas.is_some_and(|replicas| replicas != held.replicas)
+        && unfinished_count(held, create).is_none()
+    {
         format!("has {} replicas", held.replicas)
-    } else if create.min_replicas.is_some_and(|least| least != held.min_replicas) {
+    } else if create.min_replicas.is_some_and(|least| {
+        least < held.min_replicas || least > held.min_replicas && !create.allow_degraded
+    }) {
         format!("has a minimum of {} replicas", held.min_replicas)
     } else if create.encrypted != catalogue.wrapped_key(held.id).is_some() {
         if create.encrypted { "is not encrypted" } else { "is encrypted" }.to_owned()

@@ -55,6 +55,7 @@ pub(crate) async fn start(
             zones: None,
             near: None,
             encrypted: false,
+            allow_degraded: false,
         };
         api::volumes::create(member, create).await.map_err(failed)?;
     }

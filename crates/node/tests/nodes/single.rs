@@ -28,6 +28,7 @@ fn create(name: &str, size_bytes: u64) -> CreateVolume {
         zones: None,
         near: None,
         encrypted: false,
+        allow_degraded: false,
     }
 }
 

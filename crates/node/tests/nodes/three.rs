@@ -61,6 +61,7 @@ async fn a_volume_on_three_nodes() {
         zones: None,
         near: None,
         encrypted: false,
+        allow_degraded: false,
     };
     let made = nodes[2].client.create_volume(&create).await.unwrap();
     assert_eq!((made.notice, made.volume.replicas.len()), (None, 3));
@@ -135,6 +136,7 @@ async fn a_replica_that_is_created_after_its_volume_has_grown_counts() {
             zones: None,
             near: None,
             encrypted: false,
+            allow_degraded: false,
         };
         here.create_volume(&create).await.unwrap();
     }
@@ -185,6 +187,7 @@ async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
         zones: None,
         near: None,
         encrypted: false,
+        allow_degraded: false,
     };
     let made = nodes[0].client.create_volume(&create).await.unwrap().volume;
     let home = made.replicas[0].node.clone();

@@ -1,0 +1,123 @@
+//! Keeps a valid join token and viewer token in a Secret while the cluster is secure.
+//!
+//! This runs beside every node, not in the controller: a controller's node may itself be waiting
+//! for the join token. Any node replaces a token that has expired, was revoked, or predates a key
+//! rotation, and the Secret's version decides between nodes that do so at the same time.
+
+use crate::{Error, persist};
+use holdfast_api::{
+    GrantKind,
+    client::Client,
+    types::{CreateToken, GrantStatus, Role},
+};
+use k8s_openapi::{ByteString, api::core::v1::Secret};
+use kube::{Api, api::PostParams};
+use std::{convert::Infallible, fs, path::PathBuf, time::Duration};
+
+/// A check asks every node for its status, so it is rare.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// During an installation, all other nodes wait for the first join token.
+const RETRY: Duration = Duration::from_secs(1);
+/// Each token's role, which is also its key in the Secret, and its lifetime in seconds (0 for no
+/// expiry). A join token must expire. Metrics scrapers may read the viewer token only once.
+const TOKENS: [(Role, u64); 2] = [(Role::Join, 30 * 86_400), (Role::Viewer, 0)];
+
+/// Where the tokens are kept.
+#[derive(Clone, Debug)]
+pub struct TokenStore {
+    /// A Secret in this pod's namespace.
+    pub secret: String,
+    /// The file from which this pod's node reads the join token at each start.
+    pub join_file: PathBuf,
+}
+
+impl TokenStore {
+    /// Renews the tokens through the node of `client`, until the future is dropped.
+    ///
+    /// # Errors
+    /// No Kubernetes configuration is available.
+    pub async fn maintain(&self, client: &Client) -> Result<Infallible, Error> {
+        let secrets = Api::default_namespaced(kube::Client::try_default().await?);
+        loop {
+            persist(RETRY, async || self.renew(&secrets, client).await).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Copies the join token to the node's file. Returns false if the Secret has none.
+    pub(crate) fn copy_join_token(&self, secret: &Secret) -> Result<bool, Error> {
+        let Some(token) = text(secret, Role::Join.as_str()) else { return Ok(false) };
+        let file = &self.join_file;
+        if fs::read_to_string(file).ok().as_deref() != Some(token) {
+            holdfast_io::crashsafe::atomic_write(file, token.as_bytes())
+                .map_err(|error| Error::Other(format!("{}: {error}", file.display())))?;
+        }
+        Ok(true)
+    }
+
+    async fn renew(&self, secrets: &Api<Secret>, client: &Client) -> Result<(), Error> {
+        let mut secret = secrets.get(&self.secret).await?;
+        // A node exits if its token is refused, and needs the new one for its next start.
+        self.copy_join_token(&secret)?;
+        client.ready().await?;
+        let status = client.status().await?;
+        if !status.security.secure || status.cluster.stale.is_some() {
+            return Ok(());
+        }
+        let grants = client.grants(GrantKind::Token).await?;
+        for (role, lasts_s) in TOKENS {
+            let (key, name_key) = (role.as_str(), format!("{}-name", role.as_str()));
+            let old = grants.iter().find(|it| Some(&*it.name) == text(&secret, &name_key));
+            if text(&secret, key).is_some() && is_current(old, status.security.generation) {
+                continue;
+            }
+            let name = format!("kubernetes-{key}-{:.8}", uuid::Uuid::new_v4().to_string());
+            let create = CreateToken {
+                name: Some(name.clone()),
+                role,
+                volume: None,
+                lasts_s: Some(lasts_s),
+            };
+            let token = client.create_token(&create).await?.token.0;
+            let data = secret.data.get_or_insert_default();
+            data.insert(key.to_owned(), ByteString(token.into_bytes()));
+            data.insert(name_key, ByteString(name.clone().into_bytes()));
+            secret = match secrets.replace(&self.secret, &PostParams::default(), &secret).await {
+                Ok(stored) => stored,
+                // If the token was stored after all, the next check finds it revoked.
+                Err(error) => {
+                    client.revoke(GrantKind::Token, &name).await?;
+                    return Err(error.into());
+                }
+            };
+            tracing::info!(name, secret = self.secret, "stored a new token");
+            if let Some(old) = old {
+                client.revoke(GrantKind::Token, &old.name).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A token outlasts only five key rotations, so it is replaced after each.
+fn is_current(grant: Option<&GrantStatus>, generation: u64) -> bool {
+    grant.is_some_and(|grant| !grant.expired && grant.generation >= generation)
+}
+
+fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
+    str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_replaced_when_revoked_expired_or_older_than_the_keys() {
+        let valid = GrantStatus { generation: 2, ..GrantStatus::default() };
+        assert!(is_current(Some(&valid), 2));
+        assert!(!is_current(None, 2));
+        assert!(!is_current(Some(&valid), 3));
+        assert!(!is_current(Some(&GrantStatus { expired: true, ..valid }), 2));
+    }
+}
