@@ -61,6 +61,7 @@ step_foreign_volumes() {
     have_examples "$victim"
     start_mixed_pod
     uid=$(field pod/mixed .metadata.uid)
+    excuse_restarts "$UNLIMITED"
     lose_victim "$partition" "$heal"
     check_examples "partition, beside a foreign volume"
     [ "$(field pod/mixed '.metadata.uid}{.metadata.deletionTimestamp')" = "$uid" ] || fail "the pod with a foreign volume was deleted"
@@ -73,7 +74,8 @@ step_foreign_volumes() {
 # New claims are served while a node is down, and get their third replica when it returns.
 step_degraded() {
     await_health
-    undo=$power_on disturbed["$victim"]=yes
+    excuse_boot
+    undo=$power_on
     to_victim "$power_off"
     # By then, the published capacity no longer counts that node.
     eventually matches "node/$victim" .spec.taints unreachable
