@@ -18,7 +18,6 @@ kind: DaemonSet
 metadata: {{- include "holdfast.metadata" (list . "node") | nindent 2 }}
 spec:
   selector: {matchLabels: {{ include "holdfast.labels" "node" }}}
-  minReadySeconds: 5
   # With a surge, the new pod waits as a standby, and starts the node the moment the old one has stopped.
   updateStrategy:
     type: RollingUpdate
@@ -113,7 +112,9 @@ spec:
                   elif ! test -e /scratch/level; then
                     holdfast kubernetes check level && rm -f /var/lib/holdfast/lot && touch /scratch/level
                   fi
-            periodSeconds: 3
+            periodSeconds: 2
+            # Not minReadySeconds: the DaemonSet controller can miss its end for a surge pod, and the rollout then stalls.
+            successThreshold: 3
             failureThreshold: 1
             timeoutSeconds: 20
           resources: {{ toJson .Values.node.resources }}
