@@ -211,7 +211,7 @@ async fn what_cannot_be_understood_is_answered_in_the_same_form() {
     served.stop().await;
 }
 
-/// Controllers give up after seconds, and ask again: what they have asked for is done all the same.
+/// Controllers time out after seconds and retry, so a change must outlive its connection.
 #[tokio::test]
 async fn a_change_goes_on_when_its_caller_has_left() {
     let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;
@@ -230,7 +230,7 @@ async fn a_change_goes_on_when_its_caller_has_left() {
     caller.write_all(ask.as_bytes()).await.unwrap();
     soon("begun").await;
     drop(caller);
-    // Until the server has seen that.
+    // Gives the server time to notice the disconnect.
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     served.fake.gate.notify_one();
     soon("done").await;
@@ -257,7 +257,7 @@ async fn half_a_request_holds_no_stop_up() {
     let served = Served::on(&Address::Unix(dir.path().join("api"))).await;
     let mut client = Stream::connect(&served.address).await.unwrap();
     client.write_all(b"GET /he").await.unwrap();
-    // Until the server has read it.
+    // Gives the server time to read the partial request.
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     served.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A token is the name of its role, and without one everything is allowed.
+//! The fake's access control: a token is the name of a role, and no token means `admin`.
 
 use holdfast_api::{
     AccessControl, AuditEvent, Caller, GuardFuture, RequestOrigin, SecurityApi, ServerConfig,

@@ -1,4 +1,4 @@
-//! A daemon that remembers what it was asked, behind a real socket.
+//! A fake node that records its calls, served on a real socket.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -26,7 +26,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// What it was asked, one line each.
+/// Records each call and each audited request as one line.
 #[derive(Default)]
 pub(crate) struct Fake {
     pub(crate) asked: Mutex<Vec<String>>,
@@ -41,7 +41,7 @@ impl Fake {
         }
     }
 
-    /// Takes until the gate opens.
+    /// Blocks until the test notifies `gate`.
     async fn dawdle(&self) {
         self.asked.lock().unwrap().push("begun".to_owned());
         self.gate.notified().await;
