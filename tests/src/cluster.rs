@@ -98,6 +98,8 @@ struct Node {
     address: Mutex<Ipv4Addr>,
     /// Instead of the one in its directory.
     disk: Mutex<Option<PathBuf>>,
+    /// Instead of the binary under test.
+    program: Mutex<Option<PathBuf>>,
     daemon: Mutex<Option<Daemon>>,
 }
 
@@ -132,6 +134,7 @@ impl Cluster {
                 None => loopback(setup.first_address + index),
             }),
             disk: Mutex::new(None),
+            program: Mutex::new(None),
             daemon: Mutex::new(None),
         });
         let (root, nodes) = (dir.to_owned(), nodes.collect());
@@ -220,9 +223,11 @@ impl Cluster {
 
     fn command_at(&self, index: usize, dir: &Path, address: Ipv4Addr) -> Result<Command> {
         let node = &self.nodes[index];
+        let program = node.program.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let program = program.as_deref().unwrap_or(binary()?);
         let mut command = match &self.network {
-            Some(network) => network.command(index, binary()?),
-            None => Command::new(binary()?),
+            Some(network) => network.command(index, program),
+            None => Command::new(program),
         };
         for (name, _) in std::env::vars_os() {
             let ours = name.to_str().is_some_and(|name| name.starts_with("HOLDFAST_"));
@@ -263,6 +268,11 @@ impl Cluster {
     /// Gives a node another disk from its next start on.
     pub fn exchange_disk(&self, index: usize, disk: PathBuf) {
         *self.nodes[index].disk.lock().unwrap_or_else(PoisonError::into_inner) = Some(disk);
+    }
+
+    /// Runs a node with another binary from its next start on. `None` is the binary under test.
+    pub fn set_program(&self, index: usize, program: Option<PathBuf>) {
+        *self.nodes[index].program.lock().unwrap_or_else(PoisonError::into_inner) = program;
     }
 
     /// Starts a node and does not wait.

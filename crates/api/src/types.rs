@@ -16,7 +16,7 @@ pub(crate) mod standard_names;
 mod verify;
 mod volume;
 
-pub use crate::operations::{disks::*, nodes::*, volumes::*};
+pub use crate::operations::{cluster::*, disks::*, nodes::*, volumes::*};
 pub use cluster::*;
 pub use disk::*;
 pub use error::*;

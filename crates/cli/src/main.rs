@@ -169,6 +169,9 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Cluster(ClusterCommand::Export { file, api }) => {
             commands::export(file.as_deref(), &api).await
         }
+        Command::Cluster(ClusterCommand::RaiseLevel { without, output, api }) => {
+            commands::raise_level(without, &api, output.output).await
+        }
         Command::Cluster(ClusterCommand::Recover {
             dir,
             from,

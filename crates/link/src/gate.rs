@@ -51,6 +51,8 @@ struct GateState {
     /// Since when, and what.
     said: (u64, BTreeSet<[String; 3]>),
     met_stranger: bool,
+    /// The lowest protocol version that a dialled node may speak.
+    version_min: u16,
 }
 
 /// This node's certificate.
@@ -92,6 +94,7 @@ impl PeerGate {
             open,
             said,
             met_stranger: false,
+            version_min: 1,
         })))
     }
 
@@ -173,6 +176,54 @@ impl PeerGate {
     ///
     /// Fails if the node cannot be reached, or if either side refuses the connection.
     pub async fn dial(
+        &self,
+        address: &str,
+        hello: &Hello,
+    ) -> Result<(Stream, NodeId), GreetingError> {
+        self.negotiate(address, hello).await.map(|(stream, node, _)| (stream, node))
+    }
+
+    /// Like [`dial`](Self::dial), and also returns the connection's protocol version. A node that
+    /// refuses the version in `hello` is dialled again with the version that it names.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if that version is below the [minimum](Self::set_version_min).
+    pub async fn negotiate(
+        &self,
+        address: &str,
+        hello: &Hello,
+    ) -> Result<(Stream, NodeId, u16), GreetingError> {
+        let refused = match self.dial_once(address, hello).await {
+            Ok((stream, node)) => return Ok((stream, node, hello.version)),
+            Err(refused) => refused,
+        };
+        let lower = refused.offered_version().filter(|version| *version < hello.version);
+        let Some(version) = lower else { return Err(refused) };
+        let level = self.state().version_min;
+        if version < level {
+            let cause = format!(
+                "the cluster is at feature level {level}, and the node runs an older release that \
+                 does not support it; upgrade that node"
+            );
+            return Err(self.refuse(address, &cause));
+        }
+        let (stream, node) = self.dial_once(address, &Hello { version, ..hello.clone() }).await?;
+        Ok((stream, node, version))
+    }
+
+    /// The lowest protocol version that a dialled node may speak.
+    #[must_use]
+    pub fn version_min(&self) -> u16 {
+        self.state().version_min
+    }
+
+    /// Stops dialling nodes that speak only lower protocol versions than `version`.
+    pub fn set_version_min(&self, version: u16) {
+        self.state().version_min = version;
+    }
+
+    async fn dial_once(
         &self,
         address: &str,
         hello: &Hello,

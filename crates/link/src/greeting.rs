@@ -22,6 +22,10 @@ use tokio::{
 /// network that a quorum is worth waiting for on, less than what a lost node is given.
 pub const GREETING_MAX: Duration = Duration::from_secs(2);
 
+/// Every release begins its refusal of an unknown version with these words and its own version.
+/// Version negotiation parses them, so they must never change.
+const SPEAKS: &str = "this node speaks version ";
+
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum GreetingError {
@@ -47,15 +51,23 @@ pub enum GreetingError {
     TimedOut,
 }
 
+impl GreetingError {
+    /// The highest version that the other node speaks, if it has refused a different one.
+    pub(crate) fn offered_version(&self) -> Option<u16> {
+        let Self::Refused(reason) = self else { return None };
+        reason.strip_prefix(SPEAKS)?.split(' ').next()?.parse().ok()
+    }
+}
+
 /// Whether the node `me` of `cluster` takes a connection that opened with `hello`.
 ///
 /// # Errors
 /// Cause and remedy, for [`Welcome::Refused`].
 pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<(), String> {
-    if hello.version != PROTOCOL_VERSION {
+    if !(1..=PROTOCOL_VERSION).contains(&hello.version) {
         return Err(format!(
-            "this node speaks version {PROTOCOL_VERSION} of the protocol between nodes, not {}; run \
-             the same release of holdfast on every node",
+            "{SPEAKS}{PROTOCOL_VERSION} of the protocol between nodes, not {}; run the same \
+             release of holdfast on every node",
             hello.version
         ));
     }

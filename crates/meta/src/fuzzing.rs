@@ -91,6 +91,8 @@ pub fn request(bytes: &[u8]) -> Result<(&'static str, Vec<u8>), String> {
         message::GroupRequest::Fetch { .. } => "fetch",
         message::GroupRequest::Succeed => "succeed",
         message::GroupRequest::Recall => "recall",
+        message::GroupRequest::Support => "support",
+        message::GroupRequest::RaiseLevel { .. } => "raise level",
     };
     Ok((name, again))
 }

@@ -38,8 +38,8 @@ pub use command::Command;
 pub use export::{CatalogueExport, ExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};
 pub use group::{
-    BootstrapMode, BoxFuture, Incarnation, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup,
-    MetaStatus, ProposeError, Transport,
+    BlockReason, Blocker, BootstrapMode, BoxFuture, Incarnation, LevelBlocked, LevelPolicy,
+    MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus, ProposeError, Transport,
 };
 pub use level::{FeatureLevel, READER_TAG_PREFIX};
 pub use name::{BadName, VolumeName};

@@ -149,7 +149,7 @@ pub async fn probe_voters(
         let envelope =
             Envelope { from: me, cluster: Some(export.cluster), request: GroupRequest::Process };
         let request = export.incarnation.prepend_to(message::encode(&envelope));
-        let call = transport.call(Some(id), &at, request);
+        let call = transport.call(Some(id), &at, envelope.request.minimum_level(), request);
         asked.spawn(async move {
             let answer = tokio::time::timeout(PROBE_TIMEOUT, call).await.ok()?.ok()?;
             match message::decode(Incarnation::strip_from(&answer).ok()?.1) {
@@ -187,6 +187,7 @@ pub fn rebuild(
     export: &CatalogueExport,
     now: Duration,
 ) -> Result<Incarnation, MetaError> {
+    crate::group::level::check_supported(export.catalogue())?;
     if export.catalogue().was_removed(node) {
         let text = "this node was removed from the cluster; recover another one";
         return Err(MetaError::Config(text.to_owned()));

@@ -8,6 +8,8 @@ mod default_replicas;
 mod disk_takeover;
 mod errors;
 mod events;
+mod feature_level;
+mod from_peer;
 mod grants;
 mod health;
 mod moves;
@@ -36,10 +38,10 @@ use holdfast_api::{
     Caller, ClusterApi, DiskApi, HealthApi, NodeApi, ServiceFuture, VolumeApi,
     types::{
         AddDisk, AttachVolume, ChangeTags, Changed, ClientStatus, ClusterExport, CreateVolume,
-        DiskStatus, ErrorBody, ErrorCode, Event, Expect, JoinCluster, MovePlan, MoveVolume,
-        NodeStatus, RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume,
-        ResizeVolume, ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status,
-        StrayVolume, VerifyReport, Version, VolumeStatus,
+        DiskStatus, ErrorBody, ErrorCode, Event, Expect, FeatureLevelStatus, JoinCluster, MovePlan,
+        MoveVolume, NodeStatus, RaiseLevel, RebalanceCluster, RecoverVolume, Recovery, RelayVolume,
+        ReleaseVolume, ResizeVolume, ScrubStatus, SetDiskLimits, SetDuty, SetPlacement,
+        SetReplicas, Status, StrayVolume, VerifyReport, Version, VolumeStatus,
     },
 };
 use holdfast_types::{DiskId, NodeId};
@@ -136,8 +138,11 @@ impl ClusterApi for ApiService {
 
     fn status(&self, caller: Caller) -> ServiceFuture<'_, Status> {
         Box::pin(async move {
-            let (view, security) =
-                tokio::join!(ClusterView::collect(&self.member), auth::status(&self.member));
+            let (view, security, level) = tokio::join!(
+                ClusterView::collect(&self.member),
+                auth::status(&self.member),
+                feature_level::status(&self.member)
+            );
             let status = Status {
                 security,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -145,6 +150,7 @@ impl ClusterApi for ApiService {
                 name: self.member.me.name.clone(),
                 listeners: self.listeners.clone(),
                 cluster: view.cluster(),
+                feature_level: self.member.meta.cluster().map(|_| level),
                 nodes: view.nodes(),
                 disks: view.disks(),
                 volumes: view.volumes(),
@@ -173,6 +179,10 @@ impl ClusterApi for ApiService {
                 }
             }
         })
+    }
+
+    fn raise_level(&self, raise: RaiseLevel) -> ServiceFuture<'_, FeatureLevelStatus> {
+        Box::pin(feature_level::raise(&self.member, raise))
     }
 
     fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {

@@ -2,7 +2,6 @@
 
 pub(crate) mod desired_state;
 pub(crate) mod events;
-pub(crate) mod feature_gates;
 mod queries;
 pub(crate) mod readers;
 

@@ -52,6 +52,8 @@ pub struct Config {
     pub placement: PlacementConfig,
     /// Voters that the metadata group keeps: 1, 3 or 5. `None`: 3, and 5 from five nodes on.
     pub voters: Option<u8>,
+    /// Whether this node lets the cluster's feature level rise automatically.
+    pub level_policy: holdfast_meta::LevelPolicy,
     /// A volume to create, if there is none of that name, and to attach here.
     pub volume: Option<VolumeConfig>,
 }

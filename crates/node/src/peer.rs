@@ -3,9 +3,12 @@
 //! the management API, stay on the control plane; the data plane's move to the shard.
 
 mod error;
+#[cfg(test)]
+mod golden;
 mod listener;
 mod pool;
 mod query;
+mod records;
 #[cfg(test)]
 mod tests;
 
@@ -17,10 +20,33 @@ pub(crate) use query::{
     OrphanReplica, PeerQuery, PeerResponse, RebuildReport, ReplicaReport, ScrubRecord,
     SlotChecksums, SurvivingState, UsageReport,
 };
+pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
 
 use holdfast_link::gate::PeerGate;
+use holdfast_meta::{FeatureLevel, MetaGroup};
 use holdfast_types::{ClusterId, NodeId};
+use holdfast_wire::peer::PROTOCOL_VERSION;
 use std::sync::{Arc, OnceLock};
+
+const _: () = assert!(PROTOCOL_VERSION == FeatureLevel::NEWEST.get());
+
+/// The highest feature level that a node with this protocol version may support. Releases 0.1 and
+/// 0.2 both speak version 1.
+fn level_of(version: u16) -> FeatureLevel {
+    FeatureLevel::new(version).max(FeatureLevel::V2)
+}
+
+/// Keeps this node from dialling nodes below the cluster's feature level. Runs until it is dropped.
+pub(crate) async fn enforce_level(identity: NodeIdentity, meta: MetaGroup) {
+    let mut catalogue = meta.catalogue();
+    loop {
+        let level = catalogue.borrow_and_update().feature_level();
+        identity.gate.set_version_min(if level > level_of(1) { level.get() } else { 1 });
+        if catalogue.changed().await.is_err() {
+            return;
+        }
+    }
+}
 
 /// Who this node is, to others. Clones share it.
 #[derive(Clone, Debug)]

@@ -10,9 +10,9 @@ use crate::{
 };
 use holdfast_io::net::Stream;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
-use holdfast_meta::BoxFuture;
+use holdfast_meta::{BoxFuture, FeatureLevel};
 use holdfast_trust::Fingerprint;
-use holdfast_types::VolumeId;
+use holdfast_types::{NodeId, VolumeId};
 use std::net::SocketAddr;
 
 /// What other nodes ask.
@@ -23,8 +23,12 @@ pub(crate) struct NodePeerHandler {
 }
 
 impl PeerHandler for NodePeerHandler {
-    fn meta(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
-        Box::pin(self.member.meta.handle(request))
+    fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), String> {
+        self.member.meta.check_peer(node, supported)
+    }
+
+    fn meta(&self, supported: FeatureLevel, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
+        Box::pin(self.member.meta.handle(supported, request))
     }
 
     fn ask(&self, question: PeerQuery) -> BoxFuture<'_, PeerResponse> {

@@ -4,8 +4,9 @@
 use holdfast_types::{AttachmentNo, ClusterId, Epoch, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
 
-/// Version of everything that passes between nodes; the greeting carries it.
-pub const PROTOCOL_VERSION: u16 = 1;
+/// The highest version of the protocol between nodes that this release speaks. The greeting
+/// negotiates it. From 3 on it equals the release's feature level; releases 0.1 and 0.2 speak 1.
+pub const PROTOCOL_VERSION: u16 = 3;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +49,7 @@ pub enum HelloPurpose {
 /// First frame of the one who connects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// [`PROTOCOL_VERSION`] of the sender.
+    /// The sender's [`PROTOCOL_VERSION`], or the receiver's after that has refused a higher one.
     pub version: u16,
     /// The sender's cluster; `None` before it has one (then only [`HelloPurpose::Meta`]).
     pub cluster: Option<ClusterId>,

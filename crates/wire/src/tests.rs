@@ -9,7 +9,7 @@ use crate::{
         CatchUp, CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource, SlotCopy,
         SourceState,
     },
-    peer::{Hello, HelloPurpose, LeaseGrant, LeaseRenewal, PROTOCOL_VERSION, Welcome},
+    peer::{Hello, HelloPurpose, LeaseGrant, LeaseRenewal, Welcome},
     plain,
 };
 use holdfast_io::{Buf, BufPool};
@@ -94,7 +94,7 @@ fn samples() -> Vec<Frame> {
     let lsn = Lsn::new;
     let mut all = vec![
         Frame::Hello(Hello {
-            version: PROTOCOL_VERSION,
+            version: 1,
             cluster: Some(ClusterId::from_u128(1)),
             from: NodeId::from_u128(2),
             to: None,

@@ -24,6 +24,7 @@ mod relays;
 mod returned_replica;
 mod scrub;
 mod stale;
+mod upgrade;
 mod visible;
 
 use holdfast_tests::cluster::{Cluster, Setup};

@@ -9,6 +9,8 @@ use crate::{
         Status, Version,
     },
 };
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 operations! {
     /// Operations on the cluster as a whole.
@@ -34,6 +36,31 @@ operations! {
     /// Rebalances disk usage by moving a few replicas at a time, or previews the moves.
     fn rebalance(body rebalance: RebalanceCluster) -> Json<MovePlan>
         = Route::post("/v1/cluster/rebalance").roles(&[Operator]);
+
+    /// Raises the feature level as far as all nodes support, which rules out a downgrade.
+    fn raise_level(body raise: RaiseLevel) -> Json<FeatureLevelStatus>
+        = Route::post("/v1/cluster/raise-level");
+}
+
+/// `POST /v1/cluster/raise-level`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RaiseLevel {
+    /// Names or ids of nodes that need not answer. If one returns with an older release, it is
+    /// refused until it is upgraded.
+    #[serde(default)]
+    pub without: Vec<String>,
+}
+
+/// The cluster's feature level.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FeatureLevelStatus {
+    /// The level in force.
+    pub current: u16,
+    /// The highest level that the responding node supports.
+    pub newest: u16,
+    /// One sentence for each node that keeps the cluster from that level.
+    pub waits_for: Vec<String>,
 }
 
 impl PageKey for Event {

@@ -1,6 +1,6 @@
 //! The cluster and its nodes.
 
-use super::{DiskStatus, Role, SecurityStatus, VolumePhase, VolumeStatus};
+use super::{DiskStatus, FeatureLevelStatus, Role, SecurityStatus, VolumePhase, VolumeStatus};
 use crate::Caller;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -18,6 +18,9 @@ pub struct Status {
     pub listeners: Vec<String>,
     /// The cluster it belongs to.
     pub cluster: Cluster,
+    /// The cluster's feature level. Releases before 0.3 do not report one.
+    #[serde(default)]
+    pub feature_level: Option<FeatureLevelStatus>,
     /// The cluster's security state.
     #[serde(default)]
     pub security: SecurityStatus,

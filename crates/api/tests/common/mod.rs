@@ -97,6 +97,7 @@ pub(crate) fn status() -> Status {
         node: "id".to_owned(),
         name: "node1".to_owned(),
         listeners: Vec::new(),
+        feature_level: None,
         cluster: Cluster { id: None, leader: None, term: 3, stale: Some("no leader".to_owned()) },
         nodes: Vec::new(),
         disks: Vec::new(),

@@ -20,6 +20,20 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// Raise the feature level after an upgrade. This rules out a downgrade.
+    ///
+    /// All nodes must be running and upgraded. The level rises automatically unless a node runs
+    /// with --feature-level manual, or is down.
+    RaiseLevel {
+        /// Do not wait for these nodes, which are down. If one returns with an older release, it is
+        /// refused until it is upgraded.
+        #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
+        without: Vec<String>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// Rebuild the metadata group from one stopped node after its quorum is permanently lost.
     ///
     /// By default, this only reports the node's catalogue, which voters are reachable, and what is

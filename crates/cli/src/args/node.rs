@@ -7,7 +7,7 @@ use super::{
 use crate::commands::NodeCommand;
 use clap::{Args, ValueEnum, builder::ValueParser, value_parser};
 use holdfast_io::signature::Fingerprint;
-use holdfast_meta::BootstrapMode;
+use holdfast_meta::{BootstrapMode, LevelPolicy};
 use std::{net::SocketAddr, path::PathBuf};
 
 /// A node's settings, or what to do with the nodes of a cluster.
@@ -46,6 +46,11 @@ pub(crate) struct NodeSettings {
     /// [default: 3, or 5 with five or more nodes]
     #[arg(long, value_name = "N", value_parser = voters(), env = "HOLDFAST_VOTERS")]
     pub(crate) voters: Option<u8>,
+
+    /// When the cluster's feature level rises after an upgrade, which rules out a downgrade. If any
+    /// node has `manual`, that applies to the whole cluster.
+    #[arg(long, value_name = "WHEN", value_enum, default_value_t = LevelPolicyArg::Auto, env = "HOLDFAST_FEATURE_LEVEL")]
+    pub(crate) feature_level: LevelPolicyArg,
 
     #[command(flatten)]
     pub(crate) network: NetworkArgs,
@@ -153,6 +158,24 @@ impl From<BootstrapArg> for BootstrapMode {
             BootstrapArg::Together => Self::Together,
             BootstrapArg::Alone => Self::Alone,
             BootstrapArg::Never => Self::Never,
+        }
+    }
+}
+
+/// See [`LevelPolicy`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum LevelPolicyArg {
+    /// as soon as every node supports the higher level.
+    Auto,
+    /// only on `holdfast cluster raise-level`.
+    Manual,
+}
+
+impl From<LevelPolicyArg> for LevelPolicy {
+    fn from(policy: LevelPolicyArg) -> Self {
+        match policy {
+            LevelPolicyArg::Auto => Self::Auto,
+            LevelPolicyArg::Manual => Self::Manual,
         }
     }
 }

@@ -1,10 +1,12 @@
-//! `holdfast cluster export`
+//! `holdfast cluster export` and `holdfast cluster raise-level`
 
+use super::show;
 use crate::{
-    args::ApiArgs,
+    args::{ApiArgs, Output},
     failure::Failure,
     print::{print, remark},
 };
+use holdfast_api::types::{FeatureLevelStatus, RaiseLevel};
 use holdfast_io::crashsafe;
 use std::{path::Path, process::ExitCode};
 
@@ -29,4 +31,24 @@ pub(super) fn keep(file: Option<&Path>, text: &str) -> Result<ExitCode, Failure>
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) async fn raise_level(
+    without: Vec<String>,
+    api: &ApiArgs,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let level = api.client().await?.raise_level(&RaiseLevel { without }).await?;
+    show(&level, output, feature_level)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The line that states the level, and what keeps it from rising.
+pub(super) fn feature_level(level: &FeatureLevelStatus) -> String {
+    let FeatureLevelStatus { current, newest, waits_for } = level;
+    if waits_for.is_empty() {
+        return format!("feature level {current}\n");
+    }
+    let waits_for = super::status::listed(waits_for);
+    format!("feature level {current}; level {newest} is waiting: {waits_for}\n")
 }

@@ -194,7 +194,7 @@ pub(super) fn words(tags: &[Tag]) -> Vec<String> {
 /// A row for each node.
 pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
     let mut table = Table::new(
-        &["NODE", "ZONE", "TAGS", "ROLE", "STATE", "PEER", "API", "NBD", "ISCSI", "ID"],
+        &["NODE", "ZONE", "TAGS", "ROLE", "STATE", "VERSION", "PEER", "API", "NBD", "ISCSI", "ID"],
         &[],
     );
     for node in nodes {
@@ -210,6 +210,7 @@ pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
             node.tags.join(","),
             role.to_owned(),
             state(node),
+            node.version.clone().unwrap_or_default(),
             node.peer.clone(),
             node.api.clone(),
             node.nbd.clone(),

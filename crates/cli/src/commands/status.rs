@@ -32,6 +32,7 @@ fn table(status: &Status) -> String {
     };
     let _ =
         writeln!(out, "reported by {} ({}), holdfast {}", status.name, status.node, status.version);
+    out.extend(status.feature_level.as_ref().map(super::cluster::feature_level));
     for listener in &status.listeners {
         let _ = writeln!(out, "listening at {listener}");
     }
@@ -124,7 +125,7 @@ fn affected(status: &Status) -> Vec<(&'static str, Vec<String>)> {
     groups
 }
 
-fn listed(names: &[String]) -> String {
+pub(super) fn listed(names: &[String]) -> String {
     if names.len() <= NAMED_MAX {
         return names.join(", ");
     }

@@ -595,7 +595,7 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// Of the pinned messages, the first are requests.
-const REQUESTS: usize = 13;
+const REQUESTS: usize = 15;
 
 /// The lines of a pinned file, as bytes.
 fn golden(hex: &str) -> impl Iterator<Item = Vec<u8>> {

@@ -3,11 +3,13 @@
 use super::Incarnation;
 use super::bootstrap::{Acceptor, Ballot, InitialVoter};
 use super::inner::GroupInner;
+use super::level::Trigger;
 use super::message::{
     self, AppendResultRepr, Envelope, GroupRequest, GroupResponse, RefusalReason,
 };
 use super::peer_history;
 use super::receive::ChunkOutcome;
+use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr};
 use crate::raft::{Entry, LogId, Proposal, RaftId, Types};
 use crate::store::key;
@@ -26,7 +28,7 @@ const MEMBERS_MAX: usize = 1024;
 
 impl GroupInner {
     /// The answer to another node's request.
-    pub(crate) async fn handle(&self, request: &[u8]) -> Vec<u8> {
+    pub(crate) async fn handle(&self, supported: FeatureLevel, request: &[u8]) -> Vec<u8> {
         let heard = Incarnation::strip_from(request);
         let heard = heard.and_then(|(said, request)| Ok((said, message::decode(request)?)));
         let answer = match heard {
@@ -36,8 +38,8 @@ impl GroupInner {
             Ok(_) if self.shared.first.borrow().is_some() => GroupResponse::Refused(
                 RefusalReason::Stopped("another process is running with this node's id".to_owned()),
             ),
-            Ok((said, envelope)) => match self.check(said, &envelope) {
-                Ok(()) => self.answer(envelope.from, envelope.request).await,
+            Ok((said, envelope)) => match self.check(said, supported, &envelope) {
+                Ok(()) => self.answer(envelope.from, supported, envelope.request).await,
                 Err(refused) => GroupResponse::Refused(refused),
             },
             Err(refused) => GroupResponse::Refused(refused),
@@ -46,12 +48,18 @@ impl GroupInner {
     }
 
     /// Whether the sender may ask that.
-    fn check(&self, said: Incarnation, envelope: &Envelope) -> Result<(), RefusalReason> {
+    fn check(
+        &self,
+        said: Incarnation,
+        supported: FeatureLevel,
+        envelope: &Envelope,
+    ) -> Result<(), RefusalReason> {
         let of_members = match envelope.request {
             GroupRequest::Discover
             | GroupRequest::Prepare { .. }
             | GroupRequest::Accept { .. }
-            | GroupRequest::Process => false,
+            | GroupRequest::Process
+            | GroupRequest::Support => false,
             GroupRequest::Append { .. }
             | GroupRequest::Vote { .. }
             | GroupRequest::Snapshot { .. }
@@ -60,11 +68,17 @@ impl GroupInner {
             | GroupRequest::Join { .. }
             | GroupRequest::Fetch { .. }
             | GroupRequest::Succeed
-            | GroupRequest::Recall => true,
+            | GroupRequest::Recall
+            | GroupRequest::RaiseLevel { .. } => true,
         };
         let mine = *self.shared.cluster.borrow();
         if of_members && (mine.is_none() || envelope.cluster != mine) {
             return Err(RefusalReason::OtherCluster(mine));
+        }
+        // An older node without a cluster must still find this one, or it could form a second one.
+        let admitted = self.check_peer(envelope.from, supported);
+        if envelope.cluster.is_some() && envelope.cluster == mine {
+            admitted.map_err(RefusalReason::Stopped)?;
         }
         // Only from a group that counts on this node. Whoever else asks may be a copy that was
         // recovered for a trial, beside a group that works.
@@ -91,7 +105,12 @@ impl GroupInner {
         Ok(())
     }
 
-    async fn answer(&self, from: NodeId, request: GroupRequest) -> GroupResponse {
+    async fn answer(
+        &self,
+        from: NodeId,
+        supported: FeatureLevel,
+        request: GroupRequest,
+    ) -> GroupResponse {
         match request {
             GroupRequest::Succeed => self.succeed(from).await,
             GroupRequest::Append { vote, prev, entries, commit } => {
@@ -163,7 +182,11 @@ impl GroupInner {
             }
             GroupRequest::Join { address } => {
                 self.record_address(from, &address);
-                self.admit_learner(from, address).await
+                self.admit_if_supported(from, supported, address).await
+            }
+            GroupRequest::Support => GroupResponse::Support(self.own_support()),
+            GroupRequest::RaiseLevel { without } => {
+                self.raise_level_here(Trigger::Operator { without }).await
             }
             GroupRequest::Fetch { index, id, offset } => self.part(index, &id, offset).await,
             GroupRequest::Recall => peer_history::answer(self.shared.peer_history.of(from)),

@@ -1,6 +1,7 @@
 //! A running group: Raft, its store, and what watches it.
 
 use super::bootstrap::{Acceptor, InitialMembership};
+use super::level::{self, LevelState};
 use super::message::{Discovery, NodeAddress};
 use super::network::{Network, NetworkContext};
 use super::peer_history;
@@ -34,6 +35,7 @@ pub(crate) struct GroupInner {
     pub(crate) contacts: Mutex<BTreeSet<String>>,
     /// What this node had of the log and has forgotten, by what others say.
     pub(crate) lost_log_id: Option<LogId>,
+    pub(crate) levels: LevelState,
     /// True from shutdown on.
     pub(crate) stop: watch::Sender<bool>,
 }
@@ -82,6 +84,7 @@ impl GroupInner {
             shared.switch_group(later);
         }
         stored.heal(&shared).await?;
+        level::check_supported(&stored.machine.catalogue().borrow())?;
         let said = shared.fetch_own_history(&stored.members).await;
         let owed = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
         let StartupState { log, machine, bootstrap, contacts, .. } = stored;
@@ -101,6 +104,7 @@ impl GroupInner {
             receiving: tokio::sync::Mutex::default(),
             contacts: Mutex::new(contacts),
             lost_log_id: owed,
+            levels: LevelState::default(),
             stop: watch::Sender::new(false),
         };
         inner.status.send_replace(inner.read_status());
@@ -193,6 +197,9 @@ impl GroupInner {
         }
         if self.shared.later.borrow().is_some() {
             return Some(MetaError::Superseded.to_string());
+        }
+        if let Err(error) = level::check_supported(&self.catalogue.borrow()) {
+            return Some(error.to_string());
         }
         self.metrics().running_state.err().map(|fatal| fatal.to_string())
     }

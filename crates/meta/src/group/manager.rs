@@ -1,8 +1,10 @@
 //! What the leader sees to: the cluster's id in the catalogue, as many voters as wanted that work, and
 //! nobody left in the group who was removed.
 
+use super::Tuning;
 use super::handle::LEADER_TIMEOUT;
 use super::inner::GroupInner;
+use super::level::Trigger;
 use super::message::{GroupRequest, GroupResponse};
 use super::silence::SilenceTracker;
 use crate::Command;
@@ -126,11 +128,11 @@ impl MembershipView {
 
 impl GroupInner {
     /// Runs on every node; acts on the leader.
-    pub(crate) async fn manage(self: Arc<Self>) {
+    pub(crate) async fn manage(self: Arc<Self>, tuning: Tuning) {
         let mut silences = SilenceTracker::default();
         while !self.pause(MANAGE_MS).await {
             if self.leads() {
-                self.name_cluster().await;
+                self.name_cluster(tuning).await;
                 let others = self.members().into_keys().filter(|id| *id != self.me());
                 silences.count(&self.shared.responders, others, Instant::now());
                 self.change_group(&silences).await;
@@ -140,10 +142,19 @@ impl GroupInner {
         }
     }
 
-    async fn name_cluster(&self) {
+    async fn name_cluster(&self, tuning: Tuning) {
         let Some(cluster) = *self.shared.cluster.borrow() else { return };
         if self.catalogue.borrow().cluster().is_some() {
             return;
+        }
+        // Nodes wait for the cluster's id before they serve, so the level is in place before any request.
+        if tuning.raises_at_formation {
+            match self.raise_level_here(Trigger::Formation).await {
+                GroupResponse::LevelRaised { .. } | GroupResponse::LevelBlocked(_) => {}
+                other => {
+                    return tracing::debug!(?other, "the new cluster has no feature level yet");
+                }
+            }
         }
         let since = *self.applied.borrow();
         let command = Command::InitCluster { cluster };

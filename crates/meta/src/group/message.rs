@@ -3,11 +3,13 @@
 
 use super::Incarnation;
 use super::bootstrap::{Ballot, InitialMembership, InitialVoter};
+use super::level::{LevelBlocked, Support};
+use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr, StoredMembershipRepr, VoteRepr};
 use crate::raft::{ApplyResult, Proposal};
 use holdfast_types::{ClusterId, NodeId, codec};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Version of the messages.
 const VERSION: u8 = 1;
@@ -72,6 +74,33 @@ pub(crate) enum GroupRequest {
     Succeed,
     /// What have I told you of my log and vote?
     Recall,
+    /// Asks which feature level the node supports.
+    Support,
+    /// Asks the leader to raise the feature level, even if the nodes in `without` do not answer.
+    RaiseLevel { without: BTreeSet<NodeId> },
+}
+
+impl GroupRequest {
+    /// The lowest level that the receiver must support. Commands inside a request were checked
+    /// against the cluster's level when they were proposed.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn minimum_level(&self) -> FeatureLevel {
+        match self {
+            Self::Append { .. }
+            | Self::Vote { .. }
+            | Self::Snapshot { .. }
+            | Self::Propose(_)
+            | Self::ReadPoint
+            | Self::Join { .. }
+            | Self::Discover
+            | Self::Prepare { .. }
+            | Self::Accept { .. }
+            // Earlier releases reject it, which is how they are recognised.
+            | Self::Support => FeatureLevel::V1,
+            Self::Process | Self::Fetch { .. } | Self::Succeed | Self::Recall => FeatureLevel::V2,
+            Self::RaiseLevel { .. } => FeatureLevel::V3,
+        }
+    }
 }
 
 /// What a node knows of its cluster.
@@ -129,6 +158,12 @@ pub(crate) enum GroupResponse {
     Succeeds,
     /// To [`GroupRequest::Recall`]: the latest of each that was said to this process.
     Recalled { last: Option<LogIdRepr>, vote: Option<VoteRepr> },
+    /// To [`GroupRequest::Support`].
+    Support(Support),
+    /// To [`GroupRequest::RaiseLevel`]: the level is in force from this log index on.
+    LevelRaised { index: u64 },
+    /// To [`GroupRequest::RaiseLevel`]: nothing was done.
+    LevelBlocked(LevelBlocked),
 }
 
 /// openraft's answer to an append.
@@ -194,7 +229,7 @@ mod tests {
     use super::*;
     use crate::raft::{RequestId, StoredMembership, Vote};
     use crate::store::StoreId;
-    use crate::{Command, CommandOutcome};
+    use crate::{BlockReason, Blocker, Command, CommandOutcome, LevelPolicy};
 
     const NODE: NodeId = NodeId::from_u128(0x11);
 
@@ -233,6 +268,8 @@ mod tests {
             GroupRequest::Fetch { index: 9, id: "s".to_owned(), offset: 10 },
             GroupRequest::Succeed,
             GroupRequest::Recall,
+            GroupRequest::Support,
+            GroupRequest::RaiseLevel { without: BTreeSet::from([NODE]) },
         ]
     }
 
@@ -284,6 +321,22 @@ mod tests {
             refused(RefusalReason::Superseded),
             GroupResponse::Succeeds,
             GroupResponse::Recalled { last: None, vote: Some(vote) },
+            GroupResponse::Support(Support {
+                level: FeatureLevel::V3,
+                policy: LevelPolicy::Manual,
+            }),
+            GroupResponse::LevelRaised { index: 6 },
+            GroupResponse::LevelBlocked(LevelBlocked {
+                needed: FeatureLevel::V3,
+                current: FeatureLevel::V2,
+                blockers: [
+                    BlockReason::Older(FeatureLevel::V2),
+                    BlockReason::Unreachable,
+                    BlockReason::Manual,
+                ]
+                .map(|reason| Blocker { node: NODE, name: "n".to_owned(), reason })
+                .into(),
+            }),
         ]
     }
 

@@ -8,6 +8,7 @@ mod formation;
 mod handle;
 mod incarnation;
 mod inner;
+pub(crate) mod level;
 mod manager;
 pub(crate) mod message;
 mod network;
@@ -26,15 +27,17 @@ mod types;
 mod tests;
 
 pub use incarnation::Incarnation;
+pub use level::{BlockReason, Blocker, LevelBlocked, LevelPolicy};
 pub use message::MESSAGE_BYTES_MAX;
 pub use types::{
     BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaStatus, ProposeError, Transport,
 };
 
-use crate::{Catalogue, CatalogueExport, Command, CommandOutcome, Rejected};
+use crate::{Catalogue, CatalogueExport, Command, CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::{ClusterId, NodeId};
 use inner::GroupInner;
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -45,18 +48,20 @@ use tokio::time::Instant;
 /// Between two attempts to reach a leader: well below an election, well above a round trip.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// When the log is cut.
+/// Settings that only tests change.
 #[derive(Clone, Copy, Debug)]
 struct Tuning {
     /// A snapshot is made after so many entries: they are what a restart applies again.
     snapshot_logs: u64,
     /// So many entries before it are kept, for followers that were away for a moment.
     keep_logs: u64,
+    /// Whether a new cluster starts at the newest feature level. Earlier releases store none.
+    raises_at_formation: bool,
 }
 
 impl Default for Tuning {
     fn default() -> Self {
-        Self { snapshot_logs: 2000, keep_logs: 500 }
+        Self { snapshot_logs: 2000, keep_logs: 500, raises_at_formation: true }
     }
 }
 
@@ -91,7 +96,8 @@ impl MetaGroup {
         let mut tasks = JoinSet::new();
         tasks.spawn(inner.clone().follow());
         tasks.spawn(inner.clone().run_discovery());
-        tasks.spawn(inner.clone().manage());
+        tasks.spawn(inner.clone().manage(tuning));
+        tasks.spawn(inner.clone().run_level_controller());
         let leaving = inner.clone();
         tasks.spawn(async move { drop(leaving.is_superseded().await) });
         tasks.spawn(inner.clone().campaign_when_caught_up());
@@ -110,7 +116,7 @@ impl MetaGroup {
     /// returns, unless the node was cut off in that moment.
     ///
     /// # Errors
-    /// It was rejected; or nothing came of it; or what came of it could not be learnt `within` the time.
+    /// It was rejected, or needs a higher feature level; or nothing came of it; or what came of it could not be learnt `within` the time.
     pub async fn propose(
         &self,
         command: Command,
@@ -119,9 +125,58 @@ impl MetaGroup {
         self.inner.propose(command, within).await
     }
 
-    /// Answers a message of another node's [`Transport`]. Takes at most some seconds.
-    pub async fn handle(&self, request: Vec<u8>) -> Vec<u8> {
-        self.inner.handle(&request).await
+    /// Answers a message of another node's [`Transport`]. Takes at most some seconds. `supported`
+    /// is the highest feature level that the sender may support, according to its handshake.
+    pub async fn handle(&self, supported: FeatureLevel, request: Vec<u8>) -> Vec<u8> {
+        self.inner.handle(supported, &request).await
+    }
+
+    /// The cluster's feature level as this node knows it. [`propose`](Self::propose) checks every
+    /// command against it, so this is only needed for planning and display.
+    #[must_use]
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.inner.feature_level()
+    }
+
+    /// Returns once the cluster is at `level`. It is for a choice between an old and a new command,
+    /// and for operations that must not start unless their last step is possible.
+    ///
+    /// # Errors
+    /// Some nodes keep the cluster from the level, or no leader answered `within` the time.
+    pub async fn require_level(
+        &self,
+        level: FeatureLevel,
+        within: Duration,
+    ) -> Result<(), ProposeError> {
+        self.inner.require_level(level, Instant::now() + within).await
+    }
+
+    /// The nodes that keep the cluster from the newest level of this release. Below that level,
+    /// this asks every node.
+    pub async fn level_blockers(&self) -> Vec<Blocker> {
+        self.inner.level_blockers().await
+    }
+
+    /// Raises the feature level as far as all nodes support, regardless of the manual policy. The
+    /// nodes in `without` need not answer; if they return with an older release, they are refused.
+    ///
+    /// # Errors
+    /// Some nodes keep the cluster from the next level, or no leader answered `within` the time.
+    pub async fn raise_level(
+        &self,
+        without: BTreeSet<NodeId>,
+        within: Duration,
+    ) -> Result<(), ProposeError> {
+        self.inner.raise_level(without, within).await
+    }
+
+    /// Checks that a node whose release supports levels up to `supported` may take part, and logs
+    /// a refusal.
+    ///
+    /// # Errors
+    /// Cause and remedy, as text for the other node.
+    pub fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), String> {
+        self.inner.check_peer(node, supported)
     }
 
     /// Returns when the catalogue on this node has everything that was agreed on before the call.

@@ -95,13 +95,14 @@ impl NetworkContext {
         within: Duration,
     ) -> Result<GroupResponse, CallError> {
         let cluster = *self.cluster.borrow();
+        let needs = request.minimum_level();
         let envelope = Envelope { from: self.config.node, cluster, request };
         let address = match to {
             Some(node) => self.address_overrides.of(node, address),
             None => address.to_owned(),
         };
         let request = self.incarnation.borrow().prepend_to(message::encode(&envelope));
-        let call = self.transport.call(to, &address, request);
+        let call = self.transport.call(to, &address, needs, request);
         let answered = match tokio::time::timeout(within, call).await {
             Ok(answered) => answered,
             Err(_) => Err(format!("no answer within {} ms", within.as_millis())),

@@ -2,12 +2,13 @@
 
 use super::handle::LEADER_TIMEOUT;
 use super::inner::GroupInner;
+use super::level::Trigger;
 use super::message::{GroupRequest, GroupResponse, NodeAddress};
 use super::{ProposeError, RETRY};
 use crate::raft::{ApplyResult, Proposal, RequestId};
-use crate::{Command, CommandOutcome, Rejected};
+use crate::{Command, CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::{NodeId, codec};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
 /// Largest command, encoded: bounds an entry. The longest texts fit many times.
@@ -73,7 +74,12 @@ impl<'a> LeaderCall<'a> {
                 self.unsure = true;
                 self.cause = cause;
             }
-            Some(answer @ (GroupResponse::Proposed { .. } | GroupResponse::ReadPoint { .. })) => {
+            Some(
+                answer @ (GroupResponse::Proposed { .. }
+                | GroupResponse::ReadPoint { .. }
+                | GroupResponse::LevelRaised { .. }
+                | GroupResponse::LevelBlocked(_)),
+            ) => {
                 return Some(answer);
             }
             Some(other) => {
@@ -121,9 +127,10 @@ impl GroupInner {
             return Err(Rejected::Text(text).into());
         }
         self.check_able()?;
+        let mut asking = LeaderCall::new(self, within);
+        self.require_level(command.minimum_level(), asking.until).await?;
         let since = *self.applied.borrow();
         let mut proposal = Proposal { request: RequestId::random(), since, command };
-        let mut asking = LeaderCall::new(self, within);
         while !asking.is_over() {
             let here = async |within| self.propose_here(proposal.clone(), within).await;
             let first = !asking.unsure;
@@ -147,6 +154,35 @@ impl GroupInner {
             }
         }
         Err(asking.give_up())
+    }
+
+    pub(crate) async fn raise_level(
+        &self,
+        without: BTreeSet<NodeId>,
+        within: Duration,
+    ) -> Result<(), ProposeError> {
+        let mut asking = LeaderCall::new(self, within);
+        self.read_barrier(within).await?;
+        // The leader checks again, but it may run a release that does not know the request.
+        self.check_raise(&Trigger::Operator { without: without.clone() }).await?;
+        while self.feature_level() < FeatureLevel::NEWEST {
+            if asking.is_over() {
+                return Err(asking.give_up());
+            }
+            let trigger = Trigger::Operator { without: without.clone() };
+            let here = async |_| self.raise_level_here(trigger).await;
+            let request = || GroupRequest::RaiseLevel { without: without.clone() };
+            match asking.attempt(here, request).await {
+                Some(GroupResponse::LevelRaised { index }) => {
+                    self.wait_applied(index, asking.until).await;
+                    break;
+                }
+                Some(GroupResponse::LevelBlocked(blocked)) => return Err(blocked.into()),
+                Some(_) => return Err(ProposeError::Unknown),
+                None => {}
+            }
+        }
+        Ok(())
     }
 
     /// A leader whose store waits would only find out, in the end, that it does not know.

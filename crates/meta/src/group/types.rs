@@ -1,7 +1,7 @@
 //! What passes between the group and the daemon.
 
-use super::Incarnation;
-use crate::Rejected;
+use super::{Incarnation, LevelBlocked, LevelPolicy};
+use crate::{FeatureLevel, Rejected};
 use holdfast_types::{ClusterId, NodeId};
 use std::{collections::BTreeMap, path::PathBuf, pin::Pin};
 
@@ -33,6 +33,8 @@ pub struct MetaConfig {
     pub only_joins: bool,
     /// How it forms one otherwise.
     pub bootstrap_mode: BootstrapMode,
+    /// Whether this node lets the feature level rise automatically.
+    pub level_policy: LevelPolicy,
 }
 
 /// What a node without a cluster does when none of its seeds knows one.
@@ -50,7 +52,8 @@ pub enum BootstrapMode {
 /// Takes messages to other nodes' [`MetaGroup::handle`](crate::MetaGroup::handle).
 pub trait Transport: Send + Sync + 'static {
     /// One request, one answer. `to` is who must be found at `address`; `None` when nothing
-    /// but the address is known. The caller drops the future when it waited long enough.
+    /// but the address is known. The caller drops the future when it waited long enough. The
+    /// request is not sent to a node whose release does not support the level that it `needs`.
     ///
     /// # Errors
     /// Why there is no answer. The request may have arrived.
@@ -58,6 +61,7 @@ pub trait Transport: Send + Sync + 'static {
         &self,
         to: Option<NodeId>,
         address: &str,
+        needs: FeatureLevel,
         request: Vec<u8>,
     ) -> BoxFuture<'static, Result<Vec<u8>, String>>;
 }
@@ -150,6 +154,12 @@ pub enum MetaError {
          this node to join the recovered group"
     )]
     Superseded,
+    /// A later release has raised the cluster's feature level beyond what this one supports.
+    #[error(
+        "the cluster is at feature level {0}, but this release supports only level {newest}; \
+         upgrade holdfast on this node", newest = FeatureLevel::NEWEST
+    )]
+    LevelUnsupported(FeatureLevel),
     /// The Raft core stopped.
     #[error("the metadata group on this node has stopped: {0}")]
     Stopped(String),
@@ -161,6 +171,9 @@ pub enum ProposeError {
     /// The catalogue says no; nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejected),
+    /// The command needs a higher feature level, so it was not proposed.
+    #[error(transparent)]
+    Level(#[from] LevelBlocked),
     /// It was not agreed on, and will not be.
     #[error("the metadata group does not answer: {0}")]
     Unavailable(String),

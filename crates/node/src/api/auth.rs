@@ -87,7 +87,7 @@ impl SecurityApi for ApiService {
                 self.member.query_all(PeerQuery::Audit { since_ms }, AUDIT_MAX).await.into_values()
             {
                 if let Ok(peer::PeerResponse::Audit(entries)) = answer {
-                    all.extend(entries);
+                    all.extend(entries.into_iter().map(AuditEntry::from));
                 }
             }
             all.sort_by(|a, b| (a.at_ms, &a.node, a.number).cmp(&(b.at_ms, &b.node, b.number)));

@@ -1,18 +1,21 @@
 //! What the metadata group says, in the API's form: cause and remedy, names instead of ids.
 
 use crate::{
-    cluster::{PROPOSE_MAX, feature_gates::all_support_repair, name_of},
+    cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
-    security::{self, volume_keys},
+    security::volume_keys,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
-use holdfast_meta::{Disk, ProposeError, Rejected, Volume, VolumeName};
+use holdfast_meta::{
+    BlockReason, Disk, FeatureLevel, LevelBlocked, ProposeError, Rejected, Volume, VolumeName,
+};
 use holdfast_types::NodeId;
 
 /// Why a proposal came to nothing.
 pub(super) fn refused(member: &NodeContext, error: ProposeError) -> ErrorBody {
     match error {
         ProposeError::Rejected(rejected) => rejection(member, rejected),
+        ProposeError::Level(blocked) => level_blocked(&blocked),
         ProposeError::Unavailable(cause) => ErrorBody::new(
             ErrorCode::Unavailable,
             format!("the metadata group cannot commit changes now: {cause}"),
@@ -71,21 +74,12 @@ pub(super) async fn catch_up(member: &NodeContext) -> Result<(), ErrorBody> {
     member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| refused(member, error))
 }
 
-/// Refuses what a node of an earlier release could not take in.
-pub(super) async fn check_repair_support(member: &NodeContext) -> Result<(), ErrorBody> {
-    all_support_repair(member.reports().await.values()).map_err(old_release)
-}
-
-/// Refuses an encrypted volume while a node answers that knows of none.
-pub(super) async fn check_encryption_support(member: &NodeContext) -> Result<(), ErrorBody> {
-    if member.catalogue().trust_store().is_secure() {
-        return Ok(());
-    }
-    let (unable, reports) = tokio::join!(security::propagate(&member.security), member.reports());
-    match unable.into_iter().find(|(node, _)| reports.contains_key(node)) {
-        Some((node, cause)) => Err(old_release(format!("{}: {cause}", name_of(member, node)))),
-        None => Ok(()),
-    }
+/// Keeps an operation of several steps from starting unless the cluster can take its last step.
+pub(super) async fn require_level(
+    member: &NodeContext,
+    level: FeatureLevel,
+) -> Result<(), ErrorBody> {
+    member.meta.require_level(level, PROPOSE_MAX).await.map_err(|error| refused(member, error))
 }
 
 /// Refuses to give a volume to a node that lacks its key.
@@ -98,11 +92,17 @@ pub(super) async fn check_key(
     can.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))
 }
 
-/// Some node could not take that in.
-pub(super) fn old_release(old: impl std::fmt::Display) -> ErrorBody {
-    let message = format!("not all nodes support this operation: {old}");
-    ErrorBody::new(ErrorCode::Conflict, message, "upgrade every node to this release first")
-        .because(Reason::OldRelease)
+fn level_blocked(blocked: &LevelBlocked) -> ErrorBody {
+    let any = |reason| blocked.blockers.iter().any(|blocker| blocker.reason == reason);
+    let remedy = if blocked.blockers.iter().any(|it| matches!(it.reason, BlockReason::Older(_))) {
+        "upgrade every node to this release first"
+    } else if any(BlockReason::Unreachable) {
+        "start the nodes that are down; if one is permanently lost, remove it or run \
+         `holdfast cluster raise-level --without NODE`"
+    } else {
+        "run `holdfast cluster raise-level`, which rules out a downgrade"
+    };
+    ErrorBody::new(ErrorCode::Conflict, blocked.to_string(), remedy).because(Reason::OldRelease)
 }
 
 /// The volume is in use on that node.

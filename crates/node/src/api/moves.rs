@@ -22,7 +22,6 @@ pub(super) async fn move_engine(
     name: &str,
     wanted: MoveVolume,
 ) -> Result<(), ErrorBody> {
-    errors::check_repair_support(member).await?;
     let volume = volumes::current(member, name).await?;
     let to = errors::node(member, Some(&wanted.node))?;
     errors::check_key(member, to, &volume).await?;
@@ -68,7 +67,6 @@ pub(super) async fn relay(
     name: &str,
     wanted: RelayVolume,
 ) -> Result<Option<String>, ErrorBody> {
-    errors::check_repair_support(member).await?;
     let volume = volumes::current(member, name).await?;
     let node = errors::node(member, Some(&wanted.node))?;
     let catalogue = member.catalogue();

@@ -92,7 +92,6 @@ pub(super) async fn set_scheduling_state(
     node: &str,
     duty: NodeDuty,
 ) -> Result<NodeId, ErrorBody> {
-    errors::check_repair_support(member).await?;
     errors::catch_up(member).await?;
     let node = errors::node(member, Some(node))?;
     let duty = match duty {
@@ -136,7 +135,7 @@ pub(super) async fn add_disk(
     }
     let brought = config.clone();
     if add.take_over {
-        errors::check_repair_support(member).await?;
+        errors::require_level(member, holdfast_meta::FeatureLevel::V2).await?;
         // One that was given when the node started, or that was refused before.
         if let Some(disk) = disk_takeover::open_at(member, &path).await {
             disk_takeover::take_over(member, disk, &brought, true).await?;

@@ -2,7 +2,7 @@
 
 use super::{errors, volumes};
 use crate::{
-    cluster::{PROPOSE_MAX, feature_gates::all_support_disk_moves, name_of, readers::TAG_PREFIX},
+    cluster::{PROPOSE_MAX, name_of, readers::TAG_PREFIX},
     context::NodeContext,
     controllers::repair::RepairController,
 };
@@ -32,9 +32,7 @@ pub(super) fn zones(rule: ZoneRule) -> ZonePolicy {
     }
 }
 
-/// Has the metadata group agree on something that earlier releases do not know.
 async fn propose(member: &NodeContext, command: Command) -> Result<(), ErrorBody> {
-    errors::check_repair_support(member).await?;
     member.propose(command).await.map_err(|error| errors::refused(member, error))?;
     Ok(())
 }
@@ -171,12 +169,7 @@ pub(super) async fn drain_disk(
     errors::catch_up(member).await?;
     let disk = errors::disk(member, disk)?.id;
     if member.catalogue().is_draining(disk) != draining {
-        all_support_disk_moves(member).await.map_err(|cause| ErrorBody {
-            remedy: "start every node with this release, or remove nodes that are gone".to_owned(),
-            ..errors::old_release(cause)
-        })?;
-        let drained = member.propose(Command::DrainDisk { disk, draining }).await;
-        drained.map_err(|error| errors::refused(member, error))?;
+        propose(member, Command::DrainDisk { disk, draining }).await?;
     }
     Ok(disk)
 }

@@ -1,12 +1,11 @@
 //! Changes that are made only if a volume is as expected. Names become ids here; the metadata group compares, where it makes the change.
 
 use super::{errors, volumes::current};
-use crate::{
-    cluster::feature_gates::{Unsupported, all_support_repair},
-    context::NodeContext,
-};
+use crate::{cluster::PROPOSE_MAX, context::NodeContext};
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
-use holdfast_meta::{Command, CommandOutcome, Precondition, ProposeError, Volume, VolumeChange};
+use holdfast_meta::{
+    Command, CommandOutcome, FeatureLevel, Precondition, ProposeError, Volume, VolumeChange,
+};
 use holdfast_types::{AttachmentNo, Epoch, VolumeId};
 
 /// The volume that is meant, as of now.
@@ -59,17 +58,11 @@ pub(super) async fn propose(
         true => legacy_command(member, volume, change).await,
         false => None,
     };
-    let command = match plain {
-        Some(command) => command,
-        None => {
-            all_support_attachment_numbers(member).await.map_err(errors::old_release)?;
-            Command::Change { volume, expected, change }
-        }
-    };
+    let command = plain.unwrap_or(Command::Change { volume, expected, change });
     member.propose(command).await.map_err(|error| errors::refused(member, error))
 }
 
-/// In words that earlier releases know, where there may be some.
+/// The command for an unconditional change, which works at every feature level.
 async fn legacy_command(
     member: &NodeContext,
     volume: VolumeId,
@@ -77,7 +70,8 @@ async fn legacy_command(
 ) -> Option<Command> {
     Some(match change {
         VolumeChange::Attach { node, read_only } => {
-            match all_support_attachment_numbers(member).await {
+            // Below level 2, attachments have no numbers.
+            match member.meta.require_level(FeatureLevel::V2, PROPOSE_MAX).await {
                 Ok(()) => Command::AttachNumbered { volume, node, read_only },
                 Err(_) => Command::Attach { volume, node, read_only },
             }
@@ -87,13 +81,4 @@ async fn legacy_command(
         VolumeChange::Resize { size_bytes } => Command::Resize { volume, size_bytes },
         VolumeChange::Share { .. } | VolumeChange::Release { .. } => return None,
     })
-}
-
-/// Whether every node can count attachments; else which release cannot.
-async fn all_support_attachment_numbers(member: &NodeContext) -> Result<(), Unsupported> {
-    // Once one was counted, they all can, and nobody is asked.
-    match member.catalogue().last_attachment_no() {
-        AttachmentNo::ZERO => all_support_repair(member.reports().await.values()),
-        _ => Ok(()),
-    }
 }

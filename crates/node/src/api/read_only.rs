@@ -8,7 +8,7 @@ use super::{
     volumes::PollDeadline,
 };
 use crate::{
-    cluster::{PROPOSE_MAX, REPORT_MAX, name_of, readers},
+    cluster::{PROPOSE_MAX, name_of, readers},
     context::NodeContext,
     peer::PeerQuery,
 };
@@ -101,7 +101,6 @@ async fn begin(
     attachment: AttachmentNo,
 ) -> Result<(), ErrorBody> {
     let (name, node_name) = (&volume.name, name_of(member, node));
-    errors::check_repair_support(member).await?;
     if attachment == AttachmentNo::ZERO {
         let message =
             format!("volume {name} was attached by release 0.1, which does not support readers");
@@ -111,11 +110,6 @@ async fn begin(
     let down = |error| format!("node {node_name} does not answer: {error}");
     let report = member.report(node).await;
     report.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, down(error), "start it"))?;
-    if member.query(node, PeerQuery::Readers, REPORT_MAX).await.is_err() {
-        return Err(errors::old_release(format!(
-            "{node_name} cannot enforce read-only access for a reader"
-        )));
-    }
     let (add, remove) =
         ([readers::tag(attachment)], readers::expired_tags(&member.catalogue(), node));
     let tag = Command::ChangeTags { owner: TagOwner::Node(node), add: add.into(), remove };

@@ -67,7 +67,7 @@ pub(super) async fn recover(
         let remedy = "review the remaining replicas (holdfast volume recover), then set accept_data_loss and from";
         return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
     }
-    errors::check_repair_support(member).await?;
+    errors::require_level(member, holdfast_meta::FeatureLevel::V2).await?;
     let history = HistoryId::random();
     let mut looks = 0;
     loop {

@@ -223,7 +223,7 @@ impl ClusterView {
                 None if missing => Some(self.why_missing(disk)),
                 None => None,
             },
-            recovery: live.map(|live| live.recovery.clone()),
+            recovery: live.map(|live| live.recovery.clone().into()),
             tags: self.tags(TagOwner::Disk(disk.id)),
             used_percent: self.spaces.get(&disk.id).map(|space| space.space().percent()),
             fullness: match self.catalogue.fullness(disk.id) {
@@ -329,7 +329,7 @@ impl ClusterView {
             applied_lsn: beside.map(|held| held.applied.get()).or(most).unwrap_or(0),
             sessions: engine.map_or(0, |engine| engine.sessions),
             in_flight: engine.map_or(0, |engine| engine.in_flight),
-            counters: engine.map(|engine| engine.counters).unwrap_or_default(),
+            counters: engine.map(|engine| engine.counters.into()).unwrap_or_default(),
             replicas,
             clients: Vec::new(),
             relays: self.catalogue.relays(volume.id).map(|node| self.name(node)).collect(),

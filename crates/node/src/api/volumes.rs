@@ -76,7 +76,7 @@ pub(crate) async fn create(
         create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted))
     };
     if replicas < wanted {
-        errors::check_repair_support(member).await?;
+        errors::require_level(member, holdfast_meta::FeatureLevel::V2).await?;
     }
     let request = request(replicas);
     let near = create.near.as_deref().and_then(|near| errors::node(member, Some(near)).ok());
@@ -117,7 +117,6 @@ pub(crate) async fn create(
             min_replicas,
         }
     } else {
-        errors::check_repair_support(member).await?;
         let new = VolumeSummary {
             id: volume,
             name,
@@ -133,7 +132,6 @@ pub(crate) async fn create(
         };
         let (volume, rules) = (Box::new(new), rules.clone());
         if create.encrypted {
-            errors::check_encryption_support(member).await?;
             let wrapped = volume_keys::generate(&member.security, volume.id).await;
             let wrapped = wrapped
                 .map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
@@ -307,7 +305,6 @@ pub(crate) async fn set_replicas(
     name: &str,
     set: SetReplicas,
 ) -> Result<(), ErrorBody> {
-    errors::check_repair_support(member).await?;
     let volume = current(member, name).await?;
     let replicas = set.replicas;
     let min_replicas = set.min_replicas.unwrap_or(volume.min_replicas.min(replicas));

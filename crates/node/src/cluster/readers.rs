@@ -6,8 +6,7 @@
 use holdfast_meta::{Catalogue, Tag, TagOwner, Tags, Volume};
 use holdfast_types::{AttachmentNo, NodeId};
 
-/// Reserved: the API neither accepts nor lists tags with this prefix.
-pub(crate) const TAG_PREFIX: &str = "holdfast.reader.";
+pub(crate) use holdfast_meta::READER_TAG_PREFIX as TAG_PREFIX;
 
 /// The tag that restricts a node's clients to reads for the duration of an attachment.
 pub(crate) fn tag(attachment: AttachmentNo) -> Tag {

@@ -3,7 +3,7 @@
 
 use crate::{
     NodeError, PlacementConfig,
-    cluster::{Cluster, feature_gates::all_support_repair},
+    cluster::Cluster,
     storage::{disk_format, disks::DiskInventory},
 };
 use holdfast_engine::runtime::DiskStatus;
@@ -97,13 +97,9 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
     if changed.is_empty() || catalogue.node(cluster.me.id).is_none() {
         return;
     }
-    if let Err(old) = all_support_repair(cluster.reports().await.values()) {
-        tracing::debug!(%old, "tags will not be registered until all nodes run this release");
-        return;
-    }
     for (carrier, tags) in changed {
         if let Err(error) = cluster.propose(Command::DeclareTags { owner: carrier, tags }).await {
-            tracing::debug!(%error, "cannot register tags yet");
+            return tracing::debug!(%error, "cannot register tags yet");
         }
     }
 }

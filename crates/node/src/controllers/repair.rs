@@ -6,17 +6,13 @@
 
 use crate::{
     Config,
-    cluster::{
-        Cluster, PROPOSE_MAX,
-        feature_gates::{all_support_disk_moves, all_support_repair},
-        name_of,
-    },
+    cluster::{Cluster, PROPOSE_MAX, name_of},
     peer::{MemberReport, NodeReport},
     security::{key_holders::KeyHolders, volume_keys},
     storage::space::SpaceReport,
 };
 use holdfast_meta::{
-    Catalogue, Command, Fullness, ProposeError,
+    Catalogue, Command, FeatureLevel, Fullness, ProposeError,
     repair_controller::{ObservedState, RepairPolicy, plan},
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId};
@@ -55,8 +51,8 @@ pub(crate) struct RepairController {
     silent: BTreeMap<NodeId, Instant>,
     /// Nodes that answered last time.
     answered: Option<BTreeSet<NodeId>>,
-    /// It was said that a node is of an earlier release.
-    warned_old_release: bool,
+    /// Whether the log says already that repairs are waiting for a higher feature level.
+    warned_level: bool,
     key_holders: KeyHolders,
 }
 
@@ -64,15 +60,7 @@ impl RepairController {
     pub(crate) fn new(cluster: Cluster, rules: RepairPolicy) -> Self {
         let (missing, silent) = (BTreeMap::new(), BTreeMap::new());
         let key_holders = KeyHolders::default();
-        Self {
-            cluster,
-            rules,
-            missing,
-            silent,
-            answered: None,
-            warned_old_release: false,
-            key_holders,
-        }
+        Self { cluster, rules, missing, silent, answered: None, warned_level: false, key_holders }
     }
 
     /// Runs until it is dropped.
@@ -114,27 +102,24 @@ impl RepairController {
         if commands.is_empty() {
             return false;
         }
-        if let Err(old) = all_support_repair(reports.values()) {
-            if !std::mem::replace(&mut self.warned_old_release, true) {
-                tracing::warn!(
-                    "replicas will not be replaced until all nodes run this release: {old}"
-                );
-            }
-            return false;
-        }
-        self.warned_old_release = false;
         let mut changed = false;
         for command in commands {
             let what = self.describe(&catalogue, &command);
             match self.cluster.propose(command).await {
                 Ok(_) => {
-                    changed = true;
+                    (changed, self.warned_level) = (true, false);
                     tracing::info!("{what}");
                     self.cluster.events.record(what);
                 }
                 // Things have moved on since.
                 Err(ProposeError::Rejected(reason)) => {
                     tracing::debug!(%reason, "repair step rejected: {what}")
+                }
+                Err(ProposeError::Level(blocked)) => {
+                    if !std::mem::replace(&mut self.warned_level, true) {
+                        tracing::warn!("repairs are waiting: {blocked}");
+                    }
+                    break;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "repair step failed: {what}");
@@ -175,7 +160,7 @@ impl RepairController {
         catalogue: &Catalogue,
     ) -> (BTreeMap<NodeId, NodeReport>, Vec<SpaceReport>, bool) {
         let nodes = catalogue.nodes().map(|node| node.id).collect();
-        let disk_moves = async { all_support_disk_moves(&self.cluster).await.is_ok() };
+        let disk_moves = async { self.cluster.meta.feature_level() >= FeatureLevel::V3 };
         tokio::join!(self.cluster.reports(), self.cluster.disk_space(nodes), disk_moves)
     }
 

@@ -97,7 +97,9 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
                 None => Some(SetAnswer::Fenced { epoch: wanted.epoch.next() }),
             }
         }
-        Err(error @ (ProposeError::Unavailable(_) | ProposeError::Unknown)) => {
+        Err(
+            error @ (ProposeError::Level(_) | ProposeError::Unavailable(_) | ProposeError::Unknown),
+        ) => {
             tracing::debug!(volume = %wanted.volume, %error, "replica set change is not confirmed yet");
             None
         }

@@ -6,7 +6,7 @@
 //! ([ADR 0026](../../../docs/adr/0026-reservations-are-enforced-where-writes-are-ordered.md)).
 
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, feature_gates::all_support_repair},
+    cluster::{Cluster, PROPOSE_MAX},
     frontends::{portals, shard_exports},
 };
 use holdfast_block::{BlockDevice, Context, Op, Request};
@@ -130,16 +130,14 @@ async fn reserve(
     by: InitiatorNexus,
     change: ReservationChange,
 ) -> Result<u64, DecisionError> {
-    if *cluster.catalogue().reservations(volume) == Reservations::default()
-        && let Err(old) = all_support_repair(cluster.reports().await.values())
-    {
-        tracing::warn!(%volume, %old, "reservations require a later release on all nodes");
-        return Err(DecisionError::Unavailable);
-    }
     match cluster.propose(Command::Reserve { volume, by, change }).await {
         Ok(CommandOutcome::Reserved { fence }) => Ok(fence),
         Err(ProposeError::Rejected(Rejected::Reservation(refused))) => {
             Err(DecisionError::Refused(refused))
+        }
+        Err(ProposeError::Level(blocked)) => {
+            tracing::warn!(%volume, "cannot change reservations: {blocked}");
+            Err(DecisionError::Unavailable)
         }
         other => {
             tracing::debug!(%volume, ?other, "cannot commit a reservation change");

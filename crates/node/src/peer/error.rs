@@ -1,6 +1,7 @@
 //! Why a query to a node has no answer.
 
 use holdfast_link::greeting::GreetingError;
+use holdfast_meta::FeatureLevel;
 use holdfast_types::NodeId;
 
 /// Why a query to a node has no answer. The causes are text, so that a view of the cluster can keep
@@ -19,6 +20,9 @@ pub(crate) enum QueryError {
     /// The connection failed. A node that cannot decode a query also closes the connection.
     #[error("{0}")]
     Connection(String),
+    /// The request was not sent, because the node could not decode it.
+    #[error("the node's release does not support feature level {0}")]
+    Unsupported(FeatureLevel),
     #[error("the node is shutting down")]
     ShuttingDown,
     #[error("cannot decode the response: {0}")]

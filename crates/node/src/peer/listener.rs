@@ -1,6 +1,6 @@
 //! Takes the connections of other nodes.
 
-use super::{NodeIdentity, query};
+use super::{NodeIdentity, level_of, query};
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_io::net::{Address, Listener, Stream};
 use holdfast_link::{
@@ -11,7 +11,7 @@ use holdfast_link::{
     greeting,
     handshakes::HandshakeLimiter,
 };
-use holdfast_meta::BoxFuture;
+use holdfast_meta::{BoxFuture, FeatureLevel};
 use holdfast_trust::Fingerprint;
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use holdfast_wire::{
@@ -39,8 +39,10 @@ pub(crate) struct RelayOrigin {
 
 /// Who answers what other nodes ask on the control plane.
 pub(crate) trait PeerHandler: Send + Sync + 'static {
-    /// A message of the metadata group.
-    fn meta(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>>;
+    /// Checks that a node that supports feature levels up to `supported` may take part.
+    fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), String>;
+    /// A message of the metadata group, which checks the sender's level itself.
+    fn meta(&self, supported: FeatureLevel, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>>;
     /// A question of a member of this cluster.
     fn ask(&self, question: super::PeerQuery) -> BoxFuture<'_, super::PeerResponse>;
     /// Somebody with this key who asks for the cluster's.
@@ -128,7 +130,13 @@ impl PeerListener {
             }
             Err(error) => return tracing::debug!(peer, %error, "peer handshake failed"),
         };
-        if let Err(reason) = greeting::check(&hello, self.identity.node, self.identity.cluster()) {
+        let checked = greeting::check(&hello, self.identity.node, self.identity.cluster());
+        // A node without a cluster must be able to discover this one, whatever its release.
+        let checked = checked.and_then(|()| match hello.cluster {
+            Some(_) => self.answers.check_peer(hello.from, level_of(hello.version)),
+            None => Ok(()),
+        });
+        if let Err(reason) = checked {
             tracing::debug!(peer, from = %hello.from, reason, "refused a connection");
             // Whoever does not wait for the reason does not get it.
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
@@ -165,8 +173,13 @@ impl PeerListener {
                 Ok(_) => unreachable!("no other kind was asked for"),
                 Err(error) => return tracing::trace!(peer, %error, "peer request stream ended"),
             };
+            let supported = level_of(hello.version);
+            if hello.cluster.is_some() && self.answers.check_peer(hello.from, supported).is_err() {
+                // The level has risen since the greeting. The next greeting gets the reason.
+                return;
+            }
             let answer = match query::decode_request(request) {
-                query::PeerRequest::Meta(request) => self.answers.meta(request).await,
+                query::PeerRequest::Meta(request) => self.answers.meta(supported, request).await,
                 // Only members of the cluster may ask about it.
                 query::PeerRequest::Query(question) if hello.cluster.is_some() => {
                     query::encode_response(&self.answers.ask(question).await)

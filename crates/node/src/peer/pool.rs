@@ -1,10 +1,10 @@
 //! Asks other nodes: one request, one answer, over connections that are kept. Each
 //! connection carries one request at a time, so that a slow answer holds up no other.
 
-use super::{NodeIdentity, PeerQuery, PeerResponse, QueryError, query};
+use super::{NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of, query};
 use holdfast_io::net::Stream;
 use holdfast_link::greeting;
-use holdfast_meta::{BoxFuture, Transport};
+use holdfast_meta::{BoxFuture, FeatureLevel, Transport};
 use holdfast_types::{ClusterId, NodeId};
 use holdfast_wire::{
     Frame, KindSet,
@@ -35,6 +35,8 @@ pub(crate) struct PeerPool {
 struct IdleConnection {
     stream: Stream,
     node: NodeId,
+    /// The highest level that the other node may support.
+    level: FeatureLevel,
     /// What the greeting said; a node that joined since greets anew.
     cluster: Option<ClusterId>,
 }
@@ -56,29 +58,45 @@ impl PeerPool {
         within: Duration,
     ) -> Result<PeerResponse, QueryError> {
         let request = query::encode_query(question);
-        match timeout(within, self.exchange(Some(node), address, request)).await {
+        match timeout(within, self.exchange(Some(node), address, question.minimum_level(), request))
+            .await
+        {
             Ok(answer) => query::decode_response(&answer?),
             Err(_) => Err(QueryError::TimedOut { within_ms: within.as_millis() }),
         }
     }
 
+    /// Every request to another node is sent here, and only if that node supports what it `needs`.
     async fn exchange(
         &self,
         to: Option<NodeId>,
         address: &str,
+        needs: FeatureLevel,
         request: Vec<u8>,
     ) -> Result<Vec<u8>, QueryError> {
         // The peer may have restarted since; then a fresh connection is tried, once.
-        if let Some(mut idle) = self.take_idle(to, address)
-            && let Ok(answer) = once(&mut idle.stream, &request).await
-        {
-            self.put_idle(address, idle);
-            return Ok(answer);
+        if let Some(idle) = self.take_idle(to, address) {
+            match self.send(idle, address, needs, &request).await {
+                Err(QueryError::Connection(_)) => {}
+                answer => return answer,
+            }
         }
-        let mut fresh = self.dial(to, address).await?;
-        let answer = once(&mut fresh.stream, &request).await?;
-        self.put_idle(address, fresh);
-        Ok(answer)
+        self.send(self.dial(to, address).await?, address, needs, &request).await
+    }
+
+    async fn send(
+        &self,
+        mut connection: IdleConnection,
+        address: &str,
+        needs: FeatureLevel,
+        request: &[u8],
+    ) -> Result<Vec<u8>, QueryError> {
+        let answer = match connection.level >= needs {
+            true => Ok(once(&mut connection.stream, request).await?),
+            false => Err(QueryError::Unsupported(needs)),
+        };
+        self.put_idle(address, connection);
+        answer
     }
 
     /// Goes on when the caller gives up, for the next one: Raft waits no longer than a heartbeat, and with TLS a
@@ -94,8 +112,13 @@ impl PeerPool {
         };
         let (links, address, (tell, told)) = (self.clone(), address.to_owned(), oneshot::channel());
         tokio::spawn(async move {
-            let dialled = links.identity.gate.dial(&address, &hello).await;
-            let dialled = dialled.map(|(stream, node)| IdleConnection { stream, node, cluster });
+            let dialled = links.identity.gate.negotiate(&address, &hello).await;
+            let dialled = dialled.map(|(stream, node, version)| IdleConnection {
+                stream,
+                node,
+                level: level_of(version),
+                cluster,
+            });
             if let Err(Ok(unused)) = tell.send(dialled.map_err(QueryError::from)) {
                 links.put_idle(&address, unused);
             }
@@ -114,11 +137,12 @@ impl PeerPool {
     }
 
     fn take_idle(&self, to: Option<NodeId>, address: &str) -> Option<IdleConnection> {
-        let cluster = self.identity.cluster();
+        let (cluster, version_min) = (self.identity.cluster(), self.identity.gate.version_min());
         let mut idle = self.idle();
         let list = idle.get_mut(address)?;
         // What does not fit will not fit again: another node has the address now.
         list.retain(|idle| idle.cluster == cluster && to.is_none_or(|to| to == idle.node));
+        list.retain(|idle| idle.level >= level_of(version_min));
         list.pop()
     }
 
@@ -152,11 +176,12 @@ impl Transport for PeerPool {
         &self,
         to: Option<NodeId>,
         address: &str,
+        needs: FeatureLevel,
         request: Vec<u8>,
     ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         let (links, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
-            let answer = links.exchange(to, &address, query::wrap_meta(request)).await;
+            let answer = links.exchange(to, &address, needs, query::wrap_meta(request)).await;
             answer.map_err(|error| error.to_string())
         })
     }

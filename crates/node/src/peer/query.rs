@@ -1,10 +1,12 @@
 //! What nodes ask each other beside the metadata group's messages: how things stand, and
 //! what replicas hold. Behind one byte that says which of the two a request is.
+//!
+//! The encoding is positional, so a released type never changes: a new field needs a new request.
+//! For the same reason, no type of the management API may appear here.
 
-use super::QueryError;
+use super::{AuditRecord, IoCounters, QueryError, RecoveryReport};
 use crate::storage::space::SpaceReport;
-use holdfast_api::types::{AuditEntry, Counters, RecoveryStatus};
-use holdfast_meta::LabelReport;
+use holdfast_meta::{FeatureLevel, LabelReport};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{
     BlockMask, DiskId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo,
@@ -32,46 +34,62 @@ pub(crate) enum PeerQuery {
     Release { volume: VolumeId, replica: ReplicaId },
     /// What do you hold at `at` of `count` slots from `from` on?
     Digest { volume: VolumeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
-    /// Reports how clients use the volume. Older releases reject this request.
+    /// Reports how clients use the volume.
     Usage { volume: VolumeId },
-    /// Reports the progress of the volume's scrub, and schedules one if `begin` is set. Older
-    /// releases reject this request.
+    /// Reports the progress of the volume's scrub, and schedules one if `begin` is set.
     Scrub { volume: VolumeId, begin: bool },
-    /// Lists the events at or after `since_ms` (Unix time). Older releases reject this request.
+    /// Lists the events at or after `since_ms` (Unix time).
     Events { since_ms: u64 },
-    /// Reports the rebuild progress of the node's replica, if it is being rebuilt. Older releases
-    /// reject this request.
+    /// Reports the rebuild progress of the node's replica, if it is being rebuilt.
     RebuildProgress { volume: VolumeId },
-    /// Reports what could be recovered if this were the only replica left. Older releases reject
-    /// this request.
+    /// Reports what could be recovered if this were the only replica left.
     SurvivingState { volume: VolumeId, replica: ReplicaId },
-    /// Reports why the node is not participating in the metadata group, if it is not. Older
-    /// releases reject this request.
+    /// Reports why the node is not participating in the metadata group, if it is not.
     MetadataFault,
-    /// Reports the node's iSCSI listen address. Older releases reject this request.
+    /// Reports the node's iSCSI listen address.
     Portal,
-    /// Lists the volumes with orphan replicas, which the catalogue does not know. Older releases
-    /// reject this request.
+    /// Lists the volumes with orphan replicas, which the catalogue does not know.
     Orphans,
-    /// Reports the space usage of the node's disks. Older releases reject this request.
+    /// Reports the space usage of the node's disks.
     Space,
-    /// Makes the node apply all metadata committed so far. Older releases reject this request.
+    /// Makes the node apply all metadata committed so far.
     CatchUp,
-    /// Lists where the node accepts unauthenticated connections. Older releases reject this
-    /// request.
+    /// Lists where the node accepts unauthenticated connections.
     Exposure,
-    /// Lists the audit events at or after `since_ms`. Older releases reject this request.
+    /// Lists the audit events at or after `since_ms`.
     Audit { since_ms: u64 },
-    /// Asks whether the node can unwrap this volume key. Older releases reject this request.
+    /// Asks whether the node can unwrap this volume key.
     CanUnwrapKey { volume: VolumeId, wrapped: String },
-    /// Does this node enforce [reader tags](crate::cluster::readers)? Earlier releases cannot decode the question.
-    Readers,
-    /// Reports the node's wall clock. Older releases reject this request.
+    /// Reports the node's wall clock.
     Clock,
-    /// Confirms support for disk drains and moves within a node. Older releases reject this request.
-    DiskMoves,
-    /// Removes an unused disk of the node. Older releases reject this request.
+    /// Removes an unused disk of the node.
     RemoveDisk { disk: DiskId },
+}
+
+impl PeerQuery {
+    /// The lowest feature level that the receiver must support.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn minimum_level(&self) -> FeatureLevel {
+        match self {
+            Self::Report | Self::Hold { .. } | Self::Release { .. } | Self::Digest { .. } => {
+                FeatureLevel::V1
+            }
+            Self::Usage { .. }
+            | Self::Scrub { .. }
+            | Self::Events { .. }
+            | Self::RebuildProgress { .. }
+            | Self::SurvivingState { .. }
+            | Self::MetadataFault
+            | Self::Portal
+            | Self::Orphans
+            | Self::Space
+            | Self::CatchUp
+            | Self::Exposure
+            | Self::Audit { .. }
+            | Self::CanUnwrapKey { .. } => FeatureLevel::V2,
+            Self::Clock | Self::RemoveDisk { .. } => FeatureLevel::V3,
+        }
+    }
 }
 
 /// An answer.
@@ -81,7 +99,7 @@ pub(crate) enum PeerResponse {
     Report(Box<NodeReport>),
     /// To [`PeerQuery::Hold`]: where the replica stands.
     Held(ReplicaReport),
-    /// To [`PeerQuery::Release`], [`PeerQuery::CatchUp`], [`PeerQuery::CanUnwrapKey`], [`PeerQuery::DiskMoves`] and [`PeerQuery::RemoveDisk`].
+    /// To [`PeerQuery::Release`], [`PeerQuery::CatchUp`], [`PeerQuery::CanUnwrapKey`] and [`PeerQuery::RemoveDisk`].
     Done,
     /// To [`PeerQuery::Digest`]: slots with something present, in address order.
     Digest(Vec<SlotChecksums>),
@@ -110,7 +128,7 @@ pub(crate) enum PeerResponse {
     /// To [`PeerQuery::Exposure`].
     Exposure(Vec<String>),
     /// To [`PeerQuery::Audit`].
-    Audit(Vec<AuditEntry>),
+    Audit(Vec<AuditRecord>),
     /// To [`PeerQuery::Clock`]: seconds since 1970.
     Clock(u64),
 }
@@ -172,7 +190,7 @@ pub(crate) struct DiskReport {
     pub(crate) free_bytes: u64,
     pub(crate) wal_free_bytes: u64,
     pub(crate) failure: Option<String>,
-    pub(crate) recovery: RecoveryStatus,
+    pub(crate) recovery: RecoveryReport,
 }
 
 /// An engine on that node.
@@ -190,7 +208,7 @@ pub(crate) struct EngineReport {
     pub(crate) read_only: bool,
     pub(crate) sessions: u64,
     pub(crate) in_flight: u64,
-    pub(crate) counters: Counters,
+    pub(crate) counters: IoCounters,
     pub(crate) members: Vec<MemberReport>,
 }
 

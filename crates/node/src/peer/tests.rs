@@ -12,7 +12,7 @@ use holdfast_link::greeting;
 use holdfast_meta::{BoxFuture, Transport};
 use holdfast_trust::{Fingerprint, KeyStore};
 use holdfast_types::VolumeId;
-use holdfast_wire::peer::Welcome;
+use holdfast_wire::peer::{Hello, HelloPurpose, Welcome};
 use std::{
     net::SocketAddr,
     sync::atomic::{AtomicUsize, Ordering},
@@ -29,7 +29,11 @@ struct Echo {
 }
 
 impl PeerHandler for Echo {
-    fn meta(&self, mut request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
+    fn check_peer(&self, _: NodeId, supported: FeatureLevel) -> Result<(), String> {
+        if supported >= FeatureLevel::V3 { Ok(()) } else { Err("too old".to_owned()) }
+    }
+
+    fn meta(&self, _: FeatureLevel, mut request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
         self.asked.fetch_add(1, Ordering::Relaxed);
         request.reverse();
         Box::pin(async { request })
@@ -127,7 +131,8 @@ async fn questions_of_both_kinds_are_answered_over_connections_that_are_kept() {
     for count in 0..20 {
         let answer = links.query(node, &other.address, &question(count), SOON).await;
         assert_eq!(answer, Ok(PeerResponse::Corrupt(count)));
-        let meta = links.call(Some(node), &other.address, vec![1, 2, count as u8]).await;
+        let meta =
+            links.call(Some(node), &other.address, FeatureLevel::V1, vec![1, 2, count as u8]).await;
         assert_eq!(meta.unwrap(), [count as u8, 2, 1]);
     }
     assert_eq!(links.idle_connections(&other.address), 1, "one after the other needs one");
@@ -168,14 +173,17 @@ async fn nobody_answers_for_another_node_or_cluster() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let address = &other.address;
     let foreign = PeerPool::new(identity(1, Some(8)));
-    let refused = foreign.call(None, address, vec![1]).await.unwrap_err();
+    let refused = foreign.call(None, address, FeatureLevel::V1, vec![1]).await.unwrap_err();
     assert!(refused.contains("cluster"), "{refused}");
     let links = PeerPool::new(identity(1, Some(7)));
-    let refused = links.call(Some(NodeId::from_u128(3)), address, vec![1]).await.unwrap_err();
+    let refused = links
+        .call(Some(NodeId::from_u128(3)), address, FeatureLevel::V1, vec![1])
+        .await
+        .unwrap_err();
     assert!(refused.contains("this is node"), "{refused}");
     // One without a cluster may ask to join, and nothing else.
     let newcomer = PeerPool::new(identity(3, None));
-    assert_eq!(newcomer.call(None, address, vec![1, 2]).await.unwrap(), [2, 1]);
+    assert_eq!(newcomer.call(None, address, FeatureLevel::V1, vec![1, 2]).await.unwrap(), [2, 1]);
     let node = other.identity.node;
     let refused = newcomer.query(node, address, &question(1), SOON).await.unwrap_err().to_string();
     assert!(refused.contains("must join the cluster first"), "{refused}");
@@ -188,7 +196,7 @@ async fn a_node_that_joined_greets_anew() {
     let (node, address) = (other.identity.node, &other.address);
     let me = identity(3, None);
     let links = PeerPool::new(me.clone());
-    links.call(None, address, vec![1]).await.unwrap();
+    links.call(None, address, FeatureLevel::V1, vec![1]).await.unwrap();
     me.set_cluster(ClusterId::from_u128(7));
     links.query(node, address, &question(5), SOON).await.unwrap();
     assert_eq!(links.idle_connections(address), 1, "the old one is gone");
@@ -200,7 +208,7 @@ async fn a_connection_that_takes_longer_than_its_caller_waits_is_there_for_the_n
     let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
     let (address, links) = (listener.local_addr().to_string(), PeerPool::new(identity(1, None)));
     let (mut stream, _) = tokio::select! {
-        early = links.call(None, &address, Vec::new()) => panic!("{early:?}"),
+        early = links.call(None, &address, FeatureLevel::V1, Vec::new()) => panic!("{early:?}"),
         accepted = listener.accept() => accepted.unwrap(),
     };
     greeting::hello(&mut stream).await.unwrap();
@@ -211,4 +219,63 @@ async fn a_connection_that_takes_longer_than_its_caller_waits_is_there_for_the_n
         }
     };
     tokio::time::timeout(SOON, kept).await.unwrap();
+}
+
+/// Greets as releases 0.1 and 0.2 do, and then closes no connection and answers no request.
+async fn released_node() -> (String, JoinHandle<()>) {
+    let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().to_string();
+    let accepting = tokio::spawn(async move {
+        let mut open = Vec::new();
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let welcome = match greeting::hello(&mut stream).await.unwrap().version {
+                1 => Welcome::Accepted { node: NodeId::from_u128(2) },
+                other => Welcome::Refused {
+                    reason: format!(
+                        "this node speaks version 1 of the protocol between nodes, not {other}; \
+                         run the same release of holdfast on every node"
+                    ),
+                },
+            };
+            greeting::welcome(&mut stream, welcome).await.unwrap();
+            open.push(stream);
+        }
+    });
+    (address, accepting)
+}
+
+#[tokio::test]
+async fn an_older_node_gets_no_newer_request_and_is_not_dialled_after_the_rise() {
+    let (address, accepting) = released_node().await;
+    let (me, node) = (identity(1, Some(7)), NodeId::from_u128(2));
+    let links = PeerPool::new(me.clone());
+    let unsent = links.query(node, &address, &PeerQuery::Clock, SOON).await;
+    assert_eq!(unsent, Err(QueryError::Unsupported(FeatureLevel::V3)));
+    me.gate.set_version_min(3);
+    let refused = links.query(node, &address, &PeerQuery::Report, SOON).await.unwrap_err();
+    assert!(refused.to_string().contains("the cluster is at feature level 3"), "{refused}");
+    accepting.abort();
+}
+
+#[tokio::test]
+async fn the_greeting_refuses_a_member_below_the_level_and_negotiates_with_a_newer_one() {
+    let other = Other::start(2, Some(7), "127.0.0.1:0").await;
+    let gate = identity(1, Some(7)).gate;
+    let hello = |version, cluster| Hello {
+        version,
+        cluster,
+        from: NodeId::from_u128(1),
+        to: None,
+        purpose: HelloPurpose::Meta,
+    };
+    let dial = async |hello: Hello| {
+        let negotiated = gate.negotiate(&other.address, &hello).await;
+        negotiated.map(|(_, _, version)| version).map_err(|error| error.to_string())
+    };
+    let member = Some(ClusterId::from_u128(7));
+    assert_eq!(dial(hello(1, member)).await, Err("refused: too old".to_owned()));
+    assert_eq!(dial(hello(1, None)).await, Ok(1));
+    assert_eq!(dial(hello(PROTOCOL_VERSION + 1, member)).await, Ok(PROTOCOL_VERSION));
+    other.stop().await;
 }

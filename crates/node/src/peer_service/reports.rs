@@ -6,13 +6,14 @@ use crate::{
     controllers::reconcile::label_report,
     frontends::{clients::HostConnections, unavailability},
     peer::{
-        ClientReport, DiskReport, EngineReport, MemberReport, NodeReport, OrphanReplica, PeerQuery,
-        PeerResponse, RebuildReport, ReplicaReport, SlotChecksums, SurvivingState, UsageReport,
+        ClientReport, DiskReport, EngineReport, IoCounters, MemberReport, NodeReport,
+        OrphanReplica, PeerQuery, PeerResponse, RebuildReport, RecoveryReport, ReplicaReport,
+        SlotChecksums, SurvivingState, UsageReport,
     },
     security::{self, volume_keys},
     storage::space,
 };
-use holdfast_api::types::{Counters, ErrorBody, RecoveryStatus};
+use holdfast_api::types::ErrorBody;
 use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus, VolumeStatus};
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Incarnation;
@@ -70,7 +71,6 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
         PeerQuery::SurvivingState { volume, replica } => {
             surviving_state(member, volume, replica).await.map(PeerResponse::SurvivingState)
         }
-        PeerQuery::Readers => Ok(PeerResponse::Done),
         PeerQuery::Orphans => orphans(member).await.map(PeerResponse::Orphans),
         PeerQuery::Clock => Ok(PeerResponse::Clock(holdfast_trust::now_s())),
         PeerQuery::MetadataFault => {
@@ -87,13 +87,12 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
         )),
         PeerQuery::Audit { since_ms } => {
             let entries = member.security.audit.since(since_ms).await;
-            Ok(PeerResponse::Audit(entries?))
+            Ok(PeerResponse::Audit(entries?.into_iter().map(Into::into).collect()))
         }
         PeerQuery::CanUnwrapKey { volume, wrapped } => {
             let key = volume_keys::unwrap(&member.security, volume, &wrapped).await;
             Ok(key.map(|_| PeerResponse::Done)?)
         }
-        PeerQuery::DiskMoves => Ok(PeerResponse::Done),
         PeerQuery::RemoveDisk { disk } => {
             let removed = api::nodes::remove_own_disk(member, disk).await;
             removed.map(|()| PeerResponse::Done).map_err(AnswerError::RemoveDisk)
@@ -215,7 +214,7 @@ fn local_disk(member: &NodeContext, disk: &DiskStatus) -> DiskReport {
             .clone()
             .or_else(|| member.disks.fault(disk.disk))
             .or_else(|| member.disks.unregistered(disk.disk)),
-        recovery: RecoveryStatus {
+        recovery: RecoveryReport {
             records: disk.recovery.records,
             wal_bytes: disk.recovery.wal_bytes,
             took_ms: took.as_millis() as u64,
@@ -257,7 +256,7 @@ fn local_engine(member: &NodeContext, volume: &VolumeStatus) -> EngineReport {
         read_only: geometry.is_some_and(|geometry| geometry.read_only),
         sessions: volume.sessions as u64,
         in_flight: volume.in_flight as u64,
-        counters: Counters {
+        counters: IoCounters {
             reads: counters.reads,
             read_bytes: counters.read_bytes,
             writes: counters.writes,

@@ -216,6 +216,7 @@ impl RunningNode {
             heartbeat_ms: config.timing.heartbeat_ms,
             election_ms: config.timing.election_ms,
             voters: config.voters,
+            level_policy: config.level_policy,
             replace_after_ms: config.timing.replace_after_ms,
         };
         let meta = MetaGroup::open(meta, Arc::new(links.clone())).await?;
@@ -262,6 +263,15 @@ impl RunningNode {
         security::start(&member.security, config).await?;
         let (stopping, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
+        let enforce = crate::peer::enforce_level(identity.clone(), member.meta.clone());
+        let until = until_stopped(stopped.clone());
+        tasks.spawn(async move {
+            tokio::select! {
+                () = until => {}
+                () = enforce => {}
+            }
+            Ok(())
+        });
         let events = member.events.clone();
         let until = until_stopped(stopped.clone());
         tasks.spawn(async move {

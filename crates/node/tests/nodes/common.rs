@@ -44,6 +44,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         advertise: None,
         seeds: Vec::new(),
         bootstrap: holdfast_meta::BootstrapMode::Together,
+        level_policy: holdfast_meta::LevelPolicy::Auto,
         nbd: None,
         nbd_advertise: None,
         nbd_socket: None,

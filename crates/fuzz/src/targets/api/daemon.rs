@@ -226,6 +226,7 @@ impl ClusterApi for Daemon {
             node: NODE.to_string(),
             name: "node1".to_owned(),
             listeners: Vec::new(),
+            feature_level: None,
             cluster: Cluster { id: None, leader: None, term: 1, stale: None },
             nodes: Vec::new(),
             disks: Vec::new(),

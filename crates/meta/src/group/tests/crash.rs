@@ -13,7 +13,7 @@ fn host(dir: &std::path::Path) -> Host {
     let world = Arc::new(TestCluster::default());
     let mut host = Host::new(&world, 1);
     // Snapshots and purges come in between.
-    host.tuning = Tuning { snapshot_logs: 30, keep_logs: 5 };
+    host.tuning = Tuning { snapshot_logs: 30, keep_logs: 5, ..Tuning::default() };
     std::os::unix::fs::symlink(dir, host.dir.path().join("meta")).unwrap();
     host
 }

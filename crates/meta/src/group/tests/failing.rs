@@ -248,7 +248,7 @@ async fn who_missed_more_than_the_log_holds_gets_a_snapshot() {
     let mut hosts: Vec<Host> = (1..=3).map(|number| Host::new(&world, number)).collect();
     let seeds = seeds(&hosts);
     for host in &mut hosts {
-        host.tuning = Tuning { snapshot_logs: 20, keep_logs: 5 };
+        host.tuning = Tuning { snapshot_logs: 20, keep_logs: 5, ..Tuning::default() };
         host.go(&seeds).await;
     }
     for host in &hosts {

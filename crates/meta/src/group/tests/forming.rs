@@ -193,7 +193,7 @@ async fn clusters_do_not_mix() {
         assert!(error.contains("another cluster"), "{error}");
     }
     for garbage in [vec![], vec![1], vec![9, 9, 9], vec![1; 100]] {
-        let answer = hosts[0].group().handle(garbage).await;
+        let answer = hosts[0].group().handle(FeatureLevel::NEWEST, garbage).await;
         let answer: message::GroupResponse = message::decode(&answer).unwrap();
         assert!(matches!(answer, message::GroupResponse::Refused(_)), "{answer:?}");
     }

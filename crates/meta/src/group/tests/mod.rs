@@ -5,6 +5,7 @@ mod crash;
 mod disk_full;
 mod failing;
 mod forming;
+mod levels;
 mod moving;
 mod recovered;
 
@@ -25,6 +26,8 @@ struct TestCluster {
     cut: Mutex<BTreeSet<(String, String)>>,
     /// Answers from there are lost, but requests arrive.
     deaf: Mutex<BTreeSet<String>>,
+    /// Addresses whose hosts answer as a release of this level does.
+    releases: Mutex<BTreeMap<String, FeatureLevel>>,
 }
 
 impl TestCluster {
@@ -56,6 +59,7 @@ impl Transport for Link {
         &self,
         to: Option<NodeId>,
         address: &str,
+        _needs: FeatureLevel,
         request: Vec<u8>,
     ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         assert!(request.len() <= MESSAGE_BYTES_MAX);
@@ -74,7 +78,13 @@ impl Transport for Link {
             if to.is_some_and(|to| to != id) {
                 return Err(format!("node {id} answers there"));
             }
-            let answer = group.handle(request).await;
+            let level = |at: &str| {
+                world.releases.lock().unwrap().get(at).copied().unwrap_or(FeatureLevel::NEWEST)
+            };
+            if let Some(rejection) = levels::rejection(level(&to_address), &request) {
+                return Ok(rejection);
+            }
+            let answer = group.handle(level(&from).max(FeatureLevel::V2), request).await;
             let deaf = world.deaf.lock().unwrap().contains(&from);
             if deaf || !passes(&world, &to_address, &from) {
                 tokio::time::sleep(LONG).await;
@@ -94,6 +104,7 @@ struct Host {
     replace_after_ms: u64,
     seeds: Vec<String>,
     tuning: Tuning,
+    level_policy: LevelPolicy,
     group: Option<MetaGroup>,
 }
 
@@ -108,6 +119,7 @@ impl Host {
             replace_after_ms: u64::MAX,
             seeds: Vec::new(),
             tuning: Tuning::default(),
+            level_policy: LevelPolicy::Auto,
             group: None,
         }
     }
@@ -120,6 +132,7 @@ impl Host {
         let config = MetaConfig {
             only_joins: false,
             bootstrap_mode: crate::BootstrapMode::Together,
+            level_policy: self.level_policy,
             dir: self.dir.path().join("meta"),
             node: self.id,
             advertise: self.address.clone(),

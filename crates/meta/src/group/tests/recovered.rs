@@ -246,7 +246,8 @@ async fn raft_messages_of_the_old_group_are_refused() {
         message::GroupRequest::Join { address: "h2:1".to_owned() },
     ] {
         let envelope = message::Envelope { from, cluster, request };
-        let answer = hosts[0].group().handle(message::encode(&envelope)).await;
+        let answer =
+            hosts[0].group().handle(FeatureLevel::NEWEST, message::encode(&envelope)).await;
         let (said, answer) = Incarnation::strip_from(&answer).unwrap();
         let answer: message::GroupResponse = message::decode(answer).unwrap();
         assert_eq!(answer, message::GroupResponse::Refused(message::RefusalReason::Superseded));

@@ -2,7 +2,6 @@
 //! from the others, here or elsewhere.
 
 use super::Reconciler;
-use crate::cluster::feature_gates::all_support_repair;
 use holdfast_meta::{Command, ReplicaMember, Volume};
 
 impl Reconciler {
@@ -23,9 +22,6 @@ impl Reconciler {
             self.cluster.events.record(format!(
                 "volume {name}: a page of the map of this node's replica is damaged; {next}"
             ));
-        }
-        if all_support_repair(self.cluster.reports().await.values()).is_err() {
-            return true;
         }
         // Its engine has it leave the set first, as soon as that can do without it.
         if !volume.set.learners.iter().any(|learner| learner.replica == replica) {

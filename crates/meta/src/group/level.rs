@@ -1,0 +1,222 @@
+//! The cluster's feature level: checking it, raising it, and refusing older nodes (ADR 0046).
+//!
+//! Nodes report what they support in messages and never in the log, because an older node could not
+//! decode such an entry. The nodes that count are those in the catalogue and those in the Raft group.
+
+mod raise;
+mod survey;
+
+pub(super) use raise::Trigger;
+pub(crate) use survey::Support;
+pub use survey::{BlockReason, Blocker, LevelBlocked, LevelPolicy};
+
+use super::inner::GroupInner;
+use super::message::{GroupRequest, GroupResponse, RefusalReason};
+use super::network::NetworkContext;
+use super::{Incarnation, MetaError, ProposeError};
+use crate::{Catalogue, FeatureLevel};
+use holdfast_types::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use survey::Survey;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+/// How long a node may take to report; one that is up needs a round trip.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A refused node is logged again after this time.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Bounds the sets whose ids other processes choose: as many as a cluster has nodes.
+const REMEMBERED_MAX: usize = 1024;
+
+/// What this node knows about levels beside the catalogue. None of it is stored.
+#[derive(Default)]
+pub(crate) struct LevelState {
+    /// The level that each node reported last.
+    reported: Mutex<BTreeMap<NodeId, FeatureLevel>>,
+    /// Nodes that connected with the newest level while the cluster was being formed.
+    founders: Mutex<BTreeSet<NodeId>>,
+    /// When each refused node was last logged.
+    refused: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Joins hold it shared and a rise holds it exclusively, so that no node joins unsurveyed.
+    admission: tokio::sync::RwLock<()>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Fails if a later release has raised `catalogue` beyond what this one supports.
+pub(crate) fn check_supported(catalogue: &Catalogue) -> Result<(), MetaError> {
+    match catalogue.feature_level() {
+        level if level > FeatureLevel::NEWEST => Err(MetaError::LevelUnsupported(level)),
+        _ => Ok(()),
+    }
+}
+
+impl GroupInner {
+    /// The catalogue's level, or level 2 if this node has other evidence of it.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        let catalogue = self.catalogue.borrow().clone();
+        let level = catalogue.feature_level();
+        if level >= FeatureLevel::V2 || catalogue.cluster().is_none() {
+            return level;
+        }
+        // Release 0.1 cannot take part in a recovered group.
+        let recovered = *self.shared.incarnation.borrow() != Incarnation::FIRST;
+        let nodes = self.counted_nodes();
+        let reported = lock(&self.levels.reported);
+        let supports = |node| reported.get(node).is_some_and(|level| *level >= FeatureLevel::V2);
+        if recovered || nodes.keys().all(supports) { FeatureLevel::V2 } else { level }
+    }
+
+    /// Returns once the cluster is at `needed`. Every proposal passes through this check.
+    pub(crate) async fn require_level(
+        &self,
+        needed: FeatureLevel,
+        until: Instant,
+    ) -> Result<(), ProposeError> {
+        let is_reached = || self.feature_level() >= needed;
+        if is_reached() {
+            return Ok(());
+        }
+        // This node may lag behind the rise.
+        self.read_barrier(until.saturating_duration_since(Instant::now())).await?;
+        if is_reached() {
+            return Ok(());
+        }
+        let blockers = self.survey().await.blockers(needed, |_, _| false);
+        if is_reached() {
+            return Ok(());
+        }
+        if !blockers.is_empty() {
+            return Err(LevelBlocked { needed, current: self.feature_level(), blockers }.into());
+        }
+        let mut catalogue = self.catalogue.clone();
+        let risen = catalogue.wait_for(|catalogue| catalogue.feature_level() >= needed);
+        match timeout_at(until, risen).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(ProposeError::Unavailable(format!(
+                "the leader has not raised the feature level to {needed} yet"
+            ))),
+        }
+    }
+
+    /// See [`MetaGroup::level_blockers`](super::MetaGroup::level_blockers).
+    pub(crate) async fn level_blockers(&self) -> Vec<Blocker> {
+        match self.feature_level() < FeatureLevel::NEWEST {
+            true => self.survey().await.blockers(FeatureLevel::NEWEST, |_, _| false),
+            false => Vec::new(),
+        }
+    }
+
+    /// The address of every node that is registered or is a member of the Raft group.
+    fn counted_nodes(&self) -> BTreeMap<NodeId, String> {
+        let catalogue = self.catalogue.borrow().clone();
+        let registered = catalogue.nodes().map(|node| (node.id, node.peer.clone()));
+        let members = self.members().into_iter().filter(|(id, _)| !catalogue.was_removed(*id));
+        registered.chain(members).collect()
+    }
+
+    pub(super) fn own_support(&self) -> Support {
+        Support { level: FeatureLevel::NEWEST, policy: self.shared.config.level_policy }
+    }
+
+    /// Asks every node that counts what it supports now.
+    async fn survey(&self) -> Survey {
+        let nodes = self.counted_nodes();
+        let mut probes = JoinSet::new();
+        for (node, address) in nodes.clone().into_iter().filter(|(node, _)| *node != self.me()) {
+            let shared = self.shared.clone();
+            probes.spawn(async move { Some((node, shared.probe_support(node, &address).await?)) });
+        }
+        let mut answers = BTreeMap::from([(self.me(), self.own_support())]);
+        while let Some(answer) = probes.join_next().await {
+            answers.extend(answer.ok().flatten());
+        }
+        let catalogue = self.catalogue.borrow().clone();
+        let mut reported = lock(&self.levels.reported);
+        reported.extend(answers.iter().map(|(node, support)| (*node, support.level)));
+        reported.retain(|node, _| nodes.contains_key(node));
+        let entry = |node: NodeId| {
+            let name = catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone());
+            (node, (name, answers.get(&node).copied()))
+        };
+        Survey(nodes.keys().copied().map(entry).collect())
+    }
+
+    /// See [`MetaGroup::check_peer`](super::MetaGroup::check_peer).
+    pub(crate) fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), String> {
+        let catalogue = self.catalogue.borrow().clone();
+        if supported >= FeatureLevel::NEWEST {
+            if catalogue.cluster().is_none() {
+                let mut founders = lock(&self.levels.founders);
+                if founders.len() < REMEMBERED_MAX {
+                    founders.insert(node);
+                }
+            }
+            return Ok(());
+        }
+        let level = catalogue.feature_level();
+        if supported >= level {
+            return Ok(());
+        }
+        let name = catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone());
+        let reason = format!(
+            "the cluster is at feature level {level}, and node {name} runs an older release that \
+             does not support it; upgrade that node to holdfast {}",
+            env!("CARGO_PKG_VERSION")
+        );
+        let mut refused = lock(&self.levels.refused);
+        refused.retain(|_, logged| logged.elapsed() < REFUSAL_LOG_INTERVAL);
+        if refused.len() < REMEMBERED_MAX && !refused.contains_key(&node) {
+            refused.insert(node, Instant::now());
+            tracing::warn!(%node, reason, "refused a node");
+        }
+        Err(reason)
+    }
+
+    /// Admits a node to the Raft group, unless its release is too old.
+    pub(super) async fn admit_if_supported(
+        &self,
+        node: NodeId,
+        mut supported: FeatureLevel,
+        address: String,
+    ) -> GroupResponse {
+        if !self.leads() || self.members().contains_key(&node) {
+            return self.admit_learner(node, address).await;
+        }
+        // The handshake does not distinguish release 0.1 from 0.2.
+        if supported <= FeatureLevel::V2 {
+            let Some(support) = self.shared.probe_support(node, &address).await else {
+                return GroupResponse::Unsure(format!("the leader cannot reach {address}"));
+            };
+            supported = support.level;
+            lock(&self.levels.reported).insert(node, supported);
+        }
+        let _no_rise = self.levels.admission.read().await;
+        match self.check_peer(node, supported) {
+            Ok(()) => self.admit_learner(node, address).await,
+            Err(reason) => GroupResponse::Refused(RefusalReason::Stopped(reason)),
+        }
+    }
+}
+
+impl NetworkContext {
+    /// What a node supports, or `None` if it does not answer. Releases 0.1 and 0.2 cannot report
+    /// that, so they are recognised by the requests that they reject.
+    async fn probe_support(&self, node: NodeId, address: &str) -> Option<Support> {
+        let released = |level| Some(Support { level, policy: LevelPolicy::Auto });
+        match self.ask(Some(node), address, GroupRequest::Support, PROBE_TIMEOUT).await {
+            Ok(GroupResponse::Support(support)) => return Some(support),
+            Err(error) if error.is_not_understood() => {}
+            _ => return None,
+        }
+        match self.ask(Some(node), address, GroupRequest::Process, PROBE_TIMEOUT).await {
+            Ok(GroupResponse::Process { .. }) => released(FeatureLevel::V2),
+            Err(error) if error.is_not_understood() => released(FeatureLevel::V1),
+            _ => None,
+        }
+    }
+}

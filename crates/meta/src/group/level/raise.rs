@@ -1,0 +1,114 @@
+//! Raising the level. Only the leader does, directly after a survey that every node has answered:
+//! an earlier report proves nothing, because its node may have been downgraded since.
+
+use super::{BlockReason, LevelBlocked, Survey, lock};
+use crate::group::handle::LEADER_TIMEOUT;
+use crate::group::inner::GroupInner;
+use crate::group::message::GroupResponse;
+use crate::raft::{Proposal, RequestId};
+use crate::{Command, FeatureLevel};
+use holdfast_types::NodeId;
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Between two surveys while the cluster is below the newest level.
+const SURVEY_INTERVAL_MS: u64 = 1000;
+
+/// Why the leader tries to raise the level.
+pub(crate) enum Trigger {
+    /// The periodic attempt, which respects the manual policy.
+    Timer,
+    /// The cluster is new, so there is no release to go back to.
+    Formation,
+    /// An operator's command. The nodes in `without` need not answer.
+    Operator { without: BTreeSet<NodeId> },
+}
+
+impl GroupInner {
+    /// Runs on every node until the group stops.
+    pub(crate) async fn run_level_controller(self: Arc<Self>) {
+        let mut seen = self.catalogue.borrow().feature_level();
+        while !self.pause(SURVEY_INTERVAL_MS).await {
+            let catalogue = self.catalogue.borrow().clone();
+            let level = catalogue.feature_level();
+            if level > std::mem::replace(&mut seen, level).max(FeatureLevel::V2) {
+                // An older release names the snapshot's version when it refuses this store, but would
+                // report the log entry as damage. A failure here has stopped Raft, which is logged.
+                let _ = self.raft.trigger().snapshot().await;
+            }
+            if level >= FeatureLevel::NEWEST || catalogue.cluster().is_none() {
+                continue;
+            }
+            if self.leads() {
+                let answer = self.raise_level_here(Trigger::Timer).await;
+                tracing::trace!(?answer, "tried to raise the feature level");
+            } else if level < FeatureLevel::V2 {
+                // Each node needs its own evidence of level 2, also for when another one goes down.
+                self.survey().await;
+            }
+        }
+    }
+
+    /// Raises the level as far as all nodes support, if this node leads.
+    pub(crate) async fn raise_level_here(&self, trigger: Trigger) -> GroupResponse {
+        let term = self.metrics().current_term;
+        // A new leader's catalogue may lack registered nodes, or even the cluster's id.
+        let index = match self.read_point_here(LEADER_TIMEOUT).await {
+            GroupResponse::ReadPoint { index } => index,
+            other => return other,
+        };
+        if !self.wait_applied(index, tokio::time::Instant::now() + LEADER_TIMEOUT).await {
+            return GroupResponse::Unsure("the leader has not applied its log yet".to_owned());
+        }
+        let catalogue = self.catalogue.borrow().clone();
+        let current = catalogue.feature_level();
+        let is_formed = matches!(trigger, Trigger::Formation) && catalogue.cluster().is_some();
+        if current >= FeatureLevel::NEWEST || is_formed {
+            return GroupResponse::LevelRaised { index };
+        }
+        let survey = match self.check_raise(&trigger).await {
+            Ok(survey) => survey,
+            Err(blocked) => return GroupResponse::LevelBlocked(blocked),
+        };
+
+        // Only the leader admits nodes, and the term shows that no other node has led meanwhile.
+        let _no_joins = self.levels.admission.write().await;
+        let all_surveyed = self.counted_nodes().keys().all(|node| survey.0.contains_key(node));
+        if !all_surveyed || self.metrics().current_term != term {
+            return GroupResponse::Unsure(
+                "the metadata group changed during the survey".to_owned(),
+            );
+        }
+        let (level, since) = (survey.common_level(), *self.applied.borrow());
+        let command = Command::RaiseFeatureLevel { level };
+        let proposal = Proposal { request: RequestId::random(), since, command };
+        match self.propose_here(proposal, LEADER_TIMEOUT).await {
+            GroupResponse::Proposed { index, .. } => {
+                if catalogue.cluster().is_some() {
+                    tracing::info!(%level, "raised the feature level; older releases are refused from now on");
+                }
+                GroupResponse::LevelRaised { index }
+            }
+            other => other,
+        }
+    }
+
+    /// Surveys all nodes, and fails if any of them keeps the cluster from the next level.
+    pub(crate) async fn check_raise(&self, trigger: &Trigger) -> Result<Survey, LevelBlocked> {
+        let survey = self.survey().await;
+        let current = self.feature_level();
+        let is_waived = |node, reason| match (trigger, reason) {
+            (Trigger::Timer, _) | (_, BlockReason::Older(_)) => false,
+            (_, BlockReason::Manual) => true,
+            (Trigger::Operator { without }, BlockReason::Unreachable) => without.contains(&node),
+            (Trigger::Formation, BlockReason::Unreachable) => {
+                lock(&self.levels.founders).contains(&node)
+            }
+        };
+        let needed = FeatureLevel::new(current.get().saturating_add(1)).max(FeatureLevel::V3);
+        let blockers = survey.blockers(needed, is_waived);
+        match blockers.is_empty() || current >= FeatureLevel::NEWEST {
+            true => Ok(survey),
+            false => Err(LevelBlocked { needed, current, blockers }),
+        }
+    }
+}

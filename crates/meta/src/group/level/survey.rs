@@ -1,0 +1,122 @@
+//! What each node supports, and which nodes keep the cluster from a level.
+
+use crate::FeatureLevel;
+use holdfast_types::NodeId;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt};
+
+/// How many nodes a message names before it only counts the others.
+const NAMED_MAX: usize = 8;
+
+/// When the feature level rises.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LevelPolicy {
+    /// As soon as every node supports the higher level.
+    #[default]
+    Auto,
+    /// Only on an operator's command. One node with this policy holds back the whole cluster.
+    Manual,
+}
+
+/// What a node reports about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Support {
+    /// The highest level that its release supports.
+    pub(crate) level: FeatureLevel,
+    pub(crate) policy: LevelPolicy,
+}
+
+/// Why a node keeps the cluster from a level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BlockReason {
+    /// Its release supports no higher level than this.
+    Older(FeatureLevel),
+    /// It does not answer, so it may run any release.
+    Unreachable,
+    /// It has the [manual policy](LevelPolicy::Manual).
+    Manual,
+}
+
+/// A node that keeps the cluster from a level.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blocker {
+    /// The node's id.
+    pub node: NodeId,
+    /// Its name, or its id if it has joined the Raft group and has not registered.
+    pub name: String,
+    /// Why it blocks the level.
+    pub reason: BlockReason,
+}
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        match self.reason {
+            BlockReason::Older(level) => write!(f, "{name} supports only level {level}"),
+            BlockReason::Unreachable => write!(f, "{name} does not answer"),
+            BlockReason::Manual => write!(f, "{name} runs with --feature-level manual"),
+        }
+    }
+}
+
+/// The cluster has not reached a level, because of these nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub struct LevelBlocked {
+    /// The level that is needed.
+    pub needed: FeatureLevel,
+    /// The cluster's level.
+    pub current: FeatureLevel,
+    /// The nodes that have to change first.
+    pub blockers: Vec<Blocker>,
+}
+
+impl fmt::Display for LevelBlocked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { needed, current, blockers } = self;
+        let named: Vec<_> = blockers.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+        let named = named.join(", ");
+        write!(
+            f,
+            "feature level {needed} is required, but the cluster is at level {current}: {named}"
+        )?;
+        match blockers.len().saturating_sub(NAMED_MAX) {
+            0 => Ok(()),
+            more => write!(f, " (and {more} more nodes)"),
+        }
+    }
+}
+
+/// The name and the answer of every node that counts, from one round of requests.
+#[derive(Debug, Default)]
+pub(crate) struct Survey(pub(super) BTreeMap<NodeId, (String, Option<Support>)>);
+
+impl Survey {
+    /// The nodes that keep the cluster from `level`. Those that `is_waived` accepts do not count.
+    pub(super) fn blockers(
+        &self,
+        level: FeatureLevel,
+        is_waived: impl Fn(NodeId, BlockReason) -> bool,
+    ) -> Vec<Blocker> {
+        let blocker = |(&node, (name, support)): (&NodeId, &(String, Option<Support>))| {
+            let reason = match support {
+                None => BlockReason::Unreachable,
+                Some(support) if support.level < level => BlockReason::Older(support.level),
+                // Level 2 is not stored, so no command raises it.
+                Some(Support { policy: LevelPolicy::Manual, .. }) if level > FeatureLevel::V2 => {
+                    BlockReason::Manual
+                }
+                Some(_) => return None,
+            };
+            (!is_waived(node, reason)).then(|| Blocker { node, name: name.clone(), reason })
+        };
+        let mut blockers: Vec<_> = self.0.iter().filter_map(blocker).collect();
+        blockers.sort_by(|a, b| a.name.cmp(&b.name));
+        blockers
+    }
+
+    /// The highest level that this release and all nodes that answered support.
+    pub(super) fn common_level(&self) -> FeatureLevel {
+        let levels = self.0.values().filter_map(|(_, support)| Some(support.as_ref()?.level));
+        levels.fold(FeatureLevel::NEWEST, Ord::min)
+    }
+}

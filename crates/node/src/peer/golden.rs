@@ -1,0 +1,191 @@
+//! Pins the bytes of every query and response. A released line of the file must never change.
+
+use super::query::{decode_response, encode_query, encode_response};
+use super::*;
+use crate::storage::space::SpaceReport;
+use holdfast_meta::LabelReport;
+use holdfast_types::{DiskId, Epoch, Generation, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
+
+const VOLUME: VolumeId = VolumeId::from_u128(0x11);
+const REPLICA: ReplicaId = ReplicaId::from_u128(0x22);
+const DISK: DiskId = DiskId::from_u128(0x33);
+const HISTORY: HistoryId = HistoryId::from_u128(0x44);
+
+fn queries() -> Vec<PeerQuery> {
+    let (volume, replica) = (VOLUME, REPLICA);
+    vec![
+        PeerQuery::Report,
+        PeerQuery::Hold { volume, replica, elapsed_ms: 1 },
+        PeerQuery::Release { volume, replica },
+        PeerQuery::Digest { volume, replica, at: Lsn::new(1), from: SlotNo::new(2), count: 3 },
+        PeerQuery::Usage { volume },
+        PeerQuery::Scrub { volume, begin: true },
+        PeerQuery::Events { since_ms: 1 },
+        PeerQuery::RebuildProgress { volume },
+        PeerQuery::SurvivingState { volume, replica },
+        PeerQuery::MetadataFault,
+        PeerQuery::Portal,
+        PeerQuery::Orphans,
+        PeerQuery::Space,
+        PeerQuery::CatchUp,
+        PeerQuery::Exposure,
+        PeerQuery::Audit { since_ms: 1 },
+        PeerQuery::CanUnwrapKey { volume, wrapped: "a".into() },
+        PeerQuery::Clock,
+        PeerQuery::RemoveDisk { disk: DISK },
+    ]
+}
+
+fn replica_report() -> ReplicaReport {
+    let [last, commit, applied, fetched] = [2, 3, 4, 5].map(Lsn::new);
+    let (volume, replica, disk) = (VOLUME, REPLICA, DISK);
+    ReplicaReport {
+        volume,
+        replica,
+        disk,
+        blocks: 1,
+        last,
+        commit,
+        applied,
+        fetched,
+        suspect: true,
+    }
+}
+
+fn node_report() -> NodeReport {
+    let disk = DiskReport {
+        disk: DISK,
+        path: "b".into(),
+        capacity_bytes: 1,
+        backend: "c".into(),
+        free_bytes: 2,
+        wal_free_bytes: 3,
+        failure: Some("d".into()),
+        recovery: RecoveryReport {
+            records: 4,
+            wal_bytes: 5,
+            took_ms: 6,
+            end: "e".into(),
+            suspect: true,
+        },
+    };
+    let node = NodeId::from_u128(0x55);
+    let engine = EngineReport {
+        volume: VOLUME,
+        state: "f".into(),
+        serving: true,
+        epoch: Epoch::new(1),
+        generation: Generation::new(2),
+        commit: Lsn::new(3),
+        last: Lsn::new(4),
+        size_bytes: 5,
+        read_only: false,
+        sessions: 6,
+        in_flight: 7,
+        counters: IoCounters {
+            reads: 8,
+            read_bytes: 9,
+            writes: 10,
+            write_bytes: 11,
+            discards: 12,
+            flushes: 13,
+            errors: 14,
+        },
+        members: vec![MemberReport {
+            replica: REPLICA,
+            node,
+            state: "g".into(),
+            matched: Lsn::new(15),
+        }],
+    };
+    NodeReport {
+        version: "a".into(),
+        disks: vec![disk],
+        engines: vec![engine],
+        replicas: vec![replica_report()],
+        waiting: vec![(VOLUME, "h".into())],
+    }
+}
+
+fn responses() -> Vec<PeerResponse> {
+    let end = |epoch, lsn| LogEnd { epoch: Epoch::new(epoch), lsn: Lsn::new(lsn) };
+    let client = ClientReport { machine: "a".into(), connected_s: 1, connections: 2 };
+    let label = LabelReport {
+        volume: VOLUME,
+        replica: REPLICA,
+        history: HISTORY,
+        promised: Epoch::new(1),
+        blocks: 2,
+        replica_label: None,
+    };
+    vec![
+        PeerResponse::Report(Box::new(node_report())),
+        PeerResponse::Held(replica_report()),
+        PeerResponse::Done,
+        PeerResponse::Digest(vec![SlotChecksums { slot: SlotNo::new(1), mask: 2, crcs: vec![3] }]),
+        PeerResponse::Corrupt(1),
+        PeerResponse::Failed("a".into()),
+        PeerResponse::Usage(UsageReport { clients: vec![client], notes: vec!["b".into()] }),
+        PeerResponse::Scrub(ScrubRecord {
+            at_s: 1,
+            blocks: 2,
+            repaired: 3,
+            different: 4,
+            percent: Some(5),
+        }),
+        PeerResponse::Events(vec![LocalEvent { number: 1, at_ms: 2, what: "a".into() }]),
+        PeerResponse::RebuildProgress(Some(RebuildReport {
+            slots_done: 1,
+            slots_total: 2,
+            bytes: 3,
+            elapsed_ms: 4,
+        })),
+        PeerResponse::SurvivingState(SurvivingState {
+            history: HISTORY,
+            last: end(1, 2),
+            recoverable: end(3, 4),
+            commit: Lsn::new(5),
+            damaged: true,
+            mixed: false,
+        }),
+        PeerResponse::MetadataFault(Some("a".into())),
+        PeerResponse::Portal("a".into()),
+        PeerResponse::Space(vec![SpaceReport {
+            disk: DISK,
+            used_bytes: 1,
+            free_bytes: 2,
+            replicas: vec![(REPLICA, 3)],
+        }]),
+        PeerResponse::Orphans(vec![OrphanReplica { disk: DISK, label }]),
+        PeerResponse::Exposure(vec!["a".into()]),
+        PeerResponse::Audit(vec![AuditRecord {
+            at: "a".into(),
+            at_ms: 1,
+            node: "b".into(),
+            number: 2,
+            who: "c".into(),
+            from: "d".into(),
+            what: "e".into(),
+            outcome: "f".into(),
+        }]),
+        PeerResponse::Clock(1),
+    ]
+}
+
+#[test]
+fn the_bytes_of_queries_and_responses_are_pinned() {
+    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let mut text = String::new();
+    for query in queries() {
+        text += &format!("query level {} {}\n", query.minimum_level(), hex(encode_query(&query)));
+    }
+    for response in responses() {
+        let bytes = encode_response(&response);
+        if !matches!(response, PeerResponse::Failed(_)) {
+            assert_eq!(decode_response(&bytes), Ok(response));
+        }
+        text += &format!("response {}\n", hex(bytes));
+    }
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/queries.hex");
+    assert_eq!(text, std::fs::read_to_string(golden).unwrap(), "only add lines:\n{text}");
+}

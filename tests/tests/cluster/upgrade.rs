@@ -1,0 +1,210 @@
+//! Rolling upgrades and downgrades between the real previous release and this one, under the
+//! verifying client. `tests/upgrade` builds that release and runs these tests.
+
+use crate::BYTES;
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
+use holdfast_tests::verify::faults::OPERATIONS_MIN;
+use holdfast_tests::verify::{Client, Load};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// What a node is started with.
+#[derive(Clone, Copy, Debug)]
+enum Release {
+    Previous,
+    /// This release, with this value of `--feature-level`.
+    Current(&'static str),
+}
+
+const MANUAL: Release = Release::Current("manual");
+
+fn start(cluster: &Cluster, node: usize, release: Release) {
+    let started = match release {
+        Release::Previous => {
+            let program = std::env::var_os("HOLDFAST_PREVIOUS_BIN").expect("run tests/upgrade");
+            cluster.set_program(node, Some(PathBuf::from(program)));
+            cluster.start(node)
+        }
+        Release::Current(policy) => {
+            cluster.set_program(node, None);
+            cluster.start_with(node, &["--feature-level".into(), policy.into()])
+        }
+    };
+    started.unwrap();
+}
+
+/// Restarts a node, and waits as docs/upgrading.md says.
+fn replace(cluster: &Cluster, node: usize, release: Release) {
+    cluster.stop(node).unwrap();
+    start(cluster, node, release);
+    cluster.wait_formed().unwrap();
+    cluster.wait_healthy(node).unwrap();
+}
+
+fn level(cluster: &Cluster, node: usize) -> Value {
+    cluster.json(node, &["status"]).unwrap()["feature_level"]["current"].clone()
+}
+
+/// Asserts that a command fails, and that its error contains `cause`.
+fn assert_refused(cluster: &Cluster, node: usize, args: &[&str], cause: &str) {
+    let output = cluster.try_cli(node, args).unwrap();
+    assert!(output.code != 0 && output.err.contains(cause), "{args:?}: {}", output.err);
+    println!("    {}", output.err.lines().next().unwrap());
+}
+
+fn wait_logged(cluster: &Cluster, nodes: &[usize], text: &str) {
+    let deadline = Instant::now() + COME_UP_MAX;
+    loop {
+        for &node in nodes {
+            if let Some(line) = cluster.log(node).lines().find(|line| line.contains(text)) {
+                return println!("    {}: {line}", cluster.name(node));
+            }
+        }
+        assert!(Instant::now() < deadline, "{nodes:?} did not log {text}\n{}", cluster.logs());
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Creates and attaches a volume through `node`.
+fn add_volume(cluster: &Cluster, node: usize, name: &str) {
+    cluster.cli(node, &["volume", "create", name, "--size", "8MiB", "--replicas", "3"]).unwrap();
+    cluster.cli(node, &["volume", "attach", name, "--node", cluster.name(node)]).unwrap();
+}
+
+fn wait_follows(cluster: &Cluster, node: usize, volume: &str) {
+    let serves = |volume: &Value| volume["state"] == "serving";
+    cluster
+        .wait(node, &["volume", "show", volume], COME_UP_MAX, "a served volume", serves)
+        .unwrap();
+}
+
+fn first_disk(cluster: &Cluster) -> String {
+    cluster.json(1, &["status"]).unwrap()["disks"][0]["id"].as_str().unwrap().to_owned()
+}
+
+type Step = (&'static str, fn(&Cluster));
+
+/// Forms a cluster of the previous release and takes the steps under load. After each step the
+/// whole volume is read and checked, and its replicas are compared.
+fn run(setup: Setup, steps: &[Step]) {
+    let dir = tempfile::Builder::new().prefix("holdfast-upgrade-").tempdir().unwrap();
+    let cluster = Arc::new(Cluster::prepare(dir.path(), setup).unwrap());
+    let start_previous = |node| {
+        start(&cluster, node, Release::Previous);
+        Ok(())
+    };
+    cluster.bootstrap(start_previous).unwrap();
+    cluster.create_volume(&["--size", &BYTES.to_string()]).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio::task::LocalSet::new().block_on(&runtime, async {
+        let client = Client::new(Load { moves: true, ..Load::default() });
+        for &(what, step) in steps {
+            println!("{what}");
+            client.serve(cluster.target(0));
+            let stepping = cluster.clone();
+            tokio::task::spawn_blocking(move || step(&stepping)).await.unwrap();
+            assert!(client.answers(OPERATIONS_MIN, COME_UP_MAX).await, "{}", cluster.logs());
+            client.pause().await;
+            let blocks = cluster.identical(0).unwrap();
+            assert!(client.sweep(&cluster.target(0)).await, "{}", cluster.logs());
+            let report = client.report();
+            report.verdict(OPERATIONS_MIN).unwrap();
+            let operations = report.operations();
+            println!("    ok: {operations} operations verified, {blocks} blocks identical");
+        }
+        println!("{}", client.report());
+    });
+}
+
+const THERE_AND_BACK: &[Step] = &[
+    ("upgrade node2", |cluster| {
+        replace(cluster, 1, MANUAL);
+        assert_eq!(level(cluster, 1), 2);
+        let drain = ["disk", "drain", &first_disk(cluster)];
+        assert_refused(cluster, 1, &drain, "node3 supports only level 2");
+    }),
+    ("keep the features of 0.2 while the old node3 is down", |cluster| {
+        cluster.kill(2).unwrap();
+        cluster.cli(1, &["node", "cordon", "node2"]).unwrap();
+        cluster.cli(1, &["node", "uncordon", "node2"]).unwrap();
+        add_volume(cluster, 1, "away");
+        let drain = ["disk", "drain", &first_disk(cluster)];
+        assert_refused(cluster, 1, &drain, "node3 does not answer");
+        start(cluster, 2, Release::Previous);
+        wait_follows(cluster, 2, "away");
+    }),
+    ("upgrade node1 and node3, and stay at level 2", |cluster| {
+        replace(cluster, 0, MANUAL);
+        replace(cluster, 2, MANUAL);
+        add_volume(cluster, 2, "upgraded");
+        if cluster.json(0, &["status"]).unwrap()["security"]["secure"] == true {
+            // Erasing a key makes each node write a snapshot, which the previous release must read.
+            cluster.cli(0, &["volume", "create", "key", "--size", "8MiB", "--encrypted"]).unwrap();
+            cluster.cli(0, &["volume", "delete", "key", "--yes"]).unwrap();
+        }
+        let drain = ["disk", "drain", &first_disk(cluster)];
+        assert_refused(cluster, 1, &drain, "--feature-level manual");
+        assert_eq!(level(cluster, 0), 2);
+    }),
+    ("downgrade every node", |cluster| {
+        (0..3).for_each(|node| replace(cluster, node, Release::Previous));
+        (0..3).for_each(|node| wait_follows(cluster, node, "upgraded"));
+    }),
+    ("upgrade node1 and node2 again", |cluster| {
+        (0..2).for_each(|node| replace(cluster, node, MANUAL));
+        assert_refused(cluster, 0, &["cluster", "raise-level"], "node3 supports only level 2");
+    }),
+    ("raise the level without node3, which is refused until it is upgraded", |cluster| {
+        cluster.stop(2).unwrap();
+        assert_refused(cluster, 0, &["cluster", "raise-level"], "node3 does not answer");
+        cluster.cli(0, &["cluster", "raise-level", "--without", "node3"]).unwrap();
+        assert_eq!(level(cluster, 0), 3);
+        start(cluster, 2, Release::Previous);
+        wait_logged(cluster, &[0, 1], "node node3 runs an older release");
+        wait_logged(cluster, &[2], "node node3 runs an older release");
+        replace(cluster, 2, MANUAL);
+        assert_eq!(level(cluster, 2), 3);
+    }),
+];
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn a_cluster_is_upgraded_downgraded_and_raised_on_command() {
+    run(Setup::three(), THERE_AND_BACK);
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn a_secure_cluster_is_upgraded_downgraded_and_raised_on_command() {
+    run(Setup { secure: true, first_address: 3, ..Setup::three() }, THERE_AND_BACK);
+}
+
+#[test]
+#[ignore = "needs the previous release: run tests/upgrade"]
+fn the_level_rises_with_the_last_node_and_rules_out_a_downgrade() {
+    const AUTO: Release = Release::Current("auto");
+    let steps: &[Step] = &[
+        ("upgrade node1 and node2", |cluster| {
+            (0..2).for_each(|node| replace(cluster, node, AUTO));
+            assert_eq!(level(cluster, 0), 2);
+        }),
+        ("upgrade node3, which raises the level", |cluster| {
+            replace(cluster, 2, AUTO);
+            let risen = |status: &Value| status["feature_level"]["current"] == 3;
+            cluster.wait(2, &["status"], COME_UP_MAX, "level 3", risen).unwrap();
+            cluster
+                .cli(0, &["volume", "attach", VOLUME, "--node", "node2", "--read-only"])
+                .unwrap();
+        }),
+        ("the previous release refuses the metadata of node3", |cluster| {
+            cluster.stop(2).unwrap();
+            start(cluster, 2, Release::Previous);
+            wait_logged(cluster, &[2], "upgrade holdfast");
+            start(cluster, 2, AUTO);
+            cluster.wait_formed().unwrap();
+        }),
+    ];
+    run(Setup { first_address: 6, ..Setup::three() }, steps);
+}
