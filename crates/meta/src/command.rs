@@ -383,4 +383,13 @@ pub enum Command {
         /// The attachment number that the proposer believes to be current.
         attachment: AttachmentNo,
     },
+    /// Creates a volume that has fewer members than replicas. The repair controller adds the others.
+    CreateDegraded {
+        /// The volume. Its epoch, attachment, phase and learners are ignored.
+        volume: Box<VolumeSummary>,
+        /// Where its replicas may be.
+        rules: PlacementRules,
+        /// Its wrapped key, if it is encrypted.
+        wrapped: Option<String>,
+    },
 }

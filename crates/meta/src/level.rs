@@ -97,9 +97,10 @@ impl Command {
             | Self::Change { .. }
             | Self::KeepLocal { .. }
             | Self::Security(_) => FeatureLevel::V2,
-            Self::AttachReader { .. } | Self::DrainDisk { .. } | Self::MoveWithinNode { .. } => {
-                FeatureLevel::V3
-            }
+            Self::AttachReader { .. }
+            | Self::CreateDegraded { .. }
+            | Self::DrainDisk { .. }
+            | Self::MoveWithinNode { .. } => FeatureLevel::V3,
             // An ordinary proposal therefore cannot raise the level.
             Self::RaiseFeatureLevel { level } => FeatureLevel::V3.max(*level),
         }

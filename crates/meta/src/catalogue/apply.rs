@@ -18,7 +18,9 @@ impl Catalogue {
         self.check_growth(command, &next)?;
         // The released snapshot formats would lose whatever a newer command has stored.
         let level = command.minimum_level();
-        if level >= FeatureLevel::V3 && level > next.cluster.stored_level {
+        // Release 0.2 lets users choose any tag, so a tag proves nothing about the level.
+        let is_newer = level >= FeatureLevel::V3 && !matches!(command, Command::ChangeTags { .. });
+        if is_newer && level > next.cluster.stored_level {
             next.cluster_mut().stored_level = level;
         }
         *self = next;
@@ -106,6 +108,9 @@ impl Catalogue {
             Command::ChangeTags { owner, add, remove } => self.change_tags(*owner, add, remove),
             Command::CreateWithPlacement { volume, rules } => {
                 self.create_volume(volume, rules, None)
+            }
+            Command::CreateDegraded { volume, rules, wrapped } => {
+                self.create_degraded(volume, rules, wrapped.clone())
             }
             Command::SetPlacementRules { volume, rules } => {
                 self.set_placement_rules(*volume, rules)

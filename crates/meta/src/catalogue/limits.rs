@@ -46,6 +46,7 @@ impl Catalogue {
             Command::PutDisk(_)
                 | Command::CreateVolume { .. }
                 | Command::CreateWithPlacement { .. }
+                | Command::CreateDegraded { .. }
                 | Command::Security(SecurityChange::CreateEncrypted { .. })
                 | Command::DeclareTags { .. }
                 | Command::ChangeTags { .. }

@@ -124,7 +124,7 @@ impl Catalogue {
     }
 }
 
-fn check_wrapped(wrapped: &str) -> Result<(), Rejected> {
+pub(super) fn check_wrapped(wrapped: &str) -> Result<(), Rejected> {
     match wrapped.len() {
         1..=WRAPPED_BYTES_MAX => Ok(()),
         _ => Err(Rejected::Text(format!("a wrapped key must have 1 to {WRAPPED_BYTES_MAX} bytes"))),

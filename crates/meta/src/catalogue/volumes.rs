@@ -41,6 +41,20 @@ impl Catalogue {
         Ok(self.store(volume))
     }
 
+    /// Creates a volume from the members that `wanted` has, and gives it its full replica counts.
+    pub(super) fn create_degraded(
+        &mut self,
+        wanted: &VolumeSummary,
+        rules: &PlacementRules,
+        wrapped_key: Option<String>,
+    ) -> Result<CommandOutcome, Rejected> {
+        wrapped_key.as_deref().map(super::security::check_wrapped).transpose()?;
+        let replicas = wanted.set.members.len().min(usize::from(wanted.replicas)) as u8;
+        let first = VolumeSummary { replicas, min_replicas: 1, ..wanted.clone() };
+        self.create_volume(&first, rules, wrapped_key)?;
+        self.set_replicas(wanted.id, wanted.replicas, wanted.min_replicas)
+    }
+
     /// Checks that the catalogue has room for another volume.
     ///
     /// # Errors

@@ -51,8 +51,8 @@ pub(super) fn degraded(
 
 /// Raises the count of a volume that was just created with fewer replicas.
 ///
-/// Released nodes refuse to create a volume with missing members, so this takes a second command. A task of its
-/// own repeats it until the group answers, even if the client disconnects.
+/// Below feature level 3, a volume cannot be created with missing members, so this takes a second
+/// command. A task of its own repeats it until the group answers, even if the client disconnects.
 pub(super) async fn raise(
     member: &NodeContext,
     volume: VolumeId,

@@ -10,8 +10,9 @@ use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
-    Catalogue, Command, Disk, LifecyclePhase, PlacementRules, ProposeError, Rejected, ReplicaSet,
-    SchedulingState, SecurityChange, Volume, VolumeChange, VolumeName, VolumeSummary, placement,
+    Catalogue, Command, Disk, FeatureLevel, LifecyclePhase, PlacementRules, ProposeError, Rejected,
+    ReplicaSet, SchedulingState, SecurityChange, Volume, VolumeChange, VolumeName, VolumeSummary,
+    placement,
 };
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, VolumeId};
 use std::{
@@ -75,8 +76,11 @@ pub(crate) async fn create(
     } else {
         create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted))
     };
+    // Level 1 cannot add replicas later, so the volume keeps the count that it starts with.
+    let cannot_grow = replicas < wanted && member.meta.feature_level() < FeatureLevel::V2;
+    let wanted = if cannot_grow && create.replicas.is_none() { replicas } else { wanted };
     if replicas < wanted {
-        errors::require_level(member, holdfast_meta::FeatureLevel::V2).await?;
+        errors::require_level(member, FeatureLevel::V2).await?;
     }
     let request = request(replicas);
     let near = create.near.as_deref().and_then(|near| errors::node(member, Some(near)).ok());
@@ -104,8 +108,11 @@ pub(crate) async fn create(
         logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
     // The catalogue refuses a minimum above the count.
     let min_replicas = if least <= wanted { least.min(replicas) } else { least };
-    let command = if rules == PlacementRules::default() && !create.encrypted {
-        // Earlier releases know this one.
+    // Writes would wait for a minimum that the cluster is too small to meet.
+    let least = if may_degrade { min_replicas } else { least };
+    let is_atomic = replicas < wanted && member.meta.feature_level() >= FeatureLevel::V3;
+    let command = if rules == PlacementRules::default() && !create.encrypted && !is_atomic {
+        // This command works at every feature level.
         Command::CreateVolume {
             volume,
             name,
@@ -130,14 +137,22 @@ pub(crate) async fn create(
             min_replicas,
             phase: LifecyclePhase::Active,
         };
-        let (volume, rules) = (Box::new(new), rules.clone());
-        if create.encrypted {
-            let wrapped = volume_keys::generate(&member.security, volume.id).await;
-            let wrapped = wrapped
-                .map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
-            Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped })
-        } else {
-            Command::CreateWithPlacement { volume, rules }
+        let wrapped = match create.encrypted {
+            true => volume_keys::generate(&member.security, volume).await.map(Some),
+            false => Ok(None),
+        };
+        let wrapped =
+            wrapped.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
+        let (mut volume, rules) = (Box::new(new), rules.clone());
+        match wrapped {
+            wrapped if is_atomic => {
+                (volume.replicas, volume.min_replicas) = (wanted, least);
+                Command::CreateDegraded { volume, rules, wrapped }
+            }
+            Some(wrapped) => {
+                Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped })
+            }
+            None => Command::CreateWithPlacement { volume, rules },
         }
     };
     match member.propose(command).await {
@@ -154,9 +169,9 @@ pub(crate) async fn create(
     };
     let mut degraded = None;
     if replicas < wanted {
-        // Writes would wait for a minimum that the cluster is too small to meet.
-        let least = if may_degrade { min_replicas } else { least };
-        default_replicas::raise(member, volume, wanted, least).await?;
+        if !is_atomic {
+            default_replicas::raise(member, volume, wanted, least).await?;
+        }
         degraded = Some(format!(
             "the volume starts degraded, with {replicas} of {wanted} replicas, because too few nodes \
              accept replicas now; the rest is built when more nodes do"

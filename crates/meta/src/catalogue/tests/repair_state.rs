@@ -144,3 +144,21 @@ fn a_replica_that_was_gone_is_deleted_again_when_it_is_suspect_or_in_the_way() {
     let unknown = (VolumeId::from_u128(77), replica(4));
     assert_eq!(catalogue.reappeared_replica(member.disk, unknown, true), None);
 }
+
+#[test]
+fn a_degraded_volume_gets_its_full_count_in_one_command_or_is_not_created() {
+    let outcome = sample().apply(&create("new", 2, vec![member(4)]));
+    let Ok(CommandOutcome::Volume(one)) = outcome else { panic!("{outcome:?}") };
+    let degraded = |replicas, min_replicas| Command::CreateDegraded {
+        volume: Box::new(crate::VolumeSummary { replicas, min_replicas, ..one.clone() }),
+        rules: crate::PlacementRules::default(),
+        wrapped: None,
+    };
+    let mut catalogue = sample();
+    for (replicas, min_replicas) in [(0, 1), (8, 1), (3, 4)] {
+        let rejected = reject(&mut catalogue, &degraded(replicas, min_replicas));
+        assert!(matches!(rejected, Rejected::Members(_)), "{rejected:?}");
+    }
+    let held = volume(catalogue.apply(&degraded(3, 2)));
+    assert_eq!((held.set.members.len(), held.replicas, held.min_replicas), (1, 3, 2));
+}
