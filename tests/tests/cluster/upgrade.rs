@@ -40,7 +40,9 @@ fn replace(cluster: &Cluster, node: usize, release: Release) {
     cluster.stop(node).unwrap();
     start(cluster, node, release);
     cluster.wait_formed().unwrap();
-    cluster.wait_healthy(node).unwrap();
+    let healthy =
+        |volume: &Value| volume["state"] == "serving" && volume["health"]["state"] == "healthy";
+    cluster.wait(node, &["volume", "show", VOLUME], COME_UP_MAX, "health", healthy).unwrap();
 }
 
 fn level(cluster: &Cluster, node: usize) -> Value {
@@ -142,7 +144,7 @@ const THERE_AND_BACK: &[Step] = &[
         if cluster.json(0, &["status"]).unwrap()["security"]["secure"] == true {
             // Erasing a key makes each node write a snapshot, which the previous release must read.
             cluster.cli(0, &["volume", "create", "key", "--size", "8MiB", "--encrypted"]).unwrap();
-            cluster.cli(0, &["volume", "delete", "key", "--yes"]).unwrap();
+            cluster.cli(0, &["volume", "delete", "key"]).unwrap();
         }
         let drain = ["disk", "drain", &first_disk(cluster)];
         assert_refused(cluster, 1, &drain, "--feature-level manual");
