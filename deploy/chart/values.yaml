@@ -14,6 +14,10 @@ kubeletDir: /var/lib/kubelet
 # The SELinux type of the unprivileged containers that use host paths. "" keeps the runtime's type.
 seLinuxType: spc_t
 
+# When the cluster's feature level rises after an upgrade, which rules out a rollback. auto: with the last node.
+# manual: on `holdfast cluster raise-level`.
+featureLevel: auto
+
 node:
   # On each machine: the node's identity, and without `devices` its replicas.
   dir: /var/lib/holdfast

@@ -90,6 +90,9 @@ spec:
             {{- with .Values.tokenSecret }}
             - {name: HOLDFAST_JOIN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: join, optional: true}}}
             {{- end }}
+            {{- if eq (.Values.featureLevel | default "auto") "manual" }}
+            - {name: HOLDFAST_FEATURE_LEVEL, value: manual}
+            {{- end }}
             {{- range $key, $value := .Values.node.settings }}
             - {name: HOLDFAST_{{ upper $key }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
             {{- end }}
