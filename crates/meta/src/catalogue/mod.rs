@@ -14,6 +14,7 @@ mod model;
 mod nodes;
 mod placement_state;
 mod preconditions;
+mod range;
 mod recover;
 mod repair_state;
 mod reservations;

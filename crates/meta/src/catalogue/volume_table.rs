@@ -3,6 +3,7 @@
 //! The fields are private and no method returns a mutable volume, so every change passes through
 //! [`VolumeTable::reindex`]. A new index is a variant of [`IndexKey`] and a line in [`index_keys`].
 
+use super::range::keys_between;
 use super::table::{CHUNK_ENTRIES, Table};
 use super::{LifecyclePhase, Volume};
 use crate::VolumeName;
@@ -101,8 +102,8 @@ impl VolumeTable {
         first: IndexKey,
         last: IndexKey,
     ) -> impl Iterator<Item = (&IndexKey, &Volume)> {
-        let entries = self.index.range((first, FIRST_VOLUME)..=(last, LAST_VOLUME));
-        entries.filter_map(|((key, id), ())| Some((key, self.by_id.get(*id)?)))
+        let entries = keys_between(&self.index, (first, FIRST_VOLUME), (last, LAST_VOLUME));
+        entries.filter_map(|(key, id)| Some((key, self.by_id.get(*id)?)))
     }
 
     /// The totals of the volumes that have a `Disk`, `Engine` or `Encrypted` key.
