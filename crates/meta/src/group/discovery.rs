@@ -5,6 +5,7 @@ use super::Incarnation;
 use super::inner::GroupInner;
 use super::message::{Discovery, GroupRequest, GroupResponse};
 use super::network::NetworkContext;
+use super::single_instance::STARTUP_PROBE_TIMEOUT;
 use holdfast_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +45,9 @@ impl GroupInner {
         for round in 0_u32.. {
             let member = self.shared.cluster.borrow().is_some() && self.failed().is_none();
             if member && !self.is_active_member() {
-                self.probe_members(&mut search).await;
+                // A replaced pod's previous address never answers, and its volumes wait meanwhile.
+                let within = if round == 0 { STARTUP_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
+                self.probe_members(&mut search, within).await;
             } else if member && self.leads() && round.is_multiple_of(LATER_EVERY) {
                 self.probe_for_newer_group().await;
             }
@@ -78,7 +81,7 @@ impl GroupInner {
         }
     }
 
-    async fn probe_members(&self, search: &mut DiscoveryState) {
+    async fn probe_members(&self, search: &mut DiscoveryState, within: Duration) {
         let (me, here) = (self.me(), &self.shared.config.advertise);
         let members = self.members();
         // First what this start was told, then what is known of voters; nodes swap addresses, too.
@@ -91,7 +94,7 @@ impl GroupInner {
         let all = self.contacts().into_iter().chain(hints).chain(known).chain(listed);
         let mut asked = BTreeSet::from([here.clone(), String::new()]);
         let all = all.filter(|at| asked.insert(at.clone())).take(ASKED_MAX).collect();
-        let (found, silent) = self.shared.discover(all, PROBE_TIMEOUT).await;
+        let (found, silent) = self.shared.discover(all, within).await;
 
         let mut others: BTreeMap<NodeId, String> = BTreeMap::new();
         // Where this node is, by what the group and others say, if not here.
@@ -112,7 +115,9 @@ impl GroupInner {
                 }
             }
         }
-        for at in elsewhere.into_iter().filter(|at| *at != here && !at.is_empty()) {
+        // An address that has just been silent would only cost a second timeout.
+        let may_answer = |at: &&String| !asked.contains(*at) || found.iter().any(|it| it.0 == **at);
+        for at in elsewhere.into_iter().filter(|at| *at != here).filter(may_answer) {
             if self.yields_to(at).await {
                 return;
             }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a start waits for each address; who is there answers in some round trips.
-const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+pub(super) const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long it waits later.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Addresses that a start asks: those of all voters are among so many.
