@@ -172,6 +172,15 @@ struct SustainArgs {
 
 #[derive(Debug, Args)]
 struct ScaleArgs {
+    /// Measure only the cost of operations and the idle CPU by cluster size
+    #[arg(long)]
+    control_plane_only: bool,
+    /// How many attached volumes to compare with 100, for the cost of create, attach and get
+    #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(150..))]
+    volumes: u32,
+    /// How many nodes to compare with 3, for the idle CPU per node
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u8).range(3..))]
+    nodes: u8,
     /// How many idle volumes to look at, in ascending order
     #[arg(long, value_delimiter = ',', default_values_t = [1, 10, 100, 1000])]
     idle_volumes: Vec<u32>,
@@ -290,6 +299,9 @@ fn run_scale(args: &ScaleArgs) -> Result<(), String> {
         return Err(format!("mapped GiB in ascending order, {MAPPED_MAX} at most"));
     }
     let sizes = Sizes {
+        volumes: [100, args.volumes],
+        nodes: [3, args.nodes.into()],
+        control_plane_only: args.control_plane_only,
         idle_volumes: args.idle_volumes.clone(),
         mapped_gib: args.mapped_gib.clone(),
         idle: Duration::from_secs_f64(args.seconds),

@@ -24,5 +24,6 @@ pub use disk_store::{
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};
 pub use store::{
-    FsckOptions, FsckReport, Inconsistency, PhysSlot, StoreError, VolumeSummary, disk_ids_at, fsck,
+    FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX, StoreError,
+    VolumeSummary, disk_ids_at, fsck,
 };

@@ -4,7 +4,7 @@ use super::Sizes;
 use crate::outcome::{Curve, Fact, ScaleOutcome, Series};
 use crate::sampling::Process;
 use crate::subject::holdfast::{SMALL_LOG, setup};
-use holdfast_tests::cluster::Cluster;
+use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::{Error, Result};
 use serde_json::Value;
 use std::path::Path;
@@ -15,12 +15,12 @@ use std::time::Duration;
 /// answer takes the processor.
 const MAKERS: u32 = 4;
 /// Of each volume. None of it is written.
-const VOLUME_SIZE: &str = "10GiB";
+pub(super) const VOLUME_SIZE: &str = "10GiB";
 /// All volumes are served by then, or never.
 const SERVED_WITHIN: Duration = Duration::from_secs(120);
 /// After the last attach, until nothing of it is under way: longer than all that a node
 /// does once a second or less often.
-const REST: Duration = Duration::from_secs(5);
+pub(super) const REST: Duration = Duration::from_secs(5);
 /// What a node may take of a core when all is idle, in percent.
 const CPU_BELOW: f64 = 2.0;
 /// What a volume may take of a node's memory, in MiB.
@@ -39,11 +39,7 @@ pub(super) fn measure(
     say: &mut dyn FnMut(String),
     outcome: &mut ScaleOutcome,
 ) -> Result<()> {
-    let cluster = Cluster::prepare(dir, setup().with(SMALL_LOG))?;
-    for index in 0..cluster.len() {
-        cluster.start(index)?;
-    }
-    cluster.wait_formed()?;
+    let cluster = start(dir, 3)?;
     let empty = dearest(&cost(&cluster, sizes.idle)?);
     let (mut cpu, mut memory) = (Vec::new(), Vec::new());
     let (mut made, mut last) = (0, empty);
@@ -106,16 +102,26 @@ pub(super) fn measure(
     Ok(())
 }
 
-fn name(volume: u32) -> String {
+/// Starts a cluster of so many nodes.
+pub(super) fn start(dir: &Path, nodes: usize) -> Result<Cluster> {
+    let cluster = Cluster::prepare(dir, Setup { nodes, ..setup().with(SMALL_LOG) })?;
+    for index in 0..cluster.len() {
+        cluster.start(index)?;
+    }
+    cluster.wait_formed()?;
+    Ok(cluster)
+}
+
+pub(super) fn name(volume: u32) -> String {
     format!("idle{volume}")
 }
 
 /// Makes volumes up to `to`, attached to one node after the other.
-fn make(cluster: &Cluster, from: u32, to: u32) -> Result<()> {
+pub(super) fn make(cluster: &Cluster, from: u32, to: u32) -> Result<()> {
     let one = |volume: u32| {
         let (name, at) = (name(volume), volume as usize % cluster.len());
-        let replicas = cluster.len().to_string();
-        let create = ["volume", "create", &name, "--size", VOLUME_SIZE, "--replicas", &replicas];
+
+        let create = ["volume", "create", &name, "--size", VOLUME_SIZE, "--replicas", "3"];
         cluster.cli(at, &create)?;
         cluster.cli(at, &["volume", "attach", &name, "--node", cluster.name(at)])
     };

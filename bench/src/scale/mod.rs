@@ -2,6 +2,7 @@
 //! notices of another that is busy.
 
 mod content;
+mod control;
 mod idle;
 mod load;
 
@@ -16,6 +17,12 @@ use std::time::Duration;
 /// What to find out.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sizes {
+    /// The two numbers of attached volumes beside which operations are compared.
+    pub volumes: [u32; 2],
+    /// The two cluster sizes whose idle CPU is compared.
+    pub nodes: [usize; 2],
+    /// Whether to measure only those two comparisons.
+    pub control_plane_only: bool,
     /// How many idle volumes to look at, in ascending order.
     pub idle_volumes: Vec<u32>,
     /// How long to look.
@@ -34,6 +41,11 @@ pub struct Sizes {
 /// When nodes or volumes do not come up, or a load fails.
 pub fn scale(dir: &Path, sizes: &Sizes, say: &mut dyn FnMut(String)) -> Result<ScaleOutcome> {
     let mut outcome = ScaleOutcome::default();
+    control::measure(&dir.join("control"), sizes, say, &mut outcome)?;
+    let _ = fs::remove_dir_all(dir.join("control"));
+    if sizes.control_plane_only {
+        return Ok(outcome);
+    }
     // One after the other: what is idle is measured by itself, and its files are in the way.
     idle::measure(&dir.join("idle"), sizes, say, &mut outcome)?;
     // What is left takes room, no more.

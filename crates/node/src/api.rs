@@ -72,18 +72,18 @@ impl ApiService {
 
     async fn node(&self, id: NodeId) -> Result<NodeStatus, ErrorBody> {
         let id = id.to_string();
-        let mut nodes = ClusterView::collect(&self.member).await.nodes().into_iter();
+        let mut nodes = ClusterView::without_volumes(&self.member).await.nodes().into_iter();
         nodes.find(|node| node.id == id).ok_or_else(|| errors::no_node(&id))
     }
 
     async fn disk(&self, id: DiskId) -> Result<DiskStatus, ErrorBody> {
         let id = id.to_string();
-        let mut disks = ClusterView::collect(&self.member).await.disks().into_iter();
+        let mut disks = ClusterView::without_volumes(&self.member).await.disks().into_iter();
         disks.find(|disk| disk.id == id).ok_or_else(|| errors::no_disk(&id))
     }
 
     async fn changed(&self, name: &str, notice: Option<String>) -> Result<Changed, ErrorBody> {
-        let volume = ClusterView::collect(&self.member).await.volume(name)?;
+        let volume = ClusterView::volume(&self.member, name).await?;
         Ok(Changed { volume, notice })
     }
 }
@@ -198,7 +198,7 @@ impl VolumeApi for ApiService {
 
     fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
         Box::pin(async move {
-            let volume = ClusterView::collect(&self.member).await.volume(&name)?;
+            let volume = ClusterView::volume(&self.member, &name).await?;
             Ok(with_usage(&self.member, volume).await)
         })
     }
@@ -346,13 +346,13 @@ impl VolumeApi for ApiService {
 #[deny(clippy::missing_trait_methods)]
 impl NodeApi for ApiService {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
-        Box::pin(async { Ok(ClusterView::collect(&self.member).await.nodes()) })
+        Box::pin(async { Ok(ClusterView::without_volumes(&self.member).await.nodes()) })
     }
 
     fn join(&self, join: JoinCluster) -> ServiceFuture<'_, Vec<NodeStatus>> {
         Box::pin(async move {
             nodes::join(&self.member, &self.seeds, self.registered.clone(), join).await?;
-            Ok(ClusterView::collect(&self.member).await.nodes())
+            Ok(ClusterView::without_volumes(&self.member).await.nodes())
         })
     }
 
@@ -407,13 +407,13 @@ impl DiskApi for ApiService {
     }
 
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
-        Box::pin(async { Ok(ClusterView::collect(&self.member).await.disks()) })
+        Box::pin(async { Ok(ClusterView::without_volumes(&self.member).await.disks()) })
     }
 
     fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
         Box::pin(async move {
             let id = nodes::add_disk(&self.member, self.store.clone(), add).await?.to_string();
-            let disks = ClusterView::collect(&self.member).await.disks();
+            let disks = ClusterView::without_volumes(&self.member).await.disks();
             disks.into_iter().find(|disk| disk.id == id).ok_or_else(|| {
                 let message = "the disk is open, but is not registered with the cluster yet";
                 ErrorBody::new(ErrorCode::Timeout, message, "check `holdfast disk list` later")

@@ -4,12 +4,15 @@ pub(crate) mod desired_state;
 pub(crate) mod events;
 mod queries;
 pub(crate) mod readers;
+mod reports;
+pub(crate) mod work;
 
 pub(crate) use queries::REPORT_MAX;
+pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 
 use crate::peer::{PeerHandler, PeerPool};
 use events::EventLog;
-use holdfast_engine::runtime::{ShardGone, ShardHandle};
+use holdfast_engine::runtime::ShardHandle;
 use holdfast_meta::{
     Catalogue, Command, CommandOutcome, MetaGroup, NodeSpec, ProposeError, Volume,
 };
@@ -30,6 +33,7 @@ pub(crate) struct Cluster {
     pub(crate) meta: MetaGroup,
     pub(crate) shard: ShardHandle,
     pub(crate) events: EventLog,
+    pub(crate) work: Arc<work::WorkCounters>,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
     /// struct, so a strong reference would keep the metadata store open after a shutdown.
@@ -44,7 +48,15 @@ impl Cluster {
         links: PeerPool,
         events: EventLog,
     ) -> Self {
-        Self { me: Arc::new(me), meta, shard, events, links, local: Arc::default() }
+        Self {
+            me: Arc::new(me),
+            meta,
+            shard,
+            events,
+            work: Arc::default(),
+            links,
+            local: Arc::default(),
+        }
     }
 
     /// Routes this node's queries to itself to `handler`, for as long as the caller keeps it.
@@ -65,11 +77,6 @@ impl Cluster {
     /// Has the metadata group agree on a command.
     pub(crate) async fn propose(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
         self.meta.propose(command, PROPOSE_MAX).await
-    }
-
-    /// Whether the engine of a volume serves on this node.
-    pub(crate) async fn serves(&self, volume: VolumeId) -> Result<bool, ShardGone> {
-        self.shard.run(move |shard| async move { shard.volume(volume).is_some() }).await
     }
 }
 

@@ -132,6 +132,14 @@ pub enum NodeError {
     /// The catalogue does not take the node in.
     #[error("the cluster rejected this node: {0}")]
     NotTaken(Rejected),
+    /// The cluster has as many nodes as it supports.
+    #[error(
+        "the cluster has reached its limit of {nodes} nodes; remove a node first (holdfast node remove)"
+    )]
+    ClusterFull {
+        /// The limit.
+        nodes: usize,
+    },
     /// The node was taken out of the cluster.
     #[error(
         "node {node} was removed from its cluster; to rejoin as a new node, start it with an \

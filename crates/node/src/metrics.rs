@@ -33,7 +33,7 @@ pub(crate) async fn page(member: &NodeContext) -> Result<String, ShardGone> {
     let sources = MetricSources {
         me: member.me.id,
         shard: member.shard.status().await?,
-        spaces: space::of_disks(&member.shard).await?,
+        spaces: space::of_disks(&member.shard, Some(Vec::new())).await?,
         disks: member.disks.clone(),
         meta: member.meta.status(),
         catalogue: member.catalogue(),
@@ -52,6 +52,10 @@ pub(crate) async fn page(member: &NodeContext) -> Result<String, ShardGone> {
     sources.disks(&mut page);
     sources.leases(&mut page);
     sources.group(&mut page);
+    let help = "Volumes that this node's control plane has examined, by the kind of work.";
+    let mut work =
+        page.family("holdfast_control_volumes_examined_total", MetricKind::Counter, help);
+    member.work.totals().for_each(|(kind, volumes)| work.add(&[("work", kind)], volumes));
     Ok(page.0)
 }
 

@@ -4,7 +4,7 @@ use super::{DiskCounters, DiskParts, DiskStatus};
 use crate::shard::DiskIndex;
 use holdfast_io::{Completion, Disk, DiskError, OpResult};
 use holdfast_replica::{DiskStore, RecoveryReport};
-use holdfast_types::DiskId;
+use holdfast_types::{DiskId, VolumeId};
 use std::time::Instant;
 use tokio::task::AbortHandle;
 
@@ -69,7 +69,7 @@ impl DiskBackend {
         self.work.errors += ended.iter().filter(|ended| ended.result.is_err()).count() as u64;
     }
 
-    pub(super) fn status(&self, disk_store: &DiskStore) -> DiskStatus {
+    pub(super) fn status(&self, disk_store: &DiskStore, only: Option<&[VolumeId]>) -> DiskStatus {
         DiskStatus {
             disk: self.id,
             label: self.label.clone(),
@@ -78,8 +78,11 @@ impl DiskBackend {
             in_flight: self.disk.in_flight(),
             failure: disk_store.failure().map(ToString::to_string),
             recovery: self.recovery.clone(),
-            replicas: disk_store.volumes(),
-            space: disk_store.disk_space(),
+            replicas: match only {
+                None => disk_store.volumes(),
+                Some(only) => only.iter().filter_map(|id| disk_store.volume_report(*id)).collect(),
+            },
+            space: only.map_or_else(|| disk_store.disk_space(), |_| disk_store.disk_space_of(&[])),
             log: disk_store.log_space(),
             work: self.work,
         }

@@ -298,6 +298,12 @@ impl ShardHandle {
         self.run(|shard| async move { shard.status() }).await
     }
 
+    /// The shard's state with only the engines, replicas and catch-ups of `volumes`, at a cost that
+    /// does not depend on the other volumes. It lists no inbound streams and no space per replica.
+    pub async fn status_of(&self, volumes: Vec<VolumeId>) -> Result<ShardStatus, ShardGone> {
+        self.run(|shard| async move { shard.status_of(&volumes) }).await
+    }
+
     /// Detaches every volume, lets the disks apply and checkpoint, and ends the
     /// thread. Returns when it has ended, also if that was by itself.
     pub async fn shutdown(&self) -> Result<(), ShardGone> {

@@ -20,6 +20,7 @@ mod remote;
 mod runtime_io;
 mod sets;
 mod shard;
+mod snapshot;
 mod status;
 mod throttle;
 mod wake;

@@ -257,6 +257,35 @@ async fn renew(
     // This stops any engines that were fenced, which the next renewal confirms.
     inner.core.borrow_mut().granted(inner.clock.now_ms(), node, &grant, &mut NoopObserver);
     inner.peer_is(node, true, None);
-    sleep(Duration::from_millis(inner.lease_ms / RENEWALS_PER_LEASE)).await;
+    sleep(until_next_renewal(inner.lease_ms / RENEWALS_PER_LEASE, wall_clock())).await;
     Ok(())
+}
+
+/// Returns the time until the wall clock's next multiple of the period, which is never more than
+/// one period.
+///
+/// Waking an idle shard costs more than a renewal does. With this schedule, a shard sends all its
+/// renewals in one wakeup, and those of nodes with synchronised clocks arrive together.
+fn until_next_renewal(period_ms: u64, wall_clock: Duration) -> Duration {
+    let period_us = period_ms.max(1).saturating_mul(1000);
+    Duration::from_micros(period_us - (wall_clock.as_micros() % u128::from(period_us)) as u64)
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it sets the phase of renewals, not a lease's length"
+)]
+fn wall_clock() -> Duration {
+    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewals_share_a_phase_and_are_at_most_one_period_apart() {
+        let wait = |now_ms| until_next_renewal(250, Duration::from_millis(now_ms)).as_millis();
+        assert_eq!([0, 1, 249, 250, 1_000_100].map(wait), [250, 249, 1, 250, 150]);
+    }
 }

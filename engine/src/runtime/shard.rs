@@ -2,12 +2,11 @@
 
 use super::{
     ATTACH_MAX, AttachError, AttachVolume, DETACH_DRAIN_MAX, DetachError, ReplicaList, ResizeError,
-    ShardHandle, ShardParts, ShardStatus, SpawnError, VolumeStatus,
+    ShardHandle, ShardParts, SpawnError,
     attached::VolumeRuntime,
     driver::ShardState,
     handle::{CALLS_MAX, ShardCall},
     local,
-    status::CatchUpStatus,
     wake::{register_thread, wake_current_shard, yield_to_tasks},
 };
 use crate::{
@@ -259,39 +258,6 @@ impl Shard {
         }
         self.inner.core.borrow_mut().retire(attached.attached_volume());
         self.inner.attached.borrow_mut().remove(&attached.attached_volume());
-    }
-
-    /// Returns a volume's status, or `None` if it has no engine on this shard.
-    #[must_use]
-    pub fn volume_status(&self, volume: VolumeId) -> Option<VolumeStatus> {
-        let attached = self.inner.attached(volume)?;
-        attached.status(&mut self.inner.core.borrow_mut(), self.inner.clock.now_ms())
-    }
-
-    /// See [`ShardHandle::status`].
-    #[must_use]
-    pub fn status(&self) -> ShardStatus {
-        let inner = &self.inner;
-        let peers = inner.peers_status();
-        let (mut core, now_ms) = (inner.core.borrow_mut(), inner.clock.now_ms());
-        let attached = inner.attached.borrow();
-        let volumes = attached.values().filter_map(|attached| attached.status(&mut core, now_ms));
-        let mut volumes: Vec<_> = volumes.collect();
-        volumes.sort_unstable_by_key(|status| status.volume);
-        let devices = inner.devices.borrow();
-        let disks =
-            devices.iter().filter_map(|(at, device)| Some(device.status(core.disk_store(at)?)));
-        let pulls = core.pulls().into_iter();
-        let catch_ups = pulls.map(|pull| CatchUpStatus::new(pull, now_ms));
-        ShardStatus {
-            name: inner.name.clone(),
-            disks: disks.collect(),
-            volumes,
-            peers,
-            streams: inner.inbound.streams(),
-            catch_ups: catch_ups.collect(),
-            unfloored: core.unfloored(),
-        }
     }
 
     /// Detaches every volume and lets the disks apply and checkpoint what is left.

@@ -2,7 +2,8 @@
 
 use super::DiskStore;
 use crate::store::SlotStore;
-use holdfast_types::{ReplicaId, SLOT_BYTES};
+use holdfast_types::{ReplicaId, SLOT_BYTES, VolumeId};
+use std::cell::LazyCell;
 
 /// The space usage of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,16 +39,33 @@ impl DiskStore {
     /// Returns the space usage of the disk.
     #[must_use]
     pub fn disk_space(&self) -> DiskSpace {
-        let bytes = |slots: u64| slots.saturating_mul(SLOT_BYTES as u64);
-        let (data, taken) = self.storage.store.taken_slots();
-        let leaves: Vec<_> = self.storage.store.map_leaves().collect();
-        let all = leaves.iter().map(|(_, leaves)| u128::from(*leaves)).sum::<u128>().max(1);
-        let part = |leaves: u64| (u128::from(data) * u128::from(leaves) / all) as u64;
+        let replicas = self.shares(self.storage.store.map_leaves());
+        DiskSpace { replicas, ..self.disk_space_of(&[]) }
+    }
+
+    /// Like [`Self::disk_space`], but lists only the replicas of `volumes`.
+    #[must_use]
+    pub fn disk_space_of(&self, volumes: &[VolumeId]) -> DiskSpace {
+        let store = &self.storage.store;
+        let (_, taken) = store.taken_slots();
         DiskSpace {
             used_bytes: bytes(taken + self.storage.space.reserved()),
             free_bytes: bytes(self.creditor().credits_now().slots),
-            growth_bytes: bytes(SlotStore::promised(self.storage.store.growth_slots())),
-            replicas: leaves.iter().map(|(id, leaves)| (*id, bytes(part(*leaves)))).collect(),
+            growth_bytes: bytes(SlotStore::promised(store.growth_slots())),
+            replicas: self.shares(volumes.iter().filter_map(|id| store.map_leaves_of(*id))),
         }
     }
+
+    /// Divides the data slots among replicas in proportion to their map leaves.
+    fn shares(&self, leaves: impl Iterator<Item = (ReplicaId, u64)>) -> Vec<(ReplicaId, u64)> {
+        let store = &self.storage.store;
+        let all = LazyCell::new(|| store.map_leaves().map(|(_, it)| u128::from(it)).sum::<u128>());
+        let (data, _) = store.taken_slots();
+        let share = |leaves: u64| (u128::from(data) * u128::from(leaves) / (*all).max(1)) as u64;
+        leaves.map(|(replica, leaves)| (replica, bytes(share(leaves)))).collect()
+    }
+}
+
+fn bytes(slots: u64) -> u64 {
+    slots.saturating_mul(SLOT_BYTES as u64)
 }

@@ -47,6 +47,7 @@ pub(crate) use record::MapRecord;
 pub use record::PhysSlot;
 pub(crate) use space::PhysRun;
 pub use volume::REPLICA_LABEL_BYTES_MAX;
+pub use volume::VOLUMES_MAX as REPLICAS_PER_DISK_MAX;
 pub(crate) use volume::VolumeState;
 
 use self::{

@@ -193,12 +193,15 @@ impl SlotStore {
     /// map leaves cover.
     pub(crate) fn map_leaves(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
         let stay = self.volumes.iter().filter(|(_, replica)| !replica.removing);
-        stay.map(|(_, replica)| {
-            (
-                replica.state.replica,
-                replica.map.leaves() * LeafFormat::of(replica.state.encrypted).records(),
-            )
-        })
+        stay.map(|(_, replica)| replica.map_leaves())
+    }
+
+    /// The entry of [`Self::map_leaves`] for one volume.
+    pub(crate) fn map_leaves_of(
+        &self,
+        volume: holdfast_types::VolumeId,
+    ) -> Option<(ReplicaId, u64)> {
+        Some(self.volumes.get(self.volumes.index(volume)?)?.map_leaves())
     }
 
     /// Returns how many freed slots the running and the next checkpoint will make allocatable.
@@ -394,5 +397,11 @@ impl SlotStore {
         }
         self.growth.no_space = false;
         self.growth.tight = false;
+    }
+}
+
+impl super::volume::StoredReplica {
+    fn map_leaves(&self) -> (ReplicaId, u64) {
+        (self.state.replica, self.map.leaves() * LeafFormat::of(self.state.encrypted).records())
     }
 }

@@ -35,7 +35,7 @@ pub(crate) const EPOCH_SPANS_MAX: usize = 160;
 
 /// Maximum number of replicas on a disk. It bounds the volume pages that a checkpoint prepares at
 /// once (64 MiB), and is far more than one disk can serve.
-pub(crate) const VOLUMES_MAX: usize = 16384;
+pub const VOLUMES_MAX: usize = 16384;
 
 const SPANS_AT: usize = 144;
 const SPAN_BYTES: usize = 16;

@@ -150,6 +150,12 @@ impl Catalogue {
         self.volumes.find(IndexKey::Disk(disk))
     }
 
+    /// The number of attached volumes whose engine is on `node` or is moving to it.
+    #[must_use]
+    pub fn engine_count(&self, node: NodeId) -> usize {
+        self.volumes.totals(&IndexKey::Engine(node)).volumes
+    }
+
     /// The number and size of [`Self::volumes_on_disk`], without visiting them.
     #[must_use]
     pub fn disk_totals(&self, disk: DiskId) -> VolumeTotals {

@@ -84,9 +84,45 @@ pub fn plan(
     catalogue: &Catalogue,
     sight: &ObservedState,
     rules: RepairPolicy,
+    new_id: impl FnMut() -> ReplicaId,
+) -> Vec<Command> {
+    plan_for(catalogue, sight, rules, &catalogue.volumes().collect::<Vec<_>>(), new_id)
+}
+
+/// Whether [`plan`] may have a command for one of `volumes` or for a disk. `sight` needs to cover
+/// only those volumes.
+///
+/// Rebuilds and moves of other volumes can only delay a command, so ignoring them may give a false
+/// alarm but misses nothing.
+#[must_use]
+pub fn needs_plan(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    rules: RepairPolicy,
+    volumes: &[&Volume],
+) -> bool {
+    !plan_for(catalogue, sight, rules, volumes, || ReplicaId::from_u128(0)).is_empty()
+}
+
+/// Whether a volume has all its replicas in sync where they may stay, and no change is under way.
+#[must_use]
+pub fn is_settled(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    rules: RepairPolicy,
+    volume: &Volume,
+) -> bool {
+    VolumePlanner { catalogue, observed: sight, rules, volume }.is_settled()
+}
+
+fn plan_for(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    rules: RepairPolicy,
+    volumes: &[&Volume],
     mut new_id: impl FnMut() -> ReplicaId,
 ) -> Vec<Command> {
-    let active = || catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active);
+    let active = || volumes.iter().copied().filter(|volume| volume.phase == LifecyclePhase::Active);
     let mut building: BTreeMap<NodeId, usize> = BTreeMap::new();
     for copy in active().flat_map(|volume| &volume.set.learners) {
         *building.entry(copy.node).or_default() += usize::from(!sight.is_missing(copy));
@@ -106,7 +142,7 @@ pub fn plan(
         commands.extend(next);
     }
     commands.extend(space::fullness_updates(catalogue, sight, rules));
-    commands.extend(improvements(catalogue, sight, rules, building, &mut new_id));
+    commands.extend(improvements(catalogue, sight, rules, volumes, building, &mut new_id));
     commands
 }
 
@@ -116,12 +152,12 @@ fn improvements(
     catalogue: &Catalogue,
     sight: &ObservedState,
     rules: RepairPolicy,
+    volumes: &[&Volume],
     mut building: BTreeMap<NodeId, usize>,
     new_id: &mut dyn FnMut() -> ReplicaId,
 ) -> Vec<Command> {
-    let settled =
-        |volume: &Volume| VolumePlanner { catalogue, observed: sight, rules, volume }.is_settled();
-    let mut board = MovePlanner::new(catalogue, sight, rules, settled);
+    let settled = |volume: &Volume| is_settled(catalogue, sight, rules, volume);
+    let mut board = MovePlanner::new(catalogue, sight, rules, volumes, settled);
     let is_asked = *catalogue.rebalance() != RebalanceRequest::default();
     let is_quiet = board.busy.is_empty();
     let mut commands = Vec::new();

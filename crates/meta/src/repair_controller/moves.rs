@@ -93,13 +93,14 @@ impl<'a> MovePlanner<'a> {
         catalogue: &'a Catalogue,
         sight: &'a ObservedState,
         rules: RepairPolicy,
+        all: &[&'a Volume],
         settled: impl Fn(&Volume) -> bool,
     ) -> Self {
-        let active = catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active);
+        let active = all.iter().copied().filter(|volume| volume.phase == LifecyclePhase::Active);
         let volumes = active.filter(|volume| settled(volume));
         let volumes = volumes
             .map(|volume| (volume.id, PlacedVolume { volume, copies: volume.set.members.clone() }));
-        let changing = catalogue.volumes().flat_map(|volume| {
+        let changing = all.iter().copied().flat_map(|volume| {
             let deleted =
                 volume.set.members.iter().filter(|_| volume.phase == LifecyclePhase::Deleting);
             volume.set.learners.iter().chain(deleted)

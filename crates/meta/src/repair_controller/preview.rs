@@ -29,7 +29,8 @@ pub fn rebalance(
             && VolumePlanner { catalogue: &asked, observed: sight, rules, volume: held }
                 .is_settled()
     };
-    let mut board = MovePlanner::new(&asked, sight, rules, settled);
+    let mut board =
+        MovePlanner::new(&asked, sight, rules, &asked.volumes().collect::<Vec<_>>(), settled);
     board.busy.clear();
     let mut moves = Vec::new();
     while let Some(step) = board.next(&|_| true).filter(|_| moves.len() < MOVES_MAX) {

@@ -309,6 +309,20 @@ impl RepairFixture {
             ReplicaId::from_u128(ids)
         });
         self.ids = ids;
+        // The check that lets the controller skip a plan misses no volume.
+        for command in &commands {
+            if let Command::AddReplica { volume, .. }
+            | Command::DropReplica { volume, .. }
+            | Command::MoveReplica { volume, .. }
+            | Command::MoveWithinNode { volume, .. }
+            | Command::MoveEngine { volume, .. }
+            | Command::HandOver { volume, .. }
+            | Command::MaintenanceAttach { volume, .. } = command
+            {
+                let volume = catalogue.volume(*volume).unwrap();
+                assert!(needs_plan(&catalogue, &sight, RULES, &[volume]), "{command:?}");
+            }
+        }
         for command in commands {
             let before = self.volumes();
             if self.apply(&command).is_ok() {

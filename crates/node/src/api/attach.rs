@@ -11,7 +11,8 @@ use crate::{
     peer::NodeReport,
 };
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason};
-use holdfast_meta::{CommandOutcome, Volume, VolumeChange};
+use holdfast_engine::shard::ATTACHED_VOLUMES_MAX;
+use holdfast_meta::{Catalogue, CommandOutcome, Volume, VolumeChange};
 use holdfast_types::NodeId;
 use std::time::Duration;
 
@@ -29,9 +30,28 @@ pub(crate) async fn propose(
     attach: &AttachVolume,
 ) -> Result<(NodeId, Volume), ErrorBody> {
     let node = errors::node(member, attach.node.as_deref())?;
+    check_engine_limit(&member.catalogue(), volume, node)?;
     errors::check_key(member, node, volume).await?;
     let change = VolumeChange::Attach { node, read_only: attach.read_only };
     Ok((node, changed(member, volume, expect, change).await?))
+}
+
+/// Refuses an engine that the node's shard would refuse, which the caller would otherwise learn only
+/// after [`ATTACH_MAX`].
+fn check_engine_limit(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    node: NodeId,
+) -> Result<(), ErrorBody> {
+    if catalogue.engine_count(node) < ATTACHED_VOLUMES_MAX
+        || catalogue.engine_node(volume) == Some(node)
+    {
+        return Ok(());
+    }
+    let message =
+        format!("the node has reached its limit of {ATTACHED_VOLUMES_MAX} attached volumes");
+    let remedy = "attach the volume to another node, or detach another volume first";
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoPlace))
 }
 
 /// The volume after a change that leaves it there.
@@ -83,6 +103,9 @@ pub(super) async fn share(
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(member, name, expect).await?;
     let (node, read_only) = (errors::node(member, with.node.as_deref())?, with.read_only);
+    if volume.attached.is_none() {
+        check_engine_limit(&member.catalogue(), &volume, node)?;
+    }
     errors::check_key(member, node, &volume).await?;
     let shared = changed(member, &volume, expect, VolumeChange::Share { node, read_only }).await?;
     served(member, &shared, node, read_only).await
@@ -141,7 +164,7 @@ pub(super) async fn served(
             let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "");
             return Err(overtaken.because(Reason::Overtaken));
         };
-        match member.report(at.node).await {
+        match member.volume_report(at.node, volume.id).await {
             Err(error) => {
                 last = format!("node {} does not answer: {error}", name_of(member, at.node));
             }
@@ -200,7 +223,7 @@ pub(super) async fn detach(
     let node = attached.node;
     let io_timeout = PollDeadline::of(DETACH_MAX);
     loop {
-        let report = member.report(node).await;
+        let report = member.volume_report(node, volume.id).await;
         // One of a later attachment is nobody's that was detached here.
         let runs = |report: &NodeReport| {
             report.engine(volume.id).is_some_and(|engine| engine.epoch <= epoch)

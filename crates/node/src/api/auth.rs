@@ -129,7 +129,7 @@ impl SecurityApi for ApiService {
         Box::pin(async {
             let member = &self.member;
             generation(member).await?;
-            let nodes: Vec<_> = member.reports().await.into_keys().collect();
+            let nodes: Vec<_> = member.summaries().await.into_keys().collect();
             let (catalogue, mut all) = (member.catalogue(), Vec::new());
             for volume in catalogue.volumes() {
                 let Some(old) = catalogue.wrapped_key(volume.id) else { continue };

@@ -44,7 +44,7 @@ pub(super) async fn take_over(
         );
     }
     let has_it = |disks: &[crate::peer::DiskReport]| disks.iter().any(|held| held.disk == disk);
-    if member.report(from).await.is_ok_and(|report| has_it(&report.disks)) {
+    if member.summary(from).await.is_ok_and(|report| has_it(&report.disks)) {
         return conflict(
             format!("the disk at {path} is a copy of one that node {owner} is using"),
             "keep using the original, or stop that node permanently first",

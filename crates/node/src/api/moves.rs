@@ -36,7 +36,7 @@ pub(super) async fn move_engine(
         let attached = member.volume(volume.id).and_then(|now| now.attached);
         let there = attached.is_some_and(|attached| attached.node == to);
         if there
-            && let Ok(report) = member.report(to).await
+            && let Ok(report) = member.volume_report(to, volume.id).await
             && report.engine(volume.id).is_some_and(|engine| engine.serving)
         {
             return Ok(());

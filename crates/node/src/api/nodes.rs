@@ -257,7 +257,7 @@ pub(super) async fn remove_disk(member: &NodeContext, text: &str) -> Result<(), 
     let here = disk.node == member.me.id;
     // Otherwise its node would say at once that it has it.
     if !here
-        && member.report(disk.node).await.is_ok_and(|r| r.disks.iter().any(|d| d.disk == disk.id))
+        && member.summary(disk.node).await.is_ok_and(|r| r.disks.iter().any(|d| d.disk == disk.id))
     {
         let asked =
             member.query(disk.node, PeerQuery::RemoveDisk { disk: disk.id }, REMOVE_MAX).await;

@@ -108,7 +108,7 @@ async fn begin(
         return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     }
     let down = |error| format!("node {node_name} does not answer: {error}");
-    let report = member.report(node).await;
+    let report = member.summary(node).await;
     report.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, down(error), "start it"))?;
     let (add, remove) =
         ([readers::tag(attachment)], readers::expired_tags(&member.catalogue(), node));

@@ -5,7 +5,7 @@ use super::{
     errors,
 };
 use crate::{
-    cluster::{PROPOSE_MAX, name_of},
+    cluster::{PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     peer::ReplicaReport,
 };
@@ -135,7 +135,8 @@ fn impossible(member: &NodeContext, kept: &SurvivingReplica, rejected: Rejected)
 
 /// Replicas of the volume that nodes have on their disks although its set does not list them.
 async fn unlisted(member: &NodeContext, volume: &Volume) -> Vec<holdfast_meta::ReplicaMember> {
-    let (reports, catalogue) = (member.reports().await, member.catalogue());
+    let (reports, catalogue) =
+        (member.reports(&Scope::everything(member.node_ids())).await, member.catalogue());
     let mut found = Vec::new();
     for (node, report) in reports {
         for ReplicaReport { volume: of, replica, disk, .. } in report.replicas {
@@ -258,7 +259,7 @@ enum EngineActivity {
 
 async fn engine(member: &NodeContext, volume: &Volume) -> EngineActivity {
     let Some(node) = member.catalogue().engine_node(volume) else { return EngineActivity::Idle };
-    match member.report(node).await {
+    match member.volume_report(node, volume.id).await {
         Err(_) => EngineActivity::Silent(node),
         Ok(report) => {
             // One that has lost its quorum goes on waiting for it.

@@ -3,9 +3,9 @@
 
 use super::{errors, health};
 use crate::{
-    cluster::readers,
+    cluster::{Scope, readers},
     context::NodeContext,
-    frontends::portals,
+    frontends::portals::{self, Portals},
     peer::{EngineReport, NodeReport, QueryError, ReplicaReport},
     storage::{disks::UnopenedDisk, space::SpaceReport},
     uri,
@@ -39,25 +39,55 @@ pub(super) struct ClusterView {
     /// For how long those that do not answer have been silent.
     silent_ms: BTreeMap<NodeId, u64>,
     /// Where nodes listen for iSCSI initiators.
-    portals: BTreeMap<NodeId, String>,
-    /// iSCSI URLs of volumes.
-    urls: BTreeMap<VolumeId, String>,
+    portals: Arc<Portals>,
 }
 
 impl ClusterView {
-    /// Asks everyone.
+    /// Asks every node about all of its volumes.
     pub(super) async fn collect(member: &NodeContext) -> Self {
+        let scope = Scope::everything(all_nodes(member));
+        Self::of_cluster(member, &scope).await
+    }
+
+    /// Asks every node about itself and its disks. The view cannot describe volumes.
+    pub(super) async fn without_volumes(member: &NodeContext) -> Self {
+        Self::of_cluster(member, &Scope::disks(all_nodes(member))).await
+    }
+
+    /// Describes one volume, and asks only the nodes that have its engine or a replica.
+    pub(super) async fn volume(
+        member: &NodeContext,
+        name: &str,
+    ) -> Result<VolumeStatus, ErrorBody> {
         let catalogue = member.catalogue();
-        let mut nodes: Vec<NodeId> = catalogue.nodes().map(|node| node.id).collect();
-        if catalogue.node(member.me.id).is_none() {
-            nodes.push(member.me.id);
-        }
-        let (reports, metadata_fault, spaces, ()) = tokio::join!(
-            member.reports_of(nodes.clone()),
-            member.metadata_faults(nodes.clone()),
-            member.disk_space(nodes),
-            portals::refresh(member, &member.portals)
+        let volume = name.parse().ok().and_then(|name| catalogue.by_name(&name));
+        let volume = volume.ok_or_else(|| errors::no_volume(name))?;
+        let scope = Scope::default().with_volume(&catalogue, volume);
+        let serving = readers::serving(&catalogue, volume);
+        Ok(Self::of_scope(member, catalogue.clone(), &scope, serving).await.status(volume))
+    }
+
+    async fn of_cluster(member: &NodeContext, scope: &Scope) -> Self {
+        let nodes: Vec<NodeId> = scope.nodes().collect();
+        let (view, metadata_faults) = tokio::join!(
+            Self::of_scope(member, member.catalogue(), scope, nodes.clone()),
+            member.metadata_faults(nodes)
         );
+        Self { metadata_faults, ..view }
+    }
+
+    async fn of_scope(
+        member: &NodeContext,
+        catalogue: Arc<Catalogue>,
+        scope: &Scope,
+        portals_of: Vec<NodeId>,
+    ) -> Self {
+        let (reports, mut spaces, ()) = tokio::join!(
+            member.try_reports(scope),
+            member.disk_space(scope),
+            portals::refresh(member, &member.portals, portals_of)
+        );
+        spaces.iter_mut().for_each(|space| space.replicas.sort_unstable());
         let mut silent_ms = BTreeMap::new();
         for (node, report) in &reports {
             if report.is_err()
@@ -66,18 +96,6 @@ impl ClusterView {
                 silent_ms.insert(*node, ms);
             }
         }
-        let volumes = catalogue.volumes().filter(|volume| volume.attached.is_some());
-        let url = |volume: &Volume| {
-            Some((
-                volume.id,
-                uri::of_target(&portals::target(
-                    &member.portals,
-                    member.me.id,
-                    &catalogue,
-                    volume,
-                ))?,
-            ))
-        };
         Self {
             me: Node::from((*member.me).clone()),
             meta: member.meta.status(),
@@ -85,10 +103,9 @@ impl ClusterView {
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
             unopened: member.disks.unopened(),
             fill_limits: member.rules.fill_limits,
-            metadata_faults: metadata_fault,
+            metadata_faults: BTreeMap::new(),
             silent_ms,
-            portals: member.portals.all(member.me.id),
-            urls: volumes.filter_map(url).collect(),
+            portals: member.portals.clone(),
             catalogue,
         }
     }
@@ -155,7 +172,7 @@ impl ClusterView {
             peer: node.peer.clone(),
             api: node.api.clone(),
             nbd: node.nbd.clone(),
-            iscsi: self.portals.get(&node.id).cloned().unwrap_or_default(),
+            iscsi: self.portals.address(self.me.id, node.id).unwrap_or_default(),
             role,
             duty: match self.catalogue.scheduling_state(node.id) {
                 SchedulingState::Full => NodeDuty::Full,
@@ -202,7 +219,7 @@ impl ClusterView {
     fn disk(&self, disk: &Disk) -> DiskStatus {
         let report = self.report(disk.node);
         let live = report.and_then(|report| report.disks.iter().find(|live| live.disk == disk.id));
-        let on_disk = |volume: &Volume| volume.set.all().filter(|m| m.disk == disk.id).count();
+
         let missing = report.is_some() && live.is_none();
         // A disk that is failed or absent will never confirm a deletion.
         let works = live.is_some_and(|live| live.failure.is_none());
@@ -212,8 +229,7 @@ impl ClusterView {
             node: self.name(disk.node),
             path: disk.path.clone(),
             capacity_bytes: disk.capacity_bytes,
-            replicas: (self.catalogue.volumes().map(on_disk).sum::<usize>() + undeleted.count())
-                as u64,
+            replicas: (self.catalogue.disk_totals(disk.id).volumes + undeleted.count()) as u64,
             backend: live.map(|live| live.backend.clone()),
             free_bytes: live.map(|live| live.free_bytes),
             available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
@@ -258,19 +274,12 @@ impl ClusterView {
         all
     }
 
-    /// The volume of that name.
-    pub(super) fn volume(&self, name: &str) -> Result<VolumeStatus, ErrorBody> {
-        let parsed = name.parse().ok();
-        let volume = parsed.and_then(|name| self.catalogue.by_name(&name));
-        volume.map(|volume| self.status(volume)).ok_or_else(|| errors::no_volume(name))
-    }
-
     fn engine(&self, volume: &Volume) -> Option<&EngineReport> {
         self.report(volume.attached?.node)?.engine(volume.id)
     }
 
     fn replica(&self, node: NodeId, replica: ReplicaId) -> Option<&ReplicaReport> {
-        self.report(node)?.replicas.iter().find(|held| held.replica == replica)
+        self.report(node)?.replica(replica)
     }
 
     fn status(&self, volume: &Volume) -> VolumeStatus {
@@ -305,7 +314,12 @@ impl ClusterView {
                 node: self.name(attached.node),
                 home: self.name(self.catalogue.attached_node(volume).unwrap_or(attached.node)),
                 uri: self.uri(volume, attached.node),
-                iscsi: self.urls.get(&volume.id).cloned(),
+                iscsi: uri::of_target(&portals::target(
+                    &self.portals,
+                    self.me.id,
+                    &self.catalogue,
+                    volume,
+                )),
                 read_only: attached.read_only,
                 shared: self.catalogue.is_shared(volume.id),
                 users: self
@@ -423,8 +437,9 @@ impl ClusterView {
             applied_lsn: held.map(|held| held.applied.get()),
             fill: None,
             used_bytes: self.spaces.get(&copy.disk).and_then(|space| {
-                let found = space.replicas.iter().find(|(replica, _)| *replica == copy.replica);
-                found.map(|(_, bytes)| *bytes)
+                let at =
+                    space.replicas.binary_search_by_key(&copy.replica, |(replica, _)| *replica);
+                Some(space.replicas[at.ok()?].1)
             }),
             moves_to: self.catalogue.replica_move(copy.replica).and_then(|wanted| {
                 let disk = self.catalogue.disk(wanted.to)?;
@@ -432,4 +447,9 @@ impl ClusterView {
             }),
         }
     }
+}
+
+/// The nodes in the catalogue, and this node even before it has registered.
+fn all_nodes(member: &NodeContext) -> impl Iterator<Item = NodeId> {
+    member.node_ids().into_iter().chain([member.me.id])
 }

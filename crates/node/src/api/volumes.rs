@@ -2,7 +2,7 @@
 
 use super::{default_replicas, errors, placement_rules, preconditions};
 use crate::{
-    cluster::{PROPOSE_MAX, name_of},
+    cluster::{PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     security::volume_keys,
 };
@@ -14,7 +14,7 @@ use holdfast_meta::{
     ReplicaSet, SchedulingState, SecurityChange, Volume, VolumeChange, VolumeName, VolumeSummary,
     placement,
 };
-use holdfast_types::{DiskId, Epoch, Generation, HistoryId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, VolumeId};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -56,10 +56,12 @@ pub(crate) async fn create(
         catalogue.scheduling_state(disk.node) == SchedulingState::Full
             && !catalogue.is_draining(disk.id)
     };
-    let open = |disk: &Disk| placement::accepts(&catalogue, disk, false);
+    let open = |disk: &Disk| {
+        placement::accepts(&catalogue, disk, false)
+            && catalogue.disk_totals(disk.id).volumes < holdfast_replica::REPLICAS_PER_DISK_MAX
+    };
     let wanted = create.replicas.unwrap_or_else(|| default_replicas::wanted(member, &catalogue));
-    let healthy = healthy_disks(member).await;
-    let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+
     let request = |replicas| placement::PlacementRequest {
         replicas,
         size_bytes: create.size_bytes,
@@ -71,6 +73,8 @@ pub(crate) async fn create(
         && (1..=wanted).contains(&least)
         && usize::from(wanted) <= holdfast_meta::MEMBERS_MAX;
     let replicas = if may_degrade {
+        let healthy = healthy_disks(member, member.node_ids()).await;
+        let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
         let fits = |count| placement::select_disks(&catalogue, request(count), &usable).is_ok();
         default_replicas::degraded(wanted, least, catalogue.nodes().count(), fits)
     } else {
@@ -84,10 +88,8 @@ pub(crate) async fn create(
     }
     let request = request(replicas);
     let near = create.near.as_deref().and_then(|near| errors::node(member, Some(near)).ok());
-    let members = placement::choose(&catalogue, request, near, &usable)
-        // Better one that has to come back first than none.
-        .or_else(|_| placement::choose(&catalogue, request, near, &open))
-        .map_err(|rejected| {
+    let members =
+        choose_healthy(member, &catalogue, request, near, open).await.map_err(|rejected| {
             let refused = errors::refused(member, rejected.into());
             let full = catalogue.disks().filter(on_duty).filter(|disk| !open(disk)).count();
             match full {
@@ -259,9 +261,31 @@ fn overcommit_warning(
     })
 }
 
-/// Disks of nodes that answer, which have not failed.
-async fn healthy_disks(member: &NodeContext) -> BTreeSet<DiskId> {
-    let reports = member.reports().await;
+/// Places a volume on `open` disks, and prefers those that work. Only the nodes of the first choice
+/// are asked, unless one of them fails.
+async fn choose_healthy(
+    member: &NodeContext,
+    catalogue: &Catalogue,
+    request: placement::PlacementRequest<'_>,
+    near: Option<NodeId>,
+    open: impl Fn(&Disk) -> bool,
+) -> Result<Vec<holdfast_meta::ReplicaMember>, Rejected> {
+    let first = placement::choose(catalogue, request, near, &open)?;
+    let is_chosen = |node: &NodeId| first.iter().any(|copy| copy.node == *node);
+    let (chosen, others) = member.node_ids().into_iter().partition(is_chosen);
+    let mut healthy = healthy_disks(member, chosen).await;
+    if first.iter().all(|copy| healthy.contains(&copy.disk)) {
+        return Ok(first);
+    }
+    healthy.extend(healthy_disks(member, others).await);
+    let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+    // A disk that has to come back first is better than none.
+    Ok(placement::choose(catalogue, request, near, &usable).unwrap_or(first))
+}
+
+/// The disks that have not failed, of those `nodes` that answer.
+async fn healthy_disks(member: &NodeContext, nodes: Vec<NodeId>) -> BTreeSet<DiskId> {
+    let reports = member.reports(&Scope::disks(nodes)).await;
     let disks = reports.values().flat_map(|report| &report.disks);
     disks.filter(|disk| disk.failure.is_none()).map(|disk| disk.disk).collect()
 }
@@ -376,7 +400,7 @@ async fn wait_resized(member: &NodeContext, volume: &Volume, size_bytes: u64) ->
     };
     let io_timeout = PollDeadline::of(RESIZE_MAX);
     loop {
-        let report = member.report(attached.node).await;
+        let report = member.volume_report(attached.node, volume.id).await;
         let engine = report.as_ref().ok().and_then(|report| report.engine(volume.id));
         if engine.is_some_and(|e| e.serving && e.size_bytes >= size_bytes) {
             return "clients see the new size when they connect again";

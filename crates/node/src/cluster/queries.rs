@@ -1,12 +1,8 @@
 //! Queries to the nodes of the cluster, this one included.
 
 use super::Cluster;
-use crate::{
-    peer::{
-        NodeReport, PeerQuery, PeerResponse, QueryError, RebuildReport, ScrubRecord,
-        SurvivingState, UsageReport,
-    },
-    storage::space::SpaceReport,
+use crate::peer::{
+    PeerQuery, PeerResponse, QueryError, RebuildReport, ScrubRecord, SurvivingState, UsageReport,
 };
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
@@ -126,25 +122,6 @@ impl Cluster {
         metadata_fault
     }
 
-    /// How much of the disks of these nodes is taken, as far as they say so: earlier releases do not.
-    pub(crate) async fn disk_space(&self, nodes: Vec<NodeId>) -> Vec<SpaceReport> {
-        let mut asked = JoinSet::new();
-        for node in nodes {
-            let cluster = self.clone();
-            asked.spawn(async move {
-                match cluster.query(node, PeerQuery::Space, REPORT_MAX).await {
-                    Ok(PeerResponse::Space(disks)) => disks,
-                    _ => Vec::new(),
-                }
-            });
-        }
-        let mut disks = Vec::new();
-        while let Some(answered) = asked.join_next().await {
-            disks.extend(answered.unwrap_or_default());
-        }
-        disks
-    }
-
     /// How far a node is with reading a volume's replicas, as far as that says so; `begin` has it do that.
     pub(crate) async fn scrub_progress(
         &self,
@@ -154,41 +131,6 @@ impl Cluster {
     ) -> Result<ScrubRecord, QueryError> {
         match self.query(node, PeerQuery::Scrub { volume, begin }, REPORT_MAX).await? {
             PeerResponse::Scrub(scrubbed) => Ok(scrubbed),
-            _ => Err(QueryError::Unexpected),
-        }
-    }
-
-    /// What the nodes say that answer.
-    pub(crate) async fn reports(&self) -> BTreeMap<NodeId, NodeReport> {
-        let nodes = self.catalogue().nodes().map(|node| node.id).collect();
-        let asked = self.reports_of(nodes).await.into_iter();
-        asked.filter_map(|(node, report)| Some((node, report.ok()?))).collect()
-    }
-
-    /// How things stand on each of these nodes, or why it does not say.
-    pub(crate) async fn reports_of(
-        &self,
-        nodes: Vec<NodeId>,
-    ) -> BTreeMap<NodeId, Result<NodeReport, QueryError>> {
-        let mut asked = JoinSet::new();
-        for node in nodes {
-            let cluster = self.clone();
-            asked.spawn(async move { (node, cluster.report(node).await) });
-        }
-        let mut reports = BTreeMap::new();
-        while let Some(answered) = asked.join_next().await {
-            // One that panicked is one that did not answer.
-            if let Ok((node, report)) = answered {
-                reports.insert(node, report);
-            }
-        }
-        reports
-    }
-
-    /// How things stand on a node.
-    pub(crate) async fn report(&self, node: NodeId) -> Result<NodeReport, QueryError> {
-        match self.query(node, PeerQuery::Report, REPORT_MAX).await? {
-            PeerResponse::Report(report) => Ok(*report),
             _ => Err(QueryError::Unexpected),
         }
     }

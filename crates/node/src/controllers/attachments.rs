@@ -2,11 +2,16 @@
 //! takes an epoch, attaches, watches, and takes a new epoch when the engine stopped by
 //! itself while the catalogue still names this node.
 
+mod supervisor;
+
+pub(crate) use supervisor::{AttachmentHandles, AttachmentSupervisor};
+
 use crate::{
     cluster::{
         Cluster,
         desired_state::{AttachMode, DesiredAttachment, has_moved, spec},
         name_of,
+        work::Work,
     },
     controllers::handover,
     frontends::{
@@ -20,16 +25,11 @@ use holdfast_engine::{
     core::StopReason,
     runtime::{AttachError, DetachError, ReplicaList, ShardGone},
 };
-use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
+use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, Epoch, NodeId, VolumeId};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
-    task::JoinSet,
     time::{Instant, timeout},
 };
 
@@ -44,64 +44,6 @@ const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
 /// Longest pause between attempts to hand an engine over: clients may wait during each.
 const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 
-/// The handles that serving a volume needs. Clones share them.
-#[derive(Clone)]
-pub(crate) struct AttachmentHandles {
-    pub(crate) cluster: Cluster,
-    pub(crate) security: Arc<Security>,
-    pub(crate) exports: ExportList,
-    pub(crate) failures: AttachFailures,
-}
-
-/// Keeps the tasks, and what each is to bring about.
-pub(crate) struct AttachmentSupervisor {
-    handles: AttachmentHandles,
-    volumes: BTreeMap<VolumeId, watch::Sender<Option<DesiredAttachment>>>,
-    tasks: JoinSet<()>,
-}
-
-impl AttachmentSupervisor {
-    pub(crate) fn new(handles: AttachmentHandles) -> Self {
-        Self { handles, volumes: BTreeMap::new(), tasks: JoinSet::new() }
-    }
-
-    /// Follows the catalogue.
-    pub(crate) fn follow(&mut self, catalogue: &Catalogue) {
-        let me = self.handles.cluster.me.id;
-        let mut wanted = BTreeMap::new();
-        for volume in catalogue.volumes() {
-            if let Some(now) = DesiredAttachment::of(volume, catalogue, me) {
-                wanted.insert(volume.id, now);
-            }
-        }
-        self.volumes.retain(|volume, told| {
-            let wanted = wanted.get(volume).cloned();
-            told.send_if_modified(|told| std::mem::replace(told, wanted.clone()) != wanted);
-            // A task whose volume is wanted no longer ends when it has detached.
-            !told.is_closed()
-        });
-        for (volume, wanted) in wanted {
-            self.volumes.entry(volume).or_insert_with(|| {
-                let (told, wishes) = watch::channel(Some(wanted));
-                let AttachmentHandles { cluster, security, exports, failures } =
-                    self.handles.clone();
-                let one = AttachmentTask {
-                    cluster,
-                    security,
-                    exports,
-                    failures,
-                    volume,
-                    desired: wishes,
-                    key: CachedVolumeKey::default(),
-                };
-                self.tasks.spawn(one.run());
-                told
-            });
-        }
-        while self.tasks.try_join_next().is_some() {}
-    }
-}
-
 /// One volume's task.
 struct AttachmentTask {
     cluster: Cluster,
@@ -110,6 +52,7 @@ struct AttachmentTask {
     failures: AttachFailures,
     volume: VolumeId,
     desired: watch::Receiver<Option<DesiredAttachment>>,
+    touched: watch::Receiver<()>,
     key: CachedVolumeKey,
 }
 
@@ -170,7 +113,7 @@ impl AttachmentTask {
                     self.failures.set_waiting(self.volume, None);
                     let (cluster, epoch) = (self.cluster.clone(), serving.volume.epoch);
                     tokio::select! {
-                        () = reservations::follow(&cluster, self.volume, Some(epoch)) => {}
+                        () = reservations::follow(&cluster, self.volume, Some(epoch), self.touched.clone()) => {}
                         () = self.watch(serving) => {}
                     }
                     self.exports.withdraw(self.volume);
@@ -225,7 +168,7 @@ impl AttachmentTask {
             self.exports.publish(&volume, read_only, by);
             let cluster = self.cluster.clone();
             let changed = tokio::select! {
-                () = reservations::follow(&cluster, self.volume, None) => return,
+                () = reservations::follow(&cluster, self.volume, None, self.touched.clone()) => return,
                 changed = self.desired.changed() => changed,
             };
             if changed.is_err() {
@@ -354,11 +297,13 @@ impl AttachmentTask {
 
     /// Returns when the engine has stopped, or something is wanted that needs another one.
     async fn watch(&mut self, mut serving: RunningEngine) {
-        let mut changes = self.cluster.shard.changes();
+        let (shard, volume) = (self.cluster.shard.clone(), self.volume);
+        let stopped = shard.run(move |shard| async move { shard.engine_stopped(volume).await });
+        tokio::pin!(stopped);
         let mut relays = BTreeSet::new();
         let (mut target, mut next, mut pause) = (None, Instant::now(), RETRY_MAX);
         loop {
-            changes.mark_unchanged();
+            self.cluster.work.add(Work::Attach, 1);
             let wanted = self.desired.borrow_and_update().clone();
             match &wanted {
                 Some(wanted)
@@ -366,14 +311,6 @@ impl AttachmentTask {
                         == (serving.access, serving.volume.history)
                         && !has_moved(&serving.volume, &wanted.replicas) => {}
                 _ => return,
-            }
-            match self.cluster.serves(self.volume).await {
-                Ok(true) => {}
-                Ok(false) => {
-                    self.note("its engine stopped and is restarting");
-                    return tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
-                }
-                Err(_) => return,
             }
             let Some(wanted) = wanted else { return };
             let size_bytes = wanted.size_bytes;
@@ -423,7 +360,13 @@ impl AttachmentTask {
                         tokio::time::sleep(RETRY_FIRST).await;
                     }
                 },
-                changed = changes.changed() => if changed.is_err() { return },
+                stopped = &mut stopped => {
+                    if stopped.is_ok() {
+                        self.note("its engine stopped and is restarting");
+                        tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
+                    }
+                    return;
+                }
                 () = tokio::time::sleep_until(next), if target.is_some() => {}
                 changed = self.desired.changed() => if changed.is_err() {
                     // The node stops: the shard detaches everything by itself.

@@ -5,7 +5,7 @@
 
 use crate::{
     DiskConfig, NodeError, StoreConfig,
-    cluster::Cluster,
+    cluster::{Cluster, Scope},
     peer::NodeReport,
     storage::{
         disks::{DiskInventory, DiskSize, UnopenedDisk, log_disk, open, prepare_known},
@@ -162,18 +162,16 @@ impl DiskMonitor {
     /// Whether the disk has voters, and each of their volumes keeps a quorum of healthy voters without
     /// it. Otherwise its open files may be the last way to read a volume.
     async fn is_dispensable(&self, disk: DiskId) -> bool {
-        let (catalogue, reports) = (self.cluster.catalogue(), self.cluster.reports().await);
+        let catalogue = self.cluster.catalogue();
+        let reports = self.cluster.reports(&Scope::everything(self.cluster.node_ids())).await;
         let is_healthy = |copy: &&holdfast_meta::ReplicaMember| {
             let holds = |report: &NodeReport| {
                 report.disks.iter().any(|held| held.disk == copy.disk && held.failure.is_none())
-                    && report
-                        .replicas
-                        .iter()
-                        .any(|held| held.replica == copy.replica && !held.suspect)
+                    && report.replica(copy.replica).is_some_and(|held| !held.suspect)
             };
             copy.disk != disk && reports.get(&copy.node).is_some_and(holds)
         };
-        let sets = catalogue.volumes().map(|volume| &volume.set.members);
+        let sets = catalogue.volumes_on_disk(disk).map(|volume| &volume.set.members);
         let mut sets = sets.filter(|voters| voters.iter().any(|copy| copy.disk == disk)).peekable();
         sets.peek().is_some()
             && sets.all(|voters| 2 * voters.iter().filter(is_healthy).count() > voters.len())

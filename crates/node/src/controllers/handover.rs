@@ -54,7 +54,7 @@ pub(crate) async fn hand_over(
     epoch: Epoch,
     to: NodeId,
 ) -> Result<(), HandoverError> {
-    let status = cluster.shard.status().await?;
+    let status = cluster.shard.status_of(Vec::new()).await?;
     if !status.peers.iter().any(|peer| peer.node == to && peer.alive) {
         return Err(HandoverError::TargetDown);
     }
@@ -102,11 +102,11 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     let (me, catalogue) = (cluster.me.id, cluster.catalogue());
     let mine = |volume: &&Volume| volume.attached.is_some_and(|attached| attached.node == me);
     let relayed = |volume: &&Volume| catalogue.relays(volume.id).next().is_some();
-    let leaving: Vec<&Volume> = catalogue.volumes().filter(mine).filter(relayed).collect();
+    let leaving: Vec<&Volume> = catalogue.volumes_on(me).filter(mine).filter(relayed).collect();
     if leaving.is_empty() {
         return;
     }
-    let Ok(status) = cluster.shard.status().await else { return };
+    let Ok(status) = cluster.shard.status_of(Vec::new()).await else { return };
     let alive = |node: NodeId| status.peers.iter().any(|peer| peer.node == node && peer.alive);
     let stays =
         |node: NodeId| alive(node) && catalogue.scheduling_state(node) != SchedulingState::Draining;
@@ -162,7 +162,7 @@ async fn is_leaving(cluster: &Cluster, volume: VolumeId) -> bool {
 }
 
 async fn has_engine(cluster: &Cluster, node: NodeId, volume: VolumeId) -> bool {
-    cluster.report(node).await.is_ok_and(|report| report.engine(volume).is_some())
+    cluster.volume_report(node, volume).await.is_ok_and(|report| report.engine(volume).is_some())
 }
 
 async fn propose(

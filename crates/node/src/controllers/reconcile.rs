@@ -1,18 +1,14 @@
-//! Brings this node to where the catalogue wants it: peers, replicas, attachments. One
-//! loop, woken by every change of the catalogue or of the shard, and once in a while.
+//! Brings this node's replicas to the state in the catalogue. `passes` chooses the volumes to examine.
 
 mod history;
 mod labels;
+mod passes;
 mod replace_damaged;
 mod retire;
 
 use crate::{
     NodeError, PlacementConfig,
     cluster::{Cluster, PROPOSE_MAX},
-    controllers::{
-        attachments::AttachmentSupervisor,
-        registration::{declare_tags, register},
-    },
     storage::disks::DiskInventory,
 };
 use holdfast_engine::runtime::{ReplicaError, ShardStatus};
@@ -20,28 +16,21 @@ use holdfast_meta::{
     Catalogue, Command, CommandOutcome, Incarnation, LifecyclePhase, ProposeError, Volume,
 };
 use holdfast_replica::{NewVolume, VolumeReport};
-use holdfast_types::{DiskId, Epoch, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Epoch, ReplicaId, VolumeId};
 use labels::ReportedLabels;
 pub(crate) use labels::label_report;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::{
     sync::watch,
     task::{AbortHandle, JoinSet},
 };
-
-/// Whatever could not be done is tried again after this time.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the loop remembers.
 pub(crate) struct Reconciler {
     cluster: Cluster,
     disks: DiskInventory,
     placement: PlacementConfig,
-    supervisor: AttachmentSupervisor,
-    peers: Option<Vec<(NodeId, String)>>,
+
     /// Replicas whose loss has been said.
     lost: BTreeSet<ReplicaId>,
     /// Replicas of which was said that their log is damaged.
@@ -65,7 +54,7 @@ impl Reconciler {
         cluster: Cluster,
         disks: DiskInventory,
         placement: PlacementConfig,
-        supervisor: AttachmentSupervisor,
+
         registered: watch::Sender<bool>,
     ) -> Self {
         let (lost, suspect, failed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -74,8 +63,7 @@ impl Reconciler {
             cluster,
             disks,
             placement,
-            supervisor,
-            peers: None,
+
             lost,
             suspect,
             failed,
@@ -88,64 +76,30 @@ impl Reconciler {
         }
     }
 
-    /// Runs until it is dropped.
-    ///
-    /// # Errors
-    /// The node cannot be part of the cluster (any more).
-    pub(crate) async fn run(mut self) -> Result<(), NodeError> {
-        let mut catalogues = self.cluster.meta.catalogue();
-        let mut changes = self.cluster.shard.changes();
-        loop {
-            let catalogue = catalogues.borrow_and_update().clone();
-            changes.mark_unchanged();
-            self.reconcile_peers(&catalogue).await?;
-            self.supervisor.follow(&catalogue);
-            if register(&self.cluster, &self.disks).await? {
-                self.registered.send_if_modified(|registered| !std::mem::replace(registered, true));
-            }
-            self.reconcile_replicas(&catalogue).await?;
-            declare_tags(&self.cluster, &self.placement).await;
-            tokio::select! {
-                changed = catalogues.changed() => if changed.is_err() { return Ok(()) },
-                changed = changes.changed() => if changed.is_err() { return Err(NodeError::shard_gone()) },
-                () = tokio::time::sleep(RETRY_INTERVAL) => {}
-            }
-        }
-    }
-
-    async fn reconcile_peers(&mut self, catalogue: &Catalogue) -> Result<(), NodeError> {
-        let me = self.cluster.me.id;
-        let others = catalogue.nodes().filter(|node| node.id != me && !node.peer.is_empty());
-        let peers: Vec<_> = others.map(|node| (node.id, node.peer.clone())).collect();
-        if self.peers.as_ref() != Some(&peers) {
-            let told = self.cluster.shard.set_peers(peers.clone()).await;
-            told.map_err(|_| NodeError::shard_gone())?;
-            self.peers = Some(peers);
-        }
-        Ok(())
-    }
-
-    async fn reconcile_replicas(&mut self, catalogue: &Catalogue) -> Result<(), NodeError> {
-        let Ok(status) = self.cluster.shard.status().await else {
-            return Err(NodeError::shard_gone());
-        };
-        self.record_disk_failures(&status);
+    /// Reconciles `volumes`, whose local replicas `status` lists. Returns whether the metadata group
+    /// answered, or was not needed.
+    async fn reconcile_replicas(
+        &mut self,
+        catalogue: &Catalogue,
+        volumes: &[VolumeId],
+        status: &ShardStatus,
+    ) -> Result<bool, NodeError> {
+        self.record_disk_failures(status);
         while self.tasks.try_join_next().is_some() {}
         self.healing.retain(|_, task| !task.is_finished());
         // Without the group there is nobody to ask or to tell; the next round tries again.
-        let mut open = self.reconcile_promise_floors(&status).await?;
-        open = open && self.update_label(catalogue, &status).await;
+        let mut open = self.reconcile_promise_floors(status).await?;
+        open = open && self.update_label(catalogue, status).await;
         let me = self.cluster.me.id;
-        self.retire(catalogue, &status);
+        self.retire(catalogue, status);
         // What the catalogue says of a volume in doubt may be of the past.
-        for volume in
-            catalogue.volumes().filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none())
-        {
+        let volumes = volumes.iter().filter_map(|volume| catalogue.volume(*volume));
+        for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
-                open = open && self.reconcile_replica(volume, copy, &status).await;
+                open = open && self.reconcile_replica(volume, copy, status).await;
             }
         }
-        Ok(())
+        Ok(open)
     }
 
     /// Says which disks have failed since the last round.
@@ -454,4 +408,4 @@ fn sealing(volume: &Volume, replica: ReplicaId, heard: Epoch) -> Option<Command>
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

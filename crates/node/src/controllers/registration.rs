@@ -8,14 +8,17 @@ use crate::{
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
-    Command, DiskSpec, Incarnation, MetaStatus, NodeSpec, ProposeError, Rejected, ReplicaLabel,
-    TagOwner,
+    Catalogue, Command, DiskSpec, Incarnation, MetaStatus, NodeSpec, ProposeError, Rejected,
+    ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
 use std::{path::Path, time::Duration};
 
 /// A voter that was removed is let go within a second, and is not always told.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
+
+/// A shard grants leases to at most this many other nodes, so a larger cluster could not serve reads.
+const NODES_MAX: usize = 256;
 
 /// Brings the entries up to date. Whether all are; what cannot be asked now is tried again.
 ///
@@ -30,6 +33,9 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;
         return Err(NodeError::Removed { node: cluster.me.id });
     }
+    if catalogue.node(cluster.me.id).is_none() && catalogue.nodes().count() >= NODES_MAX {
+        return Err(NodeError::ClusterFull { nodes: NODES_MAX });
+    }
     if catalogue.node(cluster.me.id).is_none_or(|held| held.spec() != *cluster.me) {
         match cluster.propose(Command::PutNode(NodeSpec::clone(&cluster.me))).await {
             Ok(_) => {}
@@ -40,16 +46,26 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
             }
         }
     }
-    let Ok(status) = cluster.shard.status().await else { return Err(NodeError::shard_gone()) };
+    let mut status =
+        cluster.shard.status_of(Vec::new()).await.map_err(|_| NodeError::shard_gone())?;
+    // Only a disk that is new to the cluster is judged by its replicas.
+    let catalogue = cluster.catalogue();
+    if status.disks.iter().any(|disk| catalogue.disk(disk.disk).is_none()) {
+        status = cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
+    }
     let mut all = true;
     for disk in &status.disks {
-        all &= register_disk(cluster, disks, disk).await;
+        all &= register_disk(cluster, &catalogue, disks, disk).await;
     }
     Ok(all)
 }
 
-async fn register_disk(cluster: &Cluster, disks: &DiskInventory, disk: &DiskStatus) -> bool {
-    let catalogue = cluster.catalogue();
+async fn register_disk(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    disks: &DiskInventory,
+    disk: &DiskStatus,
+) -> bool {
     let entry = DiskSpec {
         id: disk.disk,
         node: cluster.me.id,
@@ -64,7 +80,7 @@ async fn register_disk(cluster: &Cluster, disks: &DiskInventory, disk: &DiskStat
     if disks.is_leaving(disk.disk) {
         return true;
     }
-    if let Some(reason) = refuse_foreign(cluster, disk) {
+    if let Some(reason) = refuse_foreign(cluster, catalogue, disk) {
         return unregistered(disks, disk, reason);
     }
     match cluster.propose(Command::PutDisk(entry)).await {
@@ -106,8 +122,7 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
 
 /// A disk that is new to the cluster and holds replicas is not what it seems: it was
 /// another cluster's, or its node was removed from this one.
-fn refuse_foreign(cluster: &Cluster, disk: &DiskStatus) -> Option<String> {
-    let catalogue = cluster.catalogue();
+fn refuse_foreign(cluster: &Cluster, catalogue: &Catalogue, disk: &DiskStatus) -> Option<String> {
     if catalogue.disk(disk.disk).is_some() || disk.replicas.is_empty() {
         return None;
     }

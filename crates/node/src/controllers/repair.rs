@@ -4,18 +4,19 @@
 //! For how long a replica has been away is known to the one who looks: when another node leads, it begins
 //! to count anew.
 
+use super::changes::{ChangeTracker, Pass};
 use crate::{
     Config,
-    cluster::{Cluster, PROPOSE_MAX, name_of},
+    cluster::{Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
     peer::{MemberReport, NodeReport},
     security::{key_holders::KeyHolders, volume_keys},
     storage::space::SpaceReport,
 };
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Fullness, ProposeError,
-    repair_controller::{ObservedState, RepairPolicy, plan},
+    Catalogue, Command, FeatureLevel, Fullness, ProposeError, ReplicaMember, Volume,
+    repair_controller::{ObservedState, RepairPolicy, is_settled, needs_plan, plan},
 };
-use holdfast_types::{DiskId, NodeId, ReplicaId};
+use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -54,13 +55,29 @@ pub(crate) struct RepairController {
     /// Whether the log says already that repairs are waiting for a higher feature level.
     warned_level: bool,
     key_holders: KeyHolders,
+    changes: ChangeTracker,
+    /// The volumes that were not settled when they were last examined.
+    unsettled: BTreeSet<VolumeId>,
+    /// The disks that worked at the last full pass.
+    working_disks: BTreeSet<DiskId>,
 }
 
 impl RepairController {
     pub(crate) fn new(cluster: Cluster, rules: RepairPolicy) -> Self {
         let (missing, silent) = (BTreeMap::new(), BTreeMap::new());
         let key_holders = KeyHolders::default();
-        Self { cluster, rules, missing, silent, answered: None, warned_level: false, key_holders }
+        Self {
+            cluster,
+            rules,
+            missing,
+            silent,
+            answered: None,
+            warned_level: false,
+            changes: ChangeTracker::default(),
+            unsettled: BTreeSet::new(),
+            working_disks: BTreeSet::new(),
+            key_holders,
+        }
     }
 
     /// Runs until it is dropped.
@@ -79,6 +96,7 @@ impl RepairController {
                     self.missing.clear();
                     self.silent.clear();
                     self.answered = None;
+                    self.changes = ChangeTracker::default();
                 }
             }
         }
@@ -94,11 +112,33 @@ impl RepairController {
         if catalogue.volumes().next().is_none() {
             return false;
         }
-        let (reports, spaces, disk_moves) = self.ask(&catalogue).await;
+        let now = Instant::now();
+        if let Pass::Changed(changed) = self.changes.next(&catalogue, now)
+            && self.is_quiet(&catalogue, changed).await
+        {
+            return false;
+        }
+        let volumes: Vec<&Volume> = catalogue.volumes().collect();
+        self.cluster.work.add(Work::Resync, volumes.len());
+        let (reports, spaces, disk_moves) =
+            self.ask(&Scope::everything(self.cluster.node_ids())).await;
         self.record_node_changes(reports.keys().copied().collect());
-        let sight =
-            ObservedState { disk_moves, ..self.observed_state(&catalogue, &reports, &spaces) };
+        let sight = ObservedState {
+            disk_moves,
+            ..self.observed_state(&catalogue, &volumes, &reports, &spaces)
+        };
+        self.working_disks = sight.disks.keys().copied().collect();
+        self.note_unsettled(&catalogue, &sight, &volumes);
+        // The end of a rebuild or a deletion can unblock a move of any other volume.
+        let works = |copy: &ReplicaMember| sight.disks.contains_key(&copy.disk);
+        let is_busy = volumes.iter().flat_map(|volume| &volume.set.learners).any(works)
+            || catalogue.dropped().any(|dropped| works(&dropped.copy));
         let commands = self.plan(&catalogue, sight).await;
+        if is_busy || !commands.is_empty() {
+            self.changes.invalidate();
+        } else {
+            self.changes.resynced(volumes.len(), now);
+        }
         if commands.is_empty() {
             return false;
         }
@@ -130,6 +170,40 @@ impl RepairController {
         changed
     }
 
+    /// Whether a full pass can be skipped: the same nodes and disks work, and no changed or unsettled
+    /// volume needs a command.
+    async fn is_quiet(&mut self, catalogue: &Catalogue, mut ids: BTreeSet<VolumeId>) -> bool {
+        ids.extend(&self.unsettled);
+        if ids.len() > SCOPE_VOLUMES_MAX {
+            return false;
+        }
+        self.cluster.work.add(Work::Repair, ids.len());
+        let volumes: Vec<&Volume> = ids.iter().filter_map(|id| catalogue.volume(*id)).collect();
+        let nodes = Scope::disks(self.cluster.node_ids());
+        let scope =
+            volumes.iter().fold(nodes, |scope, volume| scope.with_volume(catalogue, volume));
+        let (reports, spaces, disk_moves) = self.ask(&scope).await;
+        let sight = ObservedState {
+            disk_moves,
+            ..self.observed_state(catalogue, &volumes, &reports, &spaces)
+        };
+        self.note_unsettled(catalogue, &sight, &volumes);
+        self.answered.as_ref().is_some_and(|nodes| nodes.iter().eq(reports.keys()))
+            && self.working_disks.iter().eq(sight.disks.keys())
+            && !needs_plan(catalogue, &sight, self.rules, &volumes)
+    }
+
+    /// `volumes` must include all that were unsettled before.
+    fn note_unsettled(
+        &mut self,
+        catalogue: &Catalogue,
+        sight: &ObservedState,
+        volumes: &[&Volume],
+    ) {
+        let unsettled = volumes.iter().filter(|it| !is_settled(catalogue, sight, self.rules, it));
+        self.unsettled = unsettled.map(|volume| volume.id).collect();
+    }
+
     /// What comes next. Only nodes that an engine is about to go to are asked for keys: a server may keep those.
     async fn plan(&mut self, catalogue: &Catalogue, mut sight: ObservedState) -> Vec<Command> {
         let mut asked = BTreeSet::new();
@@ -155,13 +229,9 @@ impl RepairController {
         }
     }
 
-    async fn ask(
-        &self,
-        catalogue: &Catalogue,
-    ) -> (BTreeMap<NodeId, NodeReport>, Vec<SpaceReport>, bool) {
-        let nodes = catalogue.nodes().map(|node| node.id).collect();
+    async fn ask(&self, scope: &Scope) -> (BTreeMap<NodeId, NodeReport>, Vec<SpaceReport>, bool) {
         let disk_moves = async { self.cluster.meta.feature_level() >= FeatureLevel::V3 };
-        tokio::join!(self.cluster.reports(), self.cluster.disk_space(nodes), disk_moves)
+        tokio::join!(self.cluster.reports(scope), self.cluster.disk_space(scope), disk_moves)
     }
 
     /// What is known of the cluster now, for whoever wants to know what would follow from it.
@@ -171,10 +241,12 @@ impl RepairController {
         catalogue: &Catalogue,
     ) -> ObservedState {
         let mut repair_controller = Self::new(cluster.clone(), rules);
-        let (reports, spaces, disk_moves) = repair_controller.ask(catalogue).await;
+        let (reports, spaces, disk_moves) =
+            repair_controller.ask(&Scope::everything(cluster.node_ids())).await;
+        let volumes: Vec<&Volume> = catalogue.volumes().collect();
         ObservedState {
             disk_moves,
-            ..repair_controller.observed_state(catalogue, &reports, &spaces)
+            ..repair_controller.observed_state(catalogue, &volumes, &reports, &spaces)
         }
     }
 
@@ -191,10 +263,11 @@ impl RepairController {
         }
     }
 
-    /// What the reports say of every replica that the catalogue has.
+    /// What the reports say of the replicas of `volumes`.
     fn observed_state(
         &mut self,
         catalogue: &Catalogue,
+        volumes: &[&Volume],
         reports: &BTreeMap<NodeId, NodeReport>,
         spaces: &[SpaceReport],
     ) -> ObservedState {
@@ -228,8 +301,8 @@ impl RepairController {
             sight.silent_ms.insert(node.id, (now - since).as_millis() as u64);
         }
         let mut still = BTreeMap::new();
-        let copies = catalogue
-            .volumes()
+        let copies = volumes
+            .iter()
             .flat_map(|volume| volume.set.all().map(move |copy| (volume.name.as_str(), copy)));
         for (volume, copy) in copies {
             let works = sight.disks.contains_key(&copy.disk);
@@ -292,7 +365,7 @@ impl RepairController {
                 format!("volume {}: moving a replica within its node, to {to}", name(*volume))
             }
             Command::DropReplica { volume, replica, .. } => {
-                let mut all = catalogue.volumes().flat_map(|volume| volume.set.all());
+                let mut all = catalogue.volume(*volume).into_iter().flat_map(|it| it.set.all());
                 let at = all.find(|copy| copy.replica == *replica);
                 let at = at.map_or_else(|| replica.to_string(), |copy| node(copy.node));
                 format!(
@@ -317,7 +390,7 @@ impl RepairController {
                 format!("volume {}: maintenance attachment ended", name(*volume))
             }
             Command::MoveReplica { volume, replica, to, .. } => {
-                let mut all = catalogue.volumes().flat_map(|volume| volume.set.all());
+                let mut all = catalogue.volume(*volume).into_iter().flat_map(|it| it.set.all());
                 let Some(copy) = all.find(|copy| copy.replica == *replica) else {
                     return format!("volume {}: a replica is scheduled to move", name(*volume));
                 };

@@ -12,11 +12,11 @@ use compare::compare_part;
 pub(crate) use detached::scrubbing_node;
 use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals};
 use holdfast_io::crashsafe;
-use holdfast_meta::Volume;
+use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{BlockNo, VolumeId};
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -83,17 +83,19 @@ impl ScrubSchedule {
         self.woken.notify_one();
     }
 
-    /// These are all volumes of the cluster; whether one is new. Its time runs from now, wherever it is served:
-    /// a volume that moves is read too soon rather than too late.
-    fn sync_volumes(&self, volumes: &BTreeSet<VolumeId>) -> bool {
-        let mut held = lock(&self.records);
-        // A node that starts may know none for a moment.
-        held.retain(|volume, _| volumes.is_empty() || volumes.contains(volume));
-        let before = held.len();
-        for volume in volumes {
-            held.entry(*volume).or_insert(ScrubRecord { at_s: now_s(), ..ScrubRecord::default() });
+    /// Records whether each of these volumes exists, and returns whether one is new. Its interval
+    /// starts now on every node, so a volume that moves is read too soon rather than too late.
+    fn sync_volumes(&self, volumes: impl IntoIterator<Item = (VolumeId, bool)>) -> bool {
+        let (mut held, mut is_new) = (lock(&self.records), false);
+        for (volume, exists) in volumes {
+            if !exists {
+                held.remove(&volume);
+            } else if let Entry::Vacant(entry) = held.entry(volume) {
+                entry.insert(ScrubRecord { at_s: now_s(), ..ScrubRecord::default() });
+                is_new = true;
+            }
         }
-        held.len() > before
+        is_new
     }
 
     /// Takes the volume that comes next, of those that are `served`: one that was asked for, else the one that
@@ -113,9 +115,9 @@ impl ScrubSchedule {
             return ready;
         }
         let (held, now_s) = (lock(&self.records), now_s());
-        let old = held.iter().filter(|(volume, known)| {
-            served.contains(volume)
-                && !asked.contains_key(volume)
+        let known = served.iter().filter_map(|volume| held.get_key_value(volume));
+        let old = known.filter(|(volume, known)| {
+            !asked.contains_key(volume)
                 // A date in the future comes from a wrong clock, and must not postpone the scrub.
                 && now_s.abs_diff(known.at_s) >= every_s
         });
@@ -156,8 +158,9 @@ fn parse(text: &str) -> BTreeMap<VolumeId, ScrubRecord> {
 pub(crate) async fn run(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubConfig) {
     let look_every =
         Duration::from_millis(config.every_ms / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+    let mut seen = Arc::default();
     loop {
-        while let Some(volume) = next(&cluster, &scrubs, config).await {
+        while let Some(volume) = next(&cluster, &scrubs, &mut seen, config).await {
             scrub(&cluster, &scrubs, &volume, config).await;
         }
         tokio::select! {
@@ -168,13 +171,23 @@ pub(crate) async fn run(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubCo
 }
 
 /// The volume that is due for longest, of those that are served here.
-async fn next(cluster: &Cluster, scrubs: &ScrubSchedule, config: ScrubConfig) -> Option<Volume> {
-    let status = cluster.shard.status().await.ok()?;
-    let served = status.volumes.iter().filter(|volume| volume.stopped.is_none());
+async fn next(
+    cluster: &Cluster,
+    scrubs: &ScrubSchedule,
+    seen: &mut Arc<Catalogue>,
+    config: ScrubConfig,
+) -> Option<Volume> {
+    let served = cluster.shard.run(|shard| async move { shard.running_engines() }).await.ok()?;
     let catalogue = cluster.catalogue();
     let unused = detached::volumes(&catalogue, cluster.me.id);
-    let served: BTreeSet<VolumeId> = served.map(|volume| volume.volume).chain(unused).collect();
-    if scrubs.sync_volumes(&catalogue.volumes().map(|volume| volume.id).collect()) {
+    let served: BTreeSet<VolumeId> = served.into_iter().chain(unused).collect();
+    let earlier = std::mem::replace(seen, catalogue.clone());
+    if earlier.volume_count() == 0 && catalogue.volume_count() > 0 {
+        // These volumes were deleted while the node was down.
+        lock(&scrubs.records).retain(|volume, _| catalogue.volume(*volume).is_some());
+    }
+    let exists = |volume| (volume, catalogue.volume(volume).is_some());
+    if scrubs.sync_volumes(catalogue.changed_volumes(&earlier).map(exists)) {
         // Or each restart would put the first scrub off.
         save(scrubs).await;
     }
@@ -302,7 +315,10 @@ mod tests {
         let (old, new) = (VolumeId::from_u128(1), VolumeId::from_u128(2));
         let (served, now) = (BTreeSet::from([old, new]), Instant::now());
         let next = |at| scrubs.take_next(&served, 3600, at);
-        assert!(scrubs.sync_volumes(&served) && !scrubs.sync_volumes(&served));
+        assert!(
+            scrubs.sync_volumes([(old, true), (new, true)])
+                && !scrubs.sync_volumes([(old, true), (new, true)])
+        );
         assert_eq!(next(now), None, "both were seen just now");
         scrubs.set(old, |known| known.at_s = now_s() + 86_400);
         assert_eq!(next(now), Some(old), "its date was written by a clock that was ahead");

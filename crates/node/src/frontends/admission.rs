@@ -293,7 +293,7 @@ impl Exports for Admission {
     /// By the catalogue, which a node that has just started has before anything is served.
     fn list(&self) -> Vec<Export> {
         let catalogue = self.control.cluster.catalogue();
-        let here = catalogue.volumes().filter_map(|volume| {
+        let here = catalogue.volumes_on(self.control.cluster.me.id).filter_map(|volume| {
             Some(exports::export(volume, self.is_read_only(&catalogue, volume)?))
         });
         let mut all: Vec<_> = here.collect();

@@ -169,7 +169,8 @@ impl Acceptor {
         came_by: Option<IpAddr>,
         lacks_secret: bool,
     ) -> InitiatorTargets {
-        portals::refresh(&self.control.cluster, &self.portals).await;
+        portals::refresh(&self.control.cluster, &self.portals, self.control.cluster.node_ids())
+            .await;
         let (cluster, catalogue) = (&self.control.cluster, self.control.cluster.catalogue());
         let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let mut targets: Vec<Target> = attached

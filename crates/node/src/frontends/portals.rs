@@ -61,18 +61,12 @@ impl Portals {
         Self { own, others: Mutex::default() }
     }
 
-    /// All that are known.
-    pub(crate) fn all(&self, me: NodeId) -> BTreeMap<NodeId, String> {
-        let others = self.others();
-        let others = others.iter().map(|(node, said)| (*node, said.address.clone()));
-        others.chain([(me, self.own.address.clone())]).collect()
-    }
-
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, CachedPortal>> {
         self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn address(&self, me: NodeId, node: NodeId) -> Option<String> {
+    /// Where a node listens for initiators, as far as that is known.
+    pub(crate) fn address(&self, me: NodeId, node: NodeId) -> Option<String> {
         let address = if node == me {
             self.own.address.clone()
         } else {
@@ -82,14 +76,13 @@ impl Portals {
     }
 }
 
-/// Asks all nodes where they listen for initiators, unless they said so just now.
-pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>) {
-    let catalogue = cluster.catalogue();
+/// Asks `nodes` where they listen for initiators, unless they said so just now.
+pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes: Vec<NodeId>) {
     let is_asked = |node: &NodeId| {
         let others = portals.others();
         *node != cluster.me.id && others.get(node).is_none_or(|said| said.at.elapsed() > CACHE_TTL)
     };
-    let nodes: Vec<NodeId> = catalogue.nodes().map(|node| node.id).filter(is_asked).collect();
+    nodes.retain(is_asked);
     let mut asked = JoinSet::new();
     for node in nodes {
         let (cluster, portals) = (cluster.clone(), portals.clone());

@@ -26,6 +26,7 @@ use std::{
 };
 use tokio::{
     runtime::Handle,
+    sync::watch,
     task::spawn_local,
     time::{sleep, timeout},
 };
@@ -155,12 +156,18 @@ pub(crate) async fn sync_catalogue(cluster: &Cluster, volume: VolumeId, epoch: E
 }
 
 /// Follows the catalogue while a volume is served here. `engine` is the epoch of its engine, if that is here.
-pub(crate) async fn follow(cluster: &Cluster, volume: VolumeId, engine: Option<Epoch>) {
-    let mut catalogues = cluster.meta.catalogue();
+/// `touched` signals that the volume or a node has changed in the catalogue.
+pub(crate) async fn follow(
+    cluster: &Cluster,
+    volume: VolumeId,
+    engine: Option<Epoch>,
+    mut touched: watch::Receiver<()>,
+) {
     let (mut last, mut enforced) = (None, 0);
     loop {
+        touched.mark_unchanged();
         let now = {
-            let catalogue = catalogues.borrow_and_update();
+            let catalogue = cluster.catalogue();
             (
                 catalogue.reservations(volume).clone(),
                 portals::paths(&catalogue, volume, cluster.me.id),
@@ -186,7 +193,7 @@ pub(crate) async fn follow(cluster: &Cluster, volume: VolumeId, engine: Option<E
             _ => false,
         };
         tokio::select! {
-            changed = catalogues.changed() => if changed.is_err() { return std::future::pending().await },
+            changed = touched.changed() => if changed.is_err() { return std::future::pending().await },
             () = sleep(RETRY_INTERVAL), if behind => {}
         }
     }

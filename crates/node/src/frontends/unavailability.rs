@@ -24,7 +24,7 @@ pub(crate) async fn reason(
     let status = cluster.shard.run(move |shard| async move { shard.volume_status(volume) }).await;
     match status {
         Ok(Some(status)) => engine_reason(cluster, failures, &status),
-        Ok(None) => Some(match cluster.shard.status().await {
+        Ok(None) => Some(match cluster.shard.status_of(Vec::new()).await {
             Ok(shard) => no_engine_reason(cluster, failures, &shard, volume),
             Err(gone) => gone.to_string(),
         }),

@@ -64,6 +64,10 @@ pub(crate) enum PeerQuery {
     Clock,
     /// Removes an unused disk of the node.
     RemoveDisk { disk: DiskId },
+    /// Like [`Self::Report`], but lists only the engines and replicas of these volumes.
+    ReportOf { volumes: Vec<VolumeId> },
+    /// Like [`Self::Space`], but lists only the replicas of these volumes.
+    SpaceOf { volumes: Vec<VolumeId> },
 }
 
 impl PeerQuery {
@@ -87,7 +91,10 @@ impl PeerQuery {
             | Self::Exposure
             | Self::Audit { .. }
             | Self::CanUnwrapKey { .. } => FeatureLevel::V2,
-            Self::Clock | Self::RemoveDisk { .. } => FeatureLevel::V3,
+            Self::Clock
+            | Self::RemoveDisk { .. }
+            | Self::ReportOf { .. }
+            | Self::SpaceOf { .. } => FeatureLevel::V3,
         }
     }
 }
@@ -176,7 +183,20 @@ pub(crate) struct NodeReport {
 impl NodeReport {
     /// The engine of a volume, if there is one.
     pub(crate) fn engine(&self, volume: VolumeId) -> Option<&EngineReport> {
-        self.engines.iter().find(|engine| engine.volume == volume)
+        let at = self.engines.binary_search_by_key(&volume, |engine| engine.volume).ok()?;
+        self.engines.get(at)
+    }
+
+    /// A replica, if the node holds it.
+    pub(crate) fn replica(&self, replica: ReplicaId) -> Option<&ReplicaReport> {
+        self.replicas.get(self.replicas.binary_search_by_key(&replica, |held| held.replica).ok()?)
+    }
+
+    /// Prepares a received report for [`Self::engine`] and [`Self::replica`].
+    pub(crate) fn sorted(mut self) -> Self {
+        self.engines.sort_by_key(|engine| engine.volume);
+        self.replicas.sort_by_key(|held| held.replica);
+        self
     }
 }
 

@@ -53,9 +53,8 @@ pub(crate) async fn handle_query(member: &NodeContext, question: PeerQuery) -> P
 
 async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerResponse, AnswerError> {
     match question {
-        PeerQuery::Report => {
-            report(member).await.map(|report| PeerResponse::Report(Box::new(report)))
-        }
+        PeerQuery::Report => report(member, None).await,
+        PeerQuery::ReportOf { volumes } => report(member, Some(volumes)).await,
         PeerQuery::Hold { volume, replica, elapsed_ms: for_ms } => {
             hold(member, volume, replica, for_ms).await
         }
@@ -78,7 +77,10 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
             Ok(PeerResponse::MetadataFault(fault.clone().or(member.meta.status().failed)))
         }
         PeerQuery::Portal => Ok(PeerResponse::Portal(member.portals.own.address.clone())),
-        PeerQuery::Space => Ok(PeerResponse::Space(space::of_disks(&member.shard).await?)),
+        PeerQuery::Space => Ok(PeerResponse::Space(space::of_disks(&member.shard, None).await?)),
+        PeerQuery::SpaceOf { volumes } => {
+            Ok(PeerResponse::Space(space::of_disks(&member.shard, Some(volumes)).await?))
+        }
         PeerQuery::CatchUp => {
             Ok(security::catch_up(&member.security).await.map(|()| PeerResponse::Done)?)
         }
@@ -142,7 +144,7 @@ async fn rebuild_progress(
     member: &NodeContext,
     volume: VolumeId,
 ) -> Result<Option<RebuildReport>, AnswerError> {
-    let shard = member.shard.status().await?;
+    let shard = member.shard.status_of(vec![volume]).await?;
     let found = shard.catch_ups.iter().find(|catch_up| catch_up.volume == volume);
     Ok(found.map(|catch_up| {
         let CatchUpProgress { passed, of, bytes, .. } = catch_up.progress;
@@ -155,7 +157,7 @@ async fn surviving_state(
     volume: VolumeId,
     replica: ReplicaId,
 ) -> Result<SurvivingState, AnswerError> {
-    let shard = member.shard.status().await?;
+    let shard = member.shard.status_of(vec![volume]).await?;
     let held = shard.disks.iter().find_map(|disk| {
         let mut held = disk.replicas.iter();
         Some((disk, held.find(|held| (held.volume, held.replica) == (volume, replica))?))
@@ -169,25 +171,39 @@ async fn surviving_state(
     }
 }
 
-async fn report(member: &NodeContext) -> Result<NodeReport, AnswerError> {
-    let shard = member.shard.status().await?;
+async fn report(
+    member: &NodeContext,
+    only: Option<Vec<VolumeId>>,
+) -> Result<PeerResponse, AnswerError> {
+    let (shard, failed) = match only {
+        None => (member.shard.status().await?, member.attachments.waiting()),
+        Some(mut volumes) => {
+            let shard = member.shard.status_of(volumes.clone()).await?;
+            volumes.retain(|volume| member.attachments.failure_reason(*volume).is_some());
+            (shard, volumes)
+        }
+    };
     let disks = shard.disks.iter().map(|disk| local_disk(member, disk)).collect();
     let replicas = shard.disks.iter().flat_map(local_replicas).collect();
     let engines = shard.volumes.iter().map(|volume| local_engine(member, volume)).collect();
-    let waiting = unavailable_volumes(member, &shard);
-    Ok(NodeReport {
+    let waiting = unavailable_volumes(member, &shard, failed);
+    Ok(PeerResponse::Report(Box::new(NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disks,
         engines,
         replicas,
         waiting,
-    })
+    })))
 }
 
 /// Volumes attached here that do not answer, and why: what clients are told, too.
-fn unavailable_volumes(member: &NodeContext, shard: &ShardStatus) -> Vec<(VolumeId, String)> {
-    let failed = member.attachments.waiting().into_iter();
+fn unavailable_volumes(
+    member: &NodeContext,
+    shard: &ShardStatus,
+    failed: Vec<VolumeId>,
+) -> Vec<(VolumeId, String)> {
     let mut waiting: BTreeMap<VolumeId, String> = failed
+        .into_iter()
         .map(|volume| {
             (volume, unavailability::no_engine_reason(member, &member.attachments, shard, volume))
         })
@@ -284,7 +300,7 @@ async fn disk_of(
     volume: VolumeId,
     replica: ReplicaId,
 ) -> Result<ReplicaReport, AnswerError> {
-    let shard = member.shard.status().await?;
+    let shard = member.shard.status_of(vec![volume]).await?;
     let mut held = shard.disks.iter().flat_map(local_replicas);
     held.find(|held| (held.volume, held.replica) == (volume, replica)).ok_or(AnswerError::NoReplica)
 }

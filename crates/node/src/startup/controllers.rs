@@ -31,7 +31,8 @@ pub(super) fn spawn(
         failures: node.attachments.clone(),
     });
     let (disks, placement) = (node.disks.clone(), node.placement.clone());
-    tasks.spawn(Reconciler::new(cluster(), disks, placement, attachments, registered).run());
+    tasks.spawn(attachments.run());
+    tasks.spawn(Reconciler::new(cluster(), disks, placement, registered).run());
     tasks.spawn(infallible(RepairController::new(cluster(), node.rules).run()));
     tasks.spawn(infallible(scrub::run(cluster(), node.scrubs.clone(), config.timing.scrub)));
     let disk_monitor = DiskMonitor {

@@ -27,6 +27,8 @@ const ROTATE_MIN: Duration = Duration::from_secs(12 * 3600);
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// From one copy to the next, at least.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// A larger catalogue is copied less often, so that copies take a constant share of the CPU.
+const WRITE_INTERVAL_PER_VOLUME: Duration = Duration::from_millis(10);
 /// Without any change it is looked so often whether a day has begun.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -113,11 +115,17 @@ pub(crate) async fn run(meta: MetaGroup, dir: PathBuf) {
     let (mut day, mut failed) = (String::new(), false);
     let mut rotated: Option<Instant> = None;
     let mut eraser = erase::KeyEraser::default();
+    let mut next_write = Instant::now();
     loop {
         changes.mark_unchanged();
         let is_erased = eraser.run_pass(&meta, &dir).await;
         let at = now_text();
-        if let Some(export) = meta.export(at.clone()) {
+        if Instant::now() < next_write {
+            // The change stays pending. Keys are erased at the usual pace meanwhile.
+            changes.mark_changed();
+        } else if let Some(export) = meta.export(at.clone()) {
+            let volumes = u32::try_from(export.catalogue().volume_count()).unwrap_or(u32::MAX);
+            next_write = Instant::now() + WRITE_INTERVAL_PER_VOLUME.saturating_mul(volumes);
             eraser.note(&export);
             let (dir, text) = (dir.clone(), at.clone());
             let may_rotate = rotated.is_none_or(|at| at.elapsed() >= ROTATE_MIN);

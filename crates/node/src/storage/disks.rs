@@ -322,7 +322,7 @@ pub(crate) fn volumes_with_missing_replicas(
     held: &BTreeSet<ReplicaId>,
 ) -> Vec<VolumeId> {
     let missing = |copy: &ReplicaMember| copy.node == me && !held.contains(&copy.replica);
-    let away = catalogue.volumes().filter(|volume| volume.set.all().any(missing));
+    let away = catalogue.volumes_on(me).filter(|volume| volume.set.all().any(missing));
     away.map(|volume| volume.id).collect()
 }
 

@@ -3,7 +3,7 @@
 use crate::storage::disks::size_and_free;
 use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_meta::repair_controller::DiskUtilization;
-use holdfast_types::{DiskId, ReplicaId};
+use holdfast_types::{DiskId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::{path::PathBuf, time::Duration};
 use tokio::time::timeout;
@@ -29,15 +29,17 @@ impl SpaceReport {
     }
 }
 
-/// Of all disks here that work.
-pub(crate) async fn of_disks(shard: &ShardHandle) -> Result<Vec<SpaceReport>, ShardGone> {
-    let status = shard.status().await?;
+/// Reports each working disk, with all its replicas or `only` those of some volumes.
+pub(crate) async fn of_disks(
+    shard: &ShardHandle,
+    only: Option<Vec<VolumeId>>,
+) -> Result<Vec<SpaceReport>, ShardGone> {
+    let disks = shard.run(|shard| async move { shard.space(only.as_deref()) }).await?;
     let mut found = Vec::new();
-    for disk in status.disks.into_iter().filter(|disk| disk.failure.is_none()) {
-        let space = disk.space;
-        let growth_bytes = space.growth_bytes.min(file_system_free_bytes(disk.label.into()).await);
+    for (disk, path, space) in disks {
+        let growth_bytes = space.growth_bytes.min(file_system_free_bytes(path.into()).await);
         found.push(SpaceReport {
-            disk: disk.disk,
+            disk,
             used_bytes: space.used_bytes,
             free_bytes: space.free_bytes.saturating_add(growth_bytes),
             replicas: space.replicas,

@@ -6,5 +6,6 @@
 )]
 
 mod common;
+mod scale;
 mod single;
 mod three;

@@ -6,7 +6,7 @@ use holdfast_api::types::{
     AttachVolume, CreateVolume, NodeRole, ResizeVolume, Verdict, VolumeStatus,
 };
 
-async fn formed(nodes: &mut [Running]) {
+pub(crate) async fn formed(nodes: &mut [Running]) {
     for node in nodes.iter_mut() {
         node.ready().await;
     }

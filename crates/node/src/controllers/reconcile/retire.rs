@@ -57,7 +57,7 @@ fn candidates(catalogue: &Catalogue, disk: &DiskStatus, me: NodeId) -> Vec<Dropp
 
 async fn retire_all(cluster: Cluster, retired: Vec<DroppedReplica>, reported: ReportedReplicas) {
     // A node that is down then costs one timeout, not one for each replica.
-    let reachable: BTreeSet<NodeId> = cluster.reports().await.into_keys().collect();
+    let reachable: BTreeSet<NodeId> = cluster.summaries().await.into_keys().collect();
     for retired in retired {
         let DroppedReplica { volume, copy } = retired;
         let others = query_members(&cluster, volume, &reachable).await;
@@ -112,7 +112,7 @@ async fn retire(
 ) -> Result<Option<RetainReason>, RetireError> {
     // The local catalogue may be stale, and the volume may have been recovered from this very replica.
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
-    let status = cluster.shard.status().await?;
+    let status = cluster.shard.status_of(vec![volume]).await?;
     let disk = status.disks.iter().find(|disk| disk.disk == copy.disk && disk.failure.is_none());
     let disk = disk.ok_or(RetireError::NoDisk)?;
     let (catalogue, replica) = (cluster.catalogue(), copy.replica);

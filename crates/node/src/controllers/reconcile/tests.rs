@@ -2,9 +2,9 @@
 
 use super::*;
 use holdfast_meta::{DiskSpec, NodeSpec, Rejected, ReplicaMember as Copy};
-use holdfast_types::HistoryId;
+use holdfast_types::{HistoryId, NodeId};
 
-pub(super) const VOLUME: VolumeId = VolumeId::from_u128(1);
+pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
 
 pub(super) fn copy(n: u128) -> Copy {
     let (replica, node) = (ReplicaId::from_u128(0x300 + n), NodeId::from_u128(0x100 + n));
@@ -12,7 +12,7 @@ pub(super) fn copy(n: u128) -> Copy {
 }
 
 /// A volume on three nodes, served by the first in epoch 1, with itself as the only member.
-pub(super) fn alone() -> Catalogue {
+pub(crate) fn alone() -> Catalogue {
     let mut catalogue = Catalogue::default();
     let mut apply = |command| catalogue.apply(&command).unwrap();
     for n in 1..=3 {

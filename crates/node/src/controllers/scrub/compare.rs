@@ -155,7 +155,7 @@ pub(crate) fn copies(cluster: &Cluster, volume: &Volume) -> Vec<ComparedReplica>
 
 /// The commit LSN of the engine, if one serves.
 async fn committed(cluster: &Cluster, volume: &Volume) -> Option<Lsn> {
-    let report = cluster.report(volume.attached?.node).await.ok()?;
+    let report = cluster.volume_report(volume.attached?.node, volume.id).await.ok()?;
     let engine = report.engine(volume.id)?;
     engine.serving.then_some(engine.commit)
 }

@@ -26,7 +26,7 @@ pub(super) fn volumes(catalogue: &Catalogue, me: NodeId) -> impl Iterator<Item =
             && catalogue.unconfirmed_volume(volume.id).is_none()
             && scrubbing_node(catalogue, volume) == Some(me)
     };
-    catalogue.volumes().filter(mine).map(|volume| volume.id)
+    catalogue.volumes_on(me).filter(mine).map(|volume| volume.id)
 }
 
 /// Has blocks written anew, by an engine without clients if there is none. Whether they will be.

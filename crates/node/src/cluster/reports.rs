@@ -1,0 +1,143 @@
+//! Fetches the state of engines, replicas and disks from the nodes that have them.
+
+use super::{Cluster, REPORT_MAX, work::Work};
+use crate::{
+    peer::{NodeReport, PeerQuery, PeerResponse, QueryError},
+    storage::space::SpaceReport,
+};
+use holdfast_meta::{Catalogue, Volume};
+use holdfast_types::{NodeId, VolumeId};
+use std::collections::BTreeMap;
+use tokio::task::JoinSet;
+
+/// The most volumes that one query names. Their ids must fit the size limit of a query.
+pub(crate) const SCOPE_VOLUMES_MAX: usize = 1024;
+
+/// Which nodes are asked, and about which volumes. `None` stands for all of a node's volumes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Scope(BTreeMap<NodeId, Option<Vec<VolumeId>>>);
+
+impl Scope {
+    /// Asks `nodes` about everything.
+    pub(crate) fn everything(nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        Self(nodes.into_iter().map(|node| (node, None)).collect())
+    }
+
+    /// Asks `nodes` about themselves and their disks, but about no volume.
+    pub(crate) fn disks(nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        Self(nodes.into_iter().map(|node| (node, Some(Vec::new()))).collect())
+    }
+
+    /// Also asks the nodes that have a replica or the engine of `volume` about it.
+    pub(crate) fn with_volume(mut self, catalogue: &Catalogue, volume: &Volume) -> Self {
+        for node in volume.set.all().map(|copy| copy.node).chain(catalogue.engine_node(volume)) {
+            if let Some(volumes) = self.0.entry(node).or_insert(Some(Vec::new()))
+                && volumes.last() != Some(&volume.id)
+            {
+                volumes.push(volume.id);
+            }
+        }
+        self
+    }
+
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.0.keys().copied()
+    }
+}
+
+impl Cluster {
+    /// The nodes in the catalogue.
+    pub(crate) fn node_ids(&self) -> Vec<NodeId> {
+        self.catalogue().nodes().map(|node| node.id).collect()
+    }
+
+    /// A node's disks, and its engine and replicas of one volume.
+    pub(crate) async fn volume_report(
+        &self,
+        node: NodeId,
+        volume: VolumeId,
+    ) -> Result<NodeReport, QueryError> {
+        self.report(node, Some(vec![volume])).await
+    }
+
+    /// A node's version and disks.
+    pub(crate) async fn summary(&self, node: NodeId) -> Result<NodeReport, QueryError> {
+        self.report(node, Some(Vec::new())).await
+    }
+
+    /// The version and disks of each node that answers.
+    pub(crate) async fn summaries(&self) -> BTreeMap<NodeId, NodeReport> {
+        self.reports(&Scope::disks(self.node_ids())).await
+    }
+
+    /// The reports of the nodes in `scope` that answer.
+    pub(crate) async fn reports(&self, scope: &Scope) -> BTreeMap<NodeId, NodeReport> {
+        let asked = self.try_reports(scope).await.into_iter();
+        asked.filter_map(|(node, report)| Some((node, report.ok()?))).collect()
+    }
+
+    /// The report of each node in `scope`, or why it did not answer.
+    pub(crate) async fn try_reports(
+        &self,
+        scope: &Scope,
+    ) -> BTreeMap<NodeId, Result<NodeReport, QueryError>> {
+        let ask = |(node, only)| {
+            let cluster = self.clone();
+            async move { (node, cluster.report(node, only).await) }
+        };
+        let asked: JoinSet<_> = scope.0.clone().into_iter().map(ask).collect();
+        asked.join_all().await.into_iter().collect()
+    }
+
+    /// The space usage of the disks of the nodes in `scope` that answer.
+    pub(crate) async fn disk_space(&self, scope: &Scope) -> Vec<SpaceReport> {
+        let ask = |(node, only): (NodeId, Option<Vec<VolumeId>>)| {
+            let (cluster, narrow) =
+                (self.clone(), only.map(|volumes| PeerQuery::SpaceOf { volumes }));
+            async move {
+                match cluster.query_narrowly(node, narrow, PeerQuery::Space).await {
+                    Ok(PeerResponse::Space(disks)) => disks,
+                    _ => Vec::new(),
+                }
+            }
+        };
+        let asked: JoinSet<_> = scope.0.clone().into_iter().map(ask).collect();
+        asked.join_all().await.concat()
+    }
+
+    async fn report(
+        &self,
+        node: NodeId,
+        only: Option<Vec<VolumeId>>,
+    ) -> Result<NodeReport, QueryError> {
+        let narrow = only.map(|volumes| PeerQuery::ReportOf { volumes });
+        let PeerResponse::Report(report) =
+            self.query_narrowly(node, narrow, PeerQuery::Report).await?
+        else {
+            return Err(QueryError::Unexpected);
+        };
+        self.work.add(Work::Report, report.engines.len() + report.replicas.len());
+        Ok(report.sorted())
+    }
+
+    /// Sends `narrow`, and falls back to `whole` for a node that may be too old to understand it.
+    /// The answer may therefore cover more volumes than were asked for.
+    async fn query_narrowly(
+        &self,
+        node: NodeId,
+        narrow: Option<PeerQuery>,
+        whole: PeerQuery,
+    ) -> Result<PeerResponse, QueryError> {
+        if let Some(narrow) = narrow {
+            let answer = self.query(node, narrow, REPORT_MAX).await;
+            // A second query would only double the wait for a node that is down.
+            if matches!(
+                answer,
+                Ok(_) | Err(QueryError::TimedOut { .. } | QueryError::Silent { .. })
+            ) {
+                return answer;
+            }
+        }
+        self.query(node, whole, REPORT_MAX).await
+    }
+}

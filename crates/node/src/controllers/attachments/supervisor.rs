@@ -1,0 +1,132 @@
+//! Starts a task for each volume that this node serves, and wakes it when its volume changes.
+
+use super::AttachmentTask;
+use crate::{
+    NodeError,
+    cluster::{Cluster, desired_state::DesiredAttachment, work::Work},
+    controllers::changes::{ChangeTracker, Pass},
+    frontends::{attach_failures::AttachFailures, exports::ExportList},
+    security::{Security, volume_keys::CachedVolumeKey},
+};
+use holdfast_meta::Catalogue;
+use holdfast_types::{NodeId, VolumeId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+use tokio::{sync::watch, task::JoinSet};
+
+/// The handles that serving a volume needs. Clones share them.
+#[derive(Clone)]
+pub(crate) struct AttachmentHandles {
+    pub(crate) cluster: Cluster,
+    pub(crate) security: Arc<Security>,
+    pub(crate) exports: ExportList,
+    pub(crate) failures: AttachFailures,
+}
+
+/// The attachment controller.
+pub(crate) struct AttachmentSupervisor {
+    handles: AttachmentHandles,
+    /// The peers that the shard was last given.
+    peers: Option<Vec<(NodeId, String)>>,
+    volumes: BTreeMap<VolumeId, TaskInputs>,
+    tasks: JoinSet<VolumeId>,
+}
+
+struct TaskInputs {
+    desired: watch::Sender<Option<DesiredAttachment>>,
+    /// Signals that the volume's reservations or paths may have changed.
+    touched: watch::Sender<()>,
+}
+
+impl AttachmentSupervisor {
+    pub(crate) fn new(handles: AttachmentHandles) -> Self {
+        Self { handles, peers: None, volumes: BTreeMap::new(), tasks: JoinSet::new() }
+    }
+
+    /// Runs until it is dropped.
+    ///
+    /// # Errors
+    /// The shard has stopped.
+    pub(crate) async fn run(mut self) -> Result<(), NodeError> {
+        let cluster = self.handles.cluster.clone();
+        let mut catalogues = cluster.meta.catalogue();
+        let (mut tracker, mut resync, mut ended) = (ChangeTracker::default(), Instant::now(), None);
+        loop {
+            let (catalogue, now) = (catalogues.borrow_and_update().clone(), Instant::now());
+            let volumes = match tracker.next(&catalogue, now) {
+                Pass::Full => {
+                    // Engines need the addresses of their replicas' nodes.
+                    self.update_peers(&catalogue).await?;
+                    let here = catalogue.volumes_on(cluster.me.id).map(|volume| volume.id);
+                    let all: BTreeSet<_> = here.chain(self.volumes.keys().copied()).collect();
+                    resync = tracker.resynced(all.len(), now);
+                    cluster.work.add(Work::Resync, all.len());
+                    all
+                }
+                Pass::Changed(changed) => {
+                    cluster.work.add(Work::Attach, changed.len());
+                    changed
+                }
+            };
+            // The volume of a task that has ended may have been attached again meanwhile.
+            for volume in volumes.into_iter().chain(ended.take()) {
+                self.follow(&catalogue, volume);
+            }
+            tokio::select! {
+                changed = catalogues.changed() => if changed.is_err() { return Ok(()) },
+                // The next full pass restarts a task that has panicked.
+                Some(task) = self.tasks.join_next() => ended = task.ok(),
+                () = tokio::time::sleep_until(resync.into()) => {}
+            }
+        }
+    }
+
+    async fn update_peers(&mut self, catalogue: &Catalogue) -> Result<(), NodeError> {
+        let cluster = &self.handles.cluster;
+        let others =
+            catalogue.nodes().filter(|node| node.id != cluster.me.id && !node.peer.is_empty());
+        let peers: Vec<_> = others.map(|node| (node.id, node.peer.clone())).collect();
+        if self.peers.as_ref() != Some(&peers) {
+            cluster.shard.set_peers(peers.clone()).await.map_err(|_| NodeError::shard_gone())?;
+            self.peers = Some(peers);
+        }
+        Ok(())
+    }
+
+    /// Passes the volume's desired state to its task, which ends once it has detached the volume.
+    fn follow(&mut self, catalogue: &Catalogue, volume: VolumeId) {
+        let me = self.handles.cluster.me.id;
+        let wanted =
+            catalogue.volume(volume).and_then(|it| DesiredAttachment::of(it, catalogue, me));
+        if let Some(task) = self.volumes.get(&volume).filter(|task| !task.desired.is_closed()) {
+            task.desired.send_if_modified(|told| std::mem::replace(told, wanted.clone()) != wanted);
+            task.touched.send_replace(());
+        } else if wanted.is_some() {
+            let inputs =
+                TaskInputs { desired: watch::Sender::new(wanted), touched: watch::Sender::new(()) };
+            let AttachmentHandles { cluster, security, exports, failures } = self.handles.clone();
+            let (desired, touched) = (inputs.desired.subscribe(), inputs.touched.subscribe());
+            let key = CachedVolumeKey::default();
+            let task = AttachmentTask {
+                cluster,
+                security,
+                exports,
+                failures,
+                volume,
+                desired,
+                touched,
+                key,
+            };
+            self.tasks.spawn(async move {
+                task.run().await;
+                volume
+            });
+            self.volumes.insert(volume, inputs);
+        } else {
+            self.volumes.remove(&volume);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The reconciler's loop, which chooses the volumes to examine: those that have changed in the
+//! catalogue, those with unfinished work, and now and then all of this node's (ADR 0047).
+
+use super::Reconciler;
+use crate::{
+    NodeError,
+    cluster::work::Work,
+    controllers::{
+        changes::{ChangeTracker, Pass},
+        registration::{declare_tags, register},
+    },
+};
+use holdfast_engine::runtime::ShardStatus;
+use holdfast_meta::{Catalogue, LifecyclePhase, ReplicaMember};
+use holdfast_replica::VolumeReport;
+use holdfast_types::{DiskId, NodeId, VolumeId};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+/// Unfinished work is retried after this time.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The volumes in one status call, which bounds the time for which the call delays the shard's I/O.
+const BATCH_VOLUMES: usize = 64;
+
+impl Reconciler {
+    /// Runs until it is dropped.
+    ///
+    /// # Errors
+    /// The node cannot be part of the cluster (any more).
+    pub(crate) async fn run(mut self) -> Result<(), NodeError> {
+        let mut catalogues = self.cluster.meta.catalogue();
+        let mut shard_changes = self.cluster.shard.changes();
+        let (mut tracker, mut disks) = (ChangeTracker::default(), Vec::new());
+        let (mut unfinished, mut retry_at) = (BTreeSet::new(), Instant::now());
+        loop {
+            let (catalogue, now) = (catalogues.borrow_and_update().clone(), Instant::now());
+            shard_changes.mark_unchanged();
+            if register(&self.cluster, &self.disks).await? {
+                self.registered.send_if_modified(|registered| !std::mem::replace(registered, true));
+            }
+            let status = self.status_of(&[]).await?;
+            let open: Vec<_> =
+                status.disks.iter().map(|it| (it.disk, it.failure.is_some())).collect();
+            if open != disks {
+                disks = open;
+                tracker.invalidate();
+            }
+            let mut volumes = match tracker.next(&catalogue, now) {
+                Pass::Full => {
+                    let all = self.local_volumes(&catalogue).await?;
+                    tracker.resynced(all.len(), now);
+                    self.cluster.work.add(Work::Resync, all.len());
+                    all
+                }
+                Pass::Changed(changed) => {
+                    self.cluster.work.add(Work::Reconcile, changed.len());
+                    changed
+                }
+            };
+            if now >= retry_at {
+                self.cluster.work.add(Work::Reconcile, unfinished.len());
+                volumes.append(&mut unfinished);
+                retry_at = now + RETRY_INTERVAL;
+            }
+            self.run_pass(&catalogue, &Vec::from_iter(volumes), &mut unfinished).await?;
+            declare_tags(&self.cluster, &self.placement).await;
+            tokio::select! {
+                changed = catalogues.changed() => if changed.is_err() { return Ok(()) },
+                changed = shard_changes.changed() => if changed.is_err() { return Err(NodeError::shard_gone()) },
+                () = tokio::time::sleep_until(retry_at.into()) => {}
+            }
+        }
+    }
+
+    /// Reconciles `volumes`, and records which of them need another pass.
+    async fn run_pass(
+        &mut self,
+        catalogue: &Catalogue,
+        volumes: &[VolumeId],
+        unfinished: &mut BTreeSet<VolumeId>,
+    ) -> Result<(), NodeError> {
+        let mut rest = volumes;
+        // An empty batch runs too, because leases and dropped replicas do not depend on it.
+        loop {
+            let (batch, later) = rest.split_at(rest.len().min(BATCH_VOLUMES));
+            let status = self.status_of(batch).await?;
+            if !self.reconcile_replicas(catalogue, batch, &status).await? {
+                unfinished.extend(rest);
+                return Ok(());
+            }
+            for &volume in batch {
+                match is_at_rest(
+                    catalogue,
+                    self.cluster.me.id,
+                    volume,
+                    &local_replicas(&status, volume),
+                ) {
+                    true => unfinished.remove(&volume),
+                    false => unfinished.insert(volume),
+                };
+            }
+            rest = later;
+            if rest.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The volumes that the catalogue places on this node, and those of which a disk holds a replica.
+    async fn local_volumes(&self, catalogue: &Catalogue) -> Result<BTreeSet<VolumeId>, NodeError> {
+        let status = self.cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
+        let held = status.disks.iter().flat_map(|disk| &disk.replicas).map(|held| held.volume);
+        Ok(catalogue.volumes_on(self.cluster.me.id).map(|volume| volume.id).chain(held).collect())
+    }
+
+    async fn status_of(&self, volumes: &[VolumeId]) -> Result<ShardStatus, NodeError> {
+        self.cluster.shard.status_of(volumes.to_vec()).await.map_err(|_| NodeError::shard_gone())
+    }
+}
+
+fn local_replicas(status: &ShardStatus, volume: VolumeId) -> Vec<(DiskId, &VolumeReport)> {
+    let all =
+        status.disks.iter().flat_map(|disk| disk.replicas.iter().map(|held| (disk.disk, held)));
+    all.filter(|(_, held)| held.volume == volume).collect()
+}
+
+/// Whether this node holds exactly the volume's replicas that the catalogue lists for it, and all are
+/// intact. Any other state is examined again, whatever the reconciler has decided about it.
+fn is_at_rest(
+    catalogue: &Catalogue,
+    me: NodeId,
+    id: VolumeId,
+    held: &[(DiskId, &VolumeReport)],
+) -> bool {
+    let Some(volume) = catalogue.volume(id) else { return held.is_empty() };
+    let listed: Vec<_> = volume.set.all().filter(|copy| copy.node == me).collect();
+    let is_intact = |copy: &&ReplicaMember| {
+        held.iter().any(|(disk, held)| {
+            (*disk, held.replica, held.history) == (copy.disk, copy.replica, volume.history)
+                && copy.ready
+                && held.floored
+                && !held.suspect
+                && !held.map_lost
+        })
+    };
+    let is_active =
+        volume.phase == LifecyclePhase::Active && catalogue.unconfirmed_volume(id).is_none();
+    listed.len() == held.len() && listed.iter().all(is_intact) && (is_active || held.is_empty())
+}
