@@ -1,6 +1,5 @@
 //! The node as a cluster member: its handles to the metadata group, the shard and the other nodes.
 
-pub(crate) mod desired_state;
 pub(crate) mod events;
 mod queries;
 pub(crate) mod readers;

@@ -7,12 +7,7 @@ mod supervisor;
 pub(crate) use supervisor::{AttachmentHandles, AttachmentSupervisor};
 
 use crate::{
-    cluster::{
-        Cluster,
-        desired_state::{AttachMode, DesiredAttachment, has_moved, spec},
-        name_of,
-        work::Work,
-    },
+    cluster::{Cluster, name_of, work::Work},
     controllers::handover,
     frontends::{
         attach_failures::AttachFailures,
@@ -26,6 +21,7 @@ use holdfast_engine::{
     runtime::{AttachError, DetachError, ReplicaList, ShardGone},
 };
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
+use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, Epoch, NodeId, VolumeId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{
@@ -219,7 +215,7 @@ impl AttachmentTask {
         let Some(granted) = self.acquire_epoch().await? else { return Ok(None) };
         let epoch = granted.epoch;
         let cluster = self.cluster.clone();
-        let spec = spec(&granted, &cluster.catalogue(), wanted.access, encryption);
+        let spec = attach_spec(&granted, &cluster.catalogue(), wanted.access, encryption);
         let attaching = cluster.shard.attach(spec);
         tokio::pin!(attaching);
         let attached = loop {
@@ -305,13 +301,7 @@ impl AttachmentTask {
         loop {
             self.cluster.work.add(Work::Attach, 1);
             let wanted = self.desired.borrow_and_update().clone();
-            match &wanted {
-                Some(wanted)
-                    if (wanted.access, wanted.history)
-                        == (serving.access, serving.volume.history)
-                        && !has_moved(&serving.volume, &wanted.replicas) => {}
-                _ => return,
-            }
+            let wanted = wanted.filter(|it| it.keeps_engine(serving.access, &serving.volume));
             let Some(wanted) = wanted else { return };
             let size_bytes = wanted.size_bytes;
             if serving.replicas.as_ref() != Some(&wanted.replicas) {

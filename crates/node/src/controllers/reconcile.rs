@@ -1,9 +1,8 @@
 //! Brings this node's replicas to the state in the catalogue. `passes` chooses the volumes to examine.
 
-mod history;
 mod labels;
 mod passes;
-mod replace_damaged;
+mod replicas;
 mod retire;
 
 use crate::{
@@ -11,14 +10,11 @@ use crate::{
     cluster::{Cluster, PROPOSE_MAX},
     storage::disks::DiskInventory,
 };
-use holdfast_engine::runtime::{ReplicaError, ShardStatus};
-use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, Incarnation, LifecyclePhase, ProposeError, Volume,
-};
-use holdfast_replica::{NewVolume, VolumeReport};
-use holdfast_types::{DiskId, Epoch, ReplicaId, VolumeId};
+use holdfast_engine::runtime::ShardStatus;
+use holdfast_meta::{Catalogue, Command, Incarnation, ProposeError, Volume};
+use holdfast_reconcile::ReplicaFault;
+use holdfast_types::{DiskId, ReplicaId, VolumeId};
 use labels::ReportedLabels;
-pub(crate) use labels::label_report;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::{
     sync::watch,
@@ -31,10 +27,8 @@ pub(crate) struct Reconciler {
     disks: DiskInventory,
     placement: PlacementConfig,
 
-    /// Replicas whose loss has been said.
-    lost: BTreeSet<ReplicaId>,
-    /// Replicas of which was said that their log is damaged.
-    suspect: BTreeSet<ReplicaId>,
+    /// The last fault that was logged for each replica.
+    faults: BTreeMap<ReplicaId, ReplicaFault>,
     /// Disks of which was noted that they have failed.
     failed: BTreeSet<DiskId>,
     /// What waits for a checkpoint of a damaged disk, which may take long: the loop does not.
@@ -57,15 +51,14 @@ impl Reconciler {
 
         registered: watch::Sender<bool>,
     ) -> Self {
-        let (lost, suspect, failed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let (faults, failed) = (BTreeMap::new(), BTreeSet::new());
         let (healing, tasks) = (BTreeMap::new(), JoinSet::new());
         Self {
             cluster,
             disks,
             placement,
 
-            lost,
-            suspect,
+            faults,
             failed,
             healing,
             retiring: BTreeMap::new(),
@@ -96,7 +89,7 @@ impl Reconciler {
         let volumes = volumes.iter().filter_map(|volume| catalogue.volume(*volume));
         for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
-                open = open && self.reconcile_replica(volume, copy, status).await;
+                open = open && self.reconcile_replica(catalogue, volume, copy, status).await;
             }
         }
         Ok(open)
@@ -188,184 +181,6 @@ impl Reconciler {
         }
     }
 
-    /// Whether the metadata group answered, or was not needed.
-    async fn reconcile_replica(
-        &mut self,
-        volume: &Volume,
-        copy: &holdfast_meta::ReplicaMember,
-        status: &ShardStatus,
-    ) -> bool {
-        let Some(disk) = status.disks.iter().find(|disk| disk.disk == copy.disk) else {
-            self.report_lost(volume, copy);
-            return true;
-        };
-        let held = disk.replicas.iter().find(|replica| replica.volume == volume.id);
-        let here = held.is_some_and(|held| held.replica == copy.replica);
-        let (volume_id, replica) = (volume.id, copy.replica);
-        match volume.phase {
-            LifecyclePhase::Active if copy.ready && here => match held {
-                Some(held) if history::needs_new_history(volume, held) => {
-                    self.begin_history(volume, copy, held).await
-                }
-                Some(held) if held.map_lost => self.replace_damaged_replica(volume, copy).await,
-                Some(held) if held.suspect => self.rejoin(volume, copy, held).await,
-                Some(_) | None => {
-                    self.suspect.remove(&copy.replica);
-                    true
-                }
-            },
-            LifecyclePhase::Active if copy.ready => {
-                self.report_lost(volume, copy);
-                true
-            }
-            LifecyclePhase::Active if disk.failure.is_some() => true,
-            // A retired replica of the volume still occupies this disk.
-            LifecyclePhase::Active if held.is_some() && !here => true,
-            LifecyclePhase::Active => {
-                if !here {
-                    match self.is_pending_creation(volume, copy).await {
-                        Some(true) => {}
-                        Some(false) => return true,
-                        None => return false,
-                    }
-                    if let Err(error) = self.create(volume, copy).await {
-                        tracing::warn!(volume = %volume.id, name = %volume.name, %error, "cannot create a replica");
-                        return true;
-                    }
-                }
-                // The replica is durable before the catalogue hears of it (I8).
-                self.propose(Command::ReplicaReady { volume: volume_id, replica }).await
-            }
-            LifecyclePhase::Deleting if here && held.is_some_and(|held| held.suspect) => {
-                self.discard(copy.disk, volume_id, replica);
-                true
-            }
-            LifecyclePhase::Deleting => {
-                if here && let Err(error) = self.delete(volume, copy).await {
-                    tracing::warn!(volume = %volume.id, name = %volume.name, %error, "cannot delete a replica yet");
-                    return true;
-                }
-                self.propose(Command::ReplicaGone { volume: volume_id, replica }).await
-            }
-        }
-    }
-
-    /// Whether the replica is still to be created, as of now: what this node has of the
-    /// catalogue may be old, above all after a start, and to create one again that was ready
-    /// would have a blank log vote in its place. `None` while the group does not say.
-    async fn is_pending_creation(
-        &self,
-        volume: &Volume,
-        copy: &holdfast_meta::ReplicaMember,
-    ) -> Option<bool> {
-        self.cluster.meta.read_barrier(PROPOSE_MAX).await.ok()?;
-        let now = self.cluster.volume(volume.id).filter(|now| now.phase == LifecyclePhase::Active);
-        Some(now.is_some_and(|now| now.set.all().any(|held| held == copy)))
-    }
-
-    /// Leads a replica whose log was damaged back: see `holdfast_replica`'s `rejoin`, which
-    /// says what makes each step safe. Whether the metadata group answered, or was not needed.
-    async fn rejoin(
-        &mut self,
-        volume: &Volume,
-        copy: &holdfast_meta::ReplicaMember,
-        held: &VolumeReport,
-    ) -> bool {
-        let (id, replica) = (volume.id, copy.replica);
-        if self.suspect.insert(replica) {
-            tracing::error!(
-                volume = %id, name = %volume.name, %replica, disk = %copy.disk, applied = %held.applied_lsn,
-                "the replica's log is damaged; it rejoins once the volume's other replicas have \
-                 removed it from the replica set"
-            );
-            if volume.set.all().count() == 1 {
-                tracing::error!(
-                    volume = %id, name = %volume.name,
-                    "the damaged replica is the volume's only replica, so the volume stays \
-                     offline; restore it from a backup, or recover the remaining data (holdfast \
-                     volume recover)"
-                );
-            }
-        }
-        let busy = self.healing.contains_key(&replica);
-        if !held.floored || busy || sealing(volume, replica, held.heard).is_none() {
-            return true;
-        }
-        // As of now, and after the engine has asked: a change of an older generation would be
-        // taken for the repetition of somebody else's, and move nothing.
-        if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
-            return false;
-        }
-        let now = self.cluster.volume(id);
-        let Some(command) = now.and_then(|now| sealing(&now, replica, held.heard)) else {
-            return true;
-        };
-        let sealed = match self.cluster.propose(command).await {
-            Ok(CommandOutcome::Volume(sealed)) => sealed,
-            Ok(other) => {
-                tracing::error!(?other, "unexpected response to a replica set change");
-                return true;
-            }
-            Err(ProposeError::Rejected(reason)) => {
-                tracing::debug!(volume = %id, %reason, "replica set change rejected; postponing the reset of the damaged replica");
-                return true;
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot reset a damaged replica yet");
-                return false;
-            }
-        };
-        if sealed.epoch > held.heard
-            || !sealed.set.learners.iter().any(|learner| learner.replica == replica)
-        {
-            return true;
-        }
-        let (shard, disk) = (self.cluster.shard.clone(), copy.disk);
-        self.heal(replica, async move {
-            match shard.reset_replica(disk, id, replica, sealed.epoch).await {
-                Ok(()) => tracing::info!(
-                    volume = %id, name = %sealed.name, %replica,
-                    "the replica discarded its damaged log and is catching up"
-                ),
-                Err(error) => {
-                    tracing::warn!(volume = %id, name = %sealed.name, %replica, %error, "cannot reset the replica yet");
-                }
-            }
-        });
-        true
-    }
-
-    async fn create(
-        &self,
-        volume: &Volume,
-        copy: &holdfast_meta::ReplicaMember,
-    ) -> Result<(), ReplicaError> {
-        let new = NewVolume {
-            volume: volume.id,
-            replica: copy.replica,
-            history: volume.history,
-            // The log says it, from its first epoch on. That of the catalogue may be one that
-            // the log has not come to, or another than those that were created before.
-            blocks: 0,
-            encrypted: self.cluster.catalogue().wrapped_key(volume.id).is_some(),
-        };
-        let created = self.cluster.shard.create_replica(copy.disk, new).await;
-        created?;
-        tracing::info!(volume = %volume.id, name = %volume.name, replica = %copy.replica, disk = %copy.disk, "replica created");
-        Ok(())
-    }
-
-    async fn delete(
-        &self,
-        volume: &Volume,
-        copy: &holdfast_meta::ReplicaMember,
-    ) -> Result<(), ReplicaError> {
-        let deleted = self.cluster.shard.delete_replica(copy.disk, volume.id).await;
-        deleted?;
-        tracing::info!(volume = %volume.id, name = %volume.name, replica = %copy.replica, disk = %copy.disk, "replica deleted");
-        Ok(())
-    }
-
     /// Whether the metadata group answered.
     async fn propose(&self, command: Command) -> bool {
         match self.cluster.propose(command).await {
@@ -380,31 +195,6 @@ impl Reconciler {
             }
         }
     }
-
-    /// A replica that was there and is not is never made again under its id: it would
-    /// answer for data that it does not have.
-    fn report_lost(&mut self, volume: &Volume, copy: &holdfast_meta::ReplicaMember) {
-        if copy.ready && volume.phase == LifecyclePhase::Active && self.lost.insert(copy.replica) {
-            tracing::error!(
-                volume = %volume.id, name = %volume.name, replica = %copy.replica, disk = %copy.disk,
-                "the replica is missing from its disk; restore the disk that it was written to"
-            );
-        }
-    }
-}
-
-/// The same set under a new generation: whatever its engine proposed before it asked this
-/// replica for its promise is void then. `volume` is as of after that. `None` unless the
-/// replica is out of the set, and the engine in force has asked.
-fn sealing(volume: &Volume, replica: ReplicaId, heard: Epoch) -> Option<Command> {
-    let is_out = volume.set.learners.iter().any(|learner| learner.replica == replica);
-    let asked = volume.phase == LifecyclePhase::Active && heard >= volume.epoch;
-    (is_out && asked).then(|| Command::ChangeSet {
-        volume: volume.id,
-        epoch: volume.epoch,
-        generation: volume.set.generation,
-        members: volume.set.members.iter().map(|member| member.replica).collect(),
-    })
 }
 
 #[cfg(test)]

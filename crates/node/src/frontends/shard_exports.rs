@@ -4,13 +4,14 @@
 //! The device may change while clients stay: it is the engine's while the engine is here, else a
 //! [`Relay`](holdfast_frontend::Relay) to the node where it is.
 
-use crate::{cluster::desired_state::AttachMode, frontends::io_timeout::IoTimeoutDevice};
+use crate::frontends::io_timeout::IoTimeoutDevice;
 use holdfast_block::BlockDevice;
 use holdfast_frontend::{
     iscsi::{Sessions, TargetContext},
     nbd::{Connections, MemoryPool},
     scsi::Unit,
 };
+use holdfast_reconcile::AttachMode;
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use std::{
     cell::RefCell,

@@ -3,7 +3,6 @@
 use crate::{
     api,
     context::NodeContext,
-    controllers::reconcile::label_report,
     frontends::{clients::HostConnections, unavailability},
     peer::{
         ClientReport, DiskReport, EngineReport, IoCounters, MemberReport, NodeReport,
@@ -17,6 +16,7 @@ use holdfast_api::types::ErrorBody;
 use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus, VolumeStatus};
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Incarnation;
+use holdfast_reconcile::label_report;
 use holdfast_replica::{CatchUpProgress, ReadError, SlotDigest, VolumeReport};
 use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
 use std::{collections::BTreeMap, sync::PoisonError};

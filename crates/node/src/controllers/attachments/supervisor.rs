@@ -3,12 +3,13 @@
 use super::AttachmentTask;
 use crate::{
     NodeError,
-    cluster::{Cluster, desired_state::DesiredAttachment, work::Work},
+    cluster::{Cluster, work::Work},
     controllers::changes::{ChangeTracker, Pass},
     frontends::{attach_failures::AttachFailures, exports::ExportList},
     security::{Security, volume_keys::CachedVolumeKey},
 };
 use holdfast_meta::Catalogue;
+use holdfast_reconcile::DesiredAttachment;
 use holdfast_types::{NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! What the loop decides, without a group or a shard.
 
 use super::*;
-use holdfast_meta::{DiskSpec, NodeSpec, Rejected, ReplicaMember as Copy};
+use holdfast_meta::{DiskSpec, NodeSpec, ReplicaMember as Copy};
 use holdfast_types::{HistoryId, NodeId};
 
 pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
@@ -65,42 +65,6 @@ fn change(catalogue: &Catalogue, members: &[u128]) -> Command {
         generation: now.set.generation,
         members: members.iter().map(|n| copy(*n).replica).collect(),
     }
-}
-
-/// Two damaged replicas. The second's node has heard of the catalogue before the first
-/// moved the generation on; then the engine, which has not noticed, proposes the second.
-#[test]
-fn a_set_is_sealed_as_it_is_after_the_engine_has_asked() {
-    let mut catalogue = alone();
-    let (heard, second) = (Epoch::new(1), copy(3).replica);
-    let before = volume(&catalogue);
-    let first = sealing(&before, copy(2).replica, heard).unwrap();
-    catalogue.apply(&first).unwrap();
-    let late = change(&catalogue, &[1, 3]);
-
-    // With what was heard before, the answer is that of the first, and nothing moves.
-    let mut fooled = catalogue.clone();
-    fooled.apply(&sealing(&before, second, heard).unwrap()).unwrap();
-    fooled.apply(&late).unwrap();
-
-    catalogue.apply(&sealing(&volume(&catalogue), second, heard).unwrap()).unwrap();
-    let refused = catalogue.apply(&late);
-    assert!(matches!(refused, Err(Rejected::GenerationMoved { .. })), "{refused:?}");
-}
-
-#[test]
-fn no_set_is_sealed_for_a_member_nor_before_the_engine_in_force_has_asked() {
-    let mut catalogue = alone();
-    let held = volume(&catalogue);
-    assert_eq!(sealing(&held, copy(1).replica, Epoch::new(1)), None, "a member");
-    assert_eq!(sealing(&held, copy(2).replica, Epoch::ZERO), None, "not asked");
-    let again = Command::GrantEpoch { volume: VOLUME, node: copy(1).node, expected: Epoch::new(1) };
-    catalogue.apply(&again).unwrap();
-    assert_eq!(
-        sealing(&volume(&catalogue), copy(2).replica, Epoch::new(1)),
-        None,
-        "by an older one"
-    );
 }
 
 /// What it has promised is not known: no lease is granted before that is told.

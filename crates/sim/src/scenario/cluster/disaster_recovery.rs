@@ -11,9 +11,9 @@ use super::{
 };
 use crate::rng::SimRng;
 use holdfast_meta::{
-    Catalogue, Command, DiskSpec, Incarnation, LabelReport, LifecyclePhase, NodeSpec, ReplicaLabel,
-    Volume,
+    Catalogue, Command, DiskSpec, Incarnation, LabelReport, NodeSpec, ReplicaLabel, Volume,
 };
+use holdfast_reconcile::{LabelAction, label_action};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId};
 use std::{
@@ -156,39 +156,13 @@ impl World {
         self.follow_sets();
     }
 
-    /// A replica here from which its volume goes on takes the new history.
-    pub(super) fn begin_history(
-        &mut self,
-        node: usize,
-        process: &mut Process,
-        volume: &Volume,
-        me: NodeId,
-    ) {
-        let only = volume.set.members.first();
-        let held = only.and_then(|only| process.replica(volume.id, only.replica));
-        let Some((disk, held)) = held else { return };
-        let begins_anew = |volume: &Volume| {
-            let only = matches!(volume.set.members.as_slice(),
-                [only] if only.node == me && only.replica == held.replica);
-            only && held.history != volume.history
-        };
-        if !begins_anew(volume) {
-            return;
-        }
-        // As of now, for a replica never goes back to an earlier history.
-        let now = self.volume_now(node, volume.id).filter(begins_anew);
-        if let Some(now) = now {
-            let (copy, now_ms) = ((now.id, held.replica), self.time_at(node).boot_ms);
-            // Refused while its disk has failed: tried again.
-            let begun = process.core.begin_history(disk, copy, now.epoch, now.history, now_ms);
-            // What the old engine had on its way here came until now, and nothing comes any more.
-            if let (Ok(_), Some(index)) = (begun, self.volume_of(volume.id)) {
-                let moment = self.next_moment();
-                let facts = &mut self.volumes[index];
-                facts.reference_log.give_up_beyond(end_of(&held, held.last_lsn));
-                facts.clients.give_up(moment);
-            }
-        }
+    /// Tells the model that a replica has begun a new history, which ends the old one at its last record.
+    pub(super) fn give_up_beyond(&mut self, held: &VolumeReport) {
+        let Some(index) = self.volume_of(held.volume) else { return };
+        let moment = self.next_moment();
+        let facts = &mut self.volumes[index];
+        facts.reference_log.give_up_beyond(end_of(held, held.last_lsn));
+        facts.clients.give_up(moment);
     }
 
     /// A copy of the catalogue is kept now and then.
@@ -271,10 +245,8 @@ impl World {
     /// A replica here remembers what the catalogue says of its volume; or reminds one that may be old.
     /// Whether it is.
     pub(super) fn remember(&mut self, node: usize, process: &mut Process, volume: &Volume) -> bool {
-        if volume.phase == LifecyclePhase::Active {
-            for held in process.replicas(volume.id).collect::<Vec<_>>() {
-                self.remember_in(node, process, volume, held);
-            }
+        for held in process.replicas(volume.id).collect::<Vec<_>>() {
+            self.remember_in(node, process, volume, held);
         }
         process.view.unconfirmed_volume(volume.id).is_some()
     }
@@ -286,44 +258,27 @@ impl World {
         volume: &Volume,
         (disk, held): (DiskId, VolumeReport),
     ) {
-        let doubt = process.view.unconfirmed_volume(volume.id).cloned();
-        let known = ReplicaLabel::from_bytes(&held.replica_label);
-        if let Some(doubt) = doubt {
-            if !doubt.reported.contains(&held.replica) {
-                let reminder = LabelReport {
-                    volume: volume.id,
-                    replica: held.replica,
-                    history: held.history,
-                    promised: held.promised,
-                    blocks: held.blocks,
-                    replica_label: known,
-                };
-                self.remind(node, process, disk, reminder);
+        match label_action(&process.view, volume, &held, process.incarnation) {
+            Some(LabelAction::Report(report)) => self.remind(node, process, disk, report),
+            Some(LabelAction::Write(label)) => {
+                let (copy, bytes) = ((volume.id, held.replica), label.to_bytes().into());
+                if process.core.set_replica_label(disk, copy, bytes).is_ok() {
+                    process.replica_labels.insert(held.replica, (label.rank(), self.now_ns()));
+                }
             }
-            return;
-        }
-        let replica_label = ReplicaLabel::of(&process.view, volume, process.incarnation);
-        let is_it = volume.set.all().any(|copy| copy.replica == held.replica);
-        let Some(replica_label) = replica_label.filter(|_| is_it) else { return };
-        let later = known.as_ref().is_some_and(|known| known.rank() > replica_label.rank());
-        if !later && known.as_ref() != Some(&replica_label) {
-            let (copy, bytes) = ((volume.id, held.replica), replica_label.to_bytes().into());
-            if process.core.set_replica_label(disk, copy, bytes).is_ok() {
-                process.replica_labels.insert(held.replica, (replica_label.rank(), self.now_ns()));
+            None if process.replica_labels.contains_key(&held.replica) => {}
+            // The label was on disk when the process started.
+            None => {
+                let stored = ReplicaLabel::from_bytes(&held.replica_label);
+                process.replica_labels.extend(stored.map(|it| (held.replica, (it.rank(), 0))));
             }
-        } else if let Some(known) = known {
-            // It was there when the process began.
-            process.replica_labels.entry(held.replica).or_insert((known.rank(), 0));
         }
     }
 
     fn remind(&mut self, node: usize, process: &mut Process, disk: DiskId, said: LabelReport) {
         let at = self.machines[node].drives.iter().position(|drive| drive.id == disk);
         let disk = self.disk_entry(node, at.unwrap_or(0), self.machines[node].id);
-        let command = Command::ReportReplicas { disk, replicas: vec![said] };
-        if !process.pending.values().any(|pending| pending.command == command) {
-            self.ask(node, process, command, None);
-        }
+        self.propose_once(node, process, Command::ReportReplicas { disk, replicas: vec![said] });
     }
 
     /// What the simulation knows of replicas follows the catalogue, after a step that no repair controller took.

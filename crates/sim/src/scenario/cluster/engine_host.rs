@@ -7,7 +7,9 @@ use holdfast_engine::{
     core::{MemberId, StopReason},
     shard::AttachedVolumeNo,
 };
-use holdfast_types::{Epoch, NodeId, ReplicaId, VolumeId};
+use holdfast_meta::Volume;
+use holdfast_reconcile::AttachMode;
+use holdfast_types::{Epoch, ReplicaId, VolumeId};
 
 /// How a member on another node is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +28,6 @@ pub(super) struct MemberStream {
     pub(super) member: MemberId,
     pub(super) replica: ReplicaId,
     pub(super) node: usize,
-    /// Which node that was when the engine heard of the member.
-    pub(super) id: NodeId,
     pub(super) link: MemberStreamState,
 }
 
@@ -38,6 +38,9 @@ pub(super) struct EngineHost {
     pub(super) lines: Vec<MemberStream>,
     /// Members of the set in force.
     pub(super) voters: Vec<ReplicaId>,
+    /// The volume as the grant returned it, and the mode that the engine was started in.
+    pub(super) granted: Volume,
+    pub(super) access: AttachMode,
     pub(super) detaching: bool,
     pub(super) blocks_asked: u64,
 }

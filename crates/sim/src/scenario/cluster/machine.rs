@@ -2,7 +2,7 @@
 
 use super::{
     MetadataRequestId, Packet, disaster_recovery::ReplicaLabels, drive::Drive,
-    engine_host::EngineHost, frontend::Frontend, reconcile::RequestPurpose, relay::RelayState,
+    engine_host::EngineHost, frontend::Frontend, proposals::RequestPurpose, relay::RelayState,
 };
 use crate::{
     clock::SimClock,

@@ -41,6 +41,7 @@ mod packet;
 mod params;
 mod placement;
 mod plan;
+mod proposals;
 mod quiescence;
 mod reconcile;
 mod rejoin;

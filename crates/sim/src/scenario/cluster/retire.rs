@@ -51,10 +51,11 @@ impl World {
                     Err(_) => continue,
                 }
             }
-            let command = Command::ReplicaGone { volume, replica: copy.replica };
-            if !process.pending.values().any(|pending| pending.command == command) {
-                self.ask(node, process, command, None);
-            }
+            self.propose_once(
+                node,
+                process,
+                Command::ReplicaGone { volume, replica: copy.replica },
+            );
         }
     }
 

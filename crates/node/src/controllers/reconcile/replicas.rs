@@ -1,0 +1,149 @@
+//! Carries out the action that [`replica_action`] chooses for a local replica.
+
+use super::Reconciler;
+use crate::cluster::PROPOSE_MAX;
+use holdfast_engine::runtime::ShardStatus;
+use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, ReplicaMember, Volume};
+use holdfast_reconcile::{
+    LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
+};
+use holdfast_replica::VolumeReport;
+
+impl Reconciler {
+    /// Returns whether the metadata group answered, or was not needed.
+    pub(super) async fn reconcile_replica(
+        &mut self,
+        catalogue: &Catalogue,
+        volume: &Volume,
+        member: &ReplicaMember,
+        status: &ShardStatus,
+    ) -> bool {
+        let disk = status.disks.iter().find(|disk| disk.disk == member.disk);
+        let disk = disk.map_or(LocalDisk::Absent, |disk| LocalDisk::Open {
+            failed: disk.failure.is_some(),
+            held: disk.replicas.iter().find(|held| held.volume == volume.id),
+        });
+        self.report_fault(volume, member, replica_fault(volume, member, disk));
+        if self.healing.contains_key(&member.replica) {
+            return true;
+        }
+        let mut action = replica_action(catalogue, volume, member, disk);
+        if action.as_ref().is_some_and(ReplicaAction::needs_read_barrier) {
+            if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+                return false;
+            }
+            let latest = self.cluster.catalogue();
+            let listed = latest.volume(volume.id).filter(|it| it.set.all().any(|it| it == member));
+            action = listed.and_then(|volume| replica_action(&latest, volume, member, disk));
+        }
+        match action {
+            Some(action) => {
+                self.carry_out(action, volume, member, disk.report(member.replica)).await
+            }
+            None => true,
+        }
+    }
+
+    async fn carry_out(
+        &mut self,
+        action: ReplicaAction,
+        volume: &Volume,
+        member: &ReplicaMember,
+        held: Option<&VolumeReport>,
+    ) -> bool {
+        let (id, name, replica, disk) =
+            (volume.id, volume.name.clone(), member.replica, member.disk);
+        let shard = self.cluster.shard.clone();
+        match action {
+            ReplicaAction::Create(new) => match shard.create_replica(disk, new).await {
+                Ok(()) => {
+                    tracing::info!(volume = %id, %name, %replica, %disk, "replica created");
+                    return self.propose(Command::ReplicaReady { volume: id, replica }).await;
+                }
+                Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot create a replica"),
+            },
+            ReplicaAction::Delete => match shard.delete_replica(disk, id).await {
+                Ok(()) => {
+                    tracing::info!(volume = %id, %name, %replica, %disk, "replica deleted");
+                    return self.propose(Command::ReplicaGone { volume: id, replica }).await;
+                }
+                Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),
+            },
+            ReplicaAction::Discard => self.discard(disk, id, replica),
+            ReplicaAction::Propose(command) => return self.propose(command).await,
+            ReplicaAction::BeginHistory { epoch, history } => self.heal(replica, async move {
+                match shard.begin_history(disk, (id, replica), epoch, history).await {
+                    Ok(()) => tracing::warn!(volume = %id, %name, %replica, %history, "the volume continues from this replica with a new history"),
+                    Err(error) => tracing::warn!(volume = %id, %name, %replica, %error, "the replica cannot begin a new history yet"),
+                }
+            }),
+            ReplicaAction::Seal(command) => match self.cluster.propose(command).await {
+                Ok(CommandOutcome::Volume(sealed)) => {
+                    if held.is_some_and(|held| may_reset(sealed.epoch, &sealed.set, held)) {
+                        self.heal(replica, async move {
+                            match shard.reset_replica(disk, id, replica, sealed.epoch).await {
+                                Ok(()) => tracing::info!(volume = %id, %name, %replica, "the replica discarded its damaged log and is catching up"),
+                                Err(error) => tracing::warn!(volume = %id, %name, %replica, %error, "cannot reset the replica yet"),
+                            }
+                        });
+                    }
+                }
+                Ok(other) => tracing::error!(?other, "unexpected response to a replica set change"),
+                Err(error) => {
+                    tracing::debug!(volume = %id, %error, "cannot reset a damaged replica yet");
+                    return matches!(error, ProposeError::Rejected(_));
+                }
+            },
+        }
+        true
+    }
+
+    /// Logs a replica's fault once.
+    fn report_fault(
+        &mut self,
+        volume: &Volume,
+        member: &ReplicaMember,
+        fault: Option<ReplicaFault>,
+    ) {
+        let (id, name, replica, disk) = (volume.id, &volume.name, member.replica, member.disk);
+        let Some(fault) = fault else {
+            self.faults.remove(&replica);
+            return;
+        };
+        if self.faults.insert(replica, fault) == Some(fault) {
+            return;
+        }
+        let is_alone = volume.set.all().count() == 1;
+        match fault {
+            ReplicaFault::Missing => tracing::error!(
+                volume = %id, %name, %replica, %disk,
+                "the replica is missing from its disk; restore the disk that it was written to"
+            ),
+            ReplicaFault::DamagedMap => {
+                let next = match is_alone {
+                    true => "it is the only replica, so restore the volume from a backup",
+                    false => "a replacement is built from the other replicas",
+                };
+                tracing::error!(volume = %id, %name, %replica, %disk, "a page of the replica's map is damaged; {next}");
+                self.cluster.events.record(format!(
+                    "volume {name}: a page of the map of this node's replica is damaged; {next}"
+                ));
+            }
+            ReplicaFault::DamagedLog => {
+                tracing::error!(
+                    volume = %id, %name, %replica, %disk,
+                    "the replica's log is damaged; it rejoins once the volume's other replicas have \
+                     removed it from the replica set"
+                );
+                if is_alone {
+                    tracing::error!(
+                        volume = %id, %name,
+                        "the damaged replica is the volume's only replica, so the volume stays \
+                         offline; restore it from a backup, or recover the remaining data (holdfast \
+                         volume recover)"
+                    );
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The life cycle of a replica that the catalogue places on this node.
+
+use holdfast_meta::{Catalogue, Command, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
+use holdfast_replica::{NewVolume, VolumeReport};
+use holdfast_types::{Epoch, HistoryId, ReplicaId};
+
+/// What the node finds on the disk that the catalogue names for a replica.
+#[derive(Clone, Copy, Debug)]
+pub enum LocalDisk<'a> {
+    /// The node has not opened that disk.
+    Absent,
+    /// The disk is open.
+    Open {
+        /// The disk has failed since it was opened.
+        failed: bool,
+        /// The disk's replica of the volume, which may be an earlier one that is not deleted yet.
+        held: Option<&'a VolumeReport>,
+    },
+}
+
+impl<'a> LocalDisk<'a> {
+    /// The report of `replica`, if the disk holds it.
+    #[must_use]
+    pub fn report(self, replica: ReplicaId) -> Option<&'a VolumeReport> {
+        match self {
+            Self::Open { held, .. } => held.filter(|held| held.replica == replica),
+            Self::Absent => None,
+        }
+    }
+}
+
+/// The next step for a replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaAction {
+    /// Create the replica, and propose `ReplicaReady` once it is durable (I8).
+    Create(NewVolume),
+    /// Delete the replica, and then propose `ReplicaGone`.
+    Delete,
+    /// Delete the replica although its log is damaged.
+    Discard,
+    /// Propose this command.
+    Propose(Command),
+    /// Start the history that `volume recover` has assigned to this replica.
+    BeginHistory {
+        /// The volume's current epoch.
+        epoch: Epoch,
+        /// The new history.
+        history: HistoryId,
+    },
+    /// Propose this command, which keeps the replica set but advances its generation. That voids
+    /// every change that the engine proposed before it learned that this replica's log is damaged.
+    /// Then reset the replica if [`may_reset`] allows it.
+    Seal(Command),
+}
+
+impl ReplicaAction {
+    /// Whether the action is only safe if it follows from the latest catalogue. The caller then passes
+    /// a read barrier and decides again, with the replica's report from before the barrier.
+    ///
+    /// With a stale catalogue, a blank replica could vote in place of a lost one, a replica could return
+    /// to an earlier history, or a seal could be mistaken for the retry of another node's seal.
+    #[must_use]
+    pub fn needs_read_barrier(&self) -> bool {
+        matches!(self, Self::Create(_) | Self::BeginHistory { .. } | Self::Seal(_))
+    }
+}
+
+/// A condition of a replica that the operator should hear about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReplicaFault {
+    /// The replica was created, but is not on its disk. It is never created again under its id, because
+    /// it would answer for data that it does not have.
+    Missing,
+    /// A page of the block map is damaged, so the replica is replaced.
+    DamagedMap,
+    /// The log is damaged, so the replica leaves the replica set and catches up again.
+    DamagedLog,
+}
+
+/// What is wrong with `member`, if anything.
+#[must_use]
+pub fn replica_fault(
+    volume: &Volume,
+    member: &ReplicaMember,
+    disk: LocalDisk<'_>,
+) -> Option<ReplicaFault> {
+    if volume.phase != LifecyclePhase::Active || !member.ready {
+        return None;
+    }
+    match disk.report(member.replica) {
+        None => Some(ReplicaFault::Missing),
+        Some(held) if needs_new_history(volume, held) => None,
+        Some(held) if held.map_lost => Some(ReplicaFault::DamagedMap),
+        Some(held) => held.suspect.then_some(ReplicaFault::DamagedLog),
+    }
+}
+
+/// The next step for `member`, or `None` if it needs none or has to wait.
+#[must_use]
+pub fn replica_action(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    member: &ReplicaMember,
+    disk: LocalDisk<'_>,
+) -> Option<ReplicaAction> {
+    let LocalDisk::Open { failed, held } = disk else { return None };
+    // The record of an unconfirmed volume comes from a backup and may be outdated.
+    if catalogue.unconfirmed_volume(volume.id).is_some() {
+        return None;
+    }
+    let (id, replica) = (volume.id, member.replica);
+    match (volume.phase, disk.report(replica)) {
+        (LifecyclePhase::Deleting, Some(own)) if own.suspect => Some(ReplicaAction::Discard),
+        (LifecyclePhase::Deleting, Some(_)) => Some(ReplicaAction::Delete),
+        (LifecyclePhase::Deleting, None) => {
+            Some(ReplicaAction::Propose(Command::ReplicaGone { volume: id, replica }))
+        }
+        (LifecyclePhase::Active, own) if member.ready => repair(catalogue, volume, own?),
+        (LifecyclePhase::Active, _) if failed => None,
+        (LifecyclePhase::Active, Some(_)) => {
+            Some(ReplicaAction::Propose(Command::ReplicaReady { volume: id, replica }))
+        }
+        // A retired replica of the volume still occupies the disk.
+        (LifecyclePhase::Active, None) if held.is_some() => None,
+        (LifecyclePhase::Active, None) => Some(ReplicaAction::Create(NewVolume {
+            volume: id,
+            replica,
+            history: volume.history,
+            // The replica learns its size from the log, which may not have reached the catalogue's size.
+            blocks: 0,
+            encrypted: catalogue.wrapped_key(id).is_some(),
+        })),
+    }
+}
+
+/// Whether a sealed replica may discard its damaged log, given the epoch and the replica set that the
+/// seal returned. `held` is its report from before the seal.
+#[must_use]
+pub fn may_reset(epoch: Epoch, set: &ReplicaSet, held: &VolumeReport) -> bool {
+    held.heard >= epoch && is_learner(set, held.replica)
+}
+
+fn repair(catalogue: &Catalogue, volume: &Volume, held: &VolumeReport) -> Option<ReplicaAction> {
+    let Volume { id, epoch, history, ref set, .. } = *volume;
+    // A replica that may have lost promises must learn their upper bound first (`floored`).
+    if needs_new_history(volume, held) {
+        held.floored.then_some(ReplicaAction::BeginHistory { epoch, history })
+    } else if held.map_lost {
+        replace(catalogue, volume, held.replica).map(ReplicaAction::Propose)
+    } else if held.suspect && held.floored && may_reset(epoch, set, held) {
+        let members = set.members.iter().map(|member| member.replica).collect();
+        let generation = set.generation;
+        Some(ReplicaAction::Seal(Command::ChangeSet { volume: id, epoch, generation, members }))
+    } else {
+        None
+    }
+}
+
+/// Drops a replica once an engine has removed it from the voters, and starts an engine if there is none.
+fn replace(catalogue: &Catalogue, volume: &Volume, replica: ReplicaId) -> Option<Command> {
+    let Volume { id, epoch, ref set, .. } = *volume;
+    if is_learner(set, replica) {
+        return Some(Command::DropReplica { volume: id, generation: set.generation, replica });
+    }
+    let node = Some(set.members.iter().find(|other| other.replica != replica)?.node);
+    let has_no_engine = catalogue.engine_node(volume).is_none();
+    has_no_engine.then_some(Command::MaintenanceAttach { volume: id, epoch, node })
+}
+
+/// After `volume recover` the surviving replica is the only voter until it has begun the new history.
+fn needs_new_history(volume: &Volume, held: &VolumeReport) -> bool {
+    let is_only = matches!(volume.set.members.as_slice(), [only] if only.replica == held.replica);
+    is_only && held.history != volume.history
+}
+
+fn is_learner(set: &ReplicaSet, replica: ReplicaId) -> bool {
+    set.learners.iter().any(|learner| learner.replica == replica)
+}

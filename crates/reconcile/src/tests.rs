@@ -1,0 +1,163 @@
+use super::*;
+use holdfast_meta::{
+    Catalogue, Command, DiskSpec, Incarnation, NodeSpec, Rejected, ReplicaMember as Copy, Volume,
+};
+use holdfast_replica::VolumeReport;
+use holdfast_types::{ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, VolumeId};
+use std::sync::Arc;
+
+const VOLUME: VolumeId = VolumeId::from_u128(1);
+
+fn copy(n: u128) -> Copy {
+    let (replica, node) = (ReplicaId::from_u128(0x300 + n), NodeId::from_u128(0x100 + n));
+    Copy { replica, node, disk: DiskId::from_u128(0x200 + n), ready: true }
+}
+
+/// A volume on three nodes, served by the first in epoch 1, with itself as the only member.
+fn alone() -> Catalogue {
+    let mut catalogue = Catalogue::default();
+    let mut apply = |command| catalogue.apply(&command).unwrap();
+    for n in 1..=3 {
+        let Copy { node: id, disk, .. } = copy(n);
+        let text = |what: &str| format!("{what}{n}");
+        apply(Command::PutNode(NodeSpec {
+            id,
+            name: text("n"),
+            zone: String::new(),
+            peer: text("h:"),
+            api: String::new(),
+            nbd: String::new(),
+        }));
+        apply(Command::PutDisk(DiskSpec {
+            id: disk,
+            node: id,
+            path: text("/d"),
+            capacity_bytes: 1 << 40,
+        }));
+    }
+    apply(Command::CreateVolume {
+        volume: VOLUME,
+        name: "demo".parse().unwrap(),
+        size_bytes: 1 << 30,
+        logical_block_bytes: 512,
+        history: HistoryId::from_u128(9),
+        members: (1..=3).map(copy).collect(),
+        replicas: 3,
+        min_replicas: 1,
+    });
+    apply(Command::Attach { volume: VOLUME, node: copy(1).node, read_only: false });
+    apply(Command::GrantEpoch { volume: VOLUME, node: copy(1).node, expected: Epoch::ZERO });
+    for members in [vec![1, 2], vec![1]] {
+        let command = change(&catalogue, &members);
+        catalogue.apply(&command).unwrap();
+    }
+    catalogue
+}
+
+fn volume(catalogue: &Catalogue) -> Volume {
+    catalogue.volume(VOLUME).unwrap().clone()
+}
+
+/// As the engine proposes it now.
+fn change(catalogue: &Catalogue, members: &[u128]) -> Command {
+    let now = volume(catalogue);
+    Command::ChangeSet {
+        volume: VOLUME,
+        epoch: now.epoch,
+        generation: now.set.generation,
+        members: members.iter().map(|n| copy(*n).replica).collect(),
+    }
+}
+
+fn report(volume: &Volume) -> VolumeReport {
+    VolumeReport {
+        volume: VOLUME,
+        replica: copy(1).replica,
+        history: volume.history,
+        blocks: 1,
+        promised: Epoch::ZERO,
+        last_lsn: Lsn::ZERO,
+        durable_lsn: Lsn::ZERO,
+        commit_lsn: Lsn::ZERO,
+        applied_lsn: Lsn::ZERO,
+        fetched_lsn: Lsn::ZERO,
+        epochs: Vec::new(),
+        suspect: false,
+        map_lost: false,
+        floored: true,
+        heard: Epoch::ZERO,
+        replica_label: Arc::default(),
+        encrypted: false,
+    }
+}
+
+/// The command with which node `n` seals its damaged replica, which has heard of epoch `heard`.
+fn seal(catalogue: &Catalogue, n: u128, heard: u64) -> Option<Command> {
+    let volume = volume(catalogue);
+    let (replica, heard) = (copy(n).replica, Epoch::new(heard));
+    let held = VolumeReport { replica, suspect: true, heard, ..report(&volume) };
+    let disk = LocalDisk::Open { failed: false, held: Some(&held) };
+    match replica_action(catalogue, &volume, &copy(n), disk)? {
+        ReplicaAction::Seal(command) => Some(command),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Two replicas are damaged. The engine has not noticed the second, and proposes it as a voter.
+#[test]
+fn only_a_seal_of_the_latest_generation_voids_the_engines_proposal() {
+    let mut catalogue = alone();
+    let stale = seal(&catalogue, 3, 1).unwrap();
+    catalogue.apply(&seal(&catalogue, 2, 1).unwrap()).unwrap();
+    let late = change(&catalogue, &[1, 3]);
+
+    // The stale seal passes as a retry of the first one, which is why it needs a read barrier.
+    let mut fooled = catalogue.clone();
+    fooled.apply(&stale).unwrap();
+    fooled.apply(&late).unwrap();
+    assert!(ReplicaAction::Seal(stale).needs_read_barrier());
+
+    catalogue.apply(&seal(&catalogue, 3, 1).unwrap()).unwrap();
+    let refused = catalogue.apply(&late);
+    assert!(matches!(refused, Err(Rejected::GenerationMoved { .. })), "{refused:?}");
+}
+
+#[test]
+fn a_replica_is_sealed_only_as_a_learner_that_the_current_engine_has_fenced() {
+    let mut catalogue = alone();
+    assert_eq!(seal(&catalogue, 1, 1), None, "a voter");
+    assert_eq!(seal(&catalogue, 2, 0), None, "not fenced");
+    let again = Command::GrantEpoch { volume: VOLUME, node: copy(1).node, expected: Epoch::new(1) };
+    catalogue.apply(&again).unwrap();
+    assert_eq!(seal(&catalogue, 2, 1), None, "fenced by an older engine");
+}
+
+#[test]
+fn a_replica_that_was_ready_is_never_created_again() {
+    let catalogue = alone();
+    let (volume, empty) = (volume(&catalogue), LocalDisk::Open { failed: false, held: None });
+    assert_eq!(replica_action(&catalogue, &volume, &copy(1), empty), None);
+    assert_eq!(replica_fault(&volume, &copy(1), empty), Some(ReplicaFault::Missing));
+    let new =
+        replica_action(&catalogue, &volume, &Copy { ready: false, ..copy(1) }, empty).unwrap();
+    assert!(matches!(new, ReplicaAction::Create(_)) && new.needs_read_barrier(), "{new:?}");
+}
+
+#[test]
+fn a_label_is_replaced_only_by_a_newer_one() {
+    let mut catalogue = alone();
+    catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
+    let volume = volume(&catalogue);
+    let action = |held: &VolumeReport, at| label_action(&catalogue, &volume, held, at);
+    let mut held = report(&volume);
+    let Some(LabelAction::Write(mut label)) = action(&held, Incarnation::FIRST) else { panic!() };
+    assert_eq!(label.set.members[0], copy(1));
+    held.replica_label = label.to_bytes().into();
+    assert_eq!(action(&held, Incarnation::FIRST), None);
+    assert_eq!(label_report(&held).replica_label.as_ref(), Some(&label));
+
+    label.set.generation = label.set.generation.next();
+    held.replica_label = label.to_bytes().into();
+    assert_eq!(action(&held, Incarnation::FIRST), None, "this node's catalogue lags");
+    assert!(action(&held, Incarnation(1)).is_some(), "the catalogue was restored since");
+}

@@ -1,0 +1,298 @@
+//! Requests from simulated nodes to the metadata group, with their delays, retries and answers.
+
+use super::{
+    MetadataRequest, SimEvent, World,
+    engine_host::EngineHost,
+    machine::{Input, MachineState, Process},
+    params::MS,
+};
+use crate::{
+    invariants::{Violation, i11_moves_keep_copies},
+    metadata::{CommandResult, MetadataRequestId},
+};
+use holdfast_engine::{
+    core::{EngineCore, LinkState as Stage, MEMBERS_MAX, MemberId, MemberView},
+    shard::{AttachedVolumeNo, SetAnswer},
+};
+use holdfast_meta::{Command, CommandOutcome, Rejected};
+use holdfast_types::{Epoch, Generation, NodeId, ReplicaId, VolumeId};
+use std::{collections::BTreeSet, rc::Rc};
+
+/// From a question to its arrival, and back, when the group is quick and when it is not.
+const QUICK_NS: std::ops::Range<u64> = MS..10 * MS;
+const SLOW_NS: std::ops::Range<u64> = 50 * MS..900 * MS;
+/// How many questions are slow, in a hundred.
+const SLOW_PERCENT: u32 = 10;
+/// A question without an answer is asked again after this time.
+const ASK_AGAIN_NS: u64 = 300 * MS;
+/// News that does not reach a node is sent again after so long.
+const LATE_NEWS_NS: u64 = 100 * MS;
+
+/// What a question is for.
+#[derive(Clone, Debug)]
+pub(super) struct RequestPurpose {
+    pub(super) command: Command,
+    /// Ask again then.
+    pub(super) again_ns: u64,
+    /// The engine whose set is to change.
+    pub(super) attached_volume: Option<AttachedVolumeNo>,
+}
+
+impl RequestPurpose {
+    /// The volume that a new epoch is asked for.
+    pub(super) fn grants(&self) -> Option<VolumeId> {
+        match &self.command {
+            Command::GrantEpoch { volume, .. } => Some(*volume),
+            _ => None,
+        }
+    }
+
+    /// The engine that it is void without.
+    pub(super) fn epoch(&self) -> Option<(VolumeId, Epoch)> {
+        match &self.command {
+            Command::ChangeSet { volume, epoch, .. } => Some((*volume, *epoch)),
+            _ => None,
+        }
+    }
+}
+
+impl World {
+    fn question_ns(&mut self, node: usize) -> u64 {
+        let rng = &mut self.machines[node].rng;
+        match rng.percent(SLOW_PERCENT) {
+            true => rng.within(SLOW_NS),
+            false => rng.within(QUICK_NS),
+        }
+    }
+
+    /// Asks the metadata group, again and again until the answer is known.
+    pub(super) fn ask(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        command: Command,
+        attached_volume: Option<AttachedVolumeNo>,
+    ) {
+        self.questions += 1;
+        let id = MetadataRequestId(self.questions);
+        let again_ns = self.now_ns() + ASK_AGAIN_NS;
+        self.send_question(node, id, &command);
+        process.pending.insert(id, RequestPurpose { command, again_ns, attached_volume });
+    }
+
+    /// Proposes a command unless the same command is already waiting for its answer.
+    pub(super) fn propose_once(&mut self, node: usize, process: &mut Process, command: Command) {
+        let mut pending = process.pending.values();
+        if !pending.any(|pending| pending.attached_volume.is_none() && pending.command == command) {
+            self.ask(node, process, command, None);
+        }
+    }
+
+    fn send_question(&mut self, node: usize, id: MetadataRequestId, command: &Command) {
+        let question =
+            MetadataRequest { node, life: self.machines[node].life, id, command: command.clone() };
+        let in_ns = self.question_ns(node);
+        self.sched.after(in_ns, SimEvent::Ask(question));
+    }
+
+    pub(super) fn ask_again(&mut self, node: usize, process: &mut Process) {
+        let now_ns = self.now_ns();
+        let mut again = Vec::new();
+        for (id, pending) in &mut process.pending {
+            if now_ns >= pending.again_ns {
+                pending.again_ns = now_ns + ASK_AGAIN_NS;
+                again.push((*id, pending.command.clone()));
+            }
+        }
+        for (id, command) in again {
+            self.send_question(node, id, &command);
+        }
+    }
+
+    /// A node reaches the metadata group when it reaches a majority of the nodes.
+    pub(super) fn reaches_metadata(&self, node: usize) -> bool {
+        let up = |peer: &usize| {
+            self.machines[*peer].state == MachineState::Up
+                && (*peer == node || self.net.conditions().connects(node, *peer))
+        };
+        let reached = (0..self.machines.len()).filter(up).count();
+        self.machines[node].state != MachineState::Down && reached > self.machines.len() / 2
+    }
+
+    /// A question arrives.
+    pub(super) fn question_arrives(&mut self, question: MetadataRequest) {
+        let MetadataRequest { node, life, id, command } = question;
+        if !self.reaches_metadata(node) || !self.is_of_this_group(node) {
+            return;
+        }
+        let before = Rc::clone(self.metadata.catalogue());
+        let Some(answer) = self.metadata.ask(id, &command) else { return };
+        self.trace.note(&[60, node as u64, id.0, u64::from(answer.is_ok())], || {
+            format!("metadata: {node} asks {command:?}: {}", outcome_text(&answer))
+        });
+        self.counters.questions += 1;
+        if !Rc::ptr_eq(&before, self.metadata.catalogue()) {
+            self.note_change(&command, &answer);
+            if matches!(command, Command::ReportReplicas { .. } | Command::DropReplica { .. }) {
+                self.follow_sets();
+            }
+            self.spread();
+        }
+        let in_ns = self.question_ns(node);
+        self.sched.after(in_ns, SimEvent::Answer(node, life, id, answer));
+    }
+
+    fn note_change(&mut self, command: &Command, answer: &CommandResult) {
+        match (command, answer) {
+            (Command::GrantEpoch { .. }, Ok(_)) => self.counters.epochs += 1,
+            (Command::HandOver { .. }, Ok(CommandOutcome::Volume(volume))) => {
+                self.engine_moved(&volume.clone().into())
+            }
+            (Command::ChangeSet { members, .. }, Ok(CommandOutcome::Volume(volume))) => {
+                let grown = volume.set.learners.is_empty();
+                self.counters.set_grown += u64::from(grown);
+                self.counters.set_shrunk += u64::from(!grown);
+                debug_assert_eq!(members.len(), volume.set.members.len());
+            }
+            _ => {}
+        }
+    }
+
+    /// News of the catalogue is on its way to every node.
+    pub(super) fn spread(&mut self) {
+        for node in 0..self.machines.len() {
+            let in_ns = self.question_ns(node);
+            self.sched.after(in_ns, SimEvent::View(node));
+        }
+    }
+
+    /// News arrives, or is late because the node cannot be reached.
+    pub(super) fn view_arrives(&mut self, node: usize) {
+        if self.machines[node].state == MachineState::Down {
+            // Its next process will know.
+            return;
+        }
+        if !self.reaches_metadata(node) || self.metadata.is_away() || !self.is_of_this_group(node) {
+            return self.sched.after(LATE_NEWS_NS, SimEvent::View(node));
+        }
+        let view = Rc::clone(self.metadata.catalogue());
+        let version = self.counters.questions;
+        self.hand(node, Input::View(version, view));
+    }
+
+    pub(super) fn answer_arrives(
+        &mut self,
+        node: usize,
+        life: u64,
+        id: MetadataRequestId,
+        answer: CommandResult,
+    ) {
+        if self.machines[node].life == life && self.reaches_metadata(node) {
+            self.hand(node, Input::Answered(id, answer));
+        }
+    }
+
+    /// The metadata group's answer is known.
+    pub(super) fn answered(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        id: MetadataRequestId,
+        answer: CommandResult,
+    ) -> Result<(), Violation> {
+        let Some(pending) = process.pending.remove(&id) else { return Ok(()) };
+        match (&pending.command, answer) {
+            (Command::GrantEpoch { .. }, Ok(CommandOutcome::Volume(volume))) => {
+                let volume = volume.into();
+                self.watch_grant(node, &volume)?;
+                self.start_engine(node, process, &volume)?;
+            }
+            (Command::HandOver { volume, .. }, answer) => {
+                self.handed_over(process, *volume, answer.is_ok());
+            }
+            (Command::ChangeSet { volume, generation, .. }, answer)
+                if pending.attached_volume.is_none() =>
+            {
+                self.rejoin_answered(node, process, (*volume, *generation), answer);
+            }
+            (Command::ChangeSet { volume, generation, .. }, answer) => {
+                let Some(attached_volume) = pending.attached_volume else { return Ok(()) };
+                let Some(post) = process.posts.get_mut(&attached_volume) else { return Ok(()) };
+                debug_assert_eq!(post.volume, *volume, "a question ends with its engine");
+                let answer = set_in_force(post, *generation, answer);
+                return self.with_core(node, process, |core, hands| {
+                    core.set_answered(attached_volume, &answer, hands);
+                });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// An engine wants another set.
+    pub(super) fn propose_set(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        attached_volume: AttachedVolumeNo,
+        generation: Generation,
+        members: Vec<ReplicaId>,
+    ) {
+        self.counters.set_proposals += 1;
+        let Some(post) = process.posts.get(&attached_volume) else { return };
+        let (volume, epoch) = (post.volume, post.epoch);
+        let good = |view: &MemberView| view.link == Stage::Streaming && !view.slow;
+        let engine = process.core.engine(attached_volume).into_iter();
+        let good = engine.flat_map(EngineCore::status).filter(good);
+        let good = good.filter_map(|view| process.core.member(attached_volume, view.member));
+        let goes = |replica| post.voters.contains(&replica) && !members.contains(&replica);
+        if good.map(|spec| spec.replica).any(goes) {
+            let held = process.view.volume(volume);
+            let wanted = held.map_or(0, |volume| usize::from(volume.replicas));
+            // A swap within a node keeps the size of the set, even of one that is too small.
+            let wanted = wanted.min(post.voters.len());
+            let kept = i11_moves_keep_copies::check_left(volume, members.len(), wanted);
+            self.garbled = self.garbled.take().or(kept.err());
+        }
+        let specs =
+            (0..MEMBERS_MAX).filter_map(|id| process.core.member(attached_volume, MemberId(id)));
+        let voters = specs.filter(|spec| members.contains(&spec.replica));
+        let nodes: BTreeSet<NodeId> = voters.map(|spec| spec.node).collect();
+        let apart = i11_moves_keep_copies::check_apart(volume, members.len(), nodes.len());
+        self.garbled = self.garbled.take().or(apart.err());
+        let is_swap =
+            members.len() == post.voters.len() && post.voters.iter().any(|old| goes(*old));
+        self.counters.set_swapped += u64::from(is_swap);
+        let command = Command::ChangeSet { volume, epoch, generation, members };
+        self.ask(node, process, command, Some(attached_volume));
+    }
+}
+
+/// What the group's answer to a proposal means.
+fn set_in_force(post: &mut EngineHost, asked: Generation, answer: CommandResult) -> SetAnswer {
+    let generation = match answer {
+        Ok(CommandOutcome::Volume(volume)) => {
+            post.voters = volume.set.members.iter().map(|member| member.replica).collect();
+            volume.set.generation
+        }
+        Err(Rejected::EpochMoved { held, .. }) => return SetAnswer::Fenced { epoch: held },
+        // Only a node that has its replica start over moves it beside the engine, and repair controllers;
+        // they leave the members as they are.
+        Err(Rejected::GenerationMoved { held, .. }) => held,
+        _ => asked,
+    };
+    SetAnswer::InForce { generation, members: post.voters.clone() }
+}
+
+fn outcome_text(answer: &CommandResult) -> String {
+    match answer {
+        Ok(CommandOutcome::Volume(volume)) => format!(
+            "epoch {}, generation {}, {} members",
+            volume.epoch,
+            volume.set.generation,
+            volume.set.members.len()
+        ),
+        Ok(outcome) => format!("{outcome:?}"),
+        Err(rejected) => format!("no: {rejected}"),
+    }
+}
