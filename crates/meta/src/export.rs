@@ -116,7 +116,7 @@ impl CatalogueExport {
             nodes: catalogue.nodes().map(Node::spec).collect(),
             disks: catalogue.disks().map(Disk::spec).collect(),
             volumes: catalogue.volumes().map(Volume::summary).collect(),
-            catalogue: hex(&snapshot::encode(&self.state)),
+            catalogue: hex::encode(snapshot::encode(&self.state)),
         };
         let (text, value) =
             match (serde_json::to_string_pretty(&written), serde_json::to_value(&written)) {
@@ -150,8 +150,8 @@ impl CatalogueExport {
         }
         let ExportInput { head, catalogue } =
             serde_json::from_value(value).map_err(|error| damaged(&error))?;
-        let bytes =
-            unhex(&catalogue).ok_or_else(|| damaged(&"its catalogue is not valid hexadecimal"))?;
+        let bytes = hex::decode(&catalogue)
+            .map_err(|_| damaged(&"its catalogue is not valid hexadecimal"))?;
         let state = snapshot::decode(&bytes).map_err(|error| damaged(&error))?;
         let ExportHeader { cluster, written, node, incarnation, log_index, .. } = head;
         Ok(Self { cluster, written, node, incarnation, log_index, state })
@@ -161,19 +161,6 @@ impl CatalogueExport {
 /// That of the fields in the order of their names, without any space: layout does not count.
 fn checksum(fields: &Value) -> String {
     format!("{:08x}", crc32fast::hash(fields.to_string().as_bytes()))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    const DIGITS: [u8; 16] = *b"0123456789abcdef";
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| char::from(DIGITS[usize::from(digit)])).collect()
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let byte = |[high, low]: &[u8; 2]| Some(digit(*high)? << 4 | digit(*low)?);
-    rest.is_empty().then(|| pairs.iter().map(byte).collect())?
 }
 
 #[cfg(test)]
@@ -226,7 +213,7 @@ mod tests {
         let golden: String =
             include_str!("../golden/catalogue-v10.hex").split_whitespace().collect();
         let mut old = CatalogueExport {
-            state: snapshot::decode(&unhex(&golden).unwrap()).unwrap(),
+            state: snapshot::decode(&hex::decode(&golden).unwrap()).unwrap(),
             ..export()
         };
         let volume = old.catalogue().encrypted().next().unwrap();

@@ -8,6 +8,7 @@ use crate::{
     peer::{PeerHandler, PeerQuery, PeerResponse, RelayOrigin},
     security::enrol,
 };
+use bytes::Bytes;
 use holdfast_io::net::Stream;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_meta::{BoxFuture, FeatureLevel};
@@ -27,7 +28,7 @@ impl PeerHandler for NodePeerHandler {
         self.member.meta.check_peer(node, supported)
     }
 
-    fn meta(&self, supported: FeatureLevel, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
+    fn meta(&self, supported: FeatureLevel, request: Bytes) -> BoxFuture<'_, Vec<u8>> {
         Box::pin(self.member.meta.handle(supported, request))
     }
 

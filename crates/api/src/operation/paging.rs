@@ -81,14 +81,11 @@ impl PageQuery {
 
 /// Encodes a key as an opaque continuation token.
 fn encode_cursor(key: &str) -> String {
-    key.bytes().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(key)
 }
 
 fn decode_cursor(text: &str) -> Option<String> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    let byte = |[high, low]: &[u8; 2]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok();
-    String::from_utf8(pairs.iter().map(byte).collect::<Option<_>>()?).ok()
+    String::from_utf8(hex::decode(text).ok()?).ok()
 }
 
 #[cfg(test)]

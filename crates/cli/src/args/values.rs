@@ -49,16 +49,11 @@ impl FromStr for DurationArg {
         if text == "never" {
             return Ok(Self(u64::MAX));
         }
-        let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-        let number = text[..text.len() - unit.len()].parse::<u64>().ok();
-        let unit_ms = match unit {
-            "s" => 1000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => 0,
-        };
-        match number.and_then(|number| number.checked_mul(unit_ms)) {
+        // `M` means months to humantime, but is more likely a typo for minutes. Several flags
+        // have a resolution of one second.
+        let duration = humantime::parse_duration(text).ok();
+        let duration = duration.filter(|it| !text.contains('M') && it.subsec_nanos() == 0);
+        match duration.and_then(|it| it.as_secs().checked_mul(1000)) {
             Some(ms) if ms > 0 => Ok(Self(ms)),
             _ => Err(format!("{text:?} is not a duration; write 90s, 10m, 2h, 1d or never")),
         }
@@ -156,14 +151,19 @@ mod tests {
         let ms = |text: &str| text.parse::<DurationArg>().map(|span| span.0);
         assert_eq!((ms("90s"), ms("10m"), ms("2h")), (Ok(90_000), Ok(600_000), Ok(7_200_000)));
         assert_eq!((ms("1d"), ms("never")), (Ok(86_400_000), Ok(u64::MAX)));
+        assert_eq!((ms("010m"), ms("400d")), (Ok(600_000), Ok(400 * 86_400_000)));
+        assert_eq!(ms("18446744073709551s"), Ok(u64::MAX / 1000 * 1000));
+        assert_eq!((ms("1.5h"), ms("1h 30m")), (Ok(5_400_000), Ok(5_400_000)));
         for bad in [
             "",
             "0s",
             "10",
             "m",
             "-1m",
-            "1.5h",
-            "10 m",
+            "0",
+            "500ms",
+            "1.5s",
+            "10M",
             "99999999999999999999s",
             "9999999999999999d",
         ] {

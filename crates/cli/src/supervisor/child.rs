@@ -2,6 +2,7 @@
 
 use super::lines::LogLines;
 use crate::failure::Failure;
+use holdfast_types::Backoff;
 use rustix::{
     process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal},
     thread::set_name,
@@ -47,12 +48,14 @@ pub(crate) struct Child {
     due: Option<Instant>,
     /// Ends in a row without having been well.
     failures: u32,
+    backoff: Backoff,
 }
 
 impl Child {
     /// Not started yet.
     pub(crate) fn new(command: NodeCommand) -> Self {
-        Self { command, process: None, started: Instant::now(), due: None, failures: 0 }
+        let backoff = Backoff::without_jitter(PAUSE_MIN, PAUSE_MAX);
+        Self { command, process: None, started: Instant::now(), due: None, failures: 0, backoff }
     }
 
     /// Its name.
@@ -117,7 +120,12 @@ impl Child {
             Err(error) => error.to_string(),
         };
         self.process = None;
-        let pause = pause(self.failures);
+        let pause = if self.failures == 0 {
+            self.backoff.reset();
+            Duration::ZERO
+        } else {
+            self.backoff.next_delay()
+        };
         self.due = Some(Instant::now() + pause);
         let node = &self.command.name;
         match pause.is_zero() {
@@ -143,13 +151,6 @@ impl Child {
     }
 }
 
-fn pause(failures: u32) -> Duration {
-    match failures {
-        0 => Duration::ZERO,
-        failures => (PAUSE_MIN * 2_u32.pow((failures - 1).min(10))).min(PAUSE_MAX),
-    }
-}
-
 /// Ends this process when the thread that started it does, or at once when that has
 /// already happened. First thing that a child does.
 pub(crate) fn die_with(parent: i32) -> Result<(), Failure> {
@@ -162,17 +163,4 @@ pub(crate) fn die_with(parent: i32) -> Result<(), Failure> {
         return Err(format!("parent process {parent} is gone").into());
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pauses_grow_to_a_bound() {
-        assert_eq!(pause(0), Duration::ZERO);
-        assert_eq!(pause(1), PAUSE_MIN);
-        assert_eq!(pause(2), PAUSE_MIN * 2);
-        assert_eq!(pause(u32::MAX), PAUSE_MAX);
-    }
 }

@@ -344,8 +344,7 @@ mod tests {
     fn the_form_of_messages_is_pinned() {
         let mut text = String::new();
         let mut line = |bytes: Vec<u8>| {
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            text.push_str(&hex);
+            text.push_str(&hex::encode(bytes));
             text.push('\n');
         };
         for request in requests() {

@@ -127,8 +127,8 @@ impl MetaGroup {
 
     /// Answers a message of another node's [`Transport`]. Takes at most some seconds. `supported`
     /// is the highest feature level that the sender may support, according to its handshake.
-    pub async fn handle(&self, supported: FeatureLevel, request: Vec<u8>) -> Vec<u8> {
-        self.inner.handle(supported, &request).await
+    pub async fn handle(&self, supported: FeatureLevel, request: impl AsRef<[u8]>) -> Vec<u8> {
+        self.inner.handle(supported, request.as_ref()).await
     }
 
     /// The cluster's feature level as this node knows it. [`propose`](Self::propose) checks every

@@ -8,7 +8,7 @@ use super::network::NetworkContext;
 use super::receive::{ChunkOutcome, SnapshotReceiver};
 use crate::raft::{LogId, StorageError, Vote, snapshot::SNAPSHOT_BYTES_MAX};
 use crate::store::{LogStore, StateMachine};
-use holdfast_types::NodeId;
+use holdfast_types::{Backoff, NodeId};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +18,10 @@ use tokio::time::Instant;
 const PART_BYTES: usize = 1 << 20;
 /// How long one member may take for a part.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two rounds through all members.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The first delay before repeating the round over all members.
+const RETRY_FIRST: Duration = Duration::from_millis(250);
+/// The maximum delay, which is short because the node waits for the result.
+const RETRY_MAX: Duration = Duration::from_millis(500);
 /// How long members are asked: one that must make the snapshot first takes a moment.
 const HEAL_MAX: Duration = Duration::from_secs(30);
 
@@ -89,6 +91,7 @@ impl NetworkContext {
         let mut whom: Vec<(Option<NodeId>, String)> = known.chain(named).collect();
         whom.retain(|(_, at)| *at != self.config.advertise);
         let until = Instant::now() + HEAL_MAX;
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
             let mut causes = Vec::new();
             for (to, at) in &whom {
@@ -100,7 +103,7 @@ impl NetworkContext {
             if Instant::now() > until || whom.is_empty() {
                 return Err(causes.join("; "));
             }
-            tokio::time::sleep(RETRY_DELAY).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -7,14 +7,16 @@ use super::errors;
 use crate::{cluster::PROPOSE_MAX, context::NodeContext};
 use holdfast_api::types::ErrorBody;
 use holdfast_meta::{Catalogue, Command, ProposeError, SchedulingState};
-use holdfast_types::VolumeId;
+use holdfast_types::{Backoff, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The smallest count that tolerates the loss of a node without a pause.
 const REPLICAS_DEFAULT: usize = 3;
-/// Pause before a proposal is repeated that the metadata group did not answer.
-const RETRY: Duration = Duration::from_millis(200);
+/// The first delay before repeating a proposal that the metadata group did not answer.
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// The maximum delay, which is short because the volume waits for the answer.
+const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// The count that the volume should have.
 pub(super) fn wanted(member: &NodeContext, catalogue: &Catalogue) -> u8 {
@@ -61,9 +63,12 @@ pub(super) async fn raise(
 ) -> Result<(), ErrorBody> {
     let proposer = member.clone();
     let task = tokio::spawn(async move {
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
             match proposer.propose(Command::SetReplicas { volume, replicas, min_replicas }).await {
-                Err(ProposeError::Unavailable(_) | ProposeError::Unknown) => sleep(RETRY).await,
+                Err(ProposeError::Unavailable(_) | ProposeError::Unknown) => {
+                    sleep(backoff.next_delay()).await
+                }
                 decided => return decided,
             }
         }

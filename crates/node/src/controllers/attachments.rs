@@ -22,7 +22,7 @@ use holdfast_engine::{
 };
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
-use holdfast_types::{AttachmentNo, BLOCK_BYTES, Epoch, NodeId, VolumeId};
+use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, Epoch, NodeId, VolumeId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -90,7 +90,7 @@ impl AttachFailure {
 
 impl AttachmentTask {
     async fn run(mut self) {
-        let mut pause = RETRY_FIRST;
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
             let Some(wanted) = self.desired.borrow_and_update().clone() else { break };
             let (volume, access) = (self.volume, wanted.access);
@@ -105,7 +105,7 @@ impl AttachmentTask {
             }
             match self.attach(&wanted).await {
                 Ok(Some(serving)) => {
-                    pause = RETRY_FIRST;
+                    backoff.reset();
                     self.failures.set_waiting(self.volume, None);
                     let (cluster, epoch) = (self.cluster.clone(), serving.volume.epoch);
                     tokio::select! {
@@ -117,17 +117,17 @@ impl AttachmentTask {
                 // Something else is wanted by now.
                 Ok(None) => {}
                 Err(failure) => {
-                    let (reason, longest) = (failure.to_string(), failure.backoff_max());
+                    let reason = failure.to_string();
+                    backoff.set_max(failure.backoff_max());
                     if self.failures.set_waiting(self.volume, Some(reason.clone())) {
                         self.note(&format!("is not served yet: {reason}"));
                         tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
                     }
                     tokio::select! {
-                        () = tokio::time::sleep(pause) => {}
+                        () = tokio::time::sleep(backoff.next_delay()) => {}
                         // The sender is gone when the node stops.
                         changed = self.desired.changed() => if changed.is_err() { return },
                     }
-                    pause = (pause * 2).min(longest);
                 }
             }
         }
@@ -297,7 +297,8 @@ impl AttachmentTask {
         let stopped = shard.run(move |shard| async move { shard.engine_stopped(volume).await });
         tokio::pin!(stopped);
         let mut relays = BTreeSet::new();
-        let (mut target, mut next, mut pause) = (None, Instant::now(), RETRY_MAX);
+        let (mut target, mut next) = (None, Instant::now());
+        let mut backoff = Backoff::new(RETRY_MAX, RETRY_HAND_OVER_MAX);
         loop {
             self.cluster.work.add(Work::Attach, 1);
             let wanted = self.desired.borrow_and_update().clone();
@@ -319,7 +320,8 @@ impl AttachmentTask {
                 }
             }
             if target != wanted.moves_to {
-                (target, next, pause) = (wanted.moves_to, Instant::now(), RETRY_MAX);
+                (target, next) = (wanted.moves_to, Instant::now());
+                backoff.reset();
             }
             if let Some(to) = target
                 && Instant::now() >= next
@@ -328,8 +330,7 @@ impl AttachmentTask {
                     return;
                 }
                 self.offer(&serving);
-                next = Instant::now() + pause;
-                pause = (pause * 2).min(RETRY_HAND_OVER_MAX);
+                next = Instant::now() + backoff.next_delay();
             }
             let cluster = self.cluster.clone();
             let grow = async {

@@ -5,14 +5,16 @@
 use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
-use holdfast_types::{Epoch, Generation, ReplicaId, VolumeId};
+use holdfast_types::{Backoff, Epoch, Generation, ReplicaId, VolumeId};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
 
 /// Questions of engines that may wait: one for each of the volumes that a node serves, roughly.
 pub(crate) const PROPOSALS_MAX: usize = 1024;
-/// Pause before a question is repeated.
-const RETRY: Duration = Duration::from_millis(200);
+/// The first delay before repeating a proposal that the metadata group did not answer.
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// The maximum delay, which is short because the volume waits for the answer.
+const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// What an engine proposes.
 struct ProposedSet {
@@ -35,11 +37,12 @@ async fn propose(cluster: Cluster, proposal: SetProposal) {
     let SetProposal { volume, epoch, generation, members, mut answer } = proposal;
     let wanted = ProposedSet { volume, epoch, generation, members };
     let asked = async {
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
             if let Some(answer) = propose_once(&cluster, &wanted).await {
                 return answer;
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     };
     let said = tokio::select! {

@@ -3,6 +3,7 @@
 use super::query::{decode_response, encode_query, encode_response};
 use super::*;
 use crate::storage::space::SpaceReport;
+use bytes::Buf;
 use holdfast_meta::LabelReport;
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
 
@@ -174,17 +175,18 @@ fn responses() -> Vec<PeerResponse> {
 
 #[test]
 fn the_bytes_of_queries_and_responses_are_pinned() {
-    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let mut text = String::new();
     for query in queries() {
-        text += &format!("query level {} {}\n", query.minimum_level(), hex(encode_query(&query)));
+        let mut request = encode_query(&query);
+        let bytes = request.copy_to_bytes(request.remaining());
+        text += &format!("query level {} {}\n", query.minimum_level(), hex::encode(bytes));
     }
     for response in responses() {
         let bytes = encode_response(&response);
         if !matches!(response, PeerResponse::Failed(_)) {
             assert_eq!(decode_response(&bytes), Ok(response));
         }
-        text += &format!("response {}\n", hex(bytes));
+        text += &format!("response {}\n", hex::encode(bytes));
     }
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/queries.hex");
     assert_eq!(text, std::fs::read_to_string(golden).unwrap(), "only add lines:\n{text}");

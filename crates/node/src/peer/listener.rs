@@ -1,6 +1,7 @@
 //! Takes the connections of other nodes.
 
 use super::{NodeIdentity, level_of, query};
+use bytes::Bytes;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_io::net::{Address, Listener, Stream};
 use holdfast_link::{
@@ -42,7 +43,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
     /// Checks that a node that supports feature levels up to `supported` may take part.
     fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), String>;
     /// A message of the metadata group, which checks the sender's level itself.
-    fn meta(&self, supported: FeatureLevel, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>>;
+    fn meta(&self, supported: FeatureLevel, request: Bytes) -> BoxFuture<'_, Vec<u8>>;
     /// A question of a member of this cluster.
     fn ask(&self, question: super::PeerQuery) -> BoxFuture<'_, super::PeerResponse>;
     /// Somebody with this key who asks for the cluster's.
@@ -178,7 +179,7 @@ impl PeerListener {
                 // The level has risen since the greeting. The next greeting gets the reason.
                 return;
             }
-            let answer = match query::decode_request(request) {
+            let answer = match query::decode_request(request.into()) {
                 query::PeerRequest::Meta(request) => self.answers.meta(supported, request).await,
                 // Only members of the cluster may ask about it.
                 query::PeerRequest::Query(question) if hello.cluster.is_some() => {

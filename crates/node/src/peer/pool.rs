@@ -2,20 +2,22 @@
 //! connection carries one request at a time, so that a slow answer holds up no other.
 
 use super::{NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of, query};
+use bytes::Buf;
 use holdfast_io::net::Stream;
-use holdfast_link::greeting;
+use holdfast_link::greeting::{self, GreetingError};
 use holdfast_meta::{BoxFuture, FeatureLevel, Transport};
 use holdfast_types::{ClusterId, NodeId};
 use holdfast_wire::{
     Frame, KindSet,
     peer::{Hello, HelloPurpose, PROTOCOL_VERSION},
+    plain,
 };
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{io::AsyncWriteExt as _, sync::oneshot, time::timeout};
 
 /// Idle connections kept to one address: what a leader has under way to a follower at a
 /// time, and a question or two of the API.
@@ -72,16 +74,17 @@ impl PeerPool {
         to: Option<NodeId>,
         address: &str,
         needs: FeatureLevel,
-        request: Vec<u8>,
+        request: impl Buf,
     ) -> Result<Vec<u8>, QueryError> {
+        let frame = plain::encode_meta(request).map_err(GreetingError::from)?;
         // The peer may have restarted since; then a fresh connection is tried, once.
         if let Some(idle) = self.take_idle(to, address) {
-            match self.send(idle, address, needs, &request).await {
+            match self.send(idle, address, needs, &frame).await {
                 Err(QueryError::Connection(_)) => {}
                 answer => return answer,
             }
         }
-        self.send(self.dial(to, address).await?, address, needs, &request).await
+        self.send(self.dial(to, address).await?, address, needs, &frame).await
     }
 
     async fn send(
@@ -89,10 +92,10 @@ impl PeerPool {
         mut connection: IdleConnection,
         address: &str,
         needs: FeatureLevel,
-        request: &[u8],
+        frame: &[u8],
     ) -> Result<Vec<u8>, QueryError> {
         let answer = match connection.level >= needs {
-            true => Ok(once(&mut connection.stream, request).await?),
+            true => Ok(once(&mut connection.stream, frame).await?),
             false => Err(QueryError::Unsupported(needs)),
         };
         self.put_idle(address, connection);
@@ -158,10 +161,9 @@ impl PeerPool {
     }
 }
 
-async fn once(stream: &mut Stream, request: &[u8]) -> Result<Vec<u8>, QueryError> {
+async fn once(stream: &mut Stream, frame: &[u8]) -> Result<Vec<u8>, QueryError> {
     let exchanged = async {
-        let sent = greeting::send(stream, &Frame::Meta(request.to_vec()));
-        sent.await?;
+        stream.write_all(frame).await?;
         greeting::receive(stream, KindSet::META).await
     };
     match exchanged.await {

@@ -6,6 +6,7 @@
 
 use super::{AuditRecord, IoCounters, QueryError, RecoveryReport};
 use crate::storage::space::SpaceReport;
+use bytes::{Buf, Bytes};
 use holdfast_meta::{FeatureLevel, LabelReport};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{
@@ -356,28 +357,22 @@ pub(crate) struct ScrubRecord {
 
 /// A request taken apart.
 pub(super) enum PeerRequest {
-    Meta(Vec<u8>),
+    Meta(Bytes),
     Query(PeerQuery),
     Malformed(String),
 }
 
-pub(super) fn wrap_meta(mut request: Vec<u8>) -> Vec<u8> {
-    request.insert(0, META);
-    request
+pub(super) fn wrap_meta(request: Vec<u8>) -> impl Buf + Send {
+    [META].as_slice().chain(Bytes::from(request))
 }
 
-pub(super) fn encode_query(question: &PeerQuery) -> Vec<u8> {
-    let mut request = codec::encode(question);
-    request.insert(0, QUERY);
-    request
+pub(super) fn encode_query(question: &PeerQuery) -> impl Buf + Send + use<> {
+    [QUERY].as_slice().chain(Bytes::from(codec::encode(question)))
 }
 
-pub(super) fn decode_request(mut request: Vec<u8>) -> PeerRequest {
+pub(super) fn decode_request(request: Bytes) -> PeerRequest {
     match request.first() {
-        Some(&META) => {
-            request.remove(0);
-            PeerRequest::Meta(request)
-        }
+        Some(&META) => PeerRequest::Meta(request.slice(1..)),
         Some(&QUERY) => match codec::decode::<_, QUERY_BYTES_MAX>(&request[1..]) {
             Ok(question) => PeerRequest::Query(question),
             Err(error) => PeerRequest::Malformed(error.to_string()),
@@ -402,14 +397,18 @@ pub(super) fn decode_response(bytes: &[u8]) -> Result<PeerResponse, QueryError> 
 mod tests {
     use super::*;
 
+    fn received(mut body: impl Buf) -> PeerRequest {
+        decode_request(body.copy_to_bytes(body.remaining()))
+    }
+
     #[test]
     fn requests_of_both_kinds_are_told_apart() {
-        let meta = decode_request(wrap_meta(vec![1, 2, 3]));
-        assert!(matches!(meta, PeerRequest::Meta(bytes) if bytes == [1, 2, 3]));
-        let ask = decode_request(encode_query(&PeerQuery::Report));
+        let meta = received(wrap_meta(vec![1, 2, 3]));
+        assert!(matches!(meta, PeerRequest::Meta(bytes) if bytes[..] == [1, 2, 3]));
+        let ask = received(encode_query(&PeerQuery::Report));
         assert!(matches!(ask, PeerRequest::Query(PeerQuery::Report)));
         for bad in [vec![], vec![9], vec![QUERY], vec![QUERY, 77], vec![QUERY, 0, 0]] {
-            assert!(matches!(decode_request(bad.clone()), PeerRequest::Malformed(_)), "{bad:?}");
+            assert!(matches!(received(&bad[..]), PeerRequest::Malformed(_)), "{bad:?}");
         }
         let answer = PeerResponse::Corrupt(7);
         assert_eq!(decode_response(&encode_response(&answer)), Ok(answer));

@@ -33,7 +33,8 @@ impl PeerHandler for Echo {
         if supported >= FeatureLevel::V3 { Ok(()) } else { Err("too old".to_owned()) }
     }
 
-    fn meta(&self, _: FeatureLevel, mut request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
+    fn meta(&self, _: FeatureLevel, request: bytes::Bytes) -> BoxFuture<'_, Vec<u8>> {
+        let mut request = Vec::from(request);
         self.asked.fetch_add(1, Ordering::Relaxed);
         request.reverse();
         Box::pin(async { request })

@@ -10,12 +10,14 @@ use holdfast_api::AuditEvent;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_meta::{Command, NodeSpec, ProposeError, SecurityChange};
 use holdfast_trust::{Fingerprint, KeyStore, Right, Token};
-use holdfast_types::NodeId;
+use holdfast_types::{Backoff, NodeId};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::sleep;
 
-/// Between two rounds over the seeds.
-const RETRY: Duration = Duration::from_millis(500);
+/// The first delay before repeating the round over all seeds.
+const RETRY_FIRST: Duration = Duration::from_millis(250);
+/// The maximum delay, which is short because the node waits for the result.
+const RETRY_MAX: Duration = Duration::from_millis(500);
 /// So many reasons for waiting are logged.
 const CAUSES_MAX: usize = 64;
 
@@ -42,6 +44,7 @@ pub(crate) async fn join(
         (me.name.clone(), me.peer.clone(), security.cluster.meta.cluster());
     let applicant = Applicant { token, cluster, node: me.id, name, address };
     let mut said = BTreeSet::new();
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         for seed in addresses(security, seeds) {
             let cause = match security.gate.apply(&seed, Some(applicant.clone())).await {
@@ -62,7 +65,7 @@ pub(crate) async fn join(
                 tracing::warn!(seed, cause, "not admitted to the cluster yet; retrying");
             }
         }
-        sleep(RETRY).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

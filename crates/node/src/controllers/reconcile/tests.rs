@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_meta::{DiskSpec, NodeSpec, ReplicaMember as Copy};
-use holdfast_types::{HistoryId, NodeId};
+use holdfast_types::{Epoch, HistoryId, NodeId};
 
 pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
 
