@@ -1,11 +1,8 @@
 //! Feature levels: which commands and messages every node of a cluster understands (ADR 0046).
 
-use crate::{Command, Tag};
+use crate::Command;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-/// Node tags with this prefix mark readers (ADR 0043). The API neither accepts nor lists them.
-pub const READER_TAG_PREFIX: &str = "holdfast.reader.";
 
 /// A set of commands, messages and stored formats. Each level includes all lower ones.
 ///
@@ -53,7 +50,6 @@ impl Command {
     #[must_use]
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn minimum_level(&self) -> FeatureLevel {
-        let marks_reader = |tag: &Tag| tag.as_str().starts_with(READER_TAG_PREFIX);
         match self {
             Self::InitCluster { .. }
             | Self::PutNode(_)
@@ -69,8 +65,6 @@ impl Command {
             | Self::GrantEpoch { .. }
             | Self::ChangeSet { .. }
             | Self::Resize { .. } => FeatureLevel::V1,
-            // Release 0.2 stores a reader's tag, but accepts writes on that node.
-            Self::ChangeTags { add, .. } if add.iter().any(marks_reader) => FeatureLevel::V3,
             Self::AddReplica { .. }
             | Self::DropReplica { .. }
             | Self::MaintenanceAttach { .. }

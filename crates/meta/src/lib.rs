@@ -41,7 +41,7 @@ pub use group::{
     BlockReason, Blocker, BootstrapMode, BoxFuture, Incarnation, LevelBlocked, LevelPolicy,
     MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus, ProposeError, Transport,
 };
-pub use level::{FeatureLevel, READER_TAG_PREFIX};
+pub use level::FeatureLevel;
 pub use name::{BadName, VolumeName};
 pub use outcome::{CommandOutcome, Rejected};
 pub use replica_label::{LabelReport, ReplicaLabel};

@@ -2,7 +2,6 @@
 
 pub(crate) mod events;
 mod queries;
-pub(crate) mod readers;
 mod reports;
 pub(crate) mod work;
 

@@ -10,6 +10,11 @@ use crate::{CommandOutcome, Precondition, Rejected};
 use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
 
 impl Volume {
+    /// The nodes that accept the volume's clients: the engine's node, and then the relays.
+    pub fn serving_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.attached.map(|attached| attached.node).into_iter().chain(self.relays.iter().copied())
+    }
+
     pub(super) fn set_relay(&mut self, node: NodeId, relays: bool) {
         if relays {
             self.relays.insert(node);

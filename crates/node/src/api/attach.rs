@@ -5,11 +5,7 @@ use super::{
     read_only::{self, ReadOnlyOutcome},
     volumes::PollDeadline,
 };
-use crate::{
-    cluster::{name_of, readers},
-    context::NodeContext,
-    peer::NodeReport,
-};
+use crate::{cluster::name_of, context::NodeContext, peer::NodeReport};
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_engine::shard::ATTACHED_VOLUMES_MAX;
 use holdfast_meta::{Catalogue, CommandOutcome, Volume, VolumeChange};
@@ -122,7 +118,7 @@ pub(super) async fn release(
     let volume = preconditions::volume(member, name, expect).await?;
     let node = errors::node(member, Some(node))?;
     let before = member.catalogue();
-    if readers::is_reader(&before, &volume, node) {
+    if volume.readers.contains(&node) {
         preconditions::compare(member, &volume, expect)?;
         return read_only::end(member, &volume, node).await.map(|()| None);
     }

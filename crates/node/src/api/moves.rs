@@ -1,10 +1,7 @@
 //! Where a volume is served: engines that go elsewhere while clients stay, and nodes that relay.
 
 use super::{errors, read_only, volumes};
-use crate::{
-    cluster::{name_of, readers},
-    context::NodeContext,
-};
+use crate::{cluster::name_of, context::NodeContext};
 use holdfast_api::types::{ErrorBody, ErrorCode, MoveVolume, Reason, RelayVolume};
 use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;
@@ -25,10 +22,6 @@ pub(super) async fn move_engine(
     let volume = volumes::current(member, name).await?;
     let to = errors::node(member, Some(&wanted.node))?;
     errors::check_key(member, to, &volume).await?;
-    if !readers::serving(&member.catalogue(), &volume).contains(&to) {
-        // A repeated attach ends readers and leaves their tags.
-        read_only::untag(member, &volume, to).await?;
-    }
     let moved = member.propose(Command::MoveEngine { volume: volume.id, to }).await;
     moved.map_err(|error| errors::refused(member, error))?;
     let began = Instant::now();
@@ -69,13 +62,11 @@ pub(super) async fn relay(
 ) -> Result<Option<String>, ErrorBody> {
     let volume = volumes::current(member, name).await?;
     let node = errors::node(member, Some(&wanted.node))?;
-    let catalogue = member.catalogue();
-    if !wanted.relays && readers::is_reader(&catalogue, &volume, node) {
+    if !wanted.relays && volume.readers.contains(&node) {
         return read_only::end(member, &volume, node).await.map(|()| None);
     }
     set_relay(member, &volume, node, wanted.relays).await?;
-    read_only::untag(member, &volume, node).await?;
-    let had_none = !wanted.relays && !readers::serving(&catalogue, &volume).contains(&node);
+    let had_none = !wanted.relays && volume.serving_nodes().all(|at| at != node);
     Ok(had_none.then(|| format!("node {} was not relaying volume {name}", wanted.node)))
 }
 

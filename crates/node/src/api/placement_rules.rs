@@ -2,7 +2,7 @@
 
 use super::{errors, volumes};
 use crate::{
-    cluster::{PROPOSE_MAX, name_of, readers::TAG_PREFIX},
+    cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
     controllers::repair::RepairController,
 };
@@ -42,11 +42,6 @@ async fn change_tags(
     carrier: TagOwner,
     change: &ChangeTags,
 ) -> Result<(), ErrorBody> {
-    if let Some(tag) = change.add.iter().chain(&change.remove).find(|it| it.starts_with(TAG_PREFIX))
-    {
-        let message = format!("the tag {tag:?} has the reserved prefix {TAG_PREFIX}");
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, "choose another tag"));
-    }
     let (add, remove) = (tags(&change.add)?, tags(&change.remove)?);
     propose(member, Command::ChangeTags { owner: carrier, add, remove }).await
 }

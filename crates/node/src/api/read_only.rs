@@ -8,12 +8,12 @@ use super::{
     volumes::PollDeadline,
 };
 use crate::{
-    cluster::{PROPOSE_MAX, name_of, readers},
+    cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
     peer::PeerQuery,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason};
-use holdfast_meta::{Command, ProposeError, Rejected, TagOwner, Tags, Volume};
+use holdfast_meta::{Command, Volume};
 use holdfast_types::{AttachmentNo, NodeId};
 use std::time::Duration;
 
@@ -45,12 +45,12 @@ pub(super) async fn attach(
         return served(member, volume, node, true).await.map(|()| ReadOnlyOutcome::Served(None));
     }
     preconditions::compare(member, volume, expect)?;
-    let serving = readers::serving(&catalogue, volume);
+    let serving = Vec::from_iter(volume.serving_nodes());
     if holds {
         refuse_clients(member, volume, &serving).await?;
         return Ok(ReadOnlyOutcome::Unused);
     }
-    if !readers::is_reader(&catalogue, volume, node) {
+    if !volume.readers.contains(&node) {
         if serving.contains(&node) && !attached.read_only {
             refuse_clients(member, volume, &[node]).await?;
         }
@@ -93,7 +93,7 @@ async fn refuse_clients(
     Ok(())
 }
 
-/// The tag is committed before the relay, so that the node never sees the relay without the restriction.
+/// Adds a reader, provided that `attachment` is still current.
 async fn begin(
     member: &NodeContext,
     volume: &Volume,
@@ -110,27 +110,8 @@ async fn begin(
     let down = |error| format!("node {node_name} does not answer: {error}");
     let report = member.summary(node).await;
     report.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, down(error), "start it"))?;
-    let (add, remove) =
-        ([readers::tag(attachment)], readers::expired_tags(&member.catalogue(), node));
-    let tag = Command::ChangeTags { owner: TagOwner::Node(node), add: add.into(), remove };
-    member.propose(tag).await.map_err(|error| match error {
-        ProposeError::Rejected(Rejected::Text(_)) => ErrorBody::new(
-            ErrorCode::Conflict,
-            format!("node {node_name} has reached its limit of tags and read-only volumes"),
-            "use another node, or detach a reader there",
-        ),
-        error => errors::refused(member, error),
-    })?;
-    set_relay(member, volume, node, true).await?;
-    if member.catalogue().attachment_no(volume.id) != attachment {
-        // The tag does not cover the new attachment, so the relay would accept writes.
-        let _ = set_relay(member, volume, node, false).await;
-        let message = "the volume was attached elsewhere meanwhile";
-        return Err(
-            ErrorBody::new(ErrorCode::Conflict, message, "try again").because(Reason::Overtaken)
-        );
-    }
-    Ok(())
+    let command = Command::AttachReader { volume: volume.id, node, attachment };
+    member.propose(command).await.map(drop).map_err(|error| errors::refused(member, error))
 }
 
 /// Ends a reader. An engine that failed over to it first returns to a node that holds the attachment.
@@ -146,21 +127,5 @@ pub(super) async fn end(
         let home = MoveVolume { node: holder.to_string() };
         move_engine(member, volume.name.as_str(), home).await?;
     }
-    set_relay(member, volume, node, false).await?;
-    untag(member, volume, node).await
-}
-
-/// Lifts the restriction for clients that connect to `node` from now on.
-pub(super) async fn untag(
-    member: &NodeContext,
-    volume: &Volume,
-    node: NodeId,
-) -> Result<(), ErrorBody> {
-    let catalogue = member.catalogue();
-    if readers::is_tagged(&catalogue, volume, node) {
-        let remove = [readers::tag(catalogue.attachment_no(volume.id))].into();
-        let untag = Command::ChangeTags { owner: TagOwner::Node(node), add: Tags::new(), remove };
-        member.propose(untag).await.map_err(|error| errors::refused(member, error))?;
-    }
-    Ok(())
+    set_relay(member, volume, node, false).await
 }

@@ -3,7 +3,7 @@
 
 use super::{errors, health};
 use crate::{
-    cluster::{Scope, readers},
+    cluster::Scope,
     context::NodeContext,
     frontends::portals::{self, Portals},
     peer::{EngineReport, NodeReport, QueryError, ReplicaReport},
@@ -63,7 +63,7 @@ impl ClusterView {
         let volume = name.parse().ok().and_then(|name| catalogue.by_name(&name));
         let volume = volume.ok_or_else(|| errors::no_volume(name))?;
         let scope = Scope::default().with_volume(&catalogue, volume);
-        let serving = readers::serving(&catalogue, volume);
+        let serving = volume.serving_nodes().collect();
         Ok(Self::of_scope(member, catalogue.clone(), &scope, serving).await.status(volume))
     }
 
@@ -191,8 +191,7 @@ impl ClusterView {
     /// What a node or a disk itself is tagged with.
     fn tags(&self, carrier: TagOwner) -> Vec<String> {
         let (declared, given) = self.catalogue.tags(carrier);
-        let tags = declared.union(&given).map(ToString::to_string);
-        tags.filter(|tag| !tag.starts_with(readers::TAG_PREFIX)).collect()
+        declared.union(&given).map(ToString::to_string).collect()
     }
 
     /// All disks, by node.
@@ -328,9 +327,10 @@ impl ClusterView {
                     .into_iter()
                     .map(|(node, by)| (self.name(node), by.get()))
                     .collect(),
-                readers: readers::serving(&self.catalogue, volume)
-                    .into_iter()
-                    .filter(|node| readers::is_reader(&self.catalogue, volume, *node))
+                readers: volume
+                    .readers
+                    .iter()
+                    .copied()
                     .map(|node| (self.name(node), self.uri(volume, node)))
                     .collect(),
             }),

@@ -2,7 +2,7 @@
 //! has a connection, and a volume that answers. Everyone else hears why not.
 
 use crate::{
-    cluster::{Cluster, name_of, readers},
+    cluster::{Cluster, name_of},
     frontends::{
         attach_failures::AttachFailures,
         client_limits::ClientLimits,
@@ -284,7 +284,7 @@ impl Admission {
     fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
         let (attached, me) = (volume.attached?, self.control.cluster.me.id);
         let here = attached.node == me || catalogue.relays(volume.id).any(|node| node == me);
-        let read_only = attached.read_only || readers::is_reader(catalogue, volume, me);
+        let read_only = attached.read_only || volume.readers.contains(&me);
         here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || read_only)
     }
 }

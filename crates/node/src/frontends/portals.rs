@@ -5,7 +5,7 @@
 //! else, also while they are away.
 
 use crate::{
-    cluster::{Cluster, readers},
+    cluster::Cluster,
     peer::{PeerQuery, PeerResponse},
 };
 use holdfast_frontend::{
@@ -107,11 +107,9 @@ pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes
 
 /// The nodes that `me` announces for a volume, the engine's first. Readers and writable nodes never announce each
 /// other, because a multipath writer would fail over to a write-protected path.
-fn serving(catalogue: &Catalogue, volume: &Volume, me: NodeId) -> Vec<NodeId> {
-    let is_reader = |node| readers::is_reader(catalogue, volume, node);
-    let mut nodes = readers::serving(catalogue, volume);
-    nodes.retain(|node| is_reader(*node) == is_reader(me));
-    nodes
+fn serving(volume: &Volume, me: NodeId) -> Vec<NodeId> {
+    let is_reader = |node: &NodeId| volume.readers.contains(node);
+    volume.serving_nodes().filter(|node| is_reader(node) == is_reader(&me)).collect()
 }
 
 /// The ways to a volume, as initiators are told of them.
@@ -120,7 +118,7 @@ pub(crate) fn paths(catalogue: &Catalogue, volume: VolumeId, me: NodeId) -> Vec<
     let engine = volume.attached.map(|attached| attached.node);
     let path =
         |node| Path { port: portal_group_tag(catalogue, node), optimized: Some(node) == engine };
-    serving(catalogue, volume, me).into_iter().map(path).collect()
+    serving(volume, me).into_iter().map(path).collect()
 }
 
 /// The iSCSI name of a volume.
@@ -136,7 +134,7 @@ pub(crate) fn target(
     catalogue: &Catalogue,
     volume: &Volume,
 ) -> Target {
-    let portals = serving(catalogue, volume, me).into_iter().filter_map(|node| {
+    let portals = serving(volume, me).into_iter().filter_map(|node| {
         let address = portals.address(me, node)?;
         Some(Portal { address, group: portal_group_tag(catalogue, node) })
     });

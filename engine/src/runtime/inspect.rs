@@ -15,16 +15,16 @@ impl Shard {
     /// See [`super::ShardHandle::status`].
     #[must_use]
     pub fn status(&self) -> ShardStatus {
-        self.snapshot(None)
+        self.inspect(None)
     }
 
     /// See [`super::ShardHandle::status_of`].
     #[must_use]
     pub fn status_of(&self, volumes: &[VolumeId]) -> ShardStatus {
-        self.snapshot(Some(volumes))
+        self.inspect(Some(volumes))
     }
 
-    fn snapshot(&self, only: Option<&[VolumeId]>) -> ShardStatus {
+    fn inspect(&self, only: Option<&[VolumeId]>) -> ShardStatus {
         let inner = &self.inner;
         let peers = inner.peers_status();
         let attached: Vec<_> = match only {
