@@ -1,14 +1,14 @@
 //! What is measured of scale comes with all of its figures, and no node outlives who measures.
 
 use holdfast_bench::outcome::Outcome;
+use holdfast_testkit::Wait;
 use holdfast_tests::processes;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const WITHIN: Duration = Duration::from_secs(60);
+const WAIT: Wait = Wait::new(Duration::from_secs(60), 10);
 
 fn bench(data: &Path, out: &Path) -> Command {
     let mut bench = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
@@ -44,17 +44,9 @@ fn its_nodes_end_with_it() {
         let mut bench =
             bench(&data, &dir.path().join("out")).stderr(Stdio::null()).spawn().unwrap();
         let nodes = data.canonicalize().unwrap_or(data).join("holdfast-bench-data");
-        wait_for("three nodes", || processes::about(&nodes).unwrap().len() >= 3);
+        WAIT.until("three nodes", || processes::about(&nodes).unwrap().len() >= 3);
         kill_process(Pid::from_child(&bench), signal).unwrap();
         bench.wait().unwrap();
-        wait_for("their end", || processes::about(&nodes).unwrap().is_empty());
-    }
-}
-
-fn wait_for(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + WITHIN;
-    while !done() {
-        assert!(Instant::now() < deadline, "waited for {what}");
-        thread::sleep(Duration::from_millis(10));
+        WAIT.until("their end", || processes::about(&nodes).unwrap().is_empty());
     }
 }

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use holdfast_testkit::Wait;
 use holdfast_tests::faulty_server::{FaultyServer, ServerBug};
 use holdfast_tests::nbd::Endpoint;
 use holdfast_tests::verify::client::Target;
@@ -11,7 +12,7 @@ use holdfast_tests::{Error, Result, command};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const VOLUME_BYTES: usize = 8 << 20;
 /// Fewer operations than this are no test of a sound server.
@@ -104,11 +105,8 @@ impl Server for Nbdkit {
     }
 
     async fn ready(&mut self) -> Result<Target> {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while UnixStream::connect(&self.socket).is_err() {
-            assert!(Instant::now() < deadline, "nbdkit does not listen");
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        let connect = async || UnixStream::connect(&self.socket);
+        Wait::new(Duration::from_secs(20), 2).until_ok("nbdkit to listen", connect).await;
         Ok(Target { endpoints: vec![Endpoint::Unix(self.socket.clone())], name: String::new() })
     }
 

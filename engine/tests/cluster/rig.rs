@@ -18,6 +18,7 @@ use holdfast_meta::{
 use holdfast_replica::{
     DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, NewVolume, SlotDigest, SpareSpace,
 };
+use holdfast_testkit::Wait;
 use holdfast_types::{ClusterId, DiskId, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId};
 use std::{
     future::Future,
@@ -280,15 +281,11 @@ impl Cluster {
 
     /// Waits until the engine on node `n` is as `test` wants it.
     pub(crate) async fn until(&self, n: usize, what: &str, test: impl Fn(&VolumeStatus) -> bool) {
-        let began = Instant::now();
-        loop {
+        let attempt = async || {
             let status = self.engine(n).await;
-            if status.as_ref().is_some_and(&test) {
-                return;
-            }
-            assert!(began.elapsed() < MAX_WAIT, "not {what}: {status:#?}");
-            sleep(Duration::from_millis(20)).await;
-        }
+            if status.as_ref().is_some_and(&test) { Ok(()) } else { Err(status) }
+        };
+        Wait::new(MAX_WAIT, 20).until_ok(what, attempt).await;
     }
 
     /// Waits until the engine on node `n` streams to everyone.

@@ -14,6 +14,7 @@ use holdfast_io::{
     BufPool,
     net::{DetachedStream, Stream},
 };
+use holdfast_testkit::Wait;
 use std::{
     net::SocketAddr,
     path::PathBuf,
@@ -23,7 +24,7 @@ use std::{
         mpsc::{RecvTimeoutError, sync_channel},
     },
     thread::JoinHandle,
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -209,12 +210,8 @@ impl Drop for Server {
     }
 }
 
-pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let end = Instant::now() + MAX_WAIT;
-    while !is_so() {
-        assert!(Instant::now() < end, "{what}: not within {MAX_WAIT:?}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+pub fn eventually(what: &str, is_so: impl FnMut() -> bool) {
+    Wait::new(MAX_WAIT, 1).until(what, is_so);
 }
 
 fn shard(

@@ -1,13 +1,13 @@
 //! Commands in the environment of a node, as another user than the node's, and into a pipe that
 //! nobody reads to the end.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::daemon::{Daemon, Options, START_MAX, STOP_MAX, binary};
 use holdfast_tests::fixture::Fixture;
 use holdfast_tests::{command, tools};
 use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::time::{Duration, Instant};
 
 /// What a node may be told, and those who ask it in the same shell see too.
 #[test]
@@ -119,11 +119,11 @@ fn a_node_goes_on_without_readers() {
     shell.arg(daemon.get_program()).args(daemon.get_args()).env("HOLDFAST_LOG", "info");
     let mut daemon = Daemon::spawn_command(shell).unwrap();
     let uri = format!("nbd+unix:///demo?socket={}/nbd.sock", dir.path().display());
-    let deadline = Instant::now() + START_MAX;
-    while tools::run(&mut command!("nbdinfo", "--size", &uri)).unwrap().code != 0 {
-        assert!(!daemon.has_ended().unwrap() && Instant::now() < deadline);
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    Wait::new(START_MAX, 50).until("the export", || {
+        let served = tools::run(&mut command!("nbdinfo", "--size", &uri)).unwrap().code == 0;
+        assert!(served || !daemon.has_ended().unwrap());
+        served
+    });
     daemon.signal(Signal::TERM).unwrap();
     assert_eq!(daemon.wait(STOP_MAX).unwrap().code(), Some(0));
 }

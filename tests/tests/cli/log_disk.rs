@@ -1,11 +1,8 @@
 //! The write-ahead log on a disk of its own: here, another directory.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::{command, daemon::Options, fixture::Fixture, tools};
-use std::{
-    path::Path,
-    thread::sleep,
-    time::{Duration, Instant},
-};
+use std::{path::Path, time::Duration};
 
 const LOG: [&str; 4] = ["--wal-segment-mib", "1", "--wal-segments", "4"];
 
@@ -20,11 +17,9 @@ fn io(fixture: &Fixture, commands: &[&str]) {
 
 /// Waits until the log has moved.
 fn moves(fixture: &Fixture) {
-    let began = Instant::now();
-    while fixture.status().unwrap()["disks"][0]["backend"].to_string().contains("new log") {
-        assert!(began.elapsed() < Duration::from_secs(60), "the log did not move");
-        sleep(Duration::from_millis(100));
-    }
+    Wait::new(Duration::from_secs(60), 100).until("the log to move", || {
+        !fixture.status().unwrap()["disks"][0]["backend"].to_string().contains("new log")
+    });
 }
 
 fn options(data_dir: &Path, flag: &str, log_disk: &Path) -> Options {

@@ -1,5 +1,6 @@
 //! Where a node's settings come from: its flags, else the environment, else the file.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::cluster::COME_UP_MAX;
 use holdfast_tests::daemon::{Daemon, Options, STOP_MAX};
 use holdfast_tests::{command, tools};
@@ -58,11 +59,8 @@ fn a_flag_beats_the_environment_beats_the_file() {
     assert_eq!(node["zone"], "zone-of-file");
     assert_eq!(node["nbd"], "", "the environment turned it off: {node}");
     // Its line for programs names it.
-    let deadline = Instant::now() + COME_UP_MAX;
-    while !daemon.log().contains("ready node of-flag ") {
-        assert!(Instant::now() < deadline, "{}", daemon.log());
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    let ready = || daemon.log().contains("ready node of-flag ");
+    Wait::new(COME_UP_MAX, 50).until_or(ready, || daemon.log());
     daemon.stop().unwrap();
 }
 

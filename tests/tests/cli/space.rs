@@ -1,5 +1,6 @@
 //! A full disk, and a long log.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::daemon::Options;
 use holdfast_tests::fixture::Fixture;
 use holdfast_tests::{command, tools};
@@ -35,11 +36,9 @@ fn serves_soon_with_a_long_log() {
         tools::succeed(&mut fio).unwrap();
     };
     // The disk begins with a small log and takes the other when that is laid out.
-    let began = Instant::now();
-    while fixture.status().unwrap()["disks"][0]["backend"].to_string().contains("new log") {
-        assert!(began.elapsed() < Duration::from_secs(120), "the log never took its size");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    Wait::new(Duration::from_secs(120), 100).until("the full-size log", || {
+        !fixture.status().unwrap()["disks"][0]["backend"].to_string().contains("new log")
+    });
     fio(fixture.unix(), &["--rw=randwrite", "--bs=4k", "--iodepth=64", "--io_size=170m"]);
     fixture.daemon.kill().unwrap();
     let started = Instant::now();

@@ -1,6 +1,7 @@
 //! The quick start with its three nodes: each is a process that may be killed, and so
 //! may the parent.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::cluster::COME_UP_MAX;
 use holdfast_tests::daemon::{Daemon, Nodes, Options, STOP_MAX};
 use holdfast_tests::fixture::Fixture;
@@ -12,7 +13,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A child is started again in no time; this machine may be busy.
 const RESPAWN_MAX: Duration = Duration::from_secs(10);
@@ -35,11 +36,7 @@ fn qemu_io(fixture: &Fixture, commands: &[&str]) {
 }
 
 fn wait(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + COME_UP_MAX;
-    while !done() {
-        assert!(Instant::now() < deadline, "waited for: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    Wait::new(COME_UP_MAX, 50).until(what, done);
 }
 
 fn json(fixture: &Fixture, words: &[&str]) -> Value {

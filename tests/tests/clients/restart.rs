@@ -2,11 +2,12 @@
 
 use crate::fio::{counts, verifying};
 use crate::serve;
+use holdfast_testkit::Wait;
 use holdfast_tests::command;
 use holdfast_tests::fixture::Fixture;
 use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Kills in a run.
 const KILLS: u64 = 3;
@@ -29,12 +30,10 @@ impl NbdBridge {
             .spawn()
             .unwrap();
         let mut between = NbdBridge(child);
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while std::os::unix::net::UnixStream::connect(own).is_err() {
+        Wait::new(Duration::from_secs(20), 5).until("qemu-nbd to listen", || {
             assert!(between.0.try_wait().unwrap().is_none(), "qemu-nbd ended");
-            assert!(Instant::now() < deadline, "qemu-nbd does not listen");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+            std::os::unix::net::UnixStream::connect(own).is_ok()
+        });
         between
     }
 }

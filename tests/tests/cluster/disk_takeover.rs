@@ -2,11 +2,11 @@
 
 use crate::on_cluster;
 use crate::recover::{read, refused, wait_healthy, write};
+use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{COME_UP_MAX, Setup, VOLUME};
 use holdfast_tests::tools;
 use serde_json::Value;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 /// Two of three replicas are on nodes that are gone. The disk of one is put into a machine that had none of
 /// the volume, which is whole again without a word of data loss.
@@ -45,11 +45,8 @@ fn the_replicas_of_a_disk_count_again_on_another_node() {
 
         // Its node comes back with a copy of the disk, which is older by now.
         cluster.start(lost).unwrap();
-        let deadline = Instant::now() + COME_UP_MAX;
-        while !cluster.logs().contains("the cluster rejected a disk") {
-            assert!(Instant::now() < deadline, "{}", cluster.logs());
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let rejected = || cluster.logs().contains("the cluster rejected a disk");
+        Wait::new(COME_UP_MAX, 100).until_or(rejected, || cluster.logs());
         cluster.start(other).unwrap();
         wait_healthy(cluster, here, 3);
         let (code, report) = cluster.verify(here).unwrap();

@@ -1,5 +1,6 @@
 //! A database server and a client of it that counts what was acknowledged.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::tools;
 use std::io::{BufRead, BufReader, PipeReader, Write};
 use std::os::unix::process::CommandExt;
@@ -91,11 +92,8 @@ impl Database {
             serve.stdout(log.try_clone().unwrap()).stderr(log).stdin(Stdio::null());
             self.server = Some(Process(serve.process_group(0).spawn().unwrap()));
         }
-        let until = Instant::now() + ANSWER_MAX;
-        while tools::run(&mut self.one(self.kind.zero)).unwrap().out != "0\n" {
-            assert!(Instant::now() < until, "{} does not answer", self.kind.name);
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let answers = || tools::run(&mut self.one(self.kind.zero)).unwrap().out == "0\n";
+        Wait::new(ANSWER_MAX, 100).until(&format!("an answer from {}", self.kind.name), answers);
     }
 
     /// Kills the server: what it has in memory is gone.

@@ -14,10 +14,10 @@ mod service;
 mod standby;
 mod takeover;
 
+use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::device::is_possible;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 /// Runs `test` on three nodes, where this machine has what devices are made of; keeps the data of a failed run.
 fn on_nodes(test: impl FnOnce(&Cluster)) {
@@ -41,12 +41,8 @@ fn started(cluster: Cluster) -> Cluster {
 }
 
 /// Waits for something that comes on the busiest machine, or never.
-fn until(what: &str, mut has_come: impl FnMut() -> bool) {
-    let deadline = Instant::now() + COME_UP_MAX;
-    while !has_come() {
-        assert!(Instant::now() < deadline, "waited for: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+fn until(what: &str, has_come: impl FnMut() -> bool) {
+    Wait::new(COME_UP_MAX, 20).until(what, has_come);
 }
 
 /// A new volume, with a name that no other test's device on this machine has.

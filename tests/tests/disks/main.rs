@@ -9,16 +9,12 @@ mod limit;
 mod resized;
 mod space_reclaim;
 
+use holdfast_testkit::Wait;
 use holdfast_tests::{cluster::COME_UP_MAX, command, fixture::Fixture, tools};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 fn eventually(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + COME_UP_MAX;
-    while !done() {
-        assert!(Instant::now() < deadline, "waited for {what}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    Wait::new(COME_UP_MAX, 200).until(what, done);
 }
 
 fn qemu_io(fixture: &Fixture, command: &str) {

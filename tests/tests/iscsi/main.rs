@@ -9,11 +9,12 @@ mod reservations;
 mod restart;
 mod secrets;
 
+use holdfast_testkit::Wait;
 use holdfast_tests::{command, fixture::Fixture};
 use std::{
     path::Path,
     process::{Child, Stdio},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// A daemon with a volume of 256 MiB, which is a target at any free port of all addresses.
@@ -52,12 +53,10 @@ impl Bridge {
                 .unwrap();
         let uri = format!("nbd+unix:///demo?socket={}", socket.display());
         let mut bridge = Bridge { child, uri };
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while std::os::unix::net::UnixStream::connect(socket).is_err() {
+        Wait::new(Duration::from_secs(20), 5).until("qemu-nbd to listen", || {
             assert!(bridge.child.try_wait().unwrap().is_none(), "qemu-nbd ended");
-            assert!(Instant::now() < deadline, "qemu-nbd does not listen");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+            std::os::unix::net::UnixStream::connect(socket).is_ok()
+        });
         bridge
     }
 }

@@ -1,11 +1,11 @@
 //! Several nodes are ways to one disk, and the disk moves between them.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::{
     cluster::{COME_UP_MAX, Cluster, Setup, VOLUME},
     command, tools,
 };
 use serde_json::Value;
-use std::time::Instant;
 
 const BYTES: u64 = 64 << 20;
 const SHOW: [&str; 3] = ["volume", "show", VOLUME];
@@ -61,10 +61,7 @@ fn initiators_find_a_volume_on_every_node_that_serves_it() {
     }
 
     let (first, second) = (url(&cluster, 0), url(&cluster, 1));
-    let deadline = Instant::now() + COME_UP_MAX;
-    while io(&second, "read 0 512").code != 0 {
-        assert!(Instant::now() < deadline, "{}", cluster.logs());
-    }
+    Wait::new(COME_UP_MAX, 0).until_or(|| io(&second, "read 0 512").code == 0, || cluster.logs());
     succeeds(&cluster, &first, "write -P 5 0 1M");
     succeeds(&cluster, &second, "read -P 5 0 1M");
     succeeds(&cluster, &second, "write -P 6 0 1M");

@@ -1,5 +1,6 @@
 //! A cluster in a directory of its own, and what these tests do to one.
 
+use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{API_PORT, COME_UP_MAX, Cluster, NBD_PORT, Setup};
 use holdfast_tests::command;
 use holdfast_tests::daemon::binary;
@@ -9,7 +10,7 @@ use serde_json::Value;
 use std::ops::Deref;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::LocalSet;
 
 /// What [`Rig::fill`] writes over and over.
@@ -212,10 +213,6 @@ pub(crate) fn has(text: &str, words: &str) {
 }
 
 #[track_caller]
-pub(crate) fn soon(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + COME_UP_MAX;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited for: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+pub(crate) fn soon(what: &str, is_so: impl FnMut() -> bool) {
+    Wait::new(COME_UP_MAX, 50).until(what, is_so);
 }

@@ -18,6 +18,7 @@ use holdfast_link::greeting;
 use holdfast_replica::{
     DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, NewVolume, SpareSpace,
 };
+use holdfast_testkit::Wait;
 use holdfast_types::{
     BLOCK_BYTES, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
@@ -96,16 +97,14 @@ impl Cluster {
 
     /// Waits until all replicas have all that was written.
     pub(crate) async fn until_level(&self) {
-        let began = Instant::now();
-        loop {
+        let attempt = async || {
             let status = self.shards[0].status().await.unwrap().volumes.remove(0);
             let streams = |state| matches!(state, MemberState::Streaming);
-            if status.members.iter().all(|m| streams(m.state) && m.matched == status.last_lsn) {
-                return;
-            }
-            assert!(began.elapsed() < MAX_WAIT, "not level: {status:#?}");
-            sleep(Duration::from_millis(20)).await;
-        }
+            let level =
+                status.members.iter().all(|m| streams(m.state) && m.matched == status.last_lsn);
+            if level { Ok(()) } else { Err(status) }
+        };
+        Wait::new(MAX_WAIT, 20).until_ok("level replicas", attempt).await;
     }
 
     /// Waits until no shard takes anything for a while, but for being asked.

@@ -10,11 +10,12 @@ use holdfast_node::{
     Config, IscsiConfig, NodeError, PlacementConfig, Ready, StoreConfig, TimingConfig,
     VolumeConfig, WalLayout,
 };
+use holdfast_testkit::Wait;
 use std::{
     net::Ipv4Addr,
     path::Path,
     sync::atomic::{AtomicU8, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -147,14 +148,7 @@ impl Running {
 
 /// Waits until `done` finds what it looks for.
 pub(crate) async fn eventually<T>(what: &str, mut done: impl AsyncFnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(found) = done().await {
-            return found;
-        }
-        assert!(began.elapsed() < LONG, "waited for: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    Wait::new(LONG, 50).until_ok(what, async || done().await.ok_or("not yet")).await
 }
 
 /// A connection in transmission, with simple replies and one request at a time.

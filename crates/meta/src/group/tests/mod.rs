@@ -11,6 +11,7 @@ mod recovered;
 
 use super::*;
 use crate::{DiskSpec, NodeSpec};
+use holdfast_testkit::Wait;
 use holdfast_types::DiskId;
 use std::collections::{BTreeMap, BTreeSet};
 use tempfile::TempDir;
@@ -217,11 +218,7 @@ async fn cluster(world: &Arc<TestCluster>, count: u128, voters: u8) -> Vec<Host>
 
 /// Waits until it is so.
 async fn until(what: &str, is: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !is() {
-        assert!(started.elapsed() < LONG, "not after {LONG:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    Wait::new(LONG, 20).until_ok(what, async || is().then_some(()).ok_or("not yet")).await;
 }
 
 async fn part_of(host: &Host) {

@@ -1,0 +1,7 @@
+//! Test support that several crates share. Its functions fail the calling test by panicking.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod wait;
+
+pub use wait::Wait;
