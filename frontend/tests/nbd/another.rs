@@ -21,7 +21,7 @@ fn change(server: &Server) {
 fn what_is_under_way_is_answered_by_the_old_device_and_the_rest_by_the_new_one() {
     for tcp in [false, true] {
         let server = Server::start();
-        let mut clients = [0, 1].map(|_| Client::open(&server, Mode::Structured, tcp));
+        let mut clients = [0, 1].map(|_| server.open(Mode::Structured, tcp));
         server.hold(true);
         let first = clients.each_mut().map(|one| one.begin_write(0, 0, &pattern(1, 4096)));
         server.settles_at(2);
@@ -52,13 +52,13 @@ fn what_is_under_way_is_answered_by_the_old_device_and_the_rest_by_the_new_one()
 #[test]
 fn a_client_can_leave_while_its_device_changes() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Structured, false);
+    let mut client = server.open(Mode::Structured, false);
     client.write(0, &pattern(1, 4096));
     server.on_shard(|_, connections| connections.pause());
     drop(client);
     std::thread::sleep(Duration::from_millis(20));
     server.on_shard(|device, connections| connections.resume_with(device.clone()));
     assert!(matches!(server.ends(1)[..], [ConnectionEnd::Closed | ConnectionEnd::Lost]));
-    let mut client = Client::open(&server, Mode::Structured, false);
+    let mut client = server.open(Mode::Structured, false);
     assert!(client.read(0, 4096) == pattern(1, 4096));
 }

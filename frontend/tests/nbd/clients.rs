@@ -2,7 +2,7 @@
 //! libnbd 1.14 and fio speak structured replies; QEMU 10 speaks extended headers.
 
 use crate::{
-    client::{Client, Mode, pattern},
+    client::{Mode, pattern},
     server::*,
 };
 use std::process::Command;
@@ -203,7 +203,7 @@ for i, b, c in reads:
 #[test]
 fn nbdinfo_shows_the_export_and_its_map() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Simple, false);
+    let mut client = server.open(Mode::Simple, false);
     client.write(1 << 20, &pattern(1, 65536));
     for uri in [server.unix_uri(), server.tcp_uri()] {
         let info = run("nbdinfo", &[&uri]);

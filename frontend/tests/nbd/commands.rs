@@ -8,7 +8,7 @@ use holdfast_frontend::nbd::HandshakeLimits;
 fn everywhere(test: impl Fn(&Server, &mut Client, Mode)) {
     for (mode, tcp) in MODES.map(|mode| (mode, false)).into_iter().chain([(Mode::Extended, true)]) {
         let server = Server::start();
-        let mut client = Client::open(&server, mode, tcp);
+        let mut client = server.open(mode, tcp);
         test(&server, &mut client, mode);
         client.begin(DISC, 0, 0, 0);
         assert!(client.is_closed());
@@ -104,7 +104,7 @@ fn commands_of_no_length_succeed() {
 fn holes_come_as_such_unless_forbidden() {
     for mode in [Mode::Structured, Mode::Extended] {
         let server = Server::start();
-        let mut client = Client::open(&server, mode, false);
+        let mut client = server.open(mode, false);
         client.write(8192, &pattern(3, 4096));
         client.write(12288, &pattern(4, 4096));
         let mut expected = vec![0; 1 << 20];
@@ -126,7 +126,7 @@ fn holes_come_as_such_unless_forbidden() {
 fn block_status_reports_allocation() {
     for mode in [Mode::Structured, Mode::Extended] {
         let server = Server::start();
-        let mut client = Client::open(&server, mode, false);
+        let mut client = server.open(mode, false);
         client.write(65536, &pattern(3, 8192));
         let rest = SIZE - 65536 - 8192;
         let outcome = client.call(BLOCK_STATUS, 0, 0, SIZE);
@@ -142,7 +142,7 @@ fn block_status_reports_allocation() {
 #[test]
 fn block_status_needs_a_selected_context() {
     let server = Server::start();
-    let mut simple = Client::open(&server, Mode::Simple, false);
+    let mut simple = server.open(Mode::Simple, false);
     assert_eq!(simple.call(BLOCK_STATUS, 0, 0, 4096).error, EINVAL);
     assert_eq!(simple.call(FLUSH, 0, 0, 0).error, 0);
 }
@@ -202,7 +202,7 @@ fn errors_leave_the_connection_usable() {
 #[test]
 fn extended_payloads_that_nobody_asked_for_are_consumed() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Extended, false);
+    let mut client = server.open(Mode::Extended, false);
     for (command, len) in [(READ, 512), (FLUSH, 12), (BLOCK_STATUS, 12), (CACHE, 1 << 20), (99, 5)]
     {
         let (cookie, mut bytes) = client.request(command, PAYLOAD_LEN, 0, len);
@@ -228,7 +228,7 @@ fn a_read_only_export_permits_reading() {
     for mode in MODES {
         let geometry = holdfast_block::Geometry { read_only: true, ..geometry() };
         let server = Server::with(geometry, HandshakeLimits::default());
-        let mut client = Client::open(&server, mode, false);
+        let mut client = server.open(mode, false);
         assert_eq!(client.write(0, &[1; 512]), EPERM);
         assert_eq!(client.call(TRIM, 0, 0, 512).error, EPERM);
         assert_eq!(client.call(WRITE_ZEROES, 0, 0, 512).error, EPERM);
@@ -241,7 +241,7 @@ fn a_read_only_export_permits_reading() {
 fn blocks_of_4096_are_enforced() {
     let geometry = holdfast_block::Geometry { logical_block_bytes: 4096, ..geometry() };
     let server = Server::with(geometry, HandshakeLimits::default());
-    let mut client = Client::open(&server, Mode::Structured, false);
+    let mut client = server.open(Mode::Structured, false);
     assert_eq!(client.write(512, &[1; 4096]), EINVAL);
     assert_eq!(client.write(0, &[1; 512]), EINVAL);
     assert_eq!(client.write(4096, &[1; 4096]), 0);

@@ -16,7 +16,7 @@ use std::{
 fn disconnecting_waits_for_what_is_under_way() {
     for tcp in [false, true] {
         let server = Server::start();
-        let mut client = Client::open(&server, Mode::Structured, tcp);
+        let mut client = server.open(Mode::Structured, tcp);
         server.hold(true);
         let write = client.begin_write(0, 0, &pattern(1, 4096));
         let read = client.begin(READ, 0, 4096, 4096);
@@ -37,7 +37,7 @@ fn disconnecting_waits_for_what_is_under_way() {
 fn disconnecting_and_going_away_still_carries_out_what_was_asked() {
     for tcp in [false, true] {
         let server = Server::start();
-        let mut client = Client::open(&server, Mode::Structured, tcp);
+        let mut client = server.open(Mode::Structured, tcp);
         server.hold(true);
         for i in 0..10 {
             client.begin_write(0, i * 4096, &pattern(i, 4096));
@@ -50,7 +50,7 @@ fn disconnecting_and_going_away_still_carries_out_what_was_asked() {
         server.release_all();
         assert_eq!(server.ends(1), [ConnectionEnd::Disconnected]);
         assert_eq!(server.on_shard(|device, _| device.dropped.get()), 0);
-        let mut client = Client::open(&server, Mode::Structured, tcp);
+        let mut client = server.open(Mode::Structured, tcp);
         assert!(client.read(9 * 4096, 4096) == pattern(9, 4096));
     }
 }
@@ -59,7 +59,7 @@ fn disconnecting_and_going_away_still_carries_out_what_was_asked() {
 fn a_client_that_closes_its_side_gets_its_replies() {
     for tcp in [false, true] {
         let server = Server::start();
-        let mut client = Client::open(&server, Mode::Structured, tcp);
+        let mut client = server.open(Mode::Structured, tcp);
         server.hold(true);
         let write = client.begin_write(0, 0, &pattern(1, 4096));
         // A request that is not whole counts for nothing.
@@ -77,7 +77,7 @@ fn a_client_that_closes_its_side_gets_its_replies() {
 #[test]
 fn a_lost_connection_drops_what_is_not_yet_sequenced() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Structured, false);
+    let mut client = server.open(Mode::Structured, false);
     server.hold(true);
     client.begin_write(0, 0, &pattern(1, 4096));
     server.settles_at(1);
@@ -91,7 +91,7 @@ fn a_lost_connection_drops_what_is_not_yet_sequenced() {
 #[test]
 fn a_lost_connection_is_noticed_while_its_requests_are_not_read() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Structured, false);
+    let mut client = server.open(Mode::Structured, false);
     server.hold(true);
     for i in 0..IN_FLIGHT_REQUESTS_MAX as u64 + 50 {
         client.begin_write(0, i * 512, &pattern(i, 512));
@@ -107,7 +107,7 @@ fn a_lost_connection_is_noticed_while_its_requests_are_not_read() {
 #[test]
 fn a_session_that_the_volume_closes_ends_its_connection() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Structured, false);
+    let mut client = server.open(Mode::Structured, false);
     server.hold(true);
     client.begin(READ, 0, 0, 512);
     server.settles_at(1);
@@ -119,8 +119,8 @@ fn a_session_that_the_volume_closes_ends_its_connection() {
 #[test]
 fn stopping_answers_what_was_read_and_closes() {
     let server = Server::start();
-    let mut idle = Client::open(&server, Mode::Simple, false);
-    let mut busy = Client::open(&server, Mode::Structured, true);
+    let mut idle = server.open(Mode::Simple, false);
+    let mut busy = server.open(Mode::Structured, true);
     server.hold(true);
     let write = busy.begin_write(0, 0, &pattern(1, 4096));
     let half = busy.request(WRITE, 0, 0, 4096).1;
@@ -145,7 +145,7 @@ fn stopping_answers_what_was_read_and_closes() {
     eventually("idleness", || all_gone.load(Ordering::SeqCst));
     assert!(server.on_shard(|_, connections| connections.is_empty()));
     // One that comes later is turned away at once.
-    let mut late = Client::open(&server, Mode::Simple, false);
+    let mut late = server.open(Mode::Simple, false);
     assert!(late.is_closed());
 }
 
@@ -153,10 +153,10 @@ fn stopping_answers_what_was_read_and_closes() {
 fn what_cannot_be_followed_ends_the_connection() {
     for mode in MODES {
         let server = Server::start();
-        let mut client = Client::open(&server, mode, false);
+        let mut client = server.open(mode, false);
         client.send(&[0x5a; 32]);
         assert!(client.is_closed());
-        let mut client = Client::open(&server, mode, false);
+        let mut client = server.open(mode, false);
         client.begin(WRITE, 0, 0, (32 << 20) + 512);
         assert!(client.is_closed());
         assert!(server.ends(2).iter().all(|end| matches!(end, ConnectionEnd::Violation(_))));
@@ -167,14 +167,14 @@ fn what_cannot_be_followed_ends_the_connection() {
 fn handshakes_end_in_time_and_in_order() {
     let hasty = HandshakeLimits { handshake_timeout: Duration::from_millis(50), options_max: 3 };
     let server = Server::with(geometry(), hasty);
-    let mut client = Client::connect(&server, false);
+    let mut client = server.connect(false);
     client.receive(18);
     assert!(client.is_closed());
     assert!(matches!(server.refusal(), HandshakeEnd::TimedOut));
 
     let server =
         Server::with(geometry(), HandshakeLimits { options_max: 3, ..HandshakeLimits::default() });
-    let mut client = Client::connect(&server, true);
+    let mut client = server.connect(true);
     client.greet();
     for _ in 0..3 {
         client.send(&Client::option_bytes(3, &[]));
@@ -184,17 +184,17 @@ fn handshakes_end_in_time_and_in_order() {
     assert!(client.is_closed());
     assert!(matches!(server.refusal(), HandshakeEnd::Violation(_)));
 
-    let mut client = Client::connect(&server, true);
+    let mut client = server.connect(true);
     client.greet();
     client.send(&Client::option_bytes(2, &[]));
     assert_eq!(client.option_reply(), (1, vec![]));
     assert!(client.is_closed());
     assert!(matches!(server.refusal(), HandshakeEnd::Aborted));
 
-    drop(Client::connect(&server, true));
+    drop(server.connect(true));
     assert!(matches!(server.refusal(), HandshakeEnd::Closed | HandshakeEnd::Io(_)));
 
-    let mut client = Client::connect(&server, false);
+    let mut client = server.connect(false);
     client.greet();
     client.send(&Client::option_bytes(1, b"other"));
     assert!(client.is_closed());
@@ -206,12 +206,12 @@ fn handshakes_end_in_time_and_in_order() {
 /// and what was not sequenced, must not come after.
 fn late_writes(new_has_written: bool) {
     let server = Server::start();
-    let mut new = Client::open(&server, Mode::Structured, true);
+    let mut new = server.open(Mode::Structured, true);
     if new_has_written {
         assert_eq!(new.write(1 << 20, &pattern(1, 512)), 0);
     }
     let before = server.log().len();
-    let mut old = Client::open(&server, Mode::Structured, true);
+    let mut old = server.open(Mode::Structured, true);
     server.hold(true);
     for _ in 0..IN_FLIGHT_REQUESTS_MAX as u64 + 100 {
         old.begin_write(0, 0, &pattern(7, 512));
@@ -244,8 +244,8 @@ fn a_later_write_comes_after_none_of_a_connection_that_hung_up() {
 #[test]
 fn other_connections_are_left_alone_by_writes() {
     let server = Server::start();
-    let mut first = Client::open(&server, Mode::Structured, true);
-    let mut leaving = Client::open(&server, Mode::Structured, true);
+    let mut first = server.open(Mode::Structured, true);
+    let mut leaving = server.open(Mode::Structured, true);
     server.hold(true);
     let kept = first.begin_write(0, 0, &pattern(1, 512));
     // Said goodbye: its writes count although it has closed.
@@ -253,7 +253,7 @@ fn other_connections_are_left_alone_by_writes() {
     leaving.begin(DISC, 0, 0, 0);
     server.settles_at(2);
     drop(leaving);
-    let mut second = Client::open(&server, Mode::Structured, true);
+    let mut second = server.open(Mode::Structured, true);
     let newer = second.begin_write(0, 8192, &pattern(3, 512));
     server.settles_at(3);
     server.hold(false);

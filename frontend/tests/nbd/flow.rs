@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 fn requests_arrive_in_order_and_replies_in_the_order_of_completion() {
     for mode in MODES {
         let server = Server::start();
-        let mut client = Client::open(&server, mode, false);
+        let mut client = server.open(mode, false);
         server.hold(true);
         let cookies: Vec<_> = (0..100u64)
             .map(|i| match i % 3 {
@@ -33,7 +33,9 @@ fn requests_arrive_in_order_and_replies_in_the_order_of_completion() {
 fn a_session_byte_by_byte() {
     for mode in MODES {
         let server = Server::start();
-        let mut client = Client::open_in_steps(&server, mode, false, 1);
+        let mut client = server.connect(false);
+        client.step = 1;
+        let mut client = client.open(mode);
         assert_eq!(client.write(512, &pattern(1, 1024)), 0);
         assert_eq!(client.write(1, &pattern(1, 512)), EINVAL);
         assert!(client.read(512, 1024) == pattern(1, 1024));
@@ -47,7 +49,7 @@ fn a_conversation_in_random_portions() {
     let mut rng = ChaCha8Rng::seed_from_u64(42);
     for (round, mode) in MODES.into_iter().cycle().take(12).enumerate() {
         let server = Server::start();
-        let mut client = Client::open(&server, mode, round % 2 == 1);
+        let mut client = server.open(mode, round % 2 == 1);
         let mut model = vec![0u8; 8 << 20];
         for batch in 0..20 {
             let mut bytes = Vec::new();
@@ -99,7 +101,7 @@ fn check(client: &mut Client, cookie: u64, data: Option<Vec<u8>>) {
 #[test]
 fn the_number_of_requests_under_way_is_bounded() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Structured, false);
+    let mut client = server.open(Mode::Structured, false);
     server.hold(true);
     let mut bytes = Vec::new();
     for i in 0..IN_FLIGHT_REQUESTS_MAX as u64 + 44 {
@@ -123,7 +125,7 @@ fn requests_that_came_at_the_bound_are_read_later() {
     const LATE: usize = 40;
     for tcp in [false, true] {
         let server = Server::start();
-        let mut client = Client::open(&server, Mode::Structured, tcp);
+        let mut client = server.open(Mode::Structured, tcp);
         server.hold(true);
         let mut requests = |count| -> Vec<u8> {
             (0..count).flat_map(|_| client.request(READ, 0, 0, 4096).1).collect()
@@ -145,7 +147,7 @@ fn requests_that_came_at_the_bound_are_read_later() {
 #[test]
 fn the_bytes_under_way_are_bounded_and_one_request_may_take_them_all() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Simple, false);
+    let mut client = server.open(Mode::Simple, false);
     server.hold(true);
     for i in 0..10 {
         client.begin(READ, 0, i << 22, 4 << 20);
@@ -163,13 +165,13 @@ fn the_bytes_under_way_are_bounded_and_one_request_may_take_them_all() {
 #[test]
 fn refused_requests_are_bounded_too() {
     let server = Server::start();
-    let mut client = Client::open(&server, Mode::Extended, false);
+    let mut client = server.open(Mode::Extended, false);
     // A client that asks for errors for ever and reads none of them is stopped.
     let request = client.header(99, 0, 7, 0, 0);
     let bytes = request.repeat((64 << 20) / request.len());
     let sent = client.send_until_full(&bytes);
     assert!(sent < 8 << 20, "{sent}");
-    let mut other = Client::open(&server, Mode::Simple, false);
+    let mut other = server.open(Mode::Simple, false);
     assert_eq!(other.write(0, &pattern(1, 4096)), 0);
 }
 
@@ -177,13 +179,13 @@ fn refused_requests_are_bounded_too() {
 fn a_client_that_takes_no_replies_holds_up_nobody_else() {
     for tcp in [false, true] {
         let server = Server::start();
-        let mut filler = Client::open(&server, Mode::Simple, false);
+        let mut filler = server.open(Mode::Simple, false);
         assert_eq!(filler.write(0, &pattern(1, 4 << 20)), 0);
-        let mut slow = Client::open(&server, Mode::Structured, tcp);
+        let mut slow = server.open(Mode::Structured, tcp);
         for _ in 0..30 {
             slow.begin(READ, 0, 0, 4 << 20);
         }
-        let mut stuck = Client::open(&server, Mode::Simple, tcp);
+        let mut stuck = server.open(Mode::Simple, tcp);
         let half = stuck.request(WRITE, 0, 0, 1 << 20).1;
         stuck.send(&half);
         stuck.send(&[1; 5000]);
@@ -204,7 +206,7 @@ fn a_client_that_takes_no_replies_holds_up_nobody_else() {
 #[test]
 fn requests_sent_ahead_of_the_handshakes_end_are_answered() {
     let server = Server::start();
-    let mut client = Client::connect(&server, false);
+    let mut client = server.connect(false);
     client.greet();
     let mut bytes = Client::option_bytes(7, b"\0\0\0\x04demo\0\0");
     let (write, header) = client.request(WRITE, 0, 4096, 8192);
@@ -224,10 +226,10 @@ fn requests_sent_ahead_of_the_handshakes_end_are_answered() {
 fn damaged_requests_never_hurt_the_server() {
     let server = Server::start();
     let mut rng = ChaCha8Rng::seed_from_u64(99);
-    let mut bystander = Client::open(&server, Mode::Structured, false);
+    let mut bystander = server.open(Mode::Structured, false);
     for round in 0..150u64 {
         let mode = MODES[rng.random_range(0..3)];
-        let mut client = Client::open(&server, mode, round % 5 == 0);
+        let mut client = server.open(mode, round % 5 == 0);
         let mut bytes = Vec::new();
         for _ in 0..rng.random_range(1..30) {
             let command = rng.random_range(0..9);

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, missing_docs)]
 
 mod another;
-mod client;
 mod clients;
 mod commands;
 mod device;
@@ -14,3 +13,5 @@ mod server;
 mod starttls;
 mod suspend;
 mod tls;
+
+use holdfast_testkit::nbd as client;

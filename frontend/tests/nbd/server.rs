@@ -14,7 +14,10 @@ use holdfast_io::{
     BufPool,
     net::{DetachedStream, Stream},
 };
-use holdfast_testkit::Wait;
+use holdfast_testkit::{
+    Wait,
+    nbd::{Client, Mode},
+};
 use std::{
     net::SocketAddr,
     path::PathBuf,
@@ -189,6 +192,17 @@ impl Server {
     pub fn refusal(&self) -> HandshakeEnd {
         eventually("a failed handshake", || !self.refusals.lock().unwrap().is_empty());
         self.refusals.lock().unwrap().remove(0)
+    }
+
+    /// Connects a client that has sent nothing yet.
+    pub fn connect(&self, tcp: bool) -> Client {
+        let mut client = if tcp { Client::tcp(self.tcp) } else { Client::unix(&self.path) };
+        client.set_timeouts(Some(MAX_WAIT), Some(MAX_WAIT));
+        client
+    }
+
+    pub fn open(&self, mode: Mode, tcp: bool) -> Client {
+        self.connect(tcp).open(mode)
     }
 
     pub fn unix_uri(&self) -> String {

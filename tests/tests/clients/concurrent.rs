@@ -2,10 +2,9 @@
 
 use crate::serve;
 use crate::{MIB, assert_same, fio::verifying, random_bytes};
+use holdfast_testkit::nbd::{Client, READ};
 use holdfast_tests::fixture::Fixture;
 use holdfast_tests::{command, tools};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::{Child, Stdio};
 
 fn finish(name: &str, child: Child) {
@@ -21,27 +20,16 @@ fn start(mut command: std::process::Command) -> Child {
 
 /// A client that goes through the handshake and asks for 32 MiB four times,
 /// and reads none of it.
-pub(crate) fn stuck_client(fixture: &Fixture) -> TcpStream {
-    let mut stream = TcpStream::connect(("127.0.0.1", fixture.serving.port().unwrap())).unwrap();
-    let mut greeting = [0; 18];
-    stream.read_exact(&mut greeting).unwrap();
-    let mut hello = 3u32.to_be_bytes().to_vec();
-    hello.extend(b"IHAVEOPT");
-    hello.extend(1u32.to_be_bytes());
-    hello.extend(4u32.to_be_bytes());
-    hello.extend(b"demo");
-    stream.write_all(&hello).unwrap();
-    // Size and flags, no padding.
-    stream.read_exact(&mut [0; 10]).unwrap();
-    for cookie in 0u64..4 {
-        let mut request = 0x2560_9513_u32.to_be_bytes().to_vec();
-        request.extend([0, 0, 0, 0]);
-        request.extend(cookie.to_be_bytes());
-        request.extend(0u64.to_be_bytes());
-        request.extend((32u32 << 20).to_be_bytes());
-        stream.write_all(&request).unwrap();
+pub(crate) fn stuck_client(fixture: &Fixture) -> Client {
+    let mut client = connect(fixture).open_by_export_name();
+    for _ in 0..4 {
+        client.begin(READ, 0, 0, 32 * MIB);
     }
-    stream
+    client
+}
+
+pub(crate) fn connect(fixture: &Fixture) -> Client {
+    Client::tcp(("127.0.0.1", fixture.serving.port().unwrap()))
 }
 
 #[test]
@@ -53,12 +41,8 @@ fn clients_work_beside_each_other_and_a_stuck_one() {
     tools::succeed(&mut command!("nbdcopy", &source, fixture.unix())).unwrap();
 
     let stuck = stuck_client(&fixture);
-    let half_sent = {
-        let mut stream =
-            TcpStream::connect(("127.0.0.1", fixture.serving.port().unwrap())).unwrap();
-        stream.write_all(&[0, 0]).unwrap();
-        stream
-    };
+    let mut half_sent = connect(&fixture);
+    half_sent.send(&[0, 0]);
     // The first 64 MiB are only read; fio and qemu-io write behind them.
     let reader = start(command!("nbdcopy", fixture.tcp(), "null:"));
     let writer = start(verifying(

@@ -1,16 +1,8 @@
 //! A client that keeps as many requests under way as it is told, on a thread of its own.
 
-use std::{
-    io::{Read as _, Write as _},
-    os::unix::net::UnixStream,
-    path::Path,
-};
+use holdfast_testkit::nbd::{self, Mode, READ, WRITE};
+use std::path::Path;
 
-const MAGIC: u64 = 0x4948_4156_454F_5054;
-const STRUCTURED_REPLY: u32 = 8;
-const GO: u32 = 7;
-const ACK: u32 = 1;
-const REQUEST: u32 = 0x2560_9513;
 const SIMPLE: u32 = 0x6744_6698;
 const CHUNK: u32 = 0x668e_33ef;
 const OFFSET_DATA: u16 = 1;
@@ -30,7 +22,7 @@ pub(crate) struct Job {
 
 /// A connection with structured replies, which are what clients ask for today.
 pub(crate) struct Client {
-    stream: UnixStream,
+    nbd: nbd::Client,
     size_bytes: u64,
     random: u64,
     sent: Vec<u8>,
@@ -42,39 +34,17 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn connect(path: &Path, name: &str, size_bytes: u64) -> Self {
-        let mut stream = UnixStream::connect(path).unwrap();
-        stream.read_exact(&mut [0; 18]).unwrap();
-        stream.write_all(&3u32.to_be_bytes()).unwrap();
-        let mut client = Self {
-            stream,
+        let mut nbd = nbd::Client::unix(path);
+        nbd.negotiate(Mode::Structured);
+        nbd.go(name);
+        Self {
+            nbd,
             size_bytes,
             random: 0x9E37_79B9_7F4A_7C15,
             sent: Vec::new(),
             got: vec![0; 4 << 20],
             from: 0,
             until: 0,
-        };
-        client.option(STRUCTURED_REPLY, &[]);
-        let length = (name.len() as u32).to_be_bytes();
-        client.option(GO, &[&length[..], name.as_bytes(), &[0, 0]].concat());
-        client
-    }
-
-    fn option(&mut self, option: u32, data: &[u8]) {
-        let head = [&MAGIC.to_be_bytes()[..], &option.to_be_bytes()].concat();
-        self.stream.write_all(&head).unwrap();
-        self.stream.write_all(&(data.len() as u32).to_be_bytes()).unwrap();
-        self.stream.write_all(data).unwrap();
-        loop {
-            let mut head = [0; 20];
-            self.stream.read_exact(&mut head).unwrap();
-            let word = |at: usize| u32::from_be_bytes(head[at..at + 4].try_into().unwrap());
-            let mut data = vec![0; word(16) as usize];
-            self.stream.read_exact(&mut data).unwrap();
-            assert!(word(12) < 1 << 31, "option {option} is refused: {:#x}", word(12));
-            if word(12) == ACK {
-                return;
-            }
         }
     }
 
@@ -87,7 +57,7 @@ impl Client {
                 self.request(job, begun);
                 begun += 1;
             }
-            self.stream.write_all(&self.sent).unwrap();
+            self.nbd.send(&self.sent);
             done += self.replies();
         }
     }
@@ -103,11 +73,8 @@ impl Client {
         let places = self.size_bytes / u64::from(job.bytes);
         let place = if job.in_order { number } else { self.next_random() } % places;
         let reads = self.next_random() % 100 < job.reads_percent;
-        self.sent.extend(REQUEST.to_be_bytes());
-        self.sent.extend([0, 0, 0, u8::from(!reads)]);
-        self.sent.extend(number.to_be_bytes());
-        self.sent.extend((place * u64::from(job.bytes)).to_be_bytes());
-        self.sent.extend(job.bytes.to_be_bytes());
+        let (command, len) = (if reads { READ } else { WRITE }, u64::from(job.bytes));
+        self.sent.extend(self.nbd.header(command, 0, number, place * len, len));
         if !reads {
             self.sent.resize(self.sent.len() + job.bytes as usize, number as u8);
         }
@@ -119,7 +86,7 @@ impl Client {
         while ended == 0 {
             self.got.copy_within(self.from..self.until, 0);
             (self.from, self.until) = (0, self.until - self.from);
-            let got = self.stream.read(&mut self.got[self.until..]).unwrap();
+            let got = self.nbd.receive_some(&mut self.got[self.until..]);
             assert!(got > 0, "the server closed the connection");
             self.until += got;
             while let Some((bytes, last)) = reply(&self.got[self.from..self.until]) {

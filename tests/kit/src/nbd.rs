@@ -1,45 +1,57 @@
-//! A client of the protocol that hides nothing: it says exactly what a test
-//! wants, and returns what came back.
+//! A blocking NBD client that sends exactly what a test asks for, including malformed requests,
+//! and checks the framing of every reply. It shares no code with the server.
 
-use crate::server::{MAX_WAIT, Server};
 use std::{
     collections::HashMap,
     io::{ErrorKind, Read, Write},
-    net::{Shutdown, TcpStream},
+    net::{Shutdown, TcpStream, ToSocketAddrs},
     os::unix::net::UnixStream,
+    path::Path,
+    time::Duration,
 };
 
-pub const READ: u16 = 0;
-pub const WRITE: u16 = 1;
-pub const DISC: u16 = 2;
-pub const FLUSH: u16 = 3;
-pub const TRIM: u16 = 4;
-pub const CACHE: u16 = 5;
-pub const WRITE_ZEROES: u16 = 6;
-pub const BLOCK_STATUS: u16 = 7;
+pub use numbers::*;
 
-pub const FUA: u16 = 1;
-pub const NO_HOLE: u16 = 2;
-pub const DF: u16 = 4;
-pub const REQ_ONE: u16 = 8;
-pub const FAST_ZERO: u16 = 16;
-pub const PAYLOAD_LEN: u16 = 32;
+/// Commands, command flags and error codes, named as in the specification.
+#[allow(missing_docs)]
+mod numbers {
+    pub const READ: u16 = 0;
+    pub const WRITE: u16 = 1;
+    pub const DISC: u16 = 2;
+    pub const FLUSH: u16 = 3;
+    pub const TRIM: u16 = 4;
+    pub const CACHE: u16 = 5;
+    pub const WRITE_ZEROES: u16 = 6;
+    pub const BLOCK_STATUS: u16 = 7;
 
-pub const EPERM: u32 = 1;
-pub const EIO: u32 = 5;
-pub const EINVAL: u32 = 22;
-pub const ENOSPC: u32 = 28;
-pub const EOVERFLOW: u32 = 75;
-pub const ENOTSUP: u32 = 95;
-pub const ESHUTDOWN: u32 = 108;
+    pub const FUA: u16 = 1;
+    pub const NO_HOLE: u16 = 2;
+    pub const DF: u16 = 4;
+    pub const REQ_ONE: u16 = 8;
+    pub const FAST_ZERO: u16 = 16;
+    pub const PAYLOAD_LEN: u16 = 32;
 
+    pub const EPERM: u32 = 1;
+    pub const EIO: u32 = 5;
+    pub const EINVAL: u32 = 22;
+    pub const ENOSPC: u32 = 28;
+    pub const EOVERFLOW: u32 = 75;
+    pub const ENOTSUP: u32 = 95;
+    pub const ESHUTDOWN: u32 = 108;
+}
+
+/// The format of requests and replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
+    /// No option was negotiated.
     Simple,
+    /// `NBD_OPT_STRUCTURED_REPLY`.
     Structured,
+    /// `NBD_OPT_EXTENDED_HEADERS`.
     Extended,
 }
 
+/// Every [`Mode`].
 pub const MODES: [Mode; 3] = [Mode::Simple, Mode::Structured, Mode::Extended];
 
 enum Socket {
@@ -47,10 +59,22 @@ enum Socket {
     Tcp(TcpStream),
 }
 
+/// Calls a method that both kinds of socket have.
+macro_rules! on_socket {
+    ($client:expr, $($call:tt)*) => {
+        match &mut $client.socket {
+            Socket::Unix(stream) => stream.$($call)*,
+            Socket::Tcp(stream) => stream.$($call)*,
+        }
+    };
+}
+
 /// The whole reply to a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
+    /// The error code, or zero.
     pub error: u32,
+    /// The data of a read.
     pub data: Vec<u8>,
     /// Types of the chunks, in order; empty for simple replies.
     pub chunks: Vec<u16>,
@@ -65,6 +89,7 @@ struct Pending {
     len: u64,
 }
 
+/// One connection. Its methods panic on I/O errors and on malformed replies.
 pub struct Client {
     socket: Socket,
     mode: Mode,
@@ -75,66 +100,77 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connected, nothing said.
-    pub fn connect(server: &Server, tcp: bool) -> Self {
-        let socket = if tcp {
-            let stream = TcpStream::connect(server.tcp).unwrap();
-            stream.set_nodelay(true).unwrap();
-            stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
-            stream.set_write_timeout(Some(MAX_WAIT)).unwrap();
-            Socket::Tcp(stream)
-        } else {
-            let stream = UnixStream::connect(&server.path).unwrap();
-            stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
-            stream.set_write_timeout(Some(MAX_WAIT)).unwrap();
-            Socket::Unix(stream)
-        };
-        Self {
-            socket,
-            mode: Mode::Simple,
-            step: usize::MAX,
-            next_cookie: 0xc00c_1e00_0000_0001,
-            pending: HashMap::new(),
+    /// Connects over TCP, and sends nothing yet.
+    pub fn tcp(address: impl ToSocketAddrs) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_nodelay(true).unwrap();
+        Self::new(Socket::Tcp(stream))
+    }
+
+    /// Connects to a unix socket, and sends nothing yet.
+    pub fn unix(path: &Path) -> Self {
+        Self::new(Socket::Unix(UnixStream::connect(path).unwrap()))
+    }
+
+    fn new(socket: Socket) -> Self {
+        let (mode, next_cookie) = (Mode::Simple, 0xc00c_1e00_0000_0001);
+        Self { socket, mode, step: usize::MAX, next_cookie, pending: HashMap::new() }
+    }
+
+    /// Limits each read and each write of the socket. A new client has no limits.
+    pub fn set_timeouts(&mut self, read: Option<Duration>, write: Option<Duration>) {
+        on_socket!(self, set_read_timeout(read)).unwrap();
+        on_socket!(self, set_write_timeout(write)).unwrap();
+    }
+
+    /// Opens the export `demo`, with `base:allocation` if the mode has chunks.
+    pub fn open(mut self, mode: Mode) -> Self {
+        self.negotiate(mode);
+        if mode != Mode::Simple {
+            self.acknowledged(10, b"\0\0\0\x04demo\0\0\0\x01\0\0\0\x0fbase:allocation");
         }
+        self.go("demo");
+        self
     }
 
-    /// Ready to send requests, with `base:allocation` where there are chunks.
-    pub fn open(server: &Server, mode: Mode, tcp: bool) -> Self {
-        Self::open_in_steps(server, mode, tcp, usize::MAX)
+    /// Opens the export `demo` with `NBD_OPT_EXPORT_NAME`, as old clients do.
+    pub fn open_by_export_name(mut self) -> Self {
+        self.greet();
+        self.send(&Self::option_bytes(1, b"demo"));
+        // The size and the flags follow, without padding.
+        self.receive(10);
+        self
     }
 
-    pub fn open_in_steps(server: &Server, mode: Mode, tcp: bool, step: usize) -> Self {
-        let mut client = Self::connect(server, tcp);
-        client.step = step;
-        client.greet();
+    /// Exchanges greetings and negotiates the mode.
+    pub fn negotiate(&mut self, mode: Mode) {
+        self.greet();
         match mode {
             Mode::Simple => {}
-            Mode::Structured => client.acknowledged(8, &[]),
-            Mode::Extended => client.acknowledged(11, &[]),
+            Mode::Structured => self.acknowledged(8, &[]),
+            Mode::Extended => self.acknowledged(11, &[]),
         }
-        client.mode = mode;
-        if mode != Mode::Simple {
-            let mut data = b"\0\0\0\x04demo\0\0\0\x01\0\0\0\x0f".to_vec();
-            data.extend(b"base:allocation");
-            client.acknowledged(10, &data);
-        }
-        client.acknowledged(7, b"\0\0\0\x04demo\0\0");
-        client
+        self.mode = mode;
     }
 
+    /// Ends the handshake with `NBD_OPT_GO`.
+    pub fn go(&mut self, name: &str) {
+        let len = (name.len() as u32).to_be_bytes();
+        self.acknowledged(7, &[&len[..], name.as_bytes(), &[0, 0]].concat());
+    }
+
+    /// Checks the greeting, and asks for fixed newstyle without padding.
     pub fn greet(&mut self) {
         assert_eq!(self.receive(18), b"NBDMAGICIHAVEOPT\0\x03");
         self.send(&[0, 0, 0, 3]);
     }
 
+    /// Encodes an option request.
     pub fn option_bytes(option: u32, data: &[u8]) -> Vec<u8> {
-        let mut bytes = b"IHAVEOPT".to_vec();
-        bytes.extend(option.to_be_bytes());
-        bytes.extend((data.len() as u32).to_be_bytes());
-        bytes.extend(data);
-        bytes
+        [&b"IHAVEOPT"[..], &option.to_be_bytes(), &(data.len() as u32).to_be_bytes(), data].concat()
     }
 
+    /// Reads the type and data of the next option reply.
     pub fn option_reply(&mut self) -> (u32, Vec<u8>) {
         let head = self.receive(20);
         assert_eq!(head[..8], [0, 3, 0xe8, 0x89, 4, 0x55, 0x65, 0xa9]);
@@ -149,6 +185,7 @@ impl Client {
         self.read_acknowledgement();
     }
 
+    /// Reads option replies up to `NBD_REP_ACK`, and panics on an error reply.
     pub fn read_acknowledgement(&mut self) {
         loop {
             match self.option_reply() {
@@ -158,33 +195,19 @@ impl Client {
         }
     }
 
-    pub fn send(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let (now, later) = bytes.split_at(self.step.min(bytes.len()));
-            match &mut self.socket {
-                Socket::Unix(stream) => stream.write_all(now).unwrap(),
-                Socket::Tcp(stream) => stream.write_all(now).unwrap(),
-            }
-            bytes = later;
+    /// Sends raw bytes, in pieces of at most [`Self::step`].
+    pub fn send(&mut self, bytes: &[u8]) {
+        for piece in bytes.chunks(self.step) {
+            on_socket!(self, write_all(piece)).unwrap();
         }
     }
 
-    /// As much as fits without waiting for the server to read.
+    /// Sends as much as fits without waiting for the server to read, and returns that length.
     pub fn send_until_full(&mut self, bytes: &[u8]) -> usize {
-        let moment = Some(std::time::Duration::from_millis(200));
+        on_socket!(self, set_write_timeout(Some(Duration::from_millis(200)))).unwrap();
         let mut sent = 0;
         while sent < bytes.len() {
-            let result = match &mut self.socket {
-                Socket::Unix(stream) => {
-                    stream.set_write_timeout(moment).unwrap();
-                    stream.write(&bytes[sent..])
-                }
-                Socket::Tcp(stream) => {
-                    stream.set_write_timeout(moment).unwrap();
-                    stream.write(&bytes[sent..])
-                }
-            };
-            match result {
+            match on_socket!(self, write(&bytes[sent..])) {
                 Ok(n) => sent += n,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => panic!("{error}"),
@@ -195,40 +218,32 @@ impl Client {
 
     /// Sends what the server takes; it may close at any byte.
     pub fn send_until_damage(&mut self, bytes: &[u8]) {
-        let _ = match &mut self.socket {
-            Socket::Unix(stream) => stream.write_all(bytes),
-            Socket::Tcp(stream) => stream.write_all(bytes),
-        };
+        let _ = on_socket!(self, write_all(bytes));
     }
 
+    /// Reads exactly `len` raw bytes.
     pub fn receive(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
-        match &mut self.socket {
-            Socket::Unix(stream) => stream.read_exact(&mut bytes).unwrap(),
-            Socket::Tcp(stream) => stream.read_exact(&mut bytes).unwrap(),
-        }
+        on_socket!(self, read_exact(&mut bytes)).unwrap();
         bytes
+    }
+
+    /// Reads from the socket once, and returns the length.
+    pub fn receive_some(&mut self, into: &mut [u8]) -> usize {
+        on_socket!(self, read(into)).unwrap()
     }
 
     /// Whether the server has closed the connection (having sent nothing more).
     pub fn is_closed(&mut self) -> bool {
-        let mut byte = [0];
-        let result = match &mut self.socket {
-            Socket::Unix(stream) => stream.read(&mut byte),
-            Socket::Tcp(stream) => stream.read(&mut byte),
-        };
-        match result {
+        match on_socket!(self, read(&mut [0])) {
             Ok(read) => read == 0,
             Err(error) => error.kind() == ErrorKind::ConnectionReset,
         }
     }
 
-    /// The client's side only; replies still arrive.
+    /// Closes the client's side only; replies still arrive.
     pub fn close_half(&mut self) {
-        match &self.socket {
-            Socket::Unix(stream) => stream.shutdown(Shutdown::Write).unwrap(),
-            Socket::Tcp(stream) => stream.shutdown(Shutdown::Write).unwrap(),
-        }
+        on_socket!(self, shutdown(Shutdown::Write)).unwrap();
     }
 
     /// A header in the format in force, without keeping account of it.
@@ -257,12 +272,14 @@ impl Client {
         (cookie, self.header(command, flags | payload, cookie, offset, len))
     }
 
+    /// Sends a request without payload, and returns its cookie.
     pub fn begin(&mut self, command: u16, flags: u16, offset: u64, len: u64) -> u64 {
         let (cookie, bytes) = self.request(command, flags, offset, len);
         self.send(&bytes);
         cookie
     }
 
+    /// Sends a write, and returns its cookie.
     pub fn begin_write(&mut self, flags: u16, offset: u64, data: &[u8]) -> u64 {
         let (cookie, mut bytes) = self.request(WRITE, flags, offset, data.len() as u64);
         bytes.extend(data);
@@ -270,16 +287,19 @@ impl Client {
         cookie
     }
 
+    /// Sends a request without payload, and waits for its reply.
     pub fn call(&mut self, command: u16, flags: u16, offset: u64, len: u64) -> Outcome {
         let cookie = self.begin(command, flags, offset, len);
         self.finish(cookie)
     }
 
+    /// Writes, and returns the error code of the reply.
     pub fn write(&mut self, offset: u64, data: &[u8]) -> u32 {
         let cookie = self.begin_write(0, offset, data);
         self.finish(cookie).error
     }
 
+    /// Reads, and panics on an error reply.
     pub fn read(&mut self, offset: u64, len: u64) -> Vec<u8> {
         let outcome = self.call(READ, 0, offset, len);
         assert_eq!(outcome.error, 0);
