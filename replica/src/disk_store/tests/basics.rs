@@ -10,6 +10,7 @@ use super::{
     rig::{MIB, Rig, Writer, data, history, node, options, range, write_op},
 };
 use holdfast_io::{BufPool, Disk, IoQueue};
+use holdfast_testkit::disk::Fail;
 use holdfast_types::{Epoch, Generation, HistoryId, Lsn, SLOT_BYTES, VolumeId};
 use holdfast_wire::{Append, Fence, Record, RecordOp, Refusal, StreamSession};
 
@@ -457,7 +458,7 @@ fn the_first_failed_write_is_the_last() {
     let (mut rig, mut writer) = start();
     writer.write(&mut rig, 0, 1, 1);
     writer.commit_all(&mut rig);
-    rig.disk.fail_write = Some("wal");
+    rig.disk.fail = Some(Fail::WriteTo("wal"));
     writer.write(&mut rig, 1, 1, 2);
     let error = rig.wait(|event| match event {
         Event::DiskFailed(error) => Some(error.clone()),
@@ -748,7 +749,7 @@ fn an_answer_about_a_range_full_of_holes_ends_early() {
 #[test]
 fn a_log_too_small_for_the_largest_record_is_not_made() {
     for segment_bytes in [0, 512 * 1024, (1 << 20) + 4096] {
-        let mut disk = TestDisk::new(0, 64 << 20);
+        let mut disk = TestDisk::delayed(0, 64 << 20);
         let format = FormatOptions { segment_bytes, segments: 4, capacity_bytes: None };
         let error = DiskStore::format(&mut disk, &format).unwrap_err();
         assert!(error.to_string().contains("multiple of 1 MiB"), "{error}");

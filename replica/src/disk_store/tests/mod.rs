@@ -4,7 +4,6 @@ mod basics;
 mod catchup;
 mod compare;
 mod cuts;
-mod disk;
 mod failing;
 mod history;
 mod log_migration;
@@ -18,3 +17,5 @@ mod replica_label;
 mod reuse;
 mod rig;
 mod short;
+
+use holdfast_testkit::disk;

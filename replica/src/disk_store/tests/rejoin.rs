@@ -66,7 +66,7 @@ fn a_replica_with_a_damaged_log_starts_over_and_becomes_level() {
         for _ in 0..turns {
             pair.sink.turn();
         }
-        let pick = pair.rng.next();
+        let pick = pair.rng.next_u64();
         if !damage_some_frame(&mut pair.sink, pick) {
             continue;
         }

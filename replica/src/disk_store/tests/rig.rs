@@ -94,7 +94,7 @@ impl Rig {
         segments: u32,
         options: DiskStoreOptions,
     ) -> Self {
-        let mut disk = TestDisk::new(seed, available + u64::from(segments) * MIB);
+        let mut disk = TestDisk::delayed(seed, available + u64::from(segments) * MIB);
         let format = FormatOptions { segment_bytes: MIB as u32, segments, capacity_bytes: None };
         DiskStore::format(&mut disk, &format).unwrap();
         let (disk_store, _) = DiskStore::open(&mut disk, BufPool::new(0), options.clone()).unwrap();

@@ -1,6 +1,7 @@
 //! Writes that find no space where there should have been some.
 
 use super::rig::{MIB, Rig, Writer, range};
+use holdfast_testkit::disk::Fail;
 use holdfast_types::VolumeId;
 
 const VOLUME: VolumeId = VolumeId::from_u128(5);
@@ -94,7 +95,7 @@ fn held_writes_end_when_the_disk_fails() {
     writer.write(&mut rig, 100, 1, 7);
     rig.settle();
     rig.disk.lacks_space = false;
-    rig.disk.fail_write = Some("wal");
+    rig.disk.fail = Some(Fail::WriteTo("wal"));
     let mut now_ms = 1000;
     later(&mut rig, &mut now_ms);
     assert!(rig.disk_store.failure().is_some());

@@ -3,6 +3,7 @@
 use super::rig::{A, B, HERE, Rig, VOLUME, fence, replica, write};
 use crate::disk_store::Event;
 use crate::server::{ConnId, ServerOutput};
+use holdfast_testkit::disk::Fail;
 use holdfast_types::{Epoch, HistoryId, Lsn, VolumeId};
 use holdfast_wire::{
     Fence, FromReplica, Refusal, StreamSession, ToReplica,
@@ -245,7 +246,7 @@ fn only_a_replica_that_is_here_is_connected_to() {
     let open = server.open_source(ConnId(1), VOLUME, replica(other), A, &rig.disk_store);
     assert_eq!(open, Err(Refusal::Unknown));
     let mut engine = rig.attach(1, 5, A);
-    rig.disk.fails = true;
+    rig.disk.fail = Some(Fail::AllButReads);
     engine.send(&mut rig, vec![write(0, 1, 1)]);
     rig.settle();
     let open = rig.server.open_stream(ConnId(8), VOLUME, replica(VOLUME), A, &rig.disk_store);
@@ -259,7 +260,7 @@ fn a_failed_disk_is_said_on_every_stream_which_ends() {
     rig.connect(2, B);
     engine.commit(&mut rig, vec![write(0, 1, 1)]);
     let _ = rig.outputs();
-    rig.disk.fails = true;
+    rig.disk.fail = Some(Fail::AllButReads);
     engine.send(&mut rig, vec![write(0, 1, 2)]);
     let out = rig.says();
     assert!(

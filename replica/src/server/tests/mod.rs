@@ -1,7 +1,6 @@
 //! The server with a real disk store on a disk in memory.
 
 mod credits;
-mod disk;
 mod fences;
 mod input;
 mod pulls;

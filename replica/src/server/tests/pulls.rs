@@ -5,6 +5,7 @@ use crate::catchup::{CONNECT_MS, PAUSE_MS, SOURCE_PASSES_MAX};
 use crate::disk_store::NewVolume;
 use crate::server::pulls::PULLS_PER_DISK;
 use crate::server::{ConnId, PullId, ServerOutput};
+use holdfast_testkit::disk::Fail;
 use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::{
     Fence, FromReplica, RecordOp, Refusal, StreamSession, ToReplica,
@@ -399,7 +400,7 @@ fn a_failed_disk_ends_a_pull() {
     pair.write((0..50).map(|i| write(i * 70, 8, i as u8 + 1)).collect());
     pair.apply();
     pair.catch_up(&[COMPLETE]);
-    pair.sink.disk.fails = true;
+    pair.sink.disk.fail = Some(Fail::AllButReads);
     let said = pair.run(quiet);
     let failed = Err(CatchUpError::Refused(Refusal::DiskFailed));
     assert!(

@@ -1,12 +1,12 @@
 //! One node: a disk store on a disk in memory, and the server before it. Its peers are the
 //! test itself, which sends messages and sees exactly what comes of them.
 
-use super::disk::MemDisk;
 use crate::disk_store::{
     DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, SpareSpace, Tag,
 };
 use crate::server::{ConnId, ReplicaServer, ServerOutput};
 use holdfast_io::{Buf, BufPool, Disk, IoQueue};
+use holdfast_testkit::disk::TestDisk;
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId,
     VolumeId, block_crc,
@@ -49,7 +49,7 @@ pub(crate) fn write(start: u64, count: u64, value: u8) -> RecordOp {
 
 /// A test node: a `ReplicaServer` in front of a disk store on an in-memory disk.
 pub(crate) struct Rig {
-    pub(crate) disk: MemDisk,
+    pub(crate) disk: TestDisk,
     pub(crate) disk_store: DiskStore,
     pub(crate) server: ReplicaServer,
     pub(crate) now_ms: u64,
@@ -67,7 +67,7 @@ impl Rig {
 
     /// With one blank replica on a disk of this size, of which so much may be unapplied.
     pub(crate) fn sized(disk_mib: u64, unapplied_mib: u64) -> Self {
-        let mut disk = MemDisk::new(disk_mib * MIB);
+        let mut disk = TestDisk::in_order(disk_mib * MIB);
         let segments = 4 * unapplied_mib as u32;
         let format = FormatOptions { segment_bytes: MIB as u32, segments, capacity_bytes: None };
         DiskStore::format(&mut disk, &format).unwrap();
@@ -76,7 +76,7 @@ impl Rig {
         rig
     }
 
-    fn open(mut disk: MemDisk, now_ms: u64, unapplied_mib: u64) -> Self {
+    fn open(mut disk: TestDisk, now_ms: u64, unapplied_mib: u64) -> Self {
         let options = DiskStoreOptions {
             unapplied_bytes_max: unapplied_mib * MIB,
             payload_cache_bytes: MIB,

@@ -101,7 +101,7 @@ fn cut_everywhere(prepare: impl Fn(&mut Rig), change: impl Fn(&mut Rig)) {
             let done = rig.events.iter().any(|event| matches!(event, StoreEvent::CheckpointDone));
             let new = rig.model;
             let mut disk = rig.disk;
-            disk.power_on();
+            disk.power_cut();
             fsck_clean(&mut disk, true);
             one_copy_is_enough(&disk);
             let mut after = Rig::open(disk);
@@ -307,7 +307,7 @@ fn a_failed_write_or_sync_latches_and_the_old_state_stays() {
         rig.disk.fail = None;
         rig.turn();
         let mut disk = rig.disk;
-        disk.power_on();
+        disk.power_cut();
         assert_eq!(Rig::open(disk).contents(), old);
     }
 }

@@ -23,7 +23,7 @@ fn a_cut_in_the_middle_of_a_format_leaves_nothing_half_valid() {
             disk.rng.0 = cut;
             disk.cut_after(cut);
             let done = SlotStore::format(&mut disk, &options(), &WipeConsent::default()).is_ok();
-            disk.power_on();
+            disk.power_cut();
             match open(&mut disk) {
                 Ok(_) => formatted += 1,
                 Err(StoreError::NotFormatted) => {

@@ -2,10 +2,11 @@
 
 mod checkpoints;
 mod damage;
-mod disk;
 mod formats;
 mod golden;
 mod overwrite;
 mod reclaim;
 mod rig;
 mod spaces;
+
+use holdfast_testkit::disk;

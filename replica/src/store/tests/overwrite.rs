@@ -88,7 +88,7 @@ fn a_cut_while_a_device_is_overwritten_leaves_it_refused_or_formatted() {
         disk.rng.0 = cut;
         disk.cut_after(cut);
         let done = format(&mut disk, &[leave]).is_ok();
-        disk.power_on();
+        disk.power_cut();
         match open(&mut disk) {
             Ok(_) => formatted += 1,
             Err(StoreError::NotFormatted) => {
@@ -132,7 +132,7 @@ fn a_cut_while_a_holdfast_disk_is_overwritten_leaves_the_old_one_or_the_new() {
         let mut disk = rig.disk.fork(cut);
         disk.cut_after(cut);
         let done = format(&mut disk, &[leave]).is_ok();
-        disk.power_on();
+        disk.power_cut();
         match open(&mut disk) {
             Ok(store) if store.disk_id() == old => {
                 assert!(!done);

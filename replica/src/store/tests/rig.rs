@@ -191,7 +191,7 @@ impl Rig {
                 }
             }
             _ => {
-                self.write(volume, slot, rng.next() as u16 | 1);
+                self.write(volume, slot, rng.next_u64() as u16 | 1);
             }
         }
     }
