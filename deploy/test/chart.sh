@@ -12,6 +12,7 @@ step_secure() {
     viewer=$(system get secret holdfast-managed-tokens -o 'jsonpath={.data.viewer}' | base64 -d)
     [[ $(system exec "$guard" -- holdfast node list --api holdfast-api:10829 2>&1 || true) = *"needs TLS and a token"* ]] ||
         fail "the API did not refuse a request without a token"
+    # shellcheck disable=SC2016 # The container's shell expands this.
     system exec -i "$guard" -- sh -c 'HOLDFAST_TOKEN=$(cat) holdfast node list --api holdfast-api:10829' <<<"$viewer"
     join=$(token_name join)
     chart upgrade "$image"
