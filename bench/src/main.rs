@@ -172,9 +172,9 @@ struct SustainArgs {
 
 #[derive(Debug, Args)]
 struct ScaleArgs {
-    /// Measure only the cost of operations and the idle CPU by cluster size
+    /// Measure the cost of operations and the idle CPU by cluster size, instead of the curves
     #[arg(long)]
-    control_plane_only: bool,
+    control_plane: bool,
     /// How many attached volumes to compare with 100, for the cost of create, attach and get
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(150..))]
     volumes: u32,
@@ -301,7 +301,7 @@ fn run_scale(args: &ScaleArgs) -> Result<(), String> {
     let sizes = Sizes {
         volumes: [100, args.volumes],
         nodes: [3, args.nodes.into()],
-        control_plane_only: args.control_plane_only,
+        control_plane: args.control_plane,
         idle_volumes: args.idle_volumes.clone(),
         mapped_gib: args.mapped_gib.clone(),
         idle: Duration::from_secs_f64(args.seconds),

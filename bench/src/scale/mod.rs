@@ -21,8 +21,8 @@ pub struct Sizes {
     pub volumes: [u32; 2],
     /// The two cluster sizes whose idle CPU is compared.
     pub nodes: [usize; 2],
-    /// Whether to measure only those two comparisons.
-    pub control_plane_only: bool,
+    /// Whether to measure those two comparisons instead of the curves.
+    pub control_plane: bool,
     /// How many idle volumes to look at, in ascending order.
     pub idle_volumes: Vec<u32>,
     /// How long to look.
@@ -41,9 +41,8 @@ pub struct Sizes {
 /// When nodes or volumes do not come up, or a load fails.
 pub fn scale(dir: &Path, sizes: &Sizes, say: &mut dyn FnMut(String)) -> Result<ScaleOutcome> {
     let mut outcome = ScaleOutcome::default();
-    control::measure(&dir.join("control"), sizes, say, &mut outcome)?;
-    let _ = fs::remove_dir_all(dir.join("control"));
-    if sizes.control_plane_only {
+    if sizes.control_plane {
+        control::measure(&dir.join("control"), sizes, say, &mut outcome)?;
         return Ok(outcome);
     }
     // One after the other: what is idle is measured by itself, and its files are in the way.
