@@ -145,7 +145,7 @@ impl Prepare {
                 }
                 Decision::Wait(cause) => return Err(Error::Other(cause)),
                 Decision::Form { secure } => {
-                    let secure = secure.then(|| ("secure", json!(true)));
+                    let secure = secure.then_some(("secure", json!(true)));
                     return Ok([("form", json!("alone"))].into_iter().chain(secure).collect());
                 }
                 Decision::Join { secure } => break secure,

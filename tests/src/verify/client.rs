@@ -152,6 +152,15 @@ impl Client {
         self.shared.state.borrow_mut().answered = None;
     }
 
+    /// Prepares to leave a node that keeps running. Nothing fences the writes that a standard client
+    /// abandons on one node when it continues on another (docs/nbd.md), so it waits for their
+    /// replies. An identified client does not have to.
+    pub async fn prepare_to_move(&self) {
+        if !self.shared.load.identifies {
+            self.pause().await;
+        }
+    }
+
     /// The server is dead, or was told to die at `since`: what is in flight has
     /// happened or never will. Returns when all connections have noticed.
     pub async fn crashed(&self, since: Instant) {

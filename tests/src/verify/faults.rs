@@ -363,7 +363,8 @@ impl FaultRun {
                 fight.client.serve(fight.cluster.target(asked));
             }
         };
-        if work != MaintenanceTask::ReplaceNode {
+        if work != MaintenanceTask::ReplaceNode && self.door == node {
+            self.client.prepare_to_move().await;
             leave(self);
         }
         self.blocking(move |cluster| work.begin(cluster, node)).await?;

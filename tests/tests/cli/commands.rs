@@ -159,7 +159,8 @@ fn disks_are_added_and_removed() {
     let mut fixture = fixture;
     fixture.restart().unwrap();
     assert_eq!(json(&fixture, &["disk", "list"]).as_array().unwrap().len(), 2);
-    ok(&fixture, &["disk", "remove", id]);
+    let removed = fixture.holdfast(&["disk", "remove", id]).unwrap();
+    assert!(removed.code == 0 && removed.err.contains("--disk"), "{removed:?}");
     let left = json(&fixture, &["disk", "list"]);
     assert_eq!(left.as_array().unwrap().len(), 1);
     let first = left[0]["id"].as_str().unwrap();

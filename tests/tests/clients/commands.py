@@ -333,7 +333,7 @@ def simple_replies(uri):
     same(h.pread(4096, 512), piece[:4096])
 
 
-def haggling(uri):
+def negotiation(uri):
     base = uri.replace("/demo", "/")
 
     def start():
@@ -346,7 +346,7 @@ def haggling(uri):
     names = []
     h.opt_list(lambda name, description: names.append(name))
     assert names == ["demo"], names
-    # Something that is not there is refused, and the haggling goes on.
+    # Something that is not there is refused, and the negotiation goes on.
     h.set_export_name("nothing")
     refused(h.opt_info, errno.ENOENT)
     refused(h.opt_go, errno.ENOENT)

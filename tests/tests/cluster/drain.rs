@@ -127,9 +127,9 @@ fn the_default_is_three_replicas_while_nodes_are_cordoned_or_have_not_started() 
         volumes.as_array().unwrap().iter().all(|volume| volume["health"]["state"] == "healthy")
     };
     cluster.wait(0, &["volume", "list"], COME_UP_MAX, "three replicas each", healed).unwrap();
-    // A node that is down may run a release that cannot read a disk drain.
+    // The feature level guarantees that a node that is down can read a disk drain.
     let disk = first_disk(&cluster, 0);
     cluster.stop(2).unwrap();
     let said = cluster.try_cli(0, &["disk", "drain", &disk, "--no-wait"]).unwrap();
-    assert!(said.code == 1 && said.err.contains("node3 is down"), "{}", said.err);
+    assert_eq!(said.code, 0, "{}", said.err);
 }

@@ -40,6 +40,8 @@ fn a_disk_whose_files_are_deleted_fails_and_is_replaced() {
             let mut replicas = volume["replicas"].as_array().unwrap().iter();
             volume["health"]["state"] == "degraded" && replicas.any(|it| it["voter"] == false)
         });
+        let events = cluster.cli(1, &["events"]).unwrap();
+        assert!(events.contains("keep a quorum") && !events.contains("copy any"), "{events}");
         // The node starts without its only disk, and takes a new one at the same path.
         cluster.kill(2).unwrap();
         cluster.start(2).unwrap();
@@ -59,8 +61,6 @@ fn a_disk_whose_files_are_deleted_fails_and_is_replaced() {
             let mut replicas = volume["replicas"].as_array().unwrap().iter();
             volume["health"]["state"] == "healthy" && replicas.all(|it| it["disk"] != failed)
         });
-        let events = cluster.cli(1, &["events"]).unwrap();
-        assert!(events.contains("keep a quorum") && !events.contains("copy any"), "{events}");
         cluster.cli(1, &["disk", "remove", failed]).unwrap();
         cluster.identical(0).unwrap();
     });

@@ -51,13 +51,13 @@ pub(crate) struct DiskMonitor {
 #[derive(Debug, thiserror::Error)]
 enum ReopenError {
     #[error(transparent)]
-    Prepare(#[from] NodeError),
+    Prepare(#[from] Box<NodeError>),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Inspect(#[from] InspectError),
     #[error(transparent)]
-    Add(#[from] DiskChangeError<NodeError>),
+    Add(#[from] Box<DiskChangeError<NodeError>>),
 }
 
 impl DiskMonitor {
@@ -235,7 +235,7 @@ impl DiskMonitor {
     ) -> Result<DiskId, ReopenError> {
         // Opening blocks the shard and all its volumes, so another thread reads the disk first.
         let trial = spawn_blocking(move || {
-            let prepared = prepare_known(&config, &store)?;
+            let prepared = prepare_known(&config, &store).map_err(Box::new)?;
             let log = log_disk(&store).ok().flatten().map(|log| &*log.path);
             let disk =
                 holdfast_io::open_disk_with_log(&config.path, log, BackendChoice::Threads, &[]);
@@ -245,7 +245,7 @@ impl DiskMonitor {
         let (prepared, store) = trial.await.map_err(io::Error::from)??;
         let inventory = self.disks.clone();
         let build = move |pool: &BufPool| open(prepared, &store, pool, &inventory);
-        Ok(self.cluster.shard.add_disk::<NodeError, _>(build).await?)
+        Ok(self.cluster.shard.add_disk::<NodeError, _>(build).await.map_err(Box::new)?)
     }
 }
 

@@ -115,22 +115,26 @@ mod tests {
             other => format!("{other:?}"),
         };
         let node = NodeId::from_u128(1);
-        assert_eq!(standing(&catalogue, "db@0"), "Over", "one without a number is not to be named");
-        assert_eq!(standing(&catalogue, "db@1"), "Unheard");
+        assert_eq!(
+            standing(&catalogue, "db@0"),
+            "AttachmentEnded",
+            "one without a number is not to be named"
+        );
+        assert_eq!(standing(&catalogue, "db@1"), "AttachmentUnknown");
         let take = Command::AttachNumbered { volume: VOLUME, node, read_only: false };
         catalogue.apply(&take).unwrap();
         assert_eq!(standing(&catalogue, "db@1"), "db");
         assert_eq!(standing(&catalogue, "db"), "db");
         assert_eq!(
             (&*standing(&catalogue, "x@1"), &*standing(&catalogue, "x")),
-            ("Over", "NoVolume")
+            ("AttachmentEnded", "NoVolume")
         );
         catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
-        assert_eq!(standing(&catalogue, "db@1"), "Over", "it never comes back");
+        assert_eq!(standing(&catalogue, "db@1"), "AttachmentEnded", "it never comes back");
         catalogue.apply(&take).unwrap();
         assert_eq!(
             (&*standing(&catalogue, "db@1"), &*standing(&catalogue, "db@2")),
-            ("Over", "db")
+            ("AttachmentEnded", "db")
         );
     }
 }
