@@ -7,7 +7,7 @@
 //! - [`job`]: what fio is asked;
 //! - [`subject`]: the servers, each on storage of its own;
 //! - [`figures`]: one job on one server, measured; [`sampling`]: what its processes used;
-//! - [`blocks`]: who finds room side by side; [`compare`]: the rounds; [`sustain`]: one job for long;
+//! - [`groups`]: which servers fit on the disk together; [`compare`]: the rounds; [`sustain`]: one job for long;
 //! - [`ceph`]: Ceph as one of them; [`floor`]: what system calls alone would take;
 //! - [`slices`]: ratios where the machine is not quiet;
 //! - [`scale`]: how cost grows with volumes;

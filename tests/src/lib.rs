@@ -11,7 +11,7 @@
 //! - [`cluster`]: clusters of node processes; [`netns`]: networks that can be cut;
 //! - [`processes`]: the daemon's children, as the kernel knows them;
 //! - [`fixture`]: a daemon with a directory of its own;
-//! - [`forgetful`]: a file system that forgets what was not synced;
+//! - [`power_cut_fs`]: a file system that forgets what was not synced;
 //! - [`iscsi`]: libiscsi's conformance tests;
 //! - [`faulty_server`]: an NBD server that lies on request, to prove that the verifier
 //!   notices;

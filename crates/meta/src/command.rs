@@ -69,7 +69,7 @@ pub enum Command {
     /// Gives up a volume that is not attached. It stays as [`Phase::Deleting`] until
     /// each replica is confirmed gone; its name is free at once.
     ///
-    /// [`Phase::Deleting`]: crate::Phase::Deleting
+    /// [`LifecyclePhase::Deleting`]: crate::LifecyclePhase::Deleting
     DeleteVolume {
         /// The volume to delete.
         volume: VolumeId,
@@ -139,7 +139,7 @@ pub enum Command {
         /// Which, and where.
         member: ReplicaMember,
     },
-    /// Takes a learner out of a volume. It is known as [`Dropped`](crate::Dropped) until it is
+    /// Takes a learner out of a volume. It is known as [`DroppedReplica`](crate::DroppedReplica) until it is
     /// confirmed gone by [`Self::ReplicaGone`].
     DropReplica {
         /// Out of which volume.
@@ -204,7 +204,7 @@ pub enum Command {
         relays: bool,
     },
     /// Has a volume go on from one replica, as data that only others had is declared lost. These are
-    /// known as [`Dropped`](crate::Dropped) until they are confirmed gone.
+    /// known as [`DroppedReplica`](crate::DroppedReplica) until they are confirmed gone.
     RecoverVolume {
         /// The volume to recover.
         volume: VolumeId,
@@ -243,7 +243,7 @@ pub enum Command {
         fence: u64,
     },
     /// Says what the replicas on a disk remember, to a catalogue that was brought back and may be
-    /// older than they are ([`Doubt`](crate::Doubt)). A disk that it does not know is that node's from now on.
+    /// older than they are ([`UnconfirmedVolume`](crate::UnconfirmedVolume)). A disk that it does not know is that node's from now on.
     ReportReplicas {
         /// The disk.
         disk: DiskSpec,

@@ -154,7 +154,7 @@ pub enum Rejected {
     /// The volume's reservations do not allow it.
     #[error("{0}")]
     Reservation(ReservationError),
-    /// The volume is in doubt ([`Doubt`](crate::Doubt)).
+    /// The volume is in doubt ([`UnconfirmedVolume`](crate::UnconfirmedVolume)).
     #[error(
         "the catalogue was recovered and may be older than the volume: {heard} of its {of} \
          replicas have been checked so far, and a majority is needed"

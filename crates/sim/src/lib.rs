@@ -11,7 +11,7 @@
 //! - [`invariants`]: the design's properties as checks, one file each;
 //! - [`nbd`]: a client's half of the protocol;
 //! - [`scenario`]: what is run: the log by itself, a whole replica, whole clusters;
-//! - [`runs`]: many seeds of it; [`counts`] and [`minima`]: how much must happen in them;
+//! - [`runs`]: many seeds of it; [`counters`] and [`coverage_minima`]: how much must happen in them;
 //! - [`plan`] and [`shrink`]: what a seed draws, and how it is made smaller;
 //! - `mutants` (feature `mutants`): deliberate faults, each caught by an invariant.
 

@@ -54,7 +54,7 @@ pub enum LogEndKind {
 /// Where the greatest durable mark was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkSource {
-    /// The superblock's [`crate::Start`].
+    /// The superblock's [`crate::RecoveryStart`].
     Start,
     /// The intact frame at this position, before the end.
     Frame(Position),

@@ -50,10 +50,10 @@ pub struct MembershipUpdate {
     /// The generation of the replica set that the update belongs to.
     pub generation: Generation,
     /// The new members, each with whether reads should prefer it. They are down until
-    /// [`Event::MemberUp`](super::Event::MemberUp).
+    /// [`EngineEvent::MemberUp`](super::EngineEvent::MemberUp).
     pub joined: Vec<(MemberId, bool)>,
     /// The members that no longer belong to the volume.
-    /// [`Command::Dropped`](super::Command::Dropped) follows for each.
+    /// [`EngineCommand::Dropped`](super::EngineCommand::Dropped) follows for each.
     pub dropped: MemberSet,
     /// The new target for the replica set.
     pub target: ReplicaTarget,

@@ -127,7 +127,7 @@ impl EngineCore {
     }
 
     /// Returns whether the engine is idle: its requests, members, replica set and size are all
-    /// settled. [`Event::Tick`](super::Event::Tick) and [`Self::flush`] then emit nothing and may
+    /// settled. [`EngineEvent::Tick`](super::EngineEvent::Tick) and [`Self::flush`] then emit nothing and may
     /// be skipped. The next event must still be preceded by a tick.
     #[must_use]
     pub fn is_idle(&self) -> bool {

@@ -77,8 +77,8 @@ pub trait ShardIo: ShardObserver {
     /// Hands back an emptied record list for decoding the next append on an inbound connection.
     fn recycle(&mut self, conn: ConnId, records: Vec<Record>);
 
-    /// Connects to a catch-up source. [`super::Arrival::SourceUp`] or
-    /// [`super::Arrival::SourceDown`] must follow.
+    /// Connects to a catch-up source. [`super::ServerInput::SourceUp`] or
+    /// [`super::ServerInput::SourceDown`] must follow.
     fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource);
 
     /// Sends a request to a catch-up source.

@@ -38,7 +38,7 @@ pub enum HandshakeEnd {
     /// The client closed the connection.
     #[error("the client closed the connection during the handshake")]
     Closed,
-    /// [`Limits::handshake_timeout`](super::Limits) passed.
+    /// [`HandshakeLimits::handshake_timeout`](super::HandshakeLimits) passed.
     #[error("the handshake timed out")]
     TimedOut,
     /// `NBD_OPT_EXPORT_NAME` with a name that is not served; the option has no error reply.
@@ -92,7 +92,7 @@ pub enum HandshakeStep {
 /// What the exports have to find out first.
 #[derive(Debug)]
 pub enum ExportQuery {
-    /// Whether there is one of this name: [`Exports::hear`].
+    /// Whether there is one of this name: [`Exports::refresh`].
     Refresh(String),
     /// Whether the client may begin with this one: [`Exports::decide`].
     Decide(Export),

@@ -6,7 +6,7 @@
 //!    Its result, [`Negotiated`], names the export and the message format.
 //! 2. The socket moves to the volume's shard with
 //!    [`Stream::detach`](holdfast_io::net::Stream::detach) and
-//!    [`Detached::attach`](holdfast_io::net::Detached::attach).
+//!    [`DetachedStream::attach`](holdfast_io::net::DetachedStream::attach).
 //! 3. The *transmission* phase ([`serve`]) runs on that shard, beside the engine, until the client
 //!    disconnects.
 //!

@@ -350,7 +350,7 @@ impl DiskStore {
     }
 
     /// Sets the free space of an underlying file system on which overwrites consume space
-    /// ([`Disk::room`]). Call this with each [`Self::tick`].
+    /// ([`Disk::free_space`]). Call this with each [`Self::tick`].
     pub fn set_free_space(&mut self, room_bytes: Option<u64>) {
         self.health.full.set_free_space(room_bytes);
     }

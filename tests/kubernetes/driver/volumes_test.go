@@ -62,7 +62,7 @@ func TestFileSystemsGrowAndMove(t *testing.T) {
 		v := c.Create(fs, 64*mib, rig.Files(fs, "nosuid"), map[string]string{"mkfsOptions": "-L ours"})
 		rig.Must(t, put(one.Mount(v)+"/file", fs))
 		if err := grow(t, one, v); fs == "ext4" && !rig.MayGrowExt4() {
-			refused(t, err, codes.Internal, "Permission denied")
+			refused(t, err, codes.FailedPrecondition, "Permission denied")
 		} else {
 			rig.Must(t, err)
 		}

@@ -1,5 +1,5 @@
 //! Copies of the catalogue in the data directory, for the day on which the metadata group is lost
-//! ([`holdfast_meta::Export`]): `catalogue/latest.json`, and the last of each day before.
+//! ([`holdfast_meta::CatalogueExport`]): `catalogue/latest.json`, and the last of each day before.
 
 mod erase;
 

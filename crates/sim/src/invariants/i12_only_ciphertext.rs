@@ -20,7 +20,7 @@ pub fn check_hidden<'a>(
     Ok(())
 }
 
-/// What [`crate::model::Secrets::sent`] found.
+/// What [`crate::model::EncryptionModel::sent`] found.
 pub fn check_sent<T>(sent: Result<T, String>) -> Result<T, Violation> {
     sent.map_err(|what| Violation { invariant: I12OnlyCiphertext, what })
 }

@@ -1,6 +1,6 @@
 //! What the simulator runs: the log by itself ([`log`]), a whole replica behind the
 //! smallest engine that can drive one ([`replica`]), replicas under engines that are
-//! wrong about their logs ([`matching`]), engines one after the other ([`reigns`]), replicas that
+//! wrong about their logs ([`matching`]), engines one after the other ([`epochs`]), replicas that
 //! are tampered with ([`forgery`]), and whole clusters ([`cluster`]).
 
 pub mod cluster;

@@ -15,7 +15,7 @@ fn no_frame_changes_by_accident() {
 
 #[test]
 fn small_frames_byte_by_byte() {
-    let hex_of = |frame: &Frame| hex::encode(&bytes_of(frame));
+    let hex_of = |frame: &Frame| hex::encode(bytes_of(frame));
     let commit = Frame::ToReplica(ToReplica::Commit(Lsn::new(99)));
     let fence = &samples()[10];
     assert_eq!(fence.kind(), Kind::Fence);
