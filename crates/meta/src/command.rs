@@ -66,7 +66,7 @@ pub enum Command {
         /// `replicas`.
         min_replicas: u8,
     },
-    /// Gives up a volume that is not attached. It stays as [`Phase::Deleting`] until
+    /// Gives up a volume that is not attached. It stays as [`LifecyclePhase::Deleting`] until
     /// each replica is confirmed gone; its name is free at once.
     ///
     /// [`LifecyclePhase::Deleting`]: crate::LifecyclePhase::Deleting
