@@ -2,7 +2,7 @@
 //! hold the hot path to taking nothing.
 //!
 //! ```
-//! use holdfast_io::counting::{Counting, taken};
+//! use holdfast_io::counting_allocator::{Counting, taken};
 //!
 //! #[global_allocator]
 //! static ALLOCATOR: Counting = Counting;
