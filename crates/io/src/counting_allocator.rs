@@ -2,10 +2,10 @@
 //! hold the hot path to taking nothing.
 //!
 //! ```
-//! use holdfast_io::counting_allocator::{Counting, taken};
+//! use holdfast_io::counting_allocator::{CountingAllocator, taken};
 //!
 //! #[global_allocator]
-//! static ALLOCATOR: Counting = Counting;
+//! static ALLOCATOR: CountingAllocator = CountingAllocator;
 //!
 //! let before = taken();
 //! drop(std::hint::black_box(Box::new(1)));
