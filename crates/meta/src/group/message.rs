@@ -128,7 +128,7 @@ pub(crate) enum GroupResponse {
     Voted { vote: VoteRepr, granted: bool, last: Option<LogIdRepr> },
     /// To [`GroupRequest::Snapshot`].
     Received { vote: VoteRepr },
-    /// To [`GroupRequest::Snapshot`]: the piece does not follow what is here; begin anew.
+    /// To [`GroupRequest::Snapshot`]: the chunk is out of order, so the sender must restart.
     Misplaced,
     /// To [`GroupRequest::Propose`].
     Proposed { index: u64, applied: ApplyResult },
