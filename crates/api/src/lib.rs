@@ -21,7 +21,7 @@ pub use document::openapi;
 pub use operation::ServiceFuture;
 pub use operations::{
     Service, cluster::ClusterApi, disks::DiskApi, health::HealthApi, nodes::NodeApi,
-    security::SecurityApi, volumes::VolumeApi,
+    security::SecurityApi, snapshots::SnapshotApi, volumes::VolumeApi,
 };
 pub use rustls::ServerConfig;
 pub use server::router::router;

@@ -6,6 +6,7 @@ mod paging;
 mod reply;
 mod route;
 
+pub(crate) use input::encode_query;
 pub use input::{Call, Force, Input, Query, Since};
 pub use paging::{PageKey, Pages};
 pub use reply::{Empty, Json, List, Null, Reply, Text};

@@ -24,21 +24,29 @@ pub mod disks;
 pub mod health;
 pub mod nodes;
 pub mod security;
+pub mod snapshots;
 pub mod volumes;
 
 use crate::{
-    AccessControl, ClusterApi, DiskApi, HealthApi, NodeApi, SecurityApi, VolumeApi,
+    AccessControl, ClusterApi, DiskApi, HealthApi, NodeApi, SecurityApi, SnapshotApi, VolumeApi,
     operation::Operation,
 };
 
 /// Everything that the server needs from a node.
 pub trait Service:
-    AccessControl + HealthApi + ClusterApi + VolumeApi + NodeApi + DiskApi + SecurityApi
+    AccessControl + HealthApi + ClusterApi + VolumeApi + SnapshotApi + NodeApi + DiskApi + SecurityApi
 {
 }
 
 impl<T> Service for T where
-    T: AccessControl + HealthApi + ClusterApi + VolumeApi + NodeApi + DiskApi + SecurityApi
+    T: AccessControl
+        + HealthApi
+        + ClusterApi
+        + VolumeApi
+        + SnapshotApi
+        + NodeApi
+        + DiskApi
+        + SecurityApi
 {
 }
 
@@ -48,6 +56,7 @@ pub fn all() -> impl Iterator<Item = &'static Operation> {
         health::OPERATIONS,
         cluster::OPERATIONS,
         volumes::OPERATIONS,
+        snapshots::OPERATIONS,
         nodes::OPERATIONS,
         disks::OPERATIONS,
         security::OPERATIONS,

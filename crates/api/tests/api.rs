@@ -49,6 +49,7 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
         near: None,
         encrypted: false,
         allow_degraded: false,
+        source: None,
     };
     assert_eq!(client.create_volume(&create).await.unwrap().volume.name, "pg");
     assert_eq!(code(client.delete_volume("pg").await), ErrorCode::Conflict);

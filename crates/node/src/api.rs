@@ -344,6 +344,8 @@ impl VolumeApi for ApiService {
 }
 
 #[deny(clippy::missing_trait_methods)]
+impl holdfast_api::SnapshotApi for ApiService {}
+
 impl NodeApi for ApiService {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         Box::pin(async { Ok(ClusterView::without_volumes(&self.member).await.nodes()) })

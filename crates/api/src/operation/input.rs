@@ -6,7 +6,7 @@ use crate::{
     types::{ErrorBody, ErrorCode, Expect},
 };
 use axum::http::Uri;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
 use std::num::NonZeroU32;
 use utoipa::IntoParams;
@@ -103,6 +103,17 @@ pub trait Query {
     fn decode(call: &Call<'_>) -> Result<Self::Value, ErrorBody>;
     /// Adds its parameters to the OpenAPI document.
     fn describe(description: &mut Description);
+}
+
+/// Encodes the fields of a flat struct as a query string, and omits those that are `None`.
+pub(crate) fn encode_query(fields: &impl serde::Serialize) -> String {
+    let fields = serde_json::to_value(fields).unwrap_or_default();
+    let present = fields.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    let pairs = present.map(|(name, value)| {
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        format!("{name}={}", utf8_percent_encode(&text, NON_ALPHANUMERIC))
+    });
+    pairs.collect::<Vec<_>>().join("&")
 }
 
 /// The start of a time range, for a paginated log.

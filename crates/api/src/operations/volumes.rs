@@ -5,7 +5,7 @@ use crate::{
     types::{
         Expect, RecoverVolume, Recovery,
         Role::{Operator, User, Viewer},
-        SetPlacement, StrayVolume, VerifyReport, VolumeStatus, ZoneRule,
+        SetPlacement, StrayVolume, VerifyReport, VolumeSource, VolumeStatus, ZoneRule,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ operations! {
     fn volumes() -> Pages<VolumeStatus>
         = Route::get("/v1/volumes").id("list_volumes").roles(&[Viewer, Operator]);
 
-    /// Creates a volume. Returns when a quorum of its replicas is ready.
+    /// Creates an empty volume or a clone. Returns when a quorum of its replicas is ready.
     fn create_volume(body create: CreateVolume) -> Json<Changed>
         = Route::post("/v1/volumes").roles(&[Operator]);
 
@@ -27,7 +27,7 @@ operations! {
     fn volume(path name) -> Json<VolumeStatus>
         = Route::get("/v1/volumes/{name}").id("show_volume").roles(&[User, Viewer, Operator]);
 
-    /// Deletes a volume with all its data. Refused while it is attached.
+    /// Deletes a volume. Its snapshots and clones stay. Refused while it is attached.
     fn delete_volume(path name, context expect: Expect) -> Null
         = Route::delete("/v1/volumes/{name}").roles(&[Operator]);
 
@@ -118,12 +118,13 @@ impl PageKey for StrayVolume {
 }
 
 /// The parameters of a new volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateVolume {
     /// The volume's name, matching `[a-z0-9][a-z0-9-]{0,62}`.
     pub name: String,
-    /// A multiple of 4096, at most 64 TiB.
+    /// A multiple of 4096, at most 64 TiB. A clone needs at least the size of its source, and 0
+    /// selects that size.
     pub size_bytes: u64,
     /// 512 (the default) or 4096.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -154,6 +155,13 @@ pub struct CreateVolume {
     /// `min_replicas`, the volume's minimum is lowered, and the caller must raise it again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_degraded: bool,
+    /// Makes the volume a clone, which shares its data with the source until either is written.
+    /// The clone has the source's sector size and encryption key, so `logical_block_bytes` and
+    /// `encrypted` must not contradict them. `replicas`, `min_replicas`, `tags` and `zones` default
+    /// to the source's. The replicas start on the source's disks, and move in the background if the
+    /// clone's own rules require it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<VolumeSource>,
 }
 
 /// The node that a volume is attached to or shared with, and its access mode.

@@ -47,6 +47,12 @@ pub struct DiskStatus {
     /// It gets no new replicas, and its replicas move to other disks.
     #[serde(default)]
     pub draining: bool,
+    /// An estimate of the space that only snapshots hold.
+    #[serde(default)]
+    pub snapshot_bytes: Option<u64>,
+    /// Why the disk is full or nearly full, and the remedy, if snapshots are the cause.
+    #[serde(default)]
+    pub space_warning: Option<String>,
 }
 
 /// What recovery found.

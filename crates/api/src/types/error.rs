@@ -57,7 +57,7 @@ pub enum Reason {
     NoDisk,
     /// 404: the API has no such path.
     NoPath,
-    /// 409: a volume of that name exists with different parameters.
+    /// 409: a volume, snapshot or group of that name exists with different parameters.
     Exists,
     /// 409: the volume is attached.
     Attached,
@@ -79,6 +79,16 @@ pub enum Reason {
     InUse,
     /// 409: some node runs a release that does not support the operation.
     OldRelease,
+    /// 404: there is no such snapshot, snapshot group or schedule.
+    NoSnapshot,
+    /// 409: too few of the volume's disks have room for a snapshot, a revert or a clone.
+    NoSpace,
+    /// 409: the volume or the cluster has as many snapshots as it can have.
+    LimitReached,
+    /// 409: a snapshot, revert or clone that the request depends on is still in progress.
+    InProgress,
+    /// 400: the requested size is less than that of the clone's source.
+    SmallerThanSource,
     /// There is no more specific reason than the code.
     #[default]
     #[serde(other)]

@@ -1,6 +1,6 @@
 //! Volumes and their replicas.
 
-use super::{FillStatus, Health, Placement, ScrubStatus};
+use super::{CloneOrigin, FillStatus, Health, Placement, ScrubStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -76,6 +76,12 @@ pub struct VolumeStatus {
     /// The placement rules for its replicas.
     #[serde(default)]
     pub placement: Placement,
+    /// What it was cloned from, if it is a clone or the export of a snapshot.
+    #[serde(default)]
+    pub origin: Option<CloneOrigin>,
+    /// The number of its snapshots.
+    #[serde(default)]
+    pub snapshots: u32,
 }
 
 /// The connections from one machine to a volume.

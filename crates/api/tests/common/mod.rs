@@ -87,6 +87,8 @@ pub(crate) fn volume(name: &str) -> VolumeStatus {
         health: Default::default(),
         scrub: None,
         placement: Default::default(),
+        origin: None,
+        snapshots: 0,
     }
 }
 
@@ -256,6 +258,8 @@ impl NodeApi for Fake {
         self.say(format!("preview drain {node}"), MovePlan::default())
     }
 }
+
+impl holdfast_api::SnapshotApi for Fake {}
 
 impl DiskApi for Fake {
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {

@@ -280,6 +280,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 near: None,
                 encrypted: args.encrypted,
                 allow_degraded: false,
+                source: None,
             };
             changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
         }

@@ -92,6 +92,7 @@ impl NodeClients {
                 near: None,
                 encrypted: false,
                 allow_degraded: false,
+                source: None,
             };
             match client.create_volume(&create).await {
                 Ok(changed) => return Ok((changed.volume, true)),

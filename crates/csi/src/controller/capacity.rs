@@ -91,6 +91,8 @@ mod tests {
             capacity_bytes: free,
             replicas: 0,
             draining: false,
+            snapshot_bytes: None,
+            space_warning: None,
             backend: None,
             free_bytes: Some(1),
             available_bytes: Some(free),

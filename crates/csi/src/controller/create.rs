@@ -103,6 +103,7 @@ impl VolumeRequest {
             near: request.accessibility_requirements.as_ref().and_then(topology::preferred),
             encrypted: false,
             allow_degraded: true,
+            source: None,
         };
         Ok(Self { create, size, parameters })
     }

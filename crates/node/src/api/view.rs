@@ -248,6 +248,8 @@ impl ClusterView {
             },
             limits: Some(self.limits(disk.id)),
             draining: self.catalogue.is_draining(disk.id),
+            snapshot_bytes: None,
+            space_warning: None,
         }
     }
 
@@ -351,6 +353,8 @@ impl ClusterView {
             notes: Vec::new(),
             scrub: None,
             placement: self.placement(volume),
+            origin: None,
+            snapshots: 0,
         }
     }
 

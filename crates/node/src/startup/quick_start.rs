@@ -56,6 +56,7 @@ pub(crate) async fn start(
             near: None,
             encrypted: false,
             allow_degraded: false,
+            source: None,
         };
         api::volumes::create(member, create).await.map_err(failed)?;
     }

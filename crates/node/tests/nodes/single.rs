@@ -29,6 +29,7 @@ fn create(name: &str, size_bytes: u64) -> CreateVolume {
         near: None,
         encrypted: false,
         allow_degraded: false,
+        source: None,
     }
 }
 

@@ -62,6 +62,7 @@ async fn a_volume_on_three_nodes() {
         near: None,
         encrypted: false,
         allow_degraded: false,
+        source: None,
     };
     let made = nodes[2].client.create_volume(&create).await.unwrap();
     assert_eq!((made.notice, made.volume.replicas.len()), (None, 3));
@@ -137,6 +138,7 @@ async fn a_replica_that_is_created_after_its_volume_has_grown_counts() {
             near: None,
             encrypted: false,
             allow_degraded: false,
+            source: None,
         };
         here.create_volume(&create).await.unwrap();
     }
@@ -188,6 +190,7 @@ async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
         near: None,
         encrypted: false,
         allow_degraded: false,
+        source: None,
     };
     let made = nodes[0].client.create_volume(&create).await.unwrap().volume;
     let home = made.replicas[0].node.clone();

@@ -173,6 +173,8 @@ fn shown(volume: &Volume) -> VolumeStatus {
         health: Default::default(),
         scrub: None,
         placement: Default::default(),
+        origin: None,
+        snapshots: 0,
     }
 }
 
@@ -451,6 +453,8 @@ impl NodeApi for Daemon {
         answer(Ok(MovePlan::default()))
     }
 }
+
+impl holdfast_api::SnapshotApi for Daemon {}
 
 impl DiskApi for Daemon {
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
