@@ -17,8 +17,10 @@ impl FeatureLevel {
     pub const V2: Self = Self(2);
     /// Release 0.3: disk drains, moves within a node, and readers. It is the first stored level.
     pub const V3: Self = Self(3);
+    /// Release 0.4: snapshots and clones.
+    pub const V4: Self = Self(4);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::V3;
+    pub const NEWEST: Self = Self::V4;
 
     /// The level with this number, which this release need not support.
     #[must_use]
