@@ -20,6 +20,32 @@ const LEAVE_MAX: Duration = Duration::from_secs(5);
 /// A shard grants leases to at most this many other nodes, so a larger cluster could not serve reads.
 const NODES_MAX: usize = 256;
 
+/// The longest time for which a new address is held back; see [`await_engines_if_moved`].
+const ENGINES_MAX: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Lets the engines of a node that has restarted at a new address start before it is registered.
+///
+/// The other nodes renew their leases as soon as they learn the address. A restarted replica does
+/// not know whose engine it last served, so its next engine must wait out every lease granted
+/// before the fence (ADR 0013). This order only avoids that wait; either order is safe.
+pub(crate) async fn await_engines_if_moved(cluster: &Cluster) {
+    let (me, catalogue) = (cluster.me.id, cluster.catalogue());
+    if catalogue.node(me).is_none_or(|held| held.peer == cluster.me.peer) {
+        return;
+    }
+    let here = catalogue.volumes_on(me).filter(|it| it.attached.is_some_and(|at| at.node == me));
+    let mut waiting: Vec<_> = here.map(|volume| volume.id).collect();
+    let started = async {
+        while !waiting.is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Ok(status) = cluster.shard.status_of(waiting.clone()).await else { return };
+            waiting.retain(|id| status.volumes.iter().all(|engine| engine.volume != *id));
+        }
+    };
+    let _ = tokio::time::timeout(ENGINES_MAX, started).await;
+}
+
 /// Brings the entries up to date. Whether all are; what cannot be asked now is tried again.
 ///
 /// # Errors

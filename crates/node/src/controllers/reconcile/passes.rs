@@ -7,7 +7,7 @@ use crate::{
     cluster::work::Work,
     controllers::{
         changes::{ChangeTracker, Pass},
-        registration::{declare_tags, register},
+        registration::{await_engines_if_moved, declare_tags, register},
     },
 };
 use holdfast_engine::runtime::ShardStatus;
@@ -30,6 +30,7 @@ impl Reconciler {
     /// # Errors
     /// The node cannot be part of the cluster (any more).
     pub(crate) async fn run(mut self) -> Result<(), NodeError> {
+        await_engines_if_moved(&self.cluster).await;
         let mut catalogues = self.cluster.meta.catalogue();
         let mut shard_changes = self.cluster.shard.changes();
         let (mut tracker, mut disks) = (ChangeTracker::default(), Vec::new());
