@@ -7,6 +7,8 @@ metadata:
   name: postgresql
 spec:
   selector: {app.kubernetes.io/name: postgresql}
+  # There is no other pod to prefer, and after a failover the probes pass about 2 s later than PostgreSQL is ready.
+  publishNotReadyAddresses: true
   ports:
     - {name: postgresql, port: 5432}
 ---

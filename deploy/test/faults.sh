@@ -87,6 +87,8 @@ lose_victim() {
     local began
     await_health
     steer_to "$refuge"
+    # Kubelets report every 10 s, and the steps before would always end at the same point of that period.
+    if is_measurement; then sleep $((RANDOM % 10)); fi
     undo=$2 began=$SECONDS
     to_victim "$1"
     eventually has_failed_over

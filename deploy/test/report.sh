@@ -4,11 +4,14 @@
 # record SUBJECT EVENT SECONDS ACKNOWLEDGED FOUND
 record() { printf '| %s | %s | %s | %s | %s |\n' "$@" | tee -a "$scratch/results"; }
 
+# Whether a step is repeated.
+is_measurement() { [ -n "$(printf '%s\n' "${steps[@]}" | sort | uniq -d)" ]; }
+
 print_results() {
     [ -s "$scratch/results" ] || return 0
     printf '%s\n' '' '| Subject | After | Pause, s | Acknowledged | Found |' '|---|---|--:|--:|--:|'
     cat "$scratch/results"
-    [ -n "$(printf '%s\n' "${steps[@]}" | sort | uniq -d)" ] || return 0
+    is_measurement || return 0
     printf '%s\n' '' '| Subject | After | Median, s | Runs, s |' '|---|---|--:|---|'
     LC_ALL=C sort -t'|' -k2,3 -k4,4n "$scratch/results" | LC_ALL=C awk -F'|' '
         function flush() { if (n > 1) printf "|%s| %.1f |%s|\n", key, (run[int((n + 1) / 2)] + run[int(n / 2) + 1]) / 2, runs }
