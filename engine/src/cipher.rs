@@ -34,7 +34,11 @@ const WORKING_KEYS_MAX: usize = 16;
 
 /// The key of one volume. Its bytes are wiped when the last clone is dropped.
 #[derive(Clone, PartialEq, Eq)]
-pub struct VolumeKey(Arc<Zeroizing<[u8; KEY_BYTES]>>);
+pub struct VolumeKey {
+    bytes: Arc<Zeroizing<[u8; KEY_BYTES]>>,
+    /// The volume whose id the working keys are derived from, if it is not the one that is served.
+    owner: Option<VolumeId>,
+}
 
 impl VolumeKey {
     /// A copy of these bytes, which are the caller's to wipe.
@@ -42,11 +46,18 @@ impl VolumeKey {
     pub fn new(bytes: &[u8; KEY_BYTES]) -> Self {
         let mut key = Arc::new(Zeroizing::new([0; KEY_BYTES]));
         Arc::make_mut(&mut key).copy_from_slice(bytes);
-        Self(key)
+        Self { bytes: key, owner: None }
+    }
+
+    /// Binds the key to the volume that first had it. A clone needs this to decrypt the blocks that
+    /// it inherits. The engines' salts keep the working keys of related volumes apart.
+    #[must_use]
+    pub fn owned_by(self, owner: VolumeId) -> Self {
+        Self { owner: Some(owner), ..self }
     }
 
     fn derive(&self, parts: &[&[u8]]) -> hmac::Tag {
-        let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.0[..]));
+        let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.bytes[..]));
         parts.iter().for_each(|part| mac.update(part));
         mac.sign()
     }
@@ -108,6 +119,7 @@ impl Cipher {
     #[must_use]
     pub fn new(key: VolumeKey, volume: VolumeId, salt: Salt) -> Self {
         let salt = if active(Mutant::SaltRepeated) { Salt([1; SALT_BYTES]) } else { salt };
+        let volume = key.owner.unwrap_or(volume);
         Self { key, volume, salt, count: 0, working: Box::default(), oldest: 0 }
     }
 

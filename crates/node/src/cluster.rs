@@ -3,10 +3,12 @@
 pub(crate) mod events;
 mod queries;
 mod reports;
+mod snapshot_queries;
 pub(crate) mod work;
 
 pub(crate) use queries::REPORT_MAX;
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
+pub(crate) use snapshot_queries::SnapshotCallError;
 
 use crate::peer::{PeerHandler, PeerPool};
 use events::EventLog;

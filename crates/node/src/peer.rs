@@ -9,6 +9,7 @@ mod listener;
 mod pool;
 mod query;
 mod records;
+mod snapshot_query;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ pub(crate) use query::{
     SlotChecksums, SurvivingState, UsageReport,
 };
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
+pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
 
 use holdfast_link::gate::PeerGate;
 use holdfast_meta::{FeatureLevel, MetaGroup};

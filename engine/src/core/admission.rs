@@ -43,7 +43,7 @@ impl Admission<'_> {
             return false;
         }
         self.requests.timeout_timer.note_wait(&request.context);
-        let at_once = self.state.serves() && self.requests.ops.len() < OPS_MAX;
+        let at_once = self.is_open() && self.requests.ops.len() < OPS_MAX;
         match self.requests.sessions.offer(id, request, at_once) {
             AdmissionDecision::Starts(request) => {
                 self.start(id, request);
@@ -59,7 +59,7 @@ impl Admission<'_> {
 
     /// Starts queued requests, round-robin across sessions, up to `OPS_MAX` in flight.
     pub(super) fn start_waiting(&mut self) {
-        if !self.state.serves() {
+        if !self.is_open() {
             return;
         }
         while self.requests.ops.len() < OPS_MAX
@@ -67,6 +67,11 @@ impl Admission<'_> {
         {
             self.start(id, request);
         }
+    }
+
+    /// Returns whether requests may start.
+    pub(super) fn is_open(&self) -> bool {
+        self.state.serves() && !self.requests.barrier.holds_requests
     }
 
     /// Validates a request and starts it.

@@ -74,6 +74,9 @@ impl EngineCore {
             EngineEvent::Resize { blocks } => {
                 self.log.resize(blocks, self.state.serves(), &mut self.out)
             }
+            EngineEvent::Snapshot { tag, epoch, action } => {
+                self.snapshot_sequencer().call(tag, epoch, action)
+            }
             EngineEvent::SessionClosed { session } => self.responder().session_closed(session),
             EngineEvent::MemberUp { member } => self.fencer().member_up(member),
             EngineEvent::MemberDown { member } => {
@@ -101,6 +104,10 @@ impl EngineCore {
         self.reader().retry_stalled();
         self.sequence();
         self.sequencer().sequence_size();
+        if self.snapshot_sequencer().advance() {
+            self.admission().start_waiting();
+            self.sequence();
+        }
         self.send();
         self.catch_up_driver().drive_catch_up();
         self.recovery().begin_to_serve();

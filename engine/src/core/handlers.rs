@@ -8,7 +8,7 @@
 use super::{Admission, EngineCore, LogSender, ReadHandler, Responder};
 use super::{
     catchup::CatchUpDriver, encrypted::VersionPoller, fencing::Fencer, io_timeout::IoTimeout,
-    recovery::LogRecovery,
+    recovery::LogRecovery, snapshots::SnapshotSequencer,
 };
 use super::{replicate::Committer, sets::SetChanger, space::SpaceReserver, write::Sequencer};
 
@@ -39,8 +39,9 @@ impl EngineCore {
     }
 
     pub(super) fn admission(&mut self) -> Admission<'_> {
-        let Self { volume, state, time, log, members, set, encryption: secrecy, requests, out } =
-            self;
+        let Self {
+            volume, state, time, log, members, set, encryption: secrecy, requests, out, ..
+        } = self;
         Admission { volume, state, time, log, members, set, encryption: secrecy, requests, out }
     }
 
@@ -48,6 +49,11 @@ impl EngineCore {
         let Self { volume, state, set, log, members, encryption: secrecy, requests, out, .. } =
             self;
         Sequencer { volume, state, set, log, members, encryption: secrecy, requests, out }
+    }
+
+    pub(super) fn snapshot_sequencer(&mut self) -> SnapshotSequencer<'_> {
+        let Self { volume, state, time, set, members, log, requests, snapshots, out, .. } = self;
+        SnapshotSequencer { volume, state, time, set, members, log, requests, snapshots, out }
     }
 
     pub(super) fn sender(&mut self) -> LogSender<'_> {

@@ -4,7 +4,7 @@
 use super::window::{LogWindow, payload_bytes};
 use super::{CommandBuffer, EngineCommand, epoch_history::EpochHistory, size::SizeTracker};
 use holdfast_types::{Epoch, Lsn};
-use holdfast_wire::{Promise, Record, RecordOp};
+use holdfast_wire::{Promise, Record, RecordOp, snapshot::SnapshotOp};
 
 /// The maximum number of uncommitted records per volume. It bounds what is left in doubt if the
 /// quorum is lost.
@@ -22,8 +22,10 @@ pub(super) struct Log {
     window: LogWindow,
     commit: Lsn,
     uncommitted_bytes: usize,
-    /// Records of discards that this engine has committed.
+    /// The discard and revert records that this engine has committed. Both deallocate blocks.
     discards: u64,
+    /// The last snapshot record that this engine has committed.
+    last_snapshot: Lsn,
     epoch_history: EpochHistory,
     size: SizeTracker,
 }
@@ -36,6 +38,7 @@ impl Log {
             commit: Lsn::ZERO,
             uncommitted_bytes: 0,
             discards: 0,
+            last_snapshot: Lsn::ZERO,
             epoch_history: EpochHistory::default(),
             size: SizeTracker::of(blocks),
         }
@@ -63,6 +66,10 @@ impl Log {
 
     pub(super) fn discards(&self) -> u64 {
         self.discards
+    }
+
+    pub(super) fn last_snapshot(&self) -> Lsn {
+        self.last_snapshot
     }
 
     /// Returns whether every sequenced record is committed.
@@ -122,7 +129,13 @@ impl Log {
         let from = self.commit.next().max(self.epoch_history.epoch_start());
         for record in self.window.between(from, held) {
             self.uncommitted_bytes -= payload_bytes(record);
-            self.discards += u64::from(matches!(record.op, RecordOp::Discard { .. }));
+            self.discards += u64::from(matches!(
+                record.op,
+                RecordOp::Discard { .. } | RecordOp::Snapshot(SnapshotOp::Revert { .. })
+            ));
+            if let RecordOp::Snapshot(_) = record.op {
+                self.last_snapshot = record.lsn;
+            }
         }
         self.commit = held;
         from

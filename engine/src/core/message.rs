@@ -1,10 +1,11 @@
 //! The engine's interface: its configuration, the events it consumes and the commands it emits.
 
 use super::{MemberId, MemberSet, MembershipUpdate, OpTag, ReplicaTarget, StopReason};
+use super::{SnapshotAction, SnapshotError, SnapshotPoint};
 use crate::cipher::{Encryption, Salt};
 use holdfast_block::{BlockError, Reply, Request, SessionId};
 use holdfast_io::BufPool;
-use holdfast_replica::{Extents, ReadError, ReadSegments};
+use holdfast_replica::{Extents, ReadError, ReadSegments, Tag};
 use holdfast_types::{BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, VolumeId};
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Ack, Append, Credits, Fence, Promise, Refusal, StreamSession, Truncate};
@@ -195,6 +196,15 @@ pub enum EngineEvent {
         /// Blocks wanted.
         blocks: u64,
     },
+    /// Requests a snapshot operation. Answered by [`EngineCommand::SnapshotDone`].
+    Snapshot {
+        /// The tag that the answer must carry.
+        tag: Tag,
+        /// The epoch that the request is meant for. An engine of another epoch refuses it.
+        epoch: Epoch,
+        /// The operation.
+        action: SnapshotAction,
+    },
     /// A member's stream is open. This event is not needed for a member that refused but stayed
     /// connected, which the engine retries by itself.
     MemberUp {
@@ -369,6 +379,13 @@ pub enum EngineCommand {
     Resized {
         /// The new size in blocks.
         blocks: u64,
+    },
+    /// Answer to [`EngineEvent::Snapshot`].
+    SnapshotDone {
+        /// The tag of the request.
+        tag: Tag,
+        /// The position of the committed record, or the reason for the failure.
+        result: Result<SnapshotPoint, SnapshotError>,
     },
     /// Answer a client.
     Reply {

@@ -23,8 +23,8 @@
 //!
 //! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
 //! resynchronizes members that fell behind. `sets` removes members from the replica set and adds
-//! them back, `roster` tracks new and dropped replicas, and `size` grows the volume. `encrypted`
-//! holds the logic specific to encrypted volumes.
+//! them back, `roster` tracks new and dropped replicas, and `size` grows the volume. `snapshots`
+//! sequences snapshot records, and `encrypted` holds the logic specific to encrypted volumes.
 //!
 //! All state is in the fields of [`EngineCore`]. An operation on several fields is a method of a
 //! handler, a struct that borrows only the fields it needs (`handlers`). A handler never calls back
@@ -64,6 +64,8 @@ mod responder;
 mod sessions;
 mod sets;
 mod size;
+mod snapshot_action;
+mod snapshots;
 mod space;
 mod split;
 mod state;
@@ -91,6 +93,7 @@ pub use quorum::{MEMBERS_MAX, MemberSet, Quorums};
 pub use read::STATUS_BYTES_MAX;
 pub use replicate::APPEND_BYTES_MAX;
 pub use sessions::{SESSION_BYTES_MAX, SESSION_OPS_MAX, SESSION_QUEUE_MAX};
+pub use snapshot_action::{PAUSE_MS_MAX, SnapshotAction, SnapshotError, SnapshotPoint};
 pub use space::RESERVE_BLOCKS_MAX;
 pub use state::{StateName, StopReason};
 pub use stats::VolumeCounters;
@@ -108,6 +111,7 @@ use replicate::LogSender;
 use requests::Requests;
 use responder::Responder;
 use sets::ReplicaSet;
+use snapshots::{Barrier, Snapshots};
 use state::Lifecycle;
 use std::{fmt, time::Instant};
 use time::Time;
@@ -133,6 +137,7 @@ pub struct EngineCore {
     set: ReplicaSet,
     encryption: EncryptionState,
     requests: Requests,
+    snapshots: Snapshots,
     out: CommandBuffer,
 }
 
@@ -149,6 +154,7 @@ impl EngineCore {
             set: ReplicaSet::new(config.target, config.shrink_after_ms),
             encryption: EncryptionState::new(config.encryption, config.volume, config.salt),
             requests: Requests::default(),
+            snapshots: Snapshots::default(),
             out: CommandBuffer::default(),
         }
     }
@@ -159,6 +165,9 @@ impl EngineCore {
             if let EngineEvent::Request { session, request } = event {
                 let error = self.state.stop_error();
                 self.responder().refuse(session, request.tag, error);
+            } else if let EngineEvent::Snapshot { tag, .. } = event {
+                let result = Err(SnapshotError::Stopped);
+                self.out.push(EngineCommand::SnapshotDone { tag, result });
             }
             return;
         }
@@ -206,6 +215,7 @@ impl EngineCore {
         self.state.stop(&reason);
         let error = self.state.stop_error();
         self.responder().fail_all(error);
+        self.snapshots.fail_all(&mut self.out);
         self.log.close();
         self.out.push(EngineCommand::Stopped { reason });
     }

@@ -1,7 +1,9 @@
 //! The requests in flight. They live in a slab whose entries carry a generation, so that a late
 //! reply to a finished request matches nothing.
 
-use super::{MemberId, MemberSet, encrypted::ExpectedVersions, io_timeout::RequestTimer};
+use super::{
+    MemberId, MemberSet, REQUEST_BYTES_MAX, encrypted::ExpectedVersions, io_timeout::RequestTimer,
+};
 use holdfast_block::{BlockError, Segments, SessionId};
 use holdfast_io::{Buf, BufMut};
 use holdfast_types::{BlockNo, BlockRange, Lsn};
@@ -236,6 +238,20 @@ impl Write {
     /// here.
     pub(super) fn is_repair(&self) -> bool {
         self.len == 0
+    }
+
+    /// Returns whether a snapshot must wait until the write is sequenced, because it would void the
+    /// write's space reservation or split it. It may split a very long discard or write-zeroes,
+    /// which would hold back all other writes for too long.
+    pub(super) fn is_under_way(&self) -> bool {
+        let SpaceReservation { asked, granted, until, .. } = self.reserve;
+        let is_reserved = until > self.next && !asked.union(granted).is_empty();
+        let is_begun = self.last > Lsn::ZERO && self.len <= u64::from(REQUEST_BYTES_MAX);
+        match self.stage {
+            WriteStage::Reserving => true,
+            WriteStage::Ready => is_reserved || is_begun,
+            WriteStage::Parked | WriteStage::Reading | WriteStage::Sequenced => false,
+        }
     }
 
     /// Returns whether the write reads existing data.

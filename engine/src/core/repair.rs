@@ -46,7 +46,7 @@ impl RepairQueue {
 impl Admission<'_> {
     /// Starts a few queued repairs, unless the engine is busy.
     pub(super) fn start_repairs(&mut self) {
-        if !self.state.serves() || self.requests.ops.len() >= super::OPS_MAX / 2 {
+        if !self.is_open() || self.requests.ops.len() >= super::OPS_MAX / 2 {
             return;
         }
         let Some(now) = self.time.now else { return };

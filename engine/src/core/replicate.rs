@@ -131,7 +131,8 @@ impl LogSender<'_> {
 
     /// Sends a separate commit notice if the next append should not be waited for. That applies to
     /// a local member (the notice is a function call), to a member that must apply records before
-    /// it can accept more, while draining, and after a burst of writes has ended.
+    /// it can accept more, while draining, after a snapshot record, and after a burst of writes
+    /// has ended.
     fn send_commit_notice(&mut self, id: MemberId) {
         let (now, last) = (self.time.now, self.log.last());
         let draining = self.state.name() == StateName::Draining;
@@ -143,7 +144,8 @@ impl LogSender<'_> {
             (Some(now), Some(at)) => now.saturating_duration_since(at) >= COMMIT_NOTICE_AFTER,
             _ => true,
         };
-        if waited || draining || member.is_local() || member.next <= last {
+        let has_snapshot = member.commit_sent < self.log.last_snapshot();
+        if waited || draining || has_snapshot || member.is_local() || member.next <= last {
             member.commit_sent = self.log.commit();
             member.commit_sent_at = now;
             self.out.push(EngineCommand::Commit { member: id, lsn: self.log.commit() });

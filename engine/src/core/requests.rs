@@ -2,7 +2,7 @@
 
 use super::ops::{OpId, OpPart, OpTable, WriteBody, WriteStage};
 use super::{
-    CommandBuffer, EngineCommand, conflict::Conflicts, io_timeout::TimeoutTimer,
+    Barrier, CommandBuffer, EngineCommand, conflict::Conflicts, io_timeout::TimeoutTimer,
     repair::RepairQueue,
 };
 use super::{queues::Queues, sessions::SessionQueues, stats::VolumeStats};
@@ -17,12 +17,28 @@ pub(super) struct Requests {
     pub(super) repairs: RepairQueue,
     pub(super) timeout_timer: TimeoutTimer,
     pub(super) stats: VolumeStats,
+    pub(super) barrier: Barrier,
 }
 
 impl Requests {
     /// Returns the number of requests that are started or queued.
     pub(super) fn in_flight(&self) -> usize {
         self.ops.len() + self.sessions.waiting()
+    }
+
+    /// Returns whether a client waits for a reply. Repairs and timed-out writes do not count.
+    pub(super) fn has_client_requests(&self) -> bool {
+        self.sessions.waiting() > 0 || self.ops.iter().any(|(_, op)| !op.answered)
+    }
+
+    /// Returns the position in the ready queue of the next write that may be sequenced.
+    pub(super) fn next_ready(&self) -> Option<usize> {
+        self.queues.ready.iter().position(|id| !self.is_held_back(*id))
+    }
+
+    /// Returns whether a snapshot or a pause keeps a write from being sequenced.
+    pub(super) fn is_held_back(&self, id: OpId) -> bool {
+        self.barrier.holds_writes && self.ops.write(id).is_some_and(|write| !write.is_under_way())
     }
 
     pub(super) fn are_drained(&self) -> bool {

@@ -25,6 +25,10 @@ impl SizeTracker {
         self.committed
     }
 
+    pub(super) fn as_logged(&self) -> u64 {
+        self.logged
+    }
+
     pub(super) fn wanted(&self) -> u64 {
         self.wanted
     }

@@ -102,7 +102,7 @@ impl EngineCore {
         self.log.size().committed()
     }
 
-    /// Records of discards that it has committed.
+    /// Returns the number of discard and revert records that the engine has committed.
     #[must_use]
     pub fn discards(&self) -> u64 {
         self.log.discards()
@@ -141,6 +141,7 @@ impl EngineCore {
             && self.log.all_is_committed()
             && !self.log.size().is_to_grow()
             && self.requests.repairs.is_empty()
+            && self.snapshots.is_idle()
             && !self.set.is_changing()
             && self.set.matches_target(&self.members, all)
     }
@@ -152,6 +153,7 @@ impl EngineCore {
         self.state.name() == StateName::Serving
             && self.log.all_is_committed()
             && self.requests.none_waits()
+            && self.snapshots.is_idle()
             && !self.encryption.is_encrypted()
     }
 }

@@ -102,6 +102,9 @@ impl LogWindow {
 pub(super) fn payload_bytes(record: &Record) -> usize {
     match &record.op {
         RecordOp::Write { range, .. } => range.bytes() as usize,
-        RecordOp::Discard { .. } | RecordOp::EpochStart | RecordOp::Resize { .. } => 0,
+        RecordOp::Discard { .. }
+        | RecordOp::EpochStart
+        | RecordOp::Resize { .. }
+        | RecordOp::Snapshot(_) => 0,
     }
 }

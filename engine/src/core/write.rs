@@ -22,7 +22,7 @@ const SHARE_BLOCKS: u64 = (4 << 20) / BLOCK_BYTES as u64;
 enum SequenceOutcome {
     /// Every record of the write has an LSN.
     Done,
-    /// The write used up its share and moves to the back of the queue.
+    /// The write used up its share, or yields to a snapshot, and moves to the back of the queue.
     Shared,
     /// The write must wait, and blocks the writes behind it.
     Stalled,
@@ -131,12 +131,13 @@ impl Sequencer<'_> {
         if !self.state.serves() || self.set.is_short_of_copies() {
             return None;
         }
-        while let Some(id) = self.requests.queues.ready.front().copied() {
+        while let Some(at) = self.requests.next_ready() {
+            let id = self.requests.queues.ready[at];
             let progress = self.sequence_one(id);
             if let SequenceOutcome::Stalled = progress {
                 return None;
             }
-            self.requests.queues.ready.pop_front();
+            self.requests.queues.ready.remove(at);
             match progress {
                 SequenceOutcome::Shared => self.requests.queues.ready.push_back(id),
                 SequenceOutcome::NeedsReservation(question) => return Some(question),
@@ -163,6 +164,9 @@ impl Sequencer<'_> {
             if write.next == write.end() {
                 self.sequenced(id);
                 return SequenceOutcome::Done;
+            }
+            if self.requests.is_held_back(id) {
+                return SequenceOutcome::Shared;
             }
             let cut = NextRecord::next(write, self.encryption.discard_slots());
             let cost = cut.cost();

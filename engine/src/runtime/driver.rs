@@ -16,7 +16,7 @@ use super::{
     wake::{poll_sockets, yield_to_tasks},
 };
 use crate::{
-    core::MemberId,
+    core::{MemberId, SnapshotError, SnapshotPoint},
     shard::{AttachedVolumeNo, MemberSpec, RunQueue, ShardConfig, ShardCore, TurnEnd, TurnTime},
 };
 use holdfast_io::{BufPool, Clock, Completion};
@@ -34,6 +34,8 @@ use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     task::spawn_local,
 };
+
+type SnapshotResult = Result<SnapshotPoint, SnapshotError>;
 
 /// The shared state of a shard. Its `RefCell`s are never borrowed across an await.
 pub(super) struct ShardState {
@@ -55,6 +57,8 @@ pub(super) struct ShardState {
     pub(super) outgoing: Rc<PendingLinks>,
     /// Control plane calls that a disk store has not answered yet.
     pub(super) calls: RefCell<HashMap<Tag, oneshot::Sender<replica::Event>>>,
+    /// Snapshot operations that an engine has not answered yet.
+    pub(super) snapshot_calls: RefCell<HashMap<Tag, oneshot::Sender<SnapshotResult>>>,
     /// Notified at the end of each turn.
     pub(super) turned: Notify,
     pub(super) stopping: Cell<bool>,
@@ -96,6 +100,7 @@ impl ShardState {
             inbound: ServerSockets::default(),
             outgoing: PendingLinks::new(SEND_QUEUE_BYTES_MAX),
             calls: RefCell::default(),
+            snapshot_calls: RefCell::default(),
             turned: Notify::new(),
             stopping: Cell::new(false),
             changed,

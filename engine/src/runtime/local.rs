@@ -133,7 +133,7 @@ impl Shard {
     }
 
     /// Makes a disk store change a replica, and waits for the result.
-    async fn change(
+    pub(super) async fn change(
         &self,
         call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError>,
     ) -> Result<(), ReplicaError> {
@@ -144,7 +144,7 @@ impl Shard {
     }
 
     /// Calls a disk store and waits for the result.
-    async fn call(
+    pub(super) async fn call(
         &self,
         call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError>,
     ) -> Result<Event, ReplicaError> {

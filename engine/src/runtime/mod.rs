@@ -21,13 +21,15 @@ mod remote;
 mod runtime_io;
 mod sets;
 mod shard;
+mod snapshots;
 mod status;
 mod throttle;
 mod wake;
 
 pub use crate::{
     core::{
-        BOUNDS_US, Histogram, Latencies, REQUEST_BYTES_MAX, StateName, StopReason, VolumeCounters,
+        BOUNDS_US, Histogram, Latencies, PAUSE_MS_MAX, REQUEST_BYTES_MAX, SnapshotAction,
+        SnapshotError, SnapshotPoint, StateName, StopReason, VolumeCounters,
     },
     error::{
         AttachError, DetachError, DiskChangeError, ReplicaError, ResizeError, ShardGone, SpawnError,

@@ -8,7 +8,7 @@ use super::{
     throttle::RebuildThrottle,
 };
 use crate::{
-    core::{EngineCore, MemberId, StopReason},
+    core::{EngineCore, MemberId, SnapshotError, SnapshotPoint, StopReason},
     shard::{AttachedVolumeNo, DiskIndex, MemberSpec, ShardIo, ShardObserver},
 };
 use holdfast_io::{DiskError, IoQueue};
@@ -204,6 +204,13 @@ impl ShardIo for RuntimeIo<'_> {
         if let Some(call) = self.inner.calls.borrow_mut().remove(&tag) {
             // Whoever called may have stopped waiting.
             let _ = call.send(answer);
+        }
+    }
+
+    fn snapshot_done(&mut self, tag: Tag, result: Result<SnapshotPoint, SnapshotError>) {
+        if let Some(call) = self.inner.snapshot_calls.borrow_mut().remove(&tag) {
+            // The caller may have stopped waiting.
+            let _ = call.send(result);
         }
     }
 

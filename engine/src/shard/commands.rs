@@ -39,6 +39,7 @@ pub(super) fn member_of(command: &EngineCommand) -> Option<MemberId> {
         | EngineCommand::Repairing { .. }
         | EngineCommand::Forged { .. }
         | EngineCommand::Resized { .. }
+        | EngineCommand::SnapshotDone { .. }
         | EngineCommand::Reply { .. }
         | EngineCommand::Serving
         | EngineCommand::Stopped { .. } => None,
@@ -90,6 +91,7 @@ impl AttachedVolume {
             | EngineCommand::Repairing { .. }
             | EngineCommand::Forged { .. }
             | EngineCommand::Resized { .. }
+            | EngineCommand::SnapshotDone { .. }
             | EngineCommand::Reply { .. }
             | EngineCommand::Serving
             | EngineCommand::Stopped { .. } => unreachable!("this is for no member"),
@@ -143,6 +145,7 @@ impl AttachedVolume {
             | EngineCommand::Repairing { .. }
             | EngineCommand::Forged { .. }
             | EngineCommand::Resized { .. }
+            | EngineCommand::SnapshotDone { .. }
             | EngineCommand::Reply { .. }
             | EngineCommand::Serving
             | EngineCommand::Stopped { .. } => unreachable!("this is for no member"),
@@ -179,6 +182,7 @@ impl AttachedVolume {
                 self.request_queue.resized(blocks);
                 outlet.resized(no);
             }
+            EngineCommand::SnapshotDone { tag, result } => outlet.snapshot_done(tag, result),
             EngineCommand::Serving => {
                 self.request_queue.resized(self.engine.blocks());
                 outlet.serving(no, &self.engine);

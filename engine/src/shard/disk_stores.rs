@@ -63,9 +63,9 @@ impl AttachedVolumes {
                     granted,
                 });
             }
-            From::VolumeChanged { tag, .. } | From::Digest { tag, .. } => {
-                outlet.call_completed(tag, event)
-            }
+            From::VolumeChanged { tag, .. }
+            | From::Digest { tag, .. }
+            | From::Snapshot { tag, .. } => outlet.call_completed(tag, event),
             From::CreditsGrew => self
                 .at(place)
                 .for_each(|(attached_volume, _)| attached_volume.request_queue.schedule()),

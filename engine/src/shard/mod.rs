@@ -25,6 +25,7 @@ mod request_queue;
 mod run_queue;
 mod sets;
 mod shard_io;
+mod snapshots;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 
 use super::{DiskIndex, ShardCore};
 use crate::error::ReplicaError;
-use holdfast_replica::{DiskStore, DiskStoreError, NewVolume, ReplicaServer, Tag};
+use holdfast_replica::{DiskStore, NewVolume, ReplicaServer, Tag};
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
 use std::sync::Arc;
 
@@ -40,23 +40,23 @@ impl ShardCore {
     }
 
     /// Makes an asynchronous call to a disk store, and returns its tag.
-    fn call(
+    pub(super) fn call(
         &mut self,
         disk: DiskId,
         what: impl FnOnce(&mut DiskStore, &mut ReplicaServer, Tag),
     ) -> Result<Tag, ReplicaError> {
-        let Some(disk_store) = self.disks.by_id(disk) else {
-            return Err(ReplicaError::NoDisk(disk));
-        };
-        if let Some(failure) = disk_store.failure() {
-            return Err(DiskStoreError::Disk(failure.clone()).into());
-        }
-        // Attached volume number zero is never used, so these tags cannot collide with an engine's.
-        self.last_call += 1;
-        let tag = Tag(self.last_call);
+        self.working_disk(disk)?;
+        let tag = self.next_tag();
+        let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
         what(disk_store, &mut self.server, tag);
         self.touch();
         Ok(tag)
+    }
+
+    pub(super) fn next_tag(&mut self) -> Tag {
+        // Attached volume number zero is never used, so these tags cannot collide with an engine's.
+        self.last_call += 1;
+        Tag(self.last_call)
     }
 
     /// Creates an empty replica.

@@ -2,7 +2,9 @@
 //! metadata group, and its observation hooks (`ShardObserver`).
 
 use super::{AttachedVolumeNo, DiskIndex, MemberSpec};
-use crate::core::{EngineCommand, EngineCore, EngineEvent, MemberId, StopReason};
+use crate::core::{
+    EngineCommand, EngineCore, EngineEvent, MemberId, SnapshotError, SnapshotPoint, StopReason,
+};
 use holdfast_io::{DiskError, IoQueue};
 use holdfast_replica::{self as replica, ConnId, DiskStore, PullId, ReadError, Tag};
 use holdfast_types::{BlockNo, Generation, ReplicaId, VolumeId};
@@ -123,6 +125,9 @@ pub trait ShardIo: ShardObserver {
 
     /// Delivers the result of a control plane call to a disk store, identified by its tag.
     fn call_completed(&mut self, tag: Tag, answer: replica::Event);
+
+    /// Delivers the result of [`super::ShardCore::snapshot_action`].
+    fn snapshot_done(&mut self, tag: Tag, result: Result<SnapshotPoint, SnapshotError>);
 
     /// A disk has failed; its replicas are lost to their volumes.
     fn disk_failed(&mut self, place: DiskIndex, error: &DiskError);

@@ -76,6 +76,13 @@ impl ShardIo for Hands {
     fn call_completed(&mut self, tag: Tag, _: replica::Event) {
         self.called.push(tag);
     }
+    fn snapshot_done(
+        &mut self,
+        _: Tag,
+        _: Result<crate::core::SnapshotPoint, crate::core::SnapshotError>,
+    ) {
+    }
+
     fn disk_failed(&mut self, _: DiskIndex, _: &DiskError) {}
     fn read_failed(&mut self, _: DiskIndex, _: VolumeId, _: &ReadError) {}
 }

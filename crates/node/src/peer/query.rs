@@ -4,7 +4,7 @@
 //! The encoding is positional, so a released type never changes: a new field needs a new request.
 //! For the same reason, no type of the management API may appear here.
 
-use super::{AuditRecord, IoCounters, QueryError, RecoveryReport};
+use super::{AuditRecord, IoCounters, QueryError, RecoveryReport, SnapshotQuery, SnapshotResponse};
 use crate::storage::space::SpaceReport;
 use bytes::{Buf, Bytes};
 use holdfast_meta::{FeatureLevel, LabelReport};
@@ -69,6 +69,8 @@ pub(crate) enum PeerQuery {
     ReportOf { volumes: Vec<VolumeId> },
     /// Like [`Self::Space`], but lists only the replicas of these volumes.
     SpaceOf { volumes: Vec<VolumeId> },
+    /// Queries the volume's engine or one of its replicas about snapshots.
+    Snapshot { volume: VolumeId, query: SnapshotQuery },
 }
 
 impl PeerQuery {
@@ -96,6 +98,7 @@ impl PeerQuery {
             | Self::RemoveDisk { .. }
             | Self::ReportOf { .. }
             | Self::SpaceOf { .. } => FeatureLevel::V3,
+            Self::Snapshot { .. } => FeatureLevel::V4,
         }
     }
 }
@@ -139,6 +142,8 @@ pub(crate) enum PeerResponse {
     Audit(Vec<AuditRecord>),
     /// To [`PeerQuery::Clock`]: seconds since 1970.
     Clock(u64),
+    /// To [`PeerQuery::Snapshot`].
+    Snapshot(SnapshotResponse),
 }
 
 /// A replica of a volume that the catalogue does not know.

@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, sync::PoisonError};
 
 /// Why a query fails. The node that asked receives the text.
 #[derive(Debug, thiserror::Error)]
-enum AnswerError {
+pub(super) enum AnswerError {
     #[error("its node does not have the disk that holds it")]
     NoDisk,
     #[error("its disk has failed: {0}")]
@@ -61,6 +61,9 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
         PeerQuery::Release { volume, replica } => release(member, volume, replica).await,
         PeerQuery::Digest { volume, replica, at, from, count } => {
             digest(member, volume, replica, at, from, count).await
+        }
+        PeerQuery::Snapshot { volume, query } => {
+            super::snapshots::answer(member, volume, query).await.map(PeerResponse::Snapshot)
         }
         PeerQuery::Usage { volume } => Ok(PeerResponse::Usage(usage(member, volume))),
         PeerQuery::Events { since_ms } => Ok(PeerResponse::Events(member.events.since(since_ms))),
@@ -295,7 +298,7 @@ fn local_engine(member: &NodeContext, volume: &VolumeStatus) -> EngineReport {
 }
 
 /// The disk that holds this very copy.
-async fn disk_of(
+pub(super) async fn disk_of(
     member: &NodeContext,
     volume: VolumeId,
     replica: ReplicaId,
@@ -345,7 +348,7 @@ async fn digest(
     }
 }
 
-fn slot_checksums(digest: &SlotDigest) -> SlotChecksums {
+pub(super) fn slot_checksums(digest: &SlotDigest) -> SlotChecksums {
     let present = |block: &usize| digest.mask & (1 << block) != 0;
     let crcs = (0..SLOT_BLOCKS).filter(present).map(|block| digest.crcs[block]).collect();
     SlotChecksums { slot: digest.slot, mask: digest.mask, crcs }

@@ -39,6 +39,13 @@ pub(super) struct VersionPolls {
     begun: u64,
 }
 
+impl VersionPolls {
+    /// Ends all polls, so that their late answers are ignored.
+    pub(super) fn cancel_all(&mut self) {
+        self.open.clear();
+    }
+}
+
 struct VersionPoll {
     tag: OpTag,
     /// The waiting read. `wanted` is its block range.

@@ -97,8 +97,13 @@ impl VersionCache {
                 }
             }
             RecordOp::Discard { range } => self.discard(*range),
-            RecordOp::EpochStart | RecordOp::Resize { .. } => {}
+            RecordOp::EpochStart | RecordOp::Resize { .. } | RecordOp::Snapshot(_) => {}
         }
+    }
+
+    /// Forgets every version and every pin.
+    pub(super) fn clear(&mut self) {
+        self.groups.fill(Vec::new());
     }
 
     /// Marks cached blocks as holes. It evicts nothing, because a discard may cover the whole

@@ -11,7 +11,7 @@ use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange,
     mutant::{Mutant, active},
 };
-use holdfast_wire::{BlockAuth, BlockAuths, Record};
+use holdfast_wire::{BlockAuth, BlockAuths, Record, RecordOp, snapshot::SnapshotOp};
 
 impl EncryptionState {
     /// Returns the ciphertext and authentication metadata of a write's next record, whose plaintext
@@ -57,8 +57,14 @@ impl EncryptionState {
 
     /// Updates the version cache for newly committed records.
     pub(in crate::core) fn committed<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
-        if let Self::Keyed(keyed) = self {
-            records.for_each(|record| keyed.version_cache.note(record));
+        let Self::Keyed(keyed) = self else { return };
+        for record in records {
+            if let RecordOp::Snapshot(SnapshotOp::Revert { .. }) = record.op {
+                // No read is in flight, but the poll of an aborted one could still cache versions.
+                keyed.polls.cancel_all();
+                keyed.version_cache.clear();
+            }
+            keyed.version_cache.note(record);
         }
     }
 }

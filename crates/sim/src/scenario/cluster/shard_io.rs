@@ -305,6 +305,13 @@ impl ShardIo for SimShardIo<'_> {
     }
 
     /// Seen as the disk store said it.
+    fn snapshot_done(
+        &mut self,
+        _: Tag,
+        _: Result<holdfast_engine::core::SnapshotPoint, holdfast_engine::core::SnapshotError>,
+    ) {
+    }
+
     fn disk_failed(&mut self, _place: DiskIndex, _error: &DiskError) {}
 
     fn read_failed(&mut self, _place: DiskIndex, _volume: VolumeId, _error: &ReadError) {}

@@ -1,0 +1,176 @@
+//! Snapshot operations on the engines and replicas of any node, this one included.
+
+use super::Cluster;
+use crate::peer::{PeerQuery, PeerResponse, QueryError, SnapshotQuery, SnapshotResponse};
+use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
+use holdfast_meta::Volume;
+use holdfast_types::{Epoch, NodeId, ReplicaId, VolumeId};
+use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
+use std::time::Duration;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+/// The timeout for a query that reads no disk. Below this bound, a silent node fails at once.
+const LOOKUP_MAX: Duration = super::REPORT_MAX;
+/// The timeout for a request that waits until the snapshot is applied, and then reads its map.
+const REQUEST_MAX: Duration = Duration::from_secs(60);
+/// How long a data file is given to grow before a snapshot is refused for lack of space.
+const GROWTH_MAX: Duration = Duration::from_secs(2);
+/// The interval at which a growing data file is checked.
+const GROWTH_POLL: Duration = Duration::from_millis(20);
+
+/// Why a snapshot operation on a node failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SnapshotCallError {
+    /// The outcome is unknown.
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    #[error(transparent)]
+    Engine(#[from] SnapshotError),
+    #[error("the replica does not have the snapshot")]
+    NoSnapshot,
+    #[error("block {0} of the snapshot does not match its checksum")]
+    Corrupt(u64),
+}
+
+impl Cluster {
+    /// Sends a query about a volume's snapshots to a node.
+    pub(crate) async fn snapshot_query(
+        &self,
+        node: NodeId,
+        volume: VolumeId,
+        query: SnapshotQuery,
+        within: Duration,
+    ) -> Result<SnapshotResponse, SnapshotCallError> {
+        let asked = self.query(node, PeerQuery::Snapshot { volume, query }, within);
+        // A query to this node has no timeout of its own, and an engine may lack a quorum.
+        let timed_out = QueryError::TimedOut { within_ms: within.as_millis() };
+        match tokio::time::timeout(within, asked).await.map_err(|_| timed_out)?? {
+            PeerResponse::Snapshot(SnapshotResponse::NoSnapshot) => {
+                Err(SnapshotCallError::NoSnapshot)
+            }
+            PeerResponse::Snapshot(SnapshotResponse::Corrupt(block)) => {
+                Err(SnapshotCallError::Corrupt(block))
+            }
+            PeerResponse::Snapshot(response) => Ok(response),
+            _ => Err(QueryError::Unexpected.into()),
+        }
+    }
+
+    /// Has the engine of `epoch` on `node` perform an operation, and waits for its commit. After a
+    /// timeout, the engine may still perform it.
+    pub(crate) async fn snapshot_action(
+        &self,
+        node: NodeId,
+        volume: VolumeId,
+        epoch: Epoch,
+        action: SnapshotAction,
+        within: Duration,
+    ) -> Result<SnapshotPoint, SnapshotCallError> {
+        let query = SnapshotQuery::Action { epoch, action };
+        match self.snapshot_query(node, volume, query, within).await? {
+            SnapshotResponse::Action(result) => Ok(result?),
+            _ => Err(QueryError::Unexpected.into()),
+        }
+    }
+
+    /// Lists the snapshots of one replica by LSN.
+    pub(crate) async fn replica_snapshots(
+        &self,
+        node: NodeId,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Result<Vec<SnapshotReport>, SnapshotCallError> {
+        let query = SnapshotQuery::List { replica };
+        match self.snapshot_query(node, volume, query, LOOKUP_MAX).await? {
+            SnapshotResponse::List(snapshots) => Ok(snapshots),
+            _ => Err(QueryError::Unexpected.into()),
+        }
+    }
+
+    /// Sends a request to one replica.
+    pub(crate) async fn snapshot_request(
+        &self,
+        node: NodeId,
+        volume: VolumeId,
+        replica: ReplicaId,
+        request: SnapshotRequest,
+    ) -> Result<SnapshotReply, SnapshotCallError> {
+        let query = SnapshotQuery::Request { replica, request };
+        match self.snapshot_query(node, volume, query, REQUEST_MAX).await? {
+            SnapshotResponse::Reply(reply) => Ok(reply),
+            _ => Err(QueryError::Unexpected.into()),
+        }
+    }
+
+    /// Sends a request to each voter in turn until one replies, or returns the last error. The local
+    /// replica is first, and those on silent nodes are last.
+    pub(crate) async fn snapshot_request_any(
+        &self,
+        volume: &Volume,
+        request: &SnapshotRequest,
+    ) -> Result<SnapshotReply, SnapshotCallError> {
+        let mut members = Vec::new();
+        for member in volume.set.members.iter() {
+            let order = (member.node != self.me.id, self.silent_ms(member.node).await);
+            members.push((order, member.node, member.replica));
+        }
+        members.sort_unstable();
+        let mut result = Err(SnapshotCallError::NoSnapshot);
+        for (_, node, replica) in members {
+            result = self.snapshot_request(node, volume.id, replica, request.clone()).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Returns whether a commit quorum of the volume's replicas can store a create or a revert. It
+    /// fails if too few replicas answer to form a quorum.
+    pub(crate) async fn quorum_has_room_for_snapshot(
+        &self,
+        volume: &Volume,
+    ) -> Result<bool, SnapshotCallError> {
+        let ask = |member: &holdfast_meta::ReplicaMember| {
+            self.clone().replica_has_room(member.node, volume.id, member.replica)
+        };
+        let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
+        let quorum = asked.len() / 2 + 1;
+        let (mut with_room, mut answered, mut error) = (0, 0, QueryError::ShuttingDown.into());
+        while let Some(Ok(answer)) = asked.join_next().await {
+            match answer {
+                Ok(has_room) => {
+                    answered += 1;
+                    with_room += usize::from(has_room);
+                }
+                Err(cause) => error = cause,
+            }
+            if with_room >= quorum {
+                return Ok(true);
+            }
+        }
+        if answered >= quorum { Ok(false) } else { Err(error) }
+    }
+
+    async fn replica_has_room(
+        self,
+        node: NodeId,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Result<bool, SnapshotCallError> {
+        let deadline = Instant::now() + GROWTH_MAX;
+        loop {
+            let query = SnapshotQuery::HasRoom { replica };
+            match self.snapshot_query(node, volume, query, LOOKUP_MAX).await? {
+                SnapshotResponse::HasRoom(false) if Instant::now() < deadline => {
+                    sleep(GROWTH_POLL).await;
+                }
+                SnapshotResponse::HasRoom(has_room) => return Ok(has_room),
+                _ => return Err(QueryError::Unexpected.into()),
+            }
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Answers queries about snapshots from this node's engines and replicas.
+
+use super::reports::{AnswerError, disk_of, slot_checksums};
+use crate::{
+    context::NodeContext,
+    peer::{SnapshotQuery, SnapshotResponse},
+};
+use holdfast_engine::scrub::DIGEST_SLOTS;
+use holdfast_replica::ReadError;
+use holdfast_types::VolumeId;
+use holdfast_wire::Refusal;
+
+pub(super) async fn answer(
+    member: &NodeContext,
+    volume: VolumeId,
+    query: SnapshotQuery,
+) -> Result<SnapshotResponse, AnswerError> {
+    let shard = &member.shard;
+    let disk = async |replica| disk_of(member, volume, replica).await.map(|held| held.disk);
+    let read = match query {
+        SnapshotQuery::Action { epoch, action } => {
+            Ok(SnapshotResponse::Action(shard.snapshot_action(volume, epoch, action).await))
+        }
+        SnapshotQuery::List { replica } => {
+            Ok(SnapshotResponse::List(shard.snapshots(disk(replica).await?, volume).await?))
+        }
+        SnapshotQuery::HasRoom { replica } => {
+            let has_room = shard.has_room_for_snapshot(disk(replica).await?, volume).await?;
+            Ok(SnapshotResponse::HasRoom(has_room))
+        }
+        SnapshotQuery::Request { replica, request } => {
+            let reply = shard.snapshot_request(disk(replica).await?, volume, request).await?;
+            reply.map(SnapshotResponse::Reply)
+        }
+        SnapshotQuery::Digest { replica, snapshot, above, from, count } => {
+            let (disk, count) = (disk(replica).await?, count.min(DIGEST_SLOTS));
+            let slots = shard.digest_snapshot(disk, volume, (snapshot, above), from, count).await?;
+            slots.map(|slots| SnapshotResponse::Digest(slots.iter().map(slot_checksums).collect()))
+        }
+    };
+    match read {
+        Err(ReadError::Refused(Refusal::NoSnapshot)) => Ok(SnapshotResponse::NoSnapshot),
+        Err(ReadError::Corrupt { block }) => Ok(SnapshotResponse::Corrupt(block)),
+        read => Ok(read?),
+    }
+}

@@ -1,0 +1,145 @@
+//! Snapshot and clone operations for other threads.
+
+use super::{
+    ReplicaError, Shard, ShardGone, ShardHandle, SnapshotAction, SnapshotError, SnapshotPoint,
+};
+use holdfast_replica::{Event, NewVolume, ReadError, SlotDigest};
+use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
+use tokio::sync::oneshot;
+
+impl ShardHandle {
+    /// Has the volume's engine perform a snapshot operation, if the engine has `epoch`. Returns
+    /// once the operation's record is committed, which takes as long as a quorum is missing. An
+    /// operation continues when its caller stops waiting.
+    pub async fn snapshot_action(
+        &self,
+        volume: VolumeId,
+        epoch: Epoch,
+        action: SnapshotAction,
+    ) -> Result<SnapshotPoint, SnapshotError> {
+        let done = self.run(move |shard| shard.snapshot_action(volume, epoch, action));
+        done.await.unwrap_or(Err(SnapshotError::Stopped))
+    }
+
+    /// Lists a replica's snapshots by LSN ([`holdfast_replica::DiskStore::snapshots`]).
+    pub async fn snapshots(
+        &self,
+        disk: DiskId,
+        volume: VolumeId,
+    ) -> Result<Vec<SnapshotReport>, ReplicaError> {
+        self.run(move |shard| async move {
+            Ok(shard.inner.core.borrow().working_disk(disk)?.snapshots(volume))
+        })
+        .await?
+    }
+
+    /// Returns whether a replica can store a create or a revert
+    /// ([`holdfast_replica::DiskStore::has_room_for_snapshot`]).
+    pub async fn has_room_for_snapshot(
+        &self,
+        disk: DiskId,
+        volume: VolumeId,
+    ) -> Result<bool, ReplicaError> {
+        self.run(move |shard| async move {
+            shard.inner.core.borrow_mut().has_room_for_snapshot(disk, volume)
+        })
+        .await?
+    }
+
+    /// Asks a replica about its snapshots ([`holdfast_replica::DiskStore::snapshot_request`]).
+    pub async fn snapshot_request(
+        &self,
+        disk: DiskId,
+        volume: VolumeId,
+        request: SnapshotRequest,
+    ) -> Result<Result<SnapshotReply, ReadError>, ReplicaError> {
+        self.run(move |shard| async move {
+            match shard.call(|core| core.snapshot_request(disk, volume, request)).await? {
+                Event::Snapshot { result, .. } => Ok(result),
+                _ => unreachable!("a snapshot request is answered by a snapshot event"),
+            }
+        })
+        .await?
+    }
+
+    /// Returns digests of a snapshot's slots that are newer than an LSN, read back from the disk
+    /// ([`holdfast_replica::DiskStore::digest_snapshot`]).
+    pub async fn digest_snapshot(
+        &self,
+        disk: DiskId,
+        volume: VolumeId,
+        snapshot_above: (SnapshotId, Lsn),
+        from: SlotNo,
+        count: u64,
+    ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
+        self.run(move |shard| async move {
+            let call =
+                shard.call(|core| core.digest_snapshot(disk, volume, snapshot_above, from, count));
+            match call.await? {
+                Event::Digest { result, .. } => Ok(result),
+                _ => unreachable!("a digest request is answered by a digest event"),
+            }
+        })
+        .await?
+    }
+
+    /// Creates a replica that starts from a snapshot on the same disk
+    /// ([`holdfast_replica::DiskStore::create_clone`]). Durable on return.
+    pub async fn create_clone(
+        &self,
+        disk: DiskId,
+        new: NewVolume,
+        origin: SnapshotId,
+        read_only: bool,
+    ) -> Result<(), ReplicaError> {
+        self.run(move |shard| async move {
+            shard.change(|core| core.create_clone(disk, &new, origin, read_only)).await
+        })
+        .await?
+    }
+
+    /// Lists the snapshots that each disk keeps only as the origin of clones
+    /// ([`holdfast_replica::DiskStore::origins`]).
+    pub async fn origins(&self) -> Result<Vec<(DiskId, SnapshotId)>, ShardGone> {
+        self.run(|shard| async move {
+            let mut origins = Vec::new();
+            for (_, disk_store) in shard.inner.core.borrow().disk_stores() {
+                let disk = disk_store.disk_id();
+                origins.extend(disk_store.origins().into_iter().map(|origin| (disk, origin)));
+            }
+            origins
+        })
+        .await
+    }
+
+    /// Lets a disk merge one of its [`Self::origins`]. This affects only how data is shared.
+    pub async fn release_origin(&self, disk: DiskId, origin: SnapshotId) -> Result<(), ShardGone> {
+        self.run(move |shard| async move {
+            shard.inner.core.borrow_mut().release_origin(disk, origin);
+        })
+        .await
+    }
+}
+
+impl Shard {
+    async fn snapshot_action(
+        self,
+        volume: VolumeId,
+        epoch: Epoch,
+        action: SnapshotAction,
+    ) -> Result<SnapshotPoint, SnapshotError> {
+        let inner = &self.inner;
+        let attached = inner.attached(volume).ok_or(SnapshotError::NoEngine)?;
+        let tag = inner.core.borrow_mut().snapshot_action(volume, epoch, action)?;
+        let (done, answer) = oneshot::channel();
+        inner.snapshot_calls.borrow_mut().insert(tag, done);
+        let result = tokio::select! {
+            biased;
+            Ok(result) = answer => result,
+            () = attached.stopped() => Err(SnapshotError::Stopped),
+        };
+        inner.snapshot_calls.borrow_mut().remove(&tag);
+        result
+    }
+}
