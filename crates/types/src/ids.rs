@@ -73,6 +73,10 @@ id! {
     HistoryId
 }
 id! {
+    /// A snapshot. Its id is logged at most once, so it names the same content on every disk.
+    SnapshotId
+}
+id! {
     /// A node. Lives with the node's data.
     NodeId
 }

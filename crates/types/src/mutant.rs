@@ -152,6 +152,18 @@ pub enum Mutant {
     LockedMendsFromOne,
     /// A slot that is fetched keeps the stamps that it had. Breaks I7.
     StampsNotFetched,
+    /// An apply pass overwrites a slot that a snapshot shares. Breaks I14.
+    FrozenSlotOverwritten,
+    /// Deleting a snapshot frees slots that its child still names. Breaks I15.
+    SharedSlotFreed,
+    /// A replica freezes a snapshot without waiting for the records before it. Breaks I14.
+    SnapshotAtAnotherPoint,
+    /// A catch-up does not fetch the oldest snapshot that the replica lacks. Breaks I14.
+    RebuildSkipsSnapshot,
+    /// A catch-up source serves its head although the sink lacks an earlier snapshot. Breaks I14.
+    PassIgnoresNewSnapshot,
+    /// A replica that missed a revert keeps its head and fetches only newer slots. Breaks I7.
+    RevertMissed,
 }
 
 impl Mutant {
@@ -225,6 +237,12 @@ impl Mutant {
         Self::PollBelievesOne,
         Self::LockedMendsFromOne,
         Self::StampsNotFetched,
+        Self::FrozenSlotOverwritten,
+        Self::SharedSlotFreed,
+        Self::SnapshotAtAnotherPoint,
+        Self::RebuildSkipsSnapshot,
+        Self::PassIgnoresNewSnapshot,
+        Self::RevertMissed,
     ];
 }
 

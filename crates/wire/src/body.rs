@@ -1,7 +1,7 @@
 //! Fixed layouts: putting numbers down one after the other, and taking them up
 //! again with every bound checked. Little-endian throughout.
 
-use holdfast_types::{BlockNo, BlockRange, Epoch, HistoryId, Lsn, VolumeId};
+use holdfast_types::{BlockNo, BlockRange, Epoch, HistoryId, Lsn, SnapshotId, VolumeId};
 
 /// No volume has a block from here on: bytes are counted in 63 bits.
 pub(crate) const BLOCKS_MAX: u64 = 1 << 51;
@@ -65,6 +65,10 @@ impl<'a> BodyReader<'a> {
 
     pub(crate) fn volume(&mut self) -> Result<VolumeId, BodyError> {
         self.take().map(VolumeId::from_bytes)
+    }
+
+    pub(crate) fn snapshot(&mut self) -> Result<SnapshotId, BodyError> {
+        self.take().map(SnapshotId::from_bytes)
     }
 
     pub(crate) fn history(&mut self) -> Result<HistoryId, BodyError> {

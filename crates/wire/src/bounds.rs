@@ -74,7 +74,8 @@ pub(crate) fn check(frame: &Frame) -> Result<(), BodyError> {
                 counter(above.get());
                 counter(settle.get());
             }
-            CatchUpRequest::Slots { from, above } => {
+            CatchUpRequest::Slots { from, above }
+            | CatchUpRequest::MapSlots { from, above, .. } => {
                 if from.get() >= BLOCKS_MAX / SLOT_BLOCKS as u64 {
                     return Err(format!("slot {from}"));
                 }
@@ -88,12 +89,16 @@ pub(crate) fn check(frame: &Frame) -> Result<(), BodyError> {
             epochs,
             blocks,
             commit,
+            maps,
         })) => {
             counter(applied.get());
             counter(applied_epoch.get());
             counter(commit.get());
             counter(*blocks);
             spans(epochs, &mut counter)?;
+            if applied.get() < COUNTER_MAX && !maps.is_well_formed(*applied) {
+                return Err("a list of snapshots that is out of order".to_owned());
+            }
         }
         Frame::Answer(_) => {}
     }

@@ -2,10 +2,14 @@
 //! that reaches back far enough, else every slot that changed above what it
 //! has. The replica asks, the peer answers one question at a time.
 
-use crate::{BlockCrcs, Record};
+use crate::{
+    BlockCrcs, Record,
+    snapshot::{SourceMap, SourceMaps},
+};
 use holdfast_io::Buf;
 use holdfast_types::{BlockMask, Epoch, EpochSpan, Lsn, NodeId, ReplicaId, SlotNo};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// Engine to replica: become level with what is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +70,15 @@ pub enum CatchUpRequest {
         /// First LSN wanted.
         from: Lsn,
     },
+    /// Like `Slots`, for a source that has listed its maps in [`SourceState::maps`].
+    MapSlots {
+        /// The map to read.
+        map: SourceMap,
+        /// The first slot to examine.
+        from: SlotNo,
+        /// The sink has all of this map's slots up to this LSN.
+        above: Lsn,
+    },
 }
 
 /// Source to replica.
@@ -112,6 +125,9 @@ pub struct SourceState {
     /// Known to be committed in the source's log; for the asker only as far as its own log is
     /// the same, by `epochs` (see [`CatchUpResponse::Records::commit`]).
     pub commit: Lsn,
+    /// The snapshots as of `applied`. If there are any, the frame has a kind of its own.
+    #[serde(skip)]
+    pub maps: Arc<SourceMaps>,
 }
 
 /// One slot as a source has applied it.

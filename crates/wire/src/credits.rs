@@ -28,7 +28,7 @@ impl Credits {
         match op {
             RecordOp::Write { range, .. } => Self::of_write(*range),
             RecordOp::Discard { range } => Self::of_discard(*range),
-            RecordOp::EpochStart | RecordOp::Resize { .. } => Self::NONE,
+            RecordOp::EpochStart | RecordOp::Resize { .. } | RecordOp::Snapshot(_) => Self::NONE,
         }
     }
 

@@ -38,6 +38,8 @@ const RECORDS_PAYLOAD_MAX: u32 = 16 << 20;
 const READ_PAYLOAD_MAX: u32 = (32 << 20) + 2 * BLOCK_BYTES as u32;
 /// A checksum and a stamp for each block of the largest read, and its pieces.
 const READ_BODY_MAX: u32 = 512 << 10;
+/// A source's list of maps: 1,024 snapshots with labels, and a cluster's worth of ancestors.
+const MAPS_BODY_MAX: u32 = 16 << 20;
 /// A message of the metadata group: a snapshot of the catalogue is the longest.
 const META_BODY_MAX: u32 = 32 << 20;
 
@@ -137,6 +139,8 @@ kinds! {
     EncryptedFence = 26, CONTROL_BODY_MAX, 0;
     /// A frame that carries [`ToReplica::ReadAuth`].
     Stamps = 27, FIXED_BODY_MAX, 0;
+    /// [`catchup::CatchUpResponse::Opened`] with a list of snapshots.
+    OpenedWithMaps = 53, MAPS_BODY_MAX, 0;
 }
 
 /// A set of kinds: what one side of a connection takes.
@@ -184,7 +188,8 @@ impl KindSet {
     /// What a source of a catch-up takes.
     pub const QUESTION: Self = Self::of(&[Kind::Question]);
     /// What the one who catches up takes.
-    pub const ANSWER: Self = Self::of(&[Kind::Opened, Kind::Slots, Kind::Records, Kind::Failed]);
+    pub const ANSWER: Self =
+        Self::of(&[Kind::Opened, Kind::OpenedWithMaps, Kind::Slots, Kind::Records, Kind::Failed]);
 
     /// These kinds.
     #[must_use]
@@ -312,7 +317,8 @@ impl Frame {
             },
             Self::Question(_) => Kind::Question,
             Self::Answer(answer) => match answer {
-                CatchUpResponse::Opened(_) => Kind::Opened,
+                CatchUpResponse::Opened(opened) if opened.maps.is_empty() => Kind::Opened,
+                CatchUpResponse::Opened(_) => Kind::OpenedWithMaps,
                 CatchUpResponse::Slots { .. } => Kind::Slots,
                 CatchUpResponse::Records { .. } => Kind::Records,
                 CatchUpResponse::Failed(_) => Kind::Failed,

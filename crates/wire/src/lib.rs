@@ -21,6 +21,7 @@ pub mod plain;
 mod receive;
 mod records;
 mod send;
+pub mod snapshot;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -81,6 +82,8 @@ pub enum RecordOp {
         /// The new size in blocks.
         blocks: u64,
     },
+    /// Creates or deletes a snapshot, or reverts the volume to one.
+    Snapshot(snapshot::SnapshotOp),
 }
 
 impl Record {
@@ -89,7 +92,7 @@ impl Record {
     pub fn range(&self) -> Option<BlockRange> {
         match &self.op {
             RecordOp::Write { range, .. } | RecordOp::Discard { range } => Some(*range),
-            RecordOp::EpochStart | RecordOp::Resize { .. } => None,
+            RecordOp::EpochStart | RecordOp::Resize { .. } | RecordOp::Snapshot(_) => None,
         }
     }
 }
@@ -175,6 +178,9 @@ pub enum Refusal {
     /// The engine and the replica disagree on whether the volume is encrypted.
     #[error("engine and replica disagree on whether the volume is encrypted")]
     Encryption,
+    /// The replica does not have the snapshot, because it lags or the snapshot was deleted.
+    #[error("the replica does not have this snapshot")]
+    NoSnapshot,
 }
 
 /// Engine to replica: a request to promise `epoch`, that is, to reject all older epochs.

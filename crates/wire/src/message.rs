@@ -25,10 +25,11 @@ use crate::{
     Ack, Append, BlockAuths, BlockCrcs, Fence, FromReplica, ReadSegments, Record, StreamSession,
     StreamTag, ToReplica,
     body::{BLOCKS_MAX, BodyError, BodyReader, BodyWriter as _},
-    catchup::{CatchUpResponse, SlotCopy},
+    catchup::{CatchUpResponse, SlotCopy, SourceState},
     frame::{Frame, Kind},
     payload::{PIECE_BLOCKS_MAX, PayloadReceiver},
     records,
+    snapshot::SourceMaps,
 };
 use holdfast_io::Buf;
 use holdfast_types::{
@@ -57,7 +58,10 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
         Frame::ToReplica(message) => put_to_replica(message, into, payload),
         Frame::FromReplica(message) => put_from_replica(message, into, payload),
         Frame::Question(question) => serde(question, into),
-        Frame::Answer(CatchUpResponse::Opened(opened)) => serde(opened, into),
+        Frame::Answer(CatchUpResponse::Opened(opened)) if opened.maps.is_empty() => {
+            serde(opened, into)
+        }
+        Frame::Answer(CatchUpResponse::Opened(opened)) => serde(&(opened, &*opened.maps), into),
         Frame::Answer(CatchUpResponse::Failed(why)) => serde(why, into),
         Frame::Answer(CatchUpResponse::Slots { slots, next, applied }) => {
             into.number(applied.get());
@@ -234,6 +238,14 @@ pub(crate) fn take(
             return Ok(Frame::FromReplica(FromReplica::CaughtUp(session, result)));
         }
         Kind::Question => return value(body).map(Frame::Question),
+        Kind::OpenedWithMaps => {
+            let (opened, maps): (SourceState, SourceMaps) = value(body)?;
+            if maps.is_empty() {
+                return Err("an empty list of snapshots".to_owned());
+            }
+            let opened = SourceState { maps: maps.into(), ..opened };
+            return Ok(Frame::Answer(CatchUpResponse::Opened(opened)));
+        }
         Kind::Opened => return Ok(Frame::Answer(CatchUpResponse::Opened(value(body)?))),
         Kind::Failed => return Ok(Frame::Answer(CatchUpResponse::Failed(value(body)?))),
         Kind::Append => {

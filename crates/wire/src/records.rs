@@ -7,6 +7,9 @@
 //!   3 epoch start
 //!   4 resize       blocks u64
 //!   5 encrypted    as a write │ stamp of each block
+//!   6 snapshot     id 16 │ label length u16 │ label
+//!   7 delete       id 16
+//!   8 revert       id 16
 //! ```
 //!
 //! A record's LSN is not sent: it is that of its predecessor and one.
@@ -15,6 +18,7 @@ use crate::{
     BlockAuths, BlockCrcs, Record, RecordOp,
     body::{BLOCKS_MAX, BodyError, BodyReader, BodyWriter as _, COUNTER_MAX, check_range},
     payload::PayloadReceiver,
+    snapshot::{SNAPSHOT_LABEL_BYTES_MAX, SnapshotOp},
 };
 use holdfast_io::Buf;
 use holdfast_types::{BlockNo, BlockRange, DISCARD_SLOTS_MAX, Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
@@ -24,6 +28,9 @@ const DISCARD: u8 = 2;
 const EPOCH_START: u8 = 3;
 const RESIZE: u8 = 4;
 const ENCRYPTED_WRITE: u8 = 5;
+const SNAPSHOT_CREATE: u8 = 6;
+const SNAPSHOT_DELETE: u8 = 7;
+const SNAPSHOT_REVERT: u8 = 8;
 
 /// The shortest record.
 const RECORD_BYTES_MIN: usize = 9;
@@ -42,6 +49,9 @@ pub(crate) fn put(records: &[Record], into: &mut Vec<u8>) {
             RecordOp::Discard { .. } => DISCARD,
             RecordOp::EpochStart => EPOCH_START,
             RecordOp::Resize { .. } => RESIZE,
+            RecordOp::Snapshot(SnapshotOp::Create { .. }) => SNAPSHOT_CREATE,
+            RecordOp::Snapshot(SnapshotOp::Delete { .. }) => SNAPSHOT_DELETE,
+            RecordOp::Snapshot(SnapshotOp::Revert { .. }) => SNAPSHOT_REVERT,
         };
         into.push(op);
         into.number(record.epoch.get());
@@ -58,6 +68,15 @@ pub(crate) fn put(records: &[Record], into: &mut Vec<u8>) {
             RecordOp::Discard { range } => into.range(*range),
             RecordOp::EpochStart => {}
             RecordOp::Resize { blocks } => into.number(*blocks),
+            RecordOp::Snapshot(SnapshotOp::Create { id, label }) => {
+                assert!(label.len() <= SNAPSHOT_LABEL_BYTES_MAX, "the engine checks the label");
+                into.bytes(&id.to_bytes());
+                into.bytes(&(label.len() as u16).to_le_bytes());
+                into.bytes(label);
+            }
+            RecordOp::Snapshot(SnapshotOp::Delete { id } | SnapshotOp::Revert { id }) => {
+                into.bytes(&id.to_bytes())
+            }
         }
     }
 }
@@ -117,6 +136,15 @@ pub(crate) fn take(
                 blocks if blocks <= BLOCKS_MAX => RecordOp::Resize { blocks },
                 blocks => return Err(format!("a volume of {blocks} blocks")),
             },
+            SNAPSHOT_CREATE => {
+                let (id, len) = (reader.snapshot()?, usize::from(reader.u16()?));
+                if len > SNAPSHOT_LABEL_BYTES_MAX {
+                    return Err(format!("a snapshot label of {len} bytes"));
+                }
+                RecordOp::Snapshot(SnapshotOp::Create { id, label: reader.bytes(len)?.into() })
+            }
+            SNAPSHOT_DELETE => RecordOp::Snapshot(SnapshotOp::Delete { id: reader.snapshot()? }),
+            SNAPSHOT_REVERT => RecordOp::Snapshot(SnapshotOp::Revert { id: reader.snapshot()? }),
             other => return Err(format!("a record of kind {other}")),
         };
         records.push(Record { lsn, epoch, op });

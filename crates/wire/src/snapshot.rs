@@ -1,0 +1,184 @@
+//! Snapshots in the replication protocol (ADR 0052): the log records, the requests that a replica
+//! answers about its snapshots, and the list of maps that a catch-up source sends.
+//!
+//! A node must not send any of this until the cluster's feature level is 4.
+
+use holdfast_types::{BlockNo, Epoch, HistoryId, Lsn, SlotNo, SnapshotId, VolumeId};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The maximum size of a snapshot's label, which fits a WAL frame header and a volume page.
+pub const SNAPSHOT_LABEL_BYTES_MAX: usize = 1024;
+
+/// The epoch of the records that a clone inherits. Its first engine has a higher one.
+pub const CLONE_EPOCH: Epoch = Epoch::new(1);
+
+/// A log record that changes a volume's snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotOp {
+    /// Freezes the volume as of this record. An id is logged at most once.
+    Create {
+        /// The new snapshot.
+        id: SnapshotId,
+        /// Opaque bytes that replicas keep, at most [`SNAPSHOT_LABEL_BYTES_MAX`].
+        label: Arc<[u8]>,
+    },
+    /// Deletes a snapshot, if it exists.
+    Delete {
+        /// The snapshot to delete.
+        id: SnapshotId,
+    },
+    /// Replaces the volume's content with a snapshot's. The size and all snapshots stay.
+    Revert {
+        /// The snapshot, which must exist.
+        id: SnapshotId,
+    },
+}
+
+/// One snapshot of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotReport {
+    /// The snapshot.
+    pub id: SnapshotId,
+    /// The LSN of its record.
+    pub lsn: Lsn,
+    /// The volume's history when the snapshot was stored.
+    pub history: HistoryId,
+    /// The volume's size at that LSN.
+    pub blocks: u64,
+    /// The label of its record.
+    pub label: Vec<u8>,
+    /// The nearest ancestor among the volume's snapshots. It is `None` until `applied` is set.
+    pub parent: Option<SnapshotId>,
+    /// Whether the snapshot is in the slot store. Otherwise its committed record is in the log.
+    pub applied: bool,
+}
+
+/// A request to one replica about its snapshots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotRequest {
+    /// Lists the slots that differ between two snapshots, without reading data.
+    Changes {
+        /// The snapshot to compare with, which may be older or newer. `None` is an empty volume.
+        base: Option<SnapshotId>,
+        /// The other snapshot.
+        target: SnapshotId,
+        /// The first slot to compare.
+        from: SlotNo,
+    },
+    /// Measures the space that only this snapshot holds.
+    Usage {
+        /// The snapshot to measure.
+        snapshot: SnapshotId,
+    },
+    /// Reads one stored block and verifies its checksum.
+    ReadBlock {
+        /// The snapshot to read.
+        snapshot: SnapshotId,
+        /// The block, which must hold data.
+        block: BlockNo,
+    },
+    /// Rewrites a block in place, if `data` matches the checksum that the snapshot records.
+    RepairBlock {
+        /// The snapshot to repair.
+        snapshot: SnapshotId,
+        /// The damaged block.
+        block: BlockNo,
+        /// The result of `ReadBlock` on another replica.
+        data: Vec<u8>,
+    },
+}
+
+/// The reply to a [`SnapshotRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotReply {
+    /// One page of the reply to `Changes`.
+    Changes {
+        /// The first slot and the length of each changed run, in address order.
+        runs: Vec<(SlotNo, u64)>,
+        /// The slot to continue from, or `None` at the end.
+        next: Option<SlotNo>,
+    },
+    /// The data bytes that deleting the snapshot would free on this replica.
+    Usage(u64),
+    /// The stored bytes of a block, which are ciphertext in an encrypted volume.
+    Block(Vec<u8>),
+    /// The block is durably rewritten.
+    Repaired,
+}
+
+/// The maps of a catch-up source. It is empty for a volume without snapshots that is no clone and
+/// was never reverted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceMaps {
+    /// The LSN of the head's last revert, or of the snapshot that it was cloned from.
+    pub since: Lsn,
+    /// The head's parent, as an index into `frozen`.
+    pub parent: Option<u32>,
+    /// The volume's snapshots and all their and the head's ancestors, parents first.
+    pub frozen: Vec<FrozenMap>,
+}
+
+/// A frozen map of a catch-up source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FrozenMap {
+    /// The snapshot that the map was frozen for.
+    pub id: SnapshotId,
+    /// The snapshot's volume. The ancestors of a clone belong to other volumes.
+    pub volume: VolumeId,
+    /// The history in which `lsn` counts.
+    pub history: HistoryId,
+    /// The LSN of the snapshot's record.
+    pub lsn: Lsn,
+    /// The volume was not reverted between this LSN and `lsn`, so every state in between is an
+    /// ancestor of this map.
+    pub since: Lsn,
+    /// The volume's size at `lsn`.
+    pub blocks: u64,
+    /// The map's parent, as an index into the same list.
+    pub parent: Option<u32>,
+    /// The label, if the map is a snapshot of the requested volume that is not deleted.
+    pub label: Option<Vec<u8>>,
+}
+
+/// The map whose slots a sink requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SourceMap {
+    /// A map from [`SourceMaps::frozen`].
+    Frozen(SnapshotId),
+    /// The head, or else the first snapshot of it that is newer than what the sink has.
+    Head {
+        /// [`SourceMaps::since`]. The request fails if the volume has been reverted again.
+        since: Lsn,
+    },
+}
+
+impl SourceMaps {
+    /// Whether the list says nothing, so that releases without snapshots can take part.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.since == Lsn::ZERO && self.frozen.is_empty()
+    }
+
+    /// Whether all parents precede their children, and all LSNs are in order and at most `applied`.
+    #[must_use]
+    pub fn is_well_formed(&self, applied: Lsn) -> bool {
+        let follows = |parent: Option<u32>, before: usize, lsn: Lsn| {
+            parent.is_none_or(|at| {
+                self.frozen[..before].get(at as usize).is_some_and(|map| map.lsn < lsn)
+            })
+        };
+        self.since <= applied
+            && follows(self.parent, self.frozen.len(), applied.next())
+            && self.frozen.iter().enumerate().all(|(at, map)| {
+                map.since < map.lsn
+                    && map.lsn <= applied
+                    && map.blocks <= crate::body::BLOCKS_MAX
+                    && map
+                        .label
+                        .as_ref()
+                        .is_none_or(|label| label.len() <= SNAPSHOT_LABEL_BYTES_MAX)
+                    && follows(map.parent, at, map.lsn)
+            })
+    }
+}
